@@ -38,14 +38,14 @@ impl CollectionExportEncoder {
     }
 }
 
-/// Returns the line of a string, without its TTL. A claim to replace it does not carry over.
+/// Returns the export line of a string, without its TTL. A client's claim to replace the string does not carry over.
 pub(crate) fn string_line(key: &[u8], value: &Value) -> Line {
     let ValueMetadata { flags, is_stale, is_claimed: _ } = value.metadata();
     Line { flags, stale: is_stale, ..Line::of(key, value.as_bytes()) }
 }
 
-/// Returns a line with the expiry of a key that has `ttl` left at `now_ms`. If its shard's `deadline` is about the same,
-/// that is used: it has no delay in it.
+/// Returns a line with the expiry of a key that has `ttl` left at `now_ms`. If the `deadline` in the key's shard is
+/// about the same, the line gets that deadline, which includes no delay.
 pub(crate) fn with_expiry(line: Line, ttl: Option<TtlMs>, now_ms: u64, deadline: Option<u64>) -> Line {
     let by_wall_clock = ttl.map(|ttl| now_ms.saturating_add(ttl.0));
     let is_same = |deadline: &u64| by_wall_clock.is_some_and(|ms| ms.abs_diff(*deadline) <= limits::SAME_CLOCK_MS_MAX);

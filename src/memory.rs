@@ -19,10 +19,10 @@ use tokio::sync::Semaphore;
 
 use crate::allocator;
 
-/// The program, the history for watches, and the buffers of snapshots.
+/// Memory set aside for the program, the history for watches, and the buffers of snapshots.
 const BASE_BYTES: u64 = 96 << 20;
-/// The limits on connections and their requests add up to 1/N of the limit. Half as much is set aside for them, since
-/// few connections hold what they may.
+/// The limits on connections and their requests add up to 1/N of the memory limit. Half as much is set aside for them,
+/// since few connections hold what they may.
 const CLIENTS_DIVISOR: u64 = 4;
 const CLIENTS_BYTES_MAX: u64 = 1 << 30;
 /// What the smallest pools for large requests and replies hold together.
@@ -31,7 +31,7 @@ const CLIENTS_BYTES_MIN: u64 = 96 << 20;
 const CONNECTION_BYTES: u64 = 64 << 10;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
 const REQUESTS_DIVISOR: u64 = 16;
-/// Maximum bytes of large Redis commands, without a limit.
+/// Maximum bytes of large Redis commands, on a node without a memory limit.
 const COMMANDS_BYTES_MAX: u64 = 128 << 20;
 /// Maximum bytes of unsent Redis replies.
 const REPLIES_BYTES_MAX: u64 = 128 << 20;
@@ -39,27 +39,27 @@ const REPLIES_BYTES_MAX: u64 = 128 << 20;
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// Bytes that a permit of a [`RequestMemorySemaphore`] stands for.
 pub(crate) const PERMIT_BYTES: usize = 1 << 10;
-/// Subscriptions, and unread messages, get at most 1/N of the limit.
+/// Subscriptions, and unread messages, get at most 1/N of the memory limit.
 const SUBSCRIPTIONS_DIVISOR: u64 = 16;
 const MESSAGES_DIVISOR: u64 = 8;
 /// Of what remains, 1/N is kept for the allocator's waste, what snapshots retain, sessions and the replies kept for
 /// idempotency keys. Writes slow down if that runs out.
 const SLACK_DIVISOR: u64 = 5;
-/// Within the last 1/N of the limit, freed pages are released this often.
+/// Within the last 1/N of the memory limit, freed pages are released every `RELEASE_INTERVAL`.
 const RELEASE_DIVISOR: u64 = 4;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
-/// Data gets at least 1/N of the limit, even if that does not fit.
+/// Stored data gets at least 1/N of the memory limit, even if that share does not fit.
 const DATA_MIN_DIVISOR: u64 = 8;
 
 /// What clients may take of a node's memory. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientMemoryPools {
     pub(crate) limit_bytes: Option<u64>,
-    /// For large bodies.
+    /// The pool for large HTTP bodies.
     pub(crate) http: RequestMemorySemaphore,
-    /// For large commands.
+    /// The pool for large Redis commands.
     pub(crate) redis: RequestMemorySemaphore,
-    /// For large replies to them.
+    /// The pool for large replies to Redis commands.
     pub(crate) redis_replies: RequestMemorySemaphore,
     /// For the commands of clients that send a whole pipeline before they read.
     pub(crate) redis_backlog: RequestMemorySemaphore,
@@ -117,7 +117,7 @@ impl ClientMemoryPools {
         self.request_pools().iter().map(|pool| pool.held_bytes() as u64).sum()
     }
 
-    /// Returns the most that they can hold.
+    /// Returns the most bytes that large requests and replies can hold.
     pub(crate) fn requests_bytes_max(&self) -> u64 {
         self.request_pools().iter().map(|pool| pool.bytes as u64).sum()
     }
@@ -184,7 +184,7 @@ pub(crate) async fn release_freed_pages_near_limit(limit_bytes: u64) {
     }
 }
 
-/// Limits from here on mean unlimited: cgroup v1 has no other way to say so.
+/// A cgroup limit of at least this size means unlimited: cgroup v1 has no other way to say so.
 const UNLIMITED_FROM_BYTES: u64 = 1 << 60;
 
 /// Returns the lowest cgroup memory limit, if any.

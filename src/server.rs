@@ -40,9 +40,9 @@ use crate::{directory, resp};
 
 /// Maximum time for a graceful shutdown. Service managers kill after 10 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(7);
-/// The part of it for in-flight requests.
+/// The part of `STOP_TIMEOUT` for in-flight requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(6);
-/// The part of that in which idle connections may still send a request.
+/// The part of `DRAIN_TIMEOUT` in which idle connections may still send a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The extra wait for blocking tasks, first on the other threads and then on the main one.
 const BLOCKING_TIMEOUT: Duration = Duration::from_millis(250);
@@ -80,7 +80,7 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     ended
 }
 
-/// Activates the mutant that the environment names, in builds with that feature.
+/// Activates the mutant that the environment names, in builds that have mutants.
 fn activate_mutant() -> Result<(), mutant::MutantSelectionError> {
     let Some(mutant) = Mutant::from_env()? else { return Ok(()) };
     tracing::warn!(
@@ -92,8 +92,8 @@ fn activate_mutant() -> Result<(), mutant::MutantSelectionError> {
     Ok(())
 }
 
-/// Raises the open-file limit to the hard limit, because the default is often below the connection
-/// limit. Returns it, if finite.
+/// Raises the open-file limit to the hard limit, because the default is often below the connection limit. Returns the
+/// open-file limit, if finite.
 fn raise_file_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, ..limit };
@@ -106,7 +106,7 @@ fn raise_file_limit() -> Option<u64> {
     }
 }
 
-/// Returns the descriptors for HTTP and the node itself, and for each Redis or memcached port: those share half of them.
+/// Returns the descriptors for HTTP and the node itself, and for each Redis or memcached port: those ports share half.
 fn split_fds_for_http_and_redis(files: u64, redis_ports: u64) -> (u64, u64) {
     let wanted = recommended_file_limit(redis_ports);
     if files < wanted {

@@ -11,7 +11,7 @@ pub(crate) const SLOWLOG_LEN_DEFAULT: usize = 128;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RequestTiming {
-    /// When it ended, in Unix milliseconds.
+    /// When the request ended, in Unix milliseconds.
     pub(crate) at_ms: u64,
     pub(crate) took: Duration,
     pub(crate) stages: Option<WriteTimings>,

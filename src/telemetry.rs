@@ -91,7 +91,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     }
 }
 
-/// Writes lines from a thread of its own. Clones share it.
+/// Writes log lines from a thread of its own. Clones share the thread.
 #[derive(Clone, Debug)]
 struct AsyncLogWriter {
     queue: SyncSender<QueuedLogLine>,
@@ -101,7 +101,7 @@ struct AsyncLogWriter {
 #[derive(Debug)]
 struct QueuedLogLine {
     text: Vec<u8>,
-    /// Notified once it is written.
+    /// Notified once the line is written.
     waiting: Option<SyncSender<()>>,
 }
 
@@ -109,7 +109,7 @@ struct QueuedLogLine {
 struct LogWriterState {
     /// Lines that were left out since the last one that was written.
     lost: AtomicU64,
-    /// Whether a wait has timed out since then; if so, nobody else waits.
+    /// Whether a wait has timed out since the last line was written; if so, nobody else waits.
     is_stuck: AtomicBool,
 }
 

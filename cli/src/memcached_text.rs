@@ -20,7 +20,7 @@ pub struct MemcachedValueHeader<'a> {
     pub cas: Option<u64>,
 }
 
-/// Nothing after it on the connection can be parsed.
+/// A reply is not in memcached's text protocol. Nothing after that reply on the connection can be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not the memcached protocol")]
 pub struct NotMemcachedText;
@@ -59,7 +59,7 @@ impl<'a> MemcachedTextReply<'a> {
 
 /// Returns the `set` of text authentication, whose reply is `STORED`.
 ///
-/// A server without users takes it for a write. Its expiry is in the past, so that nobody can read the password there.
+/// A server without users takes the login for a write. Its expiry is in the past, so nobody can read the password.
 pub fn encode_login(user: &str, password: &str) -> Vec<u8> {
     format!("set login 0 -1 {}\r\n{user} {password}\r\n", user.len() + 1 + password.len()).into_bytes()
 }

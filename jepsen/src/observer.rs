@@ -51,14 +51,14 @@ impl JepsenClusterObserver {
     }
 
     /// Learns which node runs on which machine. `machines` is in endpoint order; an unresponsive
-    /// one keeps its last id.
+    /// machine keeps its last node id.
     pub(crate) async fn refresh_node_ids(&self, machines: &[JepsenNodeEndpoints]) {
         for (place, view) in self.fetch_views().await {
             machines[place].set_node_id(view.node.filter(|_| view.cluster.is_some()));
         }
     }
 
-    /// Runs until dropped.
+    /// Refreshes the machines' node ids at intervals, until the future is dropped.
     pub(crate) async fn poll_node_ids(&self, machines: &[JepsenNodeEndpoints]) -> Infallible {
         loop {
             tokio::time::sleep(IDENTITY_POLL_INTERVAL).await;

@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct UnsupportedFaultReasons {
     /// Why nodes cannot have namespaces and disks of their own.
     pub(crate) netns: Option<String>,
-    /// Why a fault is unsupported even with those.
+    /// Why a fault is unsupported even where nodes have namespaces and disks of their own.
     pub(crate) faults: BTreeMap<FaultKind, String>,
 }
 

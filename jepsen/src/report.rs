@@ -14,7 +14,7 @@ use crate::history::{
 
 const STYLE: &str = include_str!("report.css");
 
-/// Returns the page. `run` is what the run wrote of itself, or null.
+/// Returns the report's HTML page. `run` is what the run wrote of itself, or null.
 pub(crate) fn render_html_report(
     history: &OperationHistory,
     results: &CheckerResults,
@@ -236,7 +236,7 @@ fn plot_leaders(history: &OperationHistory, faults: &[FaultInterval]) -> Option<
     Some(plot.to_svg())
 }
 
-/// A new client takes the row of one that is done.
+/// Plots operations as bars over time. A new operation takes the row of one that has ended.
 fn plot_client_timelines(history: &OperationHistory, faults: &[FaultInterval]) -> String {
     let step = history.operations.len().div_ceil(BARS_MAX).max(1);
     let mut rows: Vec<u64> = Vec::new();

@@ -86,7 +86,7 @@ pub(crate) struct TestRunOptions {
     /// How long the main phase is.
     pub(crate) time: Duration,
     pub(crate) seed: u64,
-    /// The token of an existing cluster. Nodes started here need none.
+    /// The token of an existing cluster. Nodes that the run starts need none.
     pub(crate) token: Option<Token>,
     /// The run's folder, absolute, which exists and is empty.
     pub(crate) folder: PathBuf,
@@ -115,10 +115,10 @@ pub(crate) struct TestRunOutcome {
     /// How often each kind of fault was attempted and took effect.
     #[serde(skip_deserializing)]
     pub(crate) faults: BTreeMap<&'static str, FaultTally>,
-    /// Kinds of faults that could not be done here, and why.
+    /// Kinds of faults that this machine could not inject, and why.
     #[serde(skip_deserializing)]
     pub(crate) skipped: BTreeMap<&'static str, String>,
-    /// Whether nodes were ours to break.
+    /// Whether the run started the nodes itself, and so could break them.
     pub(crate) ours: bool,
     /// Milliseconds from the end of all faults until every node served; `None`: not in time.
     pub(crate) served_after_ms: Option<u64>,
@@ -505,7 +505,7 @@ fn cluster_error(error: &dyn std::error::Error) -> TestRunError {
     TestRunError::Cluster(format!("the cluster cannot be used: {error}"))
 }
 
-/// The only fault is leadership transfer.
+/// Executes a run on a cluster that the harness did not start. The only fault is leadership transfer.
 pub(crate) async fn run_on_existing_cluster(
     options: &TestRunOptions,
     endpoints: &[String],
@@ -564,7 +564,7 @@ pub(crate) async fn run_on_existing_cluster(
     Ok(outcome)
 }
 
-/// Returns the nodes that were named, and those that they know and that can be reached from here:
+/// Returns the nodes that were named, and the nodes that they know and that this machine can reach:
 /// their replicas are compared, too.
 async fn discover_machines(
     client: &Client,
@@ -583,7 +583,7 @@ async fn discover_machines(
     all
 }
 
-/// Interval between lines on a terminal, and elsewhere.
+/// Interval between progress lines on a terminal, and elsewhere.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL_PIPED: Duration = Duration::from_secs(10);
 
@@ -595,7 +595,7 @@ fn print_progress(quiet: bool, text: &str) {
     drop(writeln!(std::io::stderr(), "{clear}{text}"));
 }
 
-/// Runs until dropped.
+/// Prints how many operations have succeeded, failed or have an unknown outcome, until the future is dropped.
 async fn show_live_counts(quiet: bool, counts: &OkFailInfoCounters) -> std::convert::Infallible {
     if quiet {
         return std::future::pending().await;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-/// By the next power of two in microseconds; the last covers 35 minutes and more.
+/// A latency's bucket is its next power of two in microseconds; the last bucket covers 35 minutes and more.
 const BUCKETS: usize = 32;
-/// Those that Prometheus gets: from 64 us to 17 s.
+/// The buckets that Prometheus gets: from 64 us to 17 s.
 const EXPOSED_BUCKETS: std::ops::RangeInclusive<usize> = 6..=24;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl LatencyHistogram {
         self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, count)| *sum += count);
     }
 
-    /// Returns what was recorded since it was `earlier`.
+    /// Returns the latencies recorded since `earlier`, an older copy of this histogram.
     pub fn since(&self, earlier: &Self) -> Self {
         let buckets = std::array::from_fn(|at| self.buckets[at].saturating_sub(earlier.buckets[at]));
         Self { total_time: self.total_time.saturating_sub(earlier.total_time), buckets }
@@ -41,7 +41,7 @@ impl LatencyHistogram {
         self.buckets.iter().sum()
     }
 
-    /// Returns microseconds, ascending, and how many took that long or less. Empty buckets are left out.
+    /// Returns each nonempty bucket's bound in microseconds, ascending, and how many latencies were at most that long.
     pub fn cumulative_buckets(&self) -> impl Iterator<Item = (u64, u64)> {
         let mut sum = 0;
         let buckets = self.buckets.iter().enumerate().filter(|(_, count)| 0 < **count);
@@ -51,7 +51,7 @@ impl LatencyHistogram {
         })
     }
 
-    /// Estimates a quantile, given in thousandths, by interpolating within its bucket. `None`: it is empty.
+    /// Estimates a quantile, given in thousandths, by interpolating within its bucket. `None`: the histogram is empty.
     pub fn quantile_us(&self, thousandths: u64) -> Option<u64> {
         let (rank, mut below) = ((self.count() * thousandths).div_ceil(1_000), 0);
         self.cumulative_buckets().find_map(|(bound_us, count)| {

@@ -23,7 +23,7 @@ const QUEUED_LINES_MAX: usize = 4_096;
 /// Maximum denials logged per second, so that unauthenticated clients cannot fill the disk. The
 /// next line counts the rest.
 const REFUSALS_PER_SECOND_MAX: u32 = 20;
-/// How many `ACL LOG` shows.
+/// How many recent denials `ACL LOG` shows.
 const RECENT_MAX: usize = 128;
 
 /// Who did something.
@@ -31,7 +31,7 @@ const RECENT_MAX: usize = 128;
 pub(crate) struct AuditActor {
     /// `None`: not a known user.
     pub(crate) user: Option<String>,
-    /// The name of the token that it logged in with.
+    /// The name of the token that the user logged in with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<String>,
     pub(crate) source: IpAddr,
@@ -69,7 +69,7 @@ pub(crate) struct AuditOnDropGuard<'a> {
     action: String,
     /// `applied`, `not_applied`, or `unknown` until set.
     pub(crate) outcome: &'static str,
-    /// What it has set.
+    /// What the change has set.
     pub(crate) detail: Option<String>,
 }
 

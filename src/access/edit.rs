@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{Authenticator, DEFAULT_USER, secret};
 
-/// A change. Not `Debug`, because it contains passwords.
+/// A change to users or roles. Not `Debug`, because it contains passwords.
 pub(crate) enum AclChange<'a> {
     /// Creates or replaces a role.
     SetRole(&'a str, RolePermissions),
@@ -46,7 +46,7 @@ pub(crate) enum AclUserEdit {
     ClearPasswords,
     /// Takes everything away: secrets, roles and rights.
     Reset,
-    /// Changes what it is granted besides its roles.
+    /// Changes what the user is granted besides its roles.
     EditGrant(Box<dyn Fn(&mut RolePermissions) + Send + Sync>),
 }
 

@@ -79,7 +79,7 @@ impl ClientLogin {
         Self { node: node.clone(), actor }
     }
 
-    /// Whether its user is still there and enabled, and its secret still valid.
+    /// Whether the login's user still exists and is enabled, and its secret is still valid.
     pub(crate) fn is_valid(&self) -> bool {
         self.node.caller_rights_if_restricted().is_ok()
     }
@@ -184,7 +184,7 @@ fn find_token<'a>(users: &'a UserDirectory, hash: &SecretHash) -> Option<(&'a St
 }
 
 const BUCKETS: u16 = 4_096;
-/// The delay that a failure adds.
+/// The delay that a failed login adds.
 const PENALTY: Duration = Duration::from_secs(1);
 /// How much delay a source may accumulate before it must wait.
 const CREDIT: Duration = Duration::from_secs(9);

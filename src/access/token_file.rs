@@ -11,7 +11,7 @@ use crate::config::read_token_file;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A file that is missing or invalid leaves the tokens as they are.
+/// Keeps `token` up to date with the file at `path`. A file that is missing or invalid leaves `token` as it is.
 pub(crate) async fn reload_token(path: PathBuf, token: ClusterToken) {
     let mut has_warned = false;
     loop {

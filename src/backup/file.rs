@@ -16,7 +16,7 @@ const READ_BYTES: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(super) struct BackupReader {
     decoder: BackupDecoder,
-    /// Otherwise only their checksums are checked.
+    /// Whether the keys of data shards are loaded. Otherwise only those shards' checksums are checked.
     loads_data_shards: bool,
     loading: Option<(ShardId, SnapshotStateLoader)>,
     meta: ShardStateMachine,
@@ -28,7 +28,7 @@ pub(super) struct BackupReader {
 #[derive(Debug)]
 pub(super) struct BackedUpKeys {
     pub(super) keys: Vec<StoredKeyValue>,
-    /// The time of their shard.
+    /// The time of the keys' shard.
     pub(super) now: LogTime,
 }
 
@@ -52,14 +52,14 @@ impl BackupReader {
         &self.meta
     }
 
-    /// Checks the next bytes.
+    /// Checks the next bytes of the backup.
     pub(super) fn feed(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.decoder.feed(bytes);
         while self.decode_keys()?.is_some() {}
         Ok(())
     }
 
-    /// `None`: `input` has ended.
+    /// Reads the backup's next keys. `None`: `input` has ended.
     pub(super) fn read_keys(&mut self, input: &mut impl Read) -> io::Result<Option<BackedUpKeys>> {
         let mut bytes = Vec::new();
         loop {
@@ -78,7 +78,7 @@ impl BackupReader {
         Ok(CheckedBackup { summary: self.decoder.finish().map_err(invalid)?, meta: self.meta })
     }
 
-    /// `None`: it needs more bytes.
+    /// Decodes the next keys from the bytes fed so far. `None`: the reader needs more bytes.
     fn decode_keys(&mut self) -> io::Result<Option<BackedUpKeys>> {
         loop {
             let offset = self.seen().file_bytes;
@@ -107,7 +107,7 @@ impl BackupReader {
         }
     }
 
-    /// One shard has all sessions, and it comes before the others.
+    /// Notes the keys that sessions own. One shard has all sessions, and it precedes the other data shards.
     fn note_ephemeral_keys(&mut self, state: &ShardStateMachine) {
         if self.ephemeral.is_empty() {
             let owned = state.sessions().ephemeral_keys();

@@ -24,7 +24,8 @@ struct NodeAnswer {
     text: String,
 }
 
-/// Only the HTTP port says who is there, but it may be closed to this machine, want a login, or hang.
+/// Asks whether a node still runs. Only its HTTP port says who is there, but that port may be closed to this machine,
+/// want a login, or hang.
 async fn ask(client: &Client, cluster: ClusterId, node: NodeId, addresses: &NodeAddresses) -> Option<NodeAnswer> {
     let NodeAddresses { peer, http } = addresses;
     let (view, connected) =

@@ -110,7 +110,7 @@ fn write_new_cluster(old: &StoppedCluster, mut meta: ShardStateMachine, data: &P
     directory.commit(&map)
 }
 
-/// The node could not read files that another user has made.
+/// Checks that the current user owns the data directory: the node could not read files that another user has made.
 fn check_owner(data: &Path) -> Result<(), CliError> {
     match data.join("lock").metadata().map(|it| it.uid()) {
         Ok(owner) if owner != geteuid().as_raw() => Err(CliError::usage(

@@ -20,15 +20,15 @@ use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::meta::ClusterMap;
 use tempfile::TempDir;
 
-/// While it lives, its nodes cannot start.
+/// The open data directories of a cluster's stopped nodes. While this value lives, those nodes cannot start.
 pub(super) struct StoppedCluster {
     nodes: Vec<OfflineDataDirectory>,
     with_uncommitted: bool,
-    /// `None`: no replica of shard 0 can be read.
+    /// The state of shard 0. `None`: no replica of it can be read.
     pub(super) meta: Option<ShardStateMachine>,
     /// How many entries of shard 0 a damaged log has lost.
     meta_lost_entries: u64,
-    /// For copies of snapshots.
+    /// A temporary directory for copies of snapshots.
     _scratch: TempDir,
 }
 

@@ -69,7 +69,7 @@ impl DevDirectory {
     }
 }
 
-/// Creates or opens the directory, and returns its cluster's topology.
+/// Creates or opens the dev cluster's data directory, and returns its cluster's topology.
 pub(super) fn prepare_directory(flags: &DevFlags, program: &Path) -> anyhow::Result<(DevDirectory, DevTopology)> {
     let asked = DevTopology {
         nodes: flags.nodes.unwrap_or(3),
@@ -106,7 +106,7 @@ pub(super) fn prepare_directory(flags: &DevFlags, program: &Path) -> anyhow::Res
     Ok((DevDirectory::Persistent(path), shape))
 }
 
-/// Rejects flags that contradict the cluster that is there.
+/// Rejects flags that contradict the cluster in the directory `path`.
 fn check_flags_match(path: &Path, flags: &DevFlags, there: DevTopology) -> Result<(), DevDirectoryError> {
     let pairs = [
         ("nodes", flags.nodes.map(u32::from), u32::from(there.nodes)),

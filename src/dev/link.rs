@@ -65,7 +65,7 @@ pub(crate) enum DevReply {
 #[derive(Debug)]
 pub(super) struct DevSocket(Lines<BufReader<UnixStream>>);
 
-/// A node's end. Clones share it, one request at a time.
+/// A node's end of the socket pair. Clones share it, one request at a time.
 #[derive(Clone, Debug)]
 pub(crate) struct DevLink(Arc<Mutex<DevSocket>>);
 
@@ -80,7 +80,7 @@ impl DevSocket {
         self.0.get_mut().write_all(line.as_bytes()).await
     }
 
-    /// Cancelling it loses nothing.
+    /// Cancelling the call loses nothing.
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let line = self.0.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok(serde_json::from_str(&line)?)

@@ -38,9 +38,9 @@ pub(super) struct DevNode {
     pub(super) memcached: SocketAddr,
     pub(super) process: ServerProcess,
     command: Command,
-    /// To its process, until that closes it.
+    /// The link to the node's process, until the process closes it.
     link: Option<DevSocket>,
-    /// How it last ended, unless it was killed.
+    /// How the node's process last ended, unless it was killed.
     exit: Option<ExitStatus>,
 }
 
@@ -66,12 +66,12 @@ impl DevNode {
         Self { id, endpoint, http, peer, redis, memcached, process, command, link: None, exit: None }
     }
 
-    /// Links it to dev, and tells it the console's port, where pages reach it as directly as at its own.
+    /// Links the node to `steadfast dev`, and tells it the console's port, where pages reach it as at its own port.
     pub(super) fn link_to_console(&mut self, port: u16) {
         self.command.arg(format!("--dev-link={port}"));
     }
 
-    /// Names its ports that are already in use.
+    /// Names the node's ports that are already in use.
     pub(super) fn describe_port_conflicts(&self) -> impl Iterator<Item = String> {
         let ports = [
             (self.http, "clients"),
@@ -100,7 +100,7 @@ impl DevNode {
         }
     }
 
-    /// Waits for a request that it passes on; forever once its process has ended.
+    /// Waits for a console request that the node passes on; forever once its process has ended.
     pub(super) async fn next_request(&mut self) -> DevRequest {
         if let Some(link) = &mut self.link {
             match link.receive().await {
@@ -120,7 +120,7 @@ impl DevNode {
         }
     }
 
-    /// Returns a message if it exited on its own.
+    /// Returns a message if the node's process exited on its own.
     pub(super) fn reap_and_describe_exit(&mut self) -> Option<String> {
         let exit = self.process.reap()?;
         self.exit = Some(exit);

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Dropping it closes the port and all connections.
+/// The console's port, which passes connections on to a node. Dropping it closes the port and all connections.
 #[derive(Debug)]
 pub(super) struct ConsoleProxy {
     pub(super) address: SocketAddr,
@@ -22,7 +22,7 @@ pub(super) struct ConsoleProxy {
 }
 
 impl ConsoleProxy {
-    /// Listens on this port, or on any if that is not available.
+    /// Listens on `port`, or on any port if `port` is not available.
     pub(super) async fn listen(port: u16) -> io::Result<Self> {
         let choices = [port, 0].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let listener = TcpListener::bind(choices.as_slice()).await?;
@@ -31,7 +31,7 @@ impl ConsoleProxy {
         Ok(Self { address, targets, _accepting: accepting })
     }
 
-    /// Drops the connections to all other nodes. New ones go to the node that has run longest.
+    /// Drops the connections to nodes that are not `running`. New connections go to the node that has run longest.
     pub(super) fn set_targets(&self, running: impl IntoIterator<Item = SocketAddr>) {
         let mut running: Vec<_> = running.into_iter().collect();
         self.targets.send_modify(|targets| {

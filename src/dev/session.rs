@@ -24,7 +24,7 @@ keys: k  kill -9 the node that leads most shards    r  restart what is down
          or resume it                               q  quit    ?  help
       a digit before k, r or p chooses the node: 2k";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long recovery may take before that is reported.
+/// How long recovery may take before the delay is reported.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long nodes get to shut down: slightly more than their own timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -128,7 +128,7 @@ async fn next_request(nodes: &mut DevCluster) -> (DevRequest, usize) {
     (request, relay)
 }
 
-/// Does for a button what its key does. Returns the recovery to wait for.
+/// Does for a button of the console what its hotkey does. Returns the recovery to wait for.
 async fn serve_request(nodes: &mut DevCluster, relay: usize, request: DevRequest) -> Option<DevClusterRecoveryTimer> {
     let (id, action) = match request {
         DevRequest::Act { node, action } => (node, action),

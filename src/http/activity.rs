@@ -40,7 +40,7 @@ struct Totals {
     http: HttpTotals,
     redis: RedisTotals,
     cache: NodeCacheStats,
-    /// By shard: whether it is led here, and its evictions.
+    /// By shard: whether this node leads it, and its evictions.
     evicted: BTreeMap<ShardId, (bool, u64)>,
 }
 
@@ -63,7 +63,7 @@ impl NodeActivity {
         slow_requests.truncate(SLOWLOG_LEN_DEFAULT);
     }
 
-    /// Returns those of all protocols, newest first.
+    /// Returns the slow requests of all protocols, newest first.
     pub(super) fn slow_requests(&self) -> Vec<SlowRequest> {
         let mut requests = Vec::from(self.slow_requests.lock().clone());
         requests.extend(self.redis_ports.slow_requests());
@@ -76,7 +76,7 @@ impl NodeActivity {
         samples.range(samples.partition_point(|sample| sample.at_ms <= after_ms)..).cloned().collect()
     }
 
-    /// Takes samples at multiples of the interval, so that those of all nodes line up.
+    /// Takes samples at multiples of the sampling interval, so that the samples of all nodes line up.
     pub(super) async fn run_sampler(&self, node: Node) {
         let mut before = self.totals(&node);
         loop {
@@ -111,7 +111,7 @@ impl NodeActivity {
 }
 
 impl Totals {
-    /// A count falls when statistics are reset, or a replica leaves.
+    /// Returns the growth since `before`. A count that fell, as when statistics are reset or a replica leaves, gives 0.
     fn since(&self, before: &Self) -> ActivitySample {
         let growth = |count: fn(&Self) -> u64| count(self).saturating_sub(count(before));
         let mut latency = self.http.latency.since(&before.http.latency);

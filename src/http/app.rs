@@ -31,7 +31,7 @@ pub(crate) struct HttpSharedState {
     pub(super) dev: Option<DevLink>,
     pub(crate) hosts: Arc<AllowedHosts>,
     pub(crate) diagnostics: Arc<DiagnosticsSource>,
-    /// Passed in, because it is made from the routes, one of which serves it.
+    /// Makes the OpenAPI document. Passed in, because the document is made from the routes, one of which serves it.
     pub(super) openapi: fn() -> Bytes,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct HttpConnectionContext {
     pub(super) draining: DrainSignal,
     /// Signals only that the node is stopping.
     pub(super) stopping: DrainSignal,
-    /// `None`: it is encrypted.
+    /// `None`: the connection is encrypted.
     pub(super) plain: Option<PlainConnection>,
     pub(super) last_login: CachedLogin,
 }

@@ -24,7 +24,7 @@ use super::route::HttpRoute;
 use crate::access::audit::AuditActor;
 use crate::access::{self, ClientLogin, DEFAULT_USER, LoginError};
 
-/// What a change has set, on its way from a handler to the audit log.
+/// What an administrative change has set, on its way from a handler to the audit log.
 #[derive(Clone)]
 struct AuditDetail(String);
 

@@ -26,11 +26,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::ErrorCode;
 
-/// Maximum body size where none is needed.
+/// Maximum body size of a request that needs no body.
 const EMPTY_BYTES_MAX: usize = 1 << 10;
-/// Maximum unread remainder to discard.
+/// Most bytes of a body's unread remainder that are discarded.
 const DRAIN_BYTES_MAX: u64 = 1 << 20;
-/// Timeout for discarding it, which delays the response.
+/// Timeout for discarding a body's unread remainder, which delays the response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What polling a body yields.
@@ -39,7 +39,7 @@ pub(super) type PolledFrame<E = axum::Error> = Poll<Option<Result<Frame<Bytes>, 
 /// A body lent to a handler. What the handler leaves unread comes back on drop.
 #[derive(Debug)]
 struct LentRequestBody<B> {
-    /// `None` once it has ended.
+    /// `None` once the body has ended.
     body: Option<B>,
     is_begun: bool,
     return_slot: Arc<Mutex<Option<UnreadBody<B>>>>,
@@ -71,15 +71,15 @@ where
         Body::new(LentRequestBody { body: Some(body), is_begun: false, return_slot: Arc::clone(&self.0) })
     }
 
-    /// Returns what came back, unless the handler has read it all.
+    /// Returns the body that a handler has dropped, unless the handler has read it all.
     pub(super) fn take_unread(&self) -> Option<UnreadBody<B>> {
         self.0.lock().take()
     }
 }
 
 impl<B: HttpBody<Data = Bytes> + Unpin> UnreadBody<B> {
-    /// Discards the rest and returns whether the end was reached. A client that `waits` for
-    /// `100 Continue` must not get one now.
+    /// Discards the rest of the body and returns whether its end was reached. A client that `waits` for `100 Continue`
+    /// must not get one now.
     pub(super) async fn try_discard_rest(mut self, waits: bool) -> bool {
         if (waits && !self.is_begun) || DRAIN_BYTES_MAX < self.body.size_hint().lower() {
             return false;
@@ -149,7 +149,7 @@ pub(super) fn media_type(headers: &HeaderMap) -> &str {
     media.split(';').next().unwrap_or("").trim()
 }
 
-/// Reads a body that is a JSON object of this shape.
+/// Parses a body that is a JSON object of the shape of `T`.
 pub(super) fn parse_json_object<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Box<Problem>> {
     // Derived deserializers also accept arrays for structs.
     if body.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {

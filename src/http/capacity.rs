@@ -40,8 +40,8 @@ pub(super) struct HttpResourceBudgets {
     pages: Semaphore,
     /// A permit for each JSON value of the requests in progress.
     pub(super) json_values: Arc<Semaphore>,
-    /// For values over [`limits::VALUE_BYTES_MAX`], so that other bodies need not wait for them. As large as the budget
-    /// of those.
+    /// Permits for values over [`limits::VALUE_BYTES_MAX`], so that other bodies need not wait for them. This budget is
+    /// as large as the budget of the other bodies.
     pub(super) large_values: Arc<Semaphore>,
     /// A permit for each window of an import.
     pub(super) import_windows: Arc<Semaphore>,

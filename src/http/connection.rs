@@ -53,7 +53,7 @@ struct HttpClientDisconnected;
 
 struct SendProgressTrackingBody {
     body: Body,
-    /// What is left of a large piece of it.
+    /// What is left of a large piece of the body.
     remaining: Bytes,
     client: Arc<ConnectionTableEntry>,
 }

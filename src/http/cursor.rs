@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::problem::ErrorCode;
 
-/// Written where it suffices, because nodes of earlier releases read it.
+/// The first cursor format. It is written where it suffices, because nodes of earlier releases read it.
 const VERSION_FIRST: u8 = 1;
 const VERSION: u8 = 2;
 /// Most bytes that a cursor holds of its position.
@@ -29,9 +29,9 @@ const FROM_BYTES_MAX: usize = limits::KEY_BYTES_MAX + 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeyListCursor {
     pub(super) db: Database,
-    /// The least key that is not covered, or the start of it.
+    /// The least key that the listing has not covered, or the start of that key.
     pub(super) from: Bytes,
-    /// The hash of all of it, if `from` is only the start.
+    /// The hash of the whole key, if `from` is only its start.
     hash: Option<u64>,
 }
 

@@ -114,7 +114,7 @@ pub(super) fn list_error_to_problem(error: &RequestError, status: &LocalClusterS
     request_error_to_problem(error, RequestKind::Read, status)
 }
 
-/// Returns it with its name. A list has no cheaper way to serve `lease`.
+/// Returns a listing's consistency level with its name. `lease` is served as `linearizable`: a list has no cheaper way.
 fn parse_list_consistency(uri: &Uri) -> Result<(ReadConsistency, &'static str), Box<Problem>> {
     Ok(match kv::parse_consistency(&QueryParams::pick(uri, &[QueryParam::Consistency])?)? {
         stale @ ReadConsistency::Stale { .. } => (stale, "stale"),
@@ -164,7 +164,7 @@ fn parse_limit(text: &str) -> Result<u32, Box<Problem>> {
     })
 }
 
-/// Renders a page, up to this many bytes, or one key.
+/// Renders as many keys of a page as fit into `bytes_max`, and at least one.
 fn render_page(page: KeyListPage, cluster: ClusterId, db: Database, bytes_max: usize) -> ListAnswer {
     let (mut items, mut room) = (Vec::with_capacity(page.keys.len()), bytes_max);
     let mut upto = page.covered_up_to;

@@ -51,14 +51,14 @@ struct ResponseLabels {
 /// Process gauges that the node does not know.
 #[derive(Debug, Default)]
 pub(super) struct ProcessGauges {
-    /// How long its certificate is still valid, if it has one.
+    /// How long the node's certificate is still valid, if it has one.
     pub(super) certificate_s: Option<u64>,
     /// How long the first user's token to expire is still valid, if any expires.
     pub(super) token_s: Option<u64>,
     pub(super) memory_limit_bytes: Option<u64>,
-    /// The bytes of each part of its memory that is counted.
+    /// The bytes of each part of the process's memory that is counted.
     pub(super) memory_parts: Vec<(&'static str, u64)>,
-    /// The limits of those that have one.
+    /// The limits of the parts of memory that have a limit.
     pub(super) memory_parts_max: Vec<(&'static str, u64)>,
 }
 
@@ -93,7 +93,7 @@ impl HttpMetrics {
         self.seconds.get_or_create(&RequestLabels { route, method }).observe(took.as_secs_f64());
     }
 
-    /// Returns the node's metrics, the system's and these as one exposition.
+    /// Returns the metrics of the node, the process, the Redis ports and the HTTP port as one exposition.
     pub(super) fn render(
         &self,
         node: &str,
@@ -188,7 +188,7 @@ const OPENMETRICS: &str = "application/openmetrics-text";
 pub(in crate::http) enum MetricsFormat {
     OpenMetrics,
     Prometheus,
-    /// Valid in both.
+    /// Valid as both OpenMetrics and Prometheus text.
     Common,
 }
 

@@ -105,7 +105,7 @@ impl HttpSharedState {
         }
     }
 
-    /// Starts to sample the node's activity, to log its warnings, and to answer other nodes' questions about it.
+    /// Starts to sample the node's activity, to log its warnings, and to answer other nodes' questions about this node.
     pub(crate) fn start_monitoring(self: &Arc<Self>) -> Task<()> {
         let app = Arc::downgrade(self);
         self.node.status().set_inspection_handler(

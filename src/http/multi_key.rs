@@ -58,7 +58,7 @@ struct MultiKeyExecutionOptions {
 /// A response's budget for values.
 #[derive(Debug)]
 struct ResponseValueBudget {
-    /// Of [`VALUES_BYTES_MAX`].
+    /// The bytes that are left of [`VALUES_BYTES_MAX`].
     left: AtomicUsize,
     /// Its share of the global budget.
     reservation: ResponseReservation,

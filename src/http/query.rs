@@ -61,7 +61,7 @@ pub(super) enum QueryParam {
 pub(super) struct QueryParams<'a>(Vec<(QueryParam, Cow<'a, str>)>);
 
 impl QueryParam {
-    /// Those of every write of keys. The router reads them.
+    /// The parameters that every write of keys takes. The router reads them.
     pub(super) const MODIFIERS: [Self; 2] = [Self::Sequence, Self::Session];
 
     pub(super) fn as_str(self) -> &'static str {
@@ -108,12 +108,12 @@ impl QueryParam {
 }
 
 impl<'a> QueryParams<'a> {
-    /// Reads the query of `uri`, for a route that knows these parameters.
+    /// Parses the query of `uri`, for a route that takes the `known` parameters.
     pub(super) fn parse(uri: &'a Uri, known: &[QueryParam]) -> Result<Self, Box<Problem>> {
         Self::parse_with(uri, |name| lookup_param(name, known).map(Some))
     }
 
-    /// Reads these parameters, and leaves the others to the route.
+    /// Parses the `wanted` parameters, and leaves the others to the route.
     pub(super) fn pick(uri: &'a Uri, wanted: &[QueryParam]) -> Result<Self, Box<Problem>> {
         Self::parse_with(uri, |name| {
             let name = form_decode(name)?;
@@ -195,7 +195,7 @@ impl<'a> QueryParams<'a> {
         self.get(name).map(parse).transpose()
     }
 
-    /// Returns the database that it names, if any.
+    /// Returns the database that the query names, if any.
     pub(super) fn db(&self) -> Result<Option<Database>, Box<Problem>> {
         let Some(text) = self.get(QueryParam::Db) else { return Ok(None) };
         parse_db(text.as_bytes()).map(Some).map_err(|_invalid| {

@@ -42,7 +42,7 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING)
 
 static ROUTER: LazyLock<Router> = LazyLock::new(build_router);
 
-/// The routes that share a path of the table, one for each method. `None`: an unknown path.
+/// The routes that share a path in `ROUTES`, one for each method. `None`: an unknown path.
 #[derive(Clone, Copy, Debug)]
 struct PathRoutes(Option<&'static str>);
 
@@ -61,7 +61,7 @@ pub(super) async fn respond(
     response
 }
 
-/// Answers a node whose client has asked for a view of this one.
+/// Answers a peer whose client has asked for a view of this node.
 pub(super) async fn answer_peer(app: Option<Arc<HttpSharedState>>, target: Bytes) -> Option<Bytes> {
     let (app, uri) = (app?, Uri::from_maybe_shared(target).ok()?);
     let route = ROUTES.iter().find(|route| route.method == "GET" && route.path == uri.path())?;

@@ -119,7 +119,7 @@ pub(super) async fn show(app: &HttpSharedState, caller: &HttpConnectionContext, 
     Ok(json_response(StatusCode::OK, &LockView { holders, waiters, holder_count, waiter_count }))
 }
 
-/// Returns these parameters, and the timeout that every route here takes.
+/// Returns the `known` parameters, and the timeout that every route of this module takes.
 fn parse_query<'a>(request: &'a Request, known: &[QueryParam]) -> Result<(QueryParams<'a>, Duration), Box<Problem>> {
     if is_mutating(request.method()) {
         auth::check_origin(request.headers())?;

@@ -53,9 +53,9 @@ struct MemoryReservingRequestBody {
     read_bytes: u64,
     /// The budget of bytes and the permits to take from it, until they are taken.
     bytes: Option<(Arc<Semaphore>, u32)>,
-    /// The same for a body that may turn out to be a large value.
+    /// The budget of large values and the permits to take from it, for a body that may turn out to be a large value.
     large: Option<(Arc<Semaphore>, u32)>,
-    /// The budget of values and their count, for JSON, until they are taken.
+    /// For a JSON body, the budget of JSON values and the body's count of them, until their permits are taken.
     values: Option<(Arc<Semaphore>, JsonValueCounter)>,
     reserving: Option<BoxFuture<'static, ()>>,
     has_ended: bool,

@@ -17,7 +17,7 @@ use crate::tls::{MaybeTlsStream, TlsContext, TlsPortKind};
 
 /// Pause after running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum interval between warnings about that.
+/// Minimum interval between warnings about running out of file descriptors.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Closes the connection of a client that vanishes, as when its host loses power.
 const KEEPALIVE: TcpKeepalive =
@@ -25,7 +25,7 @@ const KEEPALIVE: TcpKeepalive =
 
 /// What is spoken on a port.
 pub(crate) trait ClientProtocolServer: Send + Sync + 'static {
-    /// Its name in messages.
+    /// The protocol's name in messages.
     const NAME: &str;
 
     fn connections(&self) -> &Arc<ConnectionTable>;
@@ -70,8 +70,8 @@ struct Acceptor<P> {
 }
 
 impl AcceptedSocket {
-    /// Sets the socket's options, and performs the TLS handshake if the client starts one. Also
-    /// returns whether it should have, and must be told so. Gives up if `cancelled` resolves.
+    /// Sets the socket's options, and performs the TLS handshake if the client starts one. Also returns whether the
+    /// client lacks required TLS, and must be told so. Gives up if `cancelled` resolves.
     pub(crate) async fn configure_and_handshake(
         mut self,
         time_max: Duration,
@@ -154,7 +154,7 @@ impl<P: ClientProtocolServer> Acceptor<P> {
         self.protocol.begin_draining();
     }
 
-    /// Serves or rejects the next connection. Cancelling the call loses none.
+    /// Serves or rejects the next connection. Cancelling the call loses no connection.
     async fn admit_next(&mut self, socket: &TcpListener) {
         let connections = Arc::clone(self.protocol.connections());
         match connections.when_full {

@@ -64,12 +64,12 @@ impl MemoryReservation {
         self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
 
-    /// Returns the bytes that it covers, not counting an overflow permit.
+    /// Returns the bytes that the reservation covers, not counting an overflow permit.
     pub(crate) fn bytes(&self) -> usize {
         SMALL_BYTES.max(self.permits() * PERMIT_BYTES)
     }
 
-    /// Whether it has an overflow permit, which covers any size.
+    /// Whether the reservation has an overflow permit, which covers any size.
     pub(crate) fn has_overflow_permit(&self) -> bool {
         self.overflow.is_some()
     }
@@ -78,12 +78,12 @@ impl MemoryReservation {
         self.permits() == 0 && self.overflow.is_none()
     }
 
-    /// Whether it holds memory that another client waits for.
+    /// Whether the reservation holds memory that another client waits for.
     pub(crate) fn holds_memory_others_wait_for(&self) -> bool {
         !self.is_empty() && 0 < self.budget.waiting.load(Relaxed)
     }
 
-    /// Resizes it to `bytes` if the pool allows; otherwise leaves it unchanged.
+    /// Resizes the reservation to `bytes` if its pool allows; otherwise leaves it unchanged.
     pub(crate) fn try_resize(&mut self, bytes: usize) -> bool {
         let (wanted, held) = (permits_for(bytes), self.permits());
         if wanted < held {
@@ -97,7 +97,7 @@ impl MemoryReservation {
         true
     }
 
-    /// Waits until it covers `bytes`, or has an overflow permit.
+    /// Waits until the reservation covers `bytes`, or has an overflow permit.
     pub(crate) async fn resize(&mut self, bytes: usize) {
         if self.try_resize(bytes) || self.overflow.is_some() {
             return;
@@ -138,7 +138,7 @@ impl SlowClientTimeBudget {
     }
 }
 
-/// Counts a waiting client for as long as it lives.
+/// Counts a waiting client for as long as the guard lives.
 struct WaiterCountGuard<'a>(&'a AtomicUsize);
 
 impl<'a> WaiterCountGuard<'a> {

@@ -41,7 +41,7 @@ const UNSET: u64 = u64::MAX;
 pub(crate) enum ConnectionLimitPolicy {
     /// Evicts the longest-idle client. If none is idle, the new one gets a spare slot, or waits.
     EvictIdle,
-    /// Sends this reply, and closes it.
+    /// Sends this reply, and closes the new connection.
     Reject(&'static [u8]),
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct ConnectionTable {
     spare: u32,
     permits: Arc<Semaphore>,
     rejected_count: AtomicU64,
-    /// Times are counted from here, in microseconds.
+    /// The table's times are counted from this instant, in microseconds.
     began: Instant,
     idle_index: Mutex<IdleConnectionIndex>,
     /// Bytes of large responses, unsent or being built.
@@ -74,14 +74,14 @@ struct IdleConnectionIndex {
 #[derive(Debug)]
 pub(crate) struct ConnectionTableEntry {
     pub(crate) address: IpAddr,
-    /// It has a spare slot, good for one probe or operator request.
+    /// The connection has a spare slot, good for one probe or operator request.
     pub(crate) is_spare: bool,
     table: Arc<ConnectionTable>,
     number: u64,
     connected_at: u64,
     idle_since: AtomicU64,
     indexed_at: AtomicU64,
-    /// When it last took a piece of a large response, and that response's size.
+    /// When the client last took a piece of a large response, whose size is `response_bytes`.
     sending_since: AtomicU64,
     response_bytes: AtomicUsize,
     is_cut: AtomicBool,
@@ -96,7 +96,7 @@ pub(crate) struct ConnectionSlot {
 }
 
 impl ConnectionTable {
-    /// Sizes it for memory and for the file descriptors that its connections may use, if limited.
+    /// Sizes the table for `memory` and for the file descriptors that its connections may use, if limited.
     pub(crate) fn new(files: Option<u64>, memory: &ClientMemoryPools, when_full: ConnectionLimitPolicy) -> Arc<Self> {
         let spare = if when_full == ConnectionLimitPolicy::EvictIdle { SPARE_CONNECTIONS } else { 0 };
         let files = files.and_then(|files| u32::try_from(files).ok()).unwrap_or(u32::MAX);
@@ -251,7 +251,7 @@ impl ConnectionTableEntry {
         self.idle_since.load(Relaxed) != UNSET
     }
 
-    /// Whether it has never sent a request.
+    /// Whether the client has never sent a request.
     pub(crate) fn has_had_no_request(&self) -> bool {
         self.idle_since.load(Relaxed) == self.connected_at
     }
@@ -283,7 +283,7 @@ impl ConnectionTableEntry {
         self.evicted.notified().await;
     }
 
-    /// Whether it must be closed at once, even mid-response.
+    /// Whether the connection must be closed at once, even mid-response.
     pub(crate) fn is_aborted(&self) -> bool {
         self.is_cut.load(Relaxed)
     }

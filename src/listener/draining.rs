@@ -19,11 +19,11 @@ use super::socket::SharedSocketReadHalf;
 pub(crate) enum ShutdownPhase {
     #[default]
     Serving,
-    /// It takes no more connections.
+    /// The listener takes no more connections.
     Refusing,
     /// Each response is the last of its connection.
     Draining,
-    /// It takes no more requests, and closes what is idle.
+    /// The listener takes no more requests, and closes idle connections.
     Closing,
 }
 
@@ -52,7 +52,7 @@ impl DrainSignal {
         self.wait_for_end().await;
     }
 
-    /// Does the same, and says which it was.
+    /// Waits until the listener drains or the client half-closes, and says which happened.
     pub(crate) async fn wait_for_end(&mut self) -> WaitEnd {
         let client_ended = async {
             match &self.reader {

@@ -21,7 +21,7 @@ use crate::memory::ClientMemoryPools;
 /// Large responses get 1/N of `memory_limit`, and room for the largest one in any case.
 const MEMORY_LIMIT_DIVISOR: u64 = 8;
 const BUDGET_BYTES_MIN: usize = 16 << 20;
-/// Beyond this, multi-key responses carry only one value.
+/// Once large responses hold this many bytes, a multi-key response carries only one value.
 const MULTI_KEY_BYTES_MAX: usize = 128 << 20;
 /// Pause between checks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -96,12 +96,12 @@ impl ResponseReservation {
         u32::try_from(self.bytes.load(Relaxed)).expect("a few MiB")
     }
 
-    /// Whether it is empty, and the budget has room for one response of this size.
+    /// Whether the reservation is empty, and the budget has room for one response of `bytes`.
     pub(crate) fn has_room_for_only(&self, bytes: usize) -> bool {
         self.bytes.load(Relaxed) == 0 && self.budget.has_capacity_for(bytes)
     }
 
-    /// Reserves memory for a value. The first always succeeds.
+    /// Reserves memory for a value. Reserving for a response's first value always succeeds.
     pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
         let is_first = self.bytes.load(Relaxed) == 0;
         let bytes_max = MULTI_KEY_BYTES_MAX.min(self.budget.bytes_max);

@@ -122,7 +122,7 @@ impl SharedSocketReadHalf {
         Self(Arc::new(Mutex::new(stream)))
     }
 
-    /// Waits until the client half-closes or disconnects. Unread input hides that.
+    /// Waits until the client half-closes or disconnects. Unread input hides both.
     pub(crate) async fn wait_for_eof(&self) {
         poll_fn(|context| {
             match ready!(self.0.lock().poll_has_data_before_eof(context)) {

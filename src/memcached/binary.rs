@@ -17,7 +17,7 @@ use crate::resp::ReplyBuffer;
 pub(super) const REQUEST_MAGIC: u8 = 0x80;
 const RESPONSE_MAGIC: u8 = 0x81;
 const HEADER_BYTES: usize = 24;
-/// As the expiry of a counter: do not create it.
+/// As the expiry of an increment or decrement, this means that a missing counter is not created.
 const NO_CREATION: u32 = u32::MAX;
 const INVALID: MemcachedError = MemcachedError::Invalid("Invalid arguments");
 
@@ -136,7 +136,7 @@ struct Packet<'a> {
     value_bytes: usize,
 }
 
-/// Appends a response up to the value of an item. Returns whether that follows.
+/// Appends a response up to the value of an item. Returns whether the value follows.
 pub(super) fn render(
     request: &MemcachedRequest,
     (opcode, opaque): (u8, u32),

@@ -28,7 +28,7 @@ use crate::resp::{
     yield_if_batch_is_full,
 };
 
-/// The permissions of the Redis commands that do the same.
+/// A memcached command needs the permission of the Redis command that does the same.
 const FLUSH: CommandPermission = CommandPermission::new("FLUSHDB", AclCategory::Keyspace, RequiredAccess::Write);
 const READ_STATS: CommandPermission = CommandPermission::new("INFO", AclCategory::Connection, RequiredAccess::Login);
 const RESET_STATS: CommandPermission = CommandPermission::new("CONFIG", AclCategory::Admin, RequiredAccess::Admin);
@@ -43,7 +43,7 @@ struct MemcachedSession {
     pipeline: CommandPipeline,
     /// The requests still to be responded to. Those without a response get the next reply of the pipeline.
     unanswered: VecDeque<(Box<MemcachedRequest>, Option<Response>)>,
-    /// The keys of those that may take a second step. A write of one waits, so that it comes after both.
+    /// The keys of unanswered requests that may recache in a second step. A write of such a key waits for both.
     recaching_keys: Vec<Bytes>,
     /// Whether an error has taken the place of the rest of a `get`.
     is_get_failed: bool,
@@ -114,7 +114,7 @@ impl MemcachedSession {
         self.pipeline.recycle();
     }
 
-    /// Queues a request about an item. Any other runs after those before it.
+    /// Queues a request about an item. Any other request runs after the requests before it.
     async fn submit(
         &mut self,
         mut request: Box<MemcachedRequest>,
@@ -248,7 +248,7 @@ impl MemcachedSession {
         }
     }
 
-    /// Appends a response, with as much of its value as it has. Returns what follows the value, if that is sent.
+    /// Appends a response, with as much of its value as it has. Returns what follows the value, if the value is sent.
     fn begin_response(
         &mut self,
         request: &MemcachedRequest,
@@ -403,7 +403,7 @@ impl MemcachedSession {
         flushed
     }
 
-    /// As in memcached, this takes the place of a delayed flush.
+    /// Flushes at once and, as in memcached, cancels a delayed flush.
     async fn flush_now(&self) -> Result<(), Failure> {
         let (port, node) = (&self.port, &self.port.node);
         let replaced = node.keys().scheduled_flush(port.deadline()).await;
@@ -417,7 +417,7 @@ impl MemcachedSession {
     }
 }
 
-/// Appends a response up to its value. Returns what follows that, if the value is to be sent.
+/// Appends a response up to its value. Returns what follows the value, if the value is to be sent.
 fn render(request: &MemcachedRequest, response: &Response, out: &mut ReplyBuffer) -> Option<&'static [u8]> {
     match &request.format {
         Format::Text => text::render(request, response, out),

@@ -19,7 +19,7 @@ use crate::resp::ReplyBuffer;
 const OPAQUE_BYTES_MAX: usize = 32;
 const BAD_TOKEN: MemcachedError = MemcachedError::Invalid("bad token in command line format");
 
-/// Returns the command of this name, if it is one of this protocol.
+/// Returns the command of this name, if the meta protocol has one.
 pub(super) fn command_by_name(name: &[u8]) -> Option<Command> {
     Some(match name {
         b"mg" => Command::Get,
@@ -32,7 +32,7 @@ pub(super) fn command_by_name(name: &[u8]) -> Option<Command> {
     })
 }
 
-/// Parses what follows the name.
+/// Parses what follows a command's name on its line.
 pub(super) fn parse(command: Command, mut rest: Bytes) -> RequestHead {
     let key = take_word(&mut rest).unwrap_or_default();
     let has_value = matches!(command, Command::Store(_));
@@ -113,7 +113,7 @@ fn parse_mode(command: Command, mode: &[u8]) -> Result<Command, MemcachedError> 
     })
 }
 
-/// Appends a response up to its value. Returns whether that follows.
+/// Appends a response up to its value. Returns whether the value follows.
 pub(super) fn render(request: &MemcachedRequest, flags: &[u8], response: &Response, out: &mut ReplyBuffer) -> bool {
     let is_read = matches!(request.command, Command::Get | Command::Describe);
     let has_flag = |flag: &[u8]| words(flags).any(|word| word == flag);

@@ -69,7 +69,7 @@ impl MemcachedParser {
         }
     }
 
-    /// Expects a request's value. Returns the request if that is to be discarded.
+    /// Expects a request's value. Returns the request if the value is to be discarded.
     fn expect_value(&mut self, mut request: MemcachedRequest, bytes: usize) -> Option<MemcachedRequest> {
         let with_end = bytes + self.value_end().len();
         if request.error.is_none() {
@@ -92,7 +92,7 @@ impl MemcachedParser {
         Ok(request)
     }
 
-    /// Expects some keys of a `get`. Returns its error instead, if it has one: then only its end matters.
+    /// Expects some keys of a `get`. Returns the request instead if it has an error: then only its line's end matters.
     fn expect_keys(&mut self, request: MemcachedRequest, keys: Bytes, ends_line: bool) -> Option<MemcachedRequest> {
         let is_long = words(&keys).any(|key| KEY_BYTES_MAX < key.len());
         let error = request.error.clone().or(is_long.then_some(BAD_FORMAT));
@@ -191,7 +191,7 @@ impl RequestParser for MemcachedParser {
     }
 }
 
-/// Takes a line without its end, or the first whole words of a long one. Says which.
+/// Takes a line without its end, or the first whole words of a long line. Says whether the line has ended.
 fn take_line(input: &mut BytesMut) -> Result<Option<(Bytes, bool)>, FatalRequest> {
     let start = &input[..input.len().min(LINE_BYTES_MAX)];
     if let Some(end) = start.iter().position(|byte| *byte == b'\n') {

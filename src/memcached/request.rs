@@ -13,18 +13,18 @@ use steadfast_state::commands::string::memcached::{
 use super::response::{MemcachedError, MemcachedResponse};
 
 pub(super) const KEY_BYTES_MAX: usize = 250;
-/// A longer expiry is a Unix time.
+/// The longest expiry that counts as seconds from now. A longer one is a Unix time.
 const RELATIVE_EXPIRY_S_MAX: i64 = 30 * 24 * 3600;
 /// A Unix time that has passed.
 const PAST_S: i64 = 1;
 
-/// Only the fields that its command takes are set.
+/// A parsed request. Only the fields that its command takes are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an option of its own")]
 pub(super) struct MemcachedRequest {
     pub(super) command: MemcachedCommand,
     pub(super) format: Format,
-    /// Why it does not run.
+    /// Why the request does not run.
     pub(super) error: Option<MemcachedError>,
     /// `noreply`, or a quiet mode. Each protocol has its own rule for what is left out.
     pub(super) is_quiet: bool,
@@ -48,11 +48,11 @@ pub(super) struct MemcachedRequest {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum MemcachedCommand {
-    /// With an expiry, it touches the item too.
+    /// With an expiry, the read touches the item too.
     Get,
     Touch,
     Store(StoreMode),
-    /// A `set` of a value over the limit. It deletes the old one, which its client means to be gone.
+    /// A `set` of a value over the limit. It deletes the old value, which its client means to be gone.
     StoreTooLarge,
     Delete,
     Increment,
@@ -60,13 +60,13 @@ pub(super) enum MemcachedCommand {
     /// The meta protocol's `me`.
     Describe,
     Flush,
-    /// Its key names the group.
+    /// The request's key names the group of statistics.
     Stats,
     Version,
     /// `verbosity` and `cache_memlimit`, which have no effect: a node has its own settings.
     Tune,
     ListMechanisms,
-    /// Its key names the SASL mechanism.
+    /// The request's key names the SASL mechanism.
     Authenticate,
     #[default]
     Noop,
@@ -104,11 +104,11 @@ pub(super) struct Expiry(pub(super) i64);
 #[derive(Debug)]
 pub(super) enum RequestHead {
     Whole(MemcachedRequest),
-    /// A value of so many bytes.
+    /// A value of so many bytes follows the request.
     BeforeValue(MemcachedRequest, usize),
-    /// It is to be repeated for each of these keys, and for the rest of their line.
+    /// The request is to be repeated for each of these keys, and for the rest of their line.
     BeforeKeys(MemcachedRequest, Bytes),
-    /// It has an error that leaves open where it ends. Parsing on could take a value for commands.
+    /// The request has an error that leaves open where it ends. Parsing on could take a value for commands.
     Fatal(MemcachedRequest),
 }
 
@@ -123,7 +123,7 @@ impl MemcachedRequest {
         Self { error: Some(error), ..self }
     }
 
-    /// Refuses it for the size of its value.
+    /// Refuses the request for the size of its value.
     pub(super) fn refuse_value(&mut self) {
         if self.command == MemcachedCommand::Store(StoreMode::Set) {
             (self.command, self.marks_stale) = (MemcachedCommand::StoreTooLarge, false);
@@ -132,12 +132,12 @@ impl MemcachedRequest {
         }
     }
 
-    /// Whether it may take [a second step](Self::recache_call).
+    /// Whether the request may take [a second step](Self::recache_call).
     pub(super) fn may_recache(&self) -> bool {
         self.command == MemcachedCommand::Get && matches!(self.format, Format::Meta { .. })
     }
 
-    /// Returns its call, if it is about an item, and moves the value there.
+    /// Returns the request's call, if the request is about an item, and moves the value into the call.
     pub(super) fn take_call(&mut self) -> Option<OperationCall> {
         use MemcachedCommand as Command;
         let mut args = CallArgs(Vec::with_capacity(if self.command == Command::Get { 1 } else { 6 }));
@@ -183,7 +183,7 @@ impl MemcachedRequest {
         Some((operation, args.0))
     }
 
-    /// Returns the operation, and the expiry of a new item. Without one, that gets the default of its namespace.
+    /// Returns the operation, and the expiry of a new item. Without an expiry, the item gets its namespace's default.
     fn push_store_args(&mut self, mode: StoreMode, args: &mut CallArgs) -> (&'static CommandSpec, Option<Expiry>) {
         args.0.push(std::mem::take(&mut self.value));
         args.number("FLAGS", Some(self.flags).filter(|flags| *flags != 0));
@@ -227,13 +227,13 @@ impl Expiry {
         parse_number::<i64>(word).map(|seconds| Self(seconds.min(1 << 48)))
     }
 
-    /// Returns it as the nearest time that a lease can last.
+    /// Returns the expiry as the nearest duration that a lease can last.
     pub(super) fn lease_ms(self, now_ms: u64) -> u64 {
         let ms = if self.0 == 0 { u64::MAX } else { self.ms_after(now_ms) };
         ms.clamp(1, limits::LEASE_MS_MAX)
     }
 
-    /// Returns how long after `now_ms` it is: 0 if it has passed, or is 0 itself.
+    /// Returns how long after `now_ms` the expiry is: 0 if it has passed, or is 0 itself.
     pub(super) fn ms_after(self, now_ms: u64) -> u64 {
         match self.0 {
             ..=0 => 0,

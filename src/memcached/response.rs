@@ -5,16 +5,16 @@ use steadfast_state::commands::string::memcached::{Item, ItemOutcome};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
-/// The release of memcached whose replies these are. Clients choose their commands by it.
+/// The release of memcached whose replies the port gives. Clients choose their commands by it.
 pub(super) const MEMCACHED_VERSION: &str = "1.6.18";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum MemcachedResponse {
     Found {
-        /// Its value may be left out, to be streamed.
+        /// The item's value may be left out, to be streamed.
         item: Item,
         value_bytes: usize,
-        /// Whether this client is the one to replace it.
+        /// Whether this client is the one to replace the item.
         has_won: bool,
     },
     Stored(Revision),
@@ -72,7 +72,7 @@ impl MemcachedError {
         }
     }
 
-    /// Returns its line in the text and meta protocols. Clients match on memcached's wording.
+    /// Returns the error's line in the text and meta protocols. Clients match on memcached's wording.
     pub(super) fn to_line(&self) -> String {
         let (kind, message) = match self {
             Self::UnknownCommand => return "ERROR\r\n".to_owned(),

@@ -18,7 +18,7 @@ use crate::resp::ReplyBuffer;
 const BAD_EXPIRY: MemcachedError = MemcachedError::Invalid("invalid exptime argument");
 const BAD_DELTA: MemcachedError = MemcachedError::Invalid("invalid numeric delta argument");
 const BAD_DELETE: MemcachedError = MemcachedError::Invalid("bad command line format.  Usage: delete <key> [noreply]");
-/// More than any command but `get` has.
+/// More arguments than any command but `get` has.
 const ARGS_MAX: usize = 8;
 
 /// Parses a line, given as its first word and the rest.
@@ -113,7 +113,7 @@ fn parse_args(request: &mut MemcachedRequest, args: &[&[u8]]) -> Result<(), Memc
     if KEY_BYTES_MAX < request.key.len() { Err(BAD_FORMAT) } else { Ok(()) }
 }
 
-/// Appends a response up to its value. Returns what follows that, if it is to be sent.
+/// Appends a response up to its value. Returns what follows the value, if the value is to be sent.
 pub(super) fn render(request: &MemcachedRequest, response: &Response, out: &mut ReplyBuffer) -> Option<&'static [u8]> {
     let line = match (response, request.command) {
         _ if request.is_quiet => return None,

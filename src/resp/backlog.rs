@@ -28,9 +28,9 @@ const FULL_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct ReadAheadStream<S> {
     stream: S,
-    /// A client that has not logged in gets no memory.
+    /// Whether input may be buffered: a client that has not logged in gets no memory.
     pub(crate) is_allowed: bool,
-    /// All but the first and the last are about full.
+    /// The buffered input. All chunks but the first and the last are about full.
     chunks: VecDeque<VecDeque<u8>>,
     memory: MemoryReservation,
     /// Bytes buffered since the connection last asked: a client that is sending has not stalled.
@@ -58,7 +58,7 @@ impl<S> ReadAheadStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> ReadAheadStream<S> {
-    /// Passes on the result of a write, and reads while there is none.
+    /// Passes on the result of a write, and reads input while the write is pending.
     fn read_if_pending<T>(&mut self, written: Poll<T>, context: &mut Context<'_>) -> Poll<T> {
         if written.is_ready() {
             (self.delay, self.full_since) = (None, None);
@@ -72,7 +72,7 @@ impl<S: AsyncRead + Unpin> ReadAheadStream<S> {
         written
     }
 
-    /// Returns whether it read something. The connection polls a stuck write regularly, so nothing wakes it for memory.
+    /// Returns whether any input was read. The connection polls a stuck write regularly, so needs no waking for memory.
     fn read_once(&mut self, context: &mut Context<'_>) -> bool {
         if self.has_overflowed || self.memory.try_resize((self.chunks.len() + 1) * READ_BYTES) {
             self.full_since = None;

@@ -29,16 +29,16 @@ pub(super) struct PipelinedCall {
     pub(super) slot: Slot,
     pub(super) writes: bool,
     pub(super) call: RedisCall,
-    /// Further calls, if it has too many keys for one. They are atomic with the first.
+    /// Further calls, if the command has too many keys for one call. They are atomic with `call`.
     pub(super) overflow: Vec<RedisCall>,
-    /// If it is a part of a [split](super::split) command, the position of the first part.
+    /// If the call is a part of a [split](super::split) command, the position of the first part.
     pub(super) part_of: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RespShardBatchExecutor<'a> {
     pub(crate) client: &'a RedisClientInfo,
-    /// The node, acting for its user.
+    /// The node, acting for the client's user.
     pub(crate) node: &'a Node,
     pub(crate) consistency: ReadConsistency,
     pub(crate) tracking: Option<&'a ActiveTracking>,
@@ -47,11 +47,11 @@ pub(crate) struct RespShardBatchExecutor<'a> {
 /// Commands for one shard, in order.
 #[derive(Debug)]
 pub(super) struct ShardBatch {
-    /// `None`: the slot map is not known yet. Shard 0: they are for several shards, and run as if on one.
+    /// `None`: the slot map is not known yet. Shard 0: the commands are for several shards, and run as if on one.
     pub(super) shard: Option<ShardId>,
     pub(super) commands: Vec<PipelinedCall>,
     bytes: usize,
-    /// Whether it has rejected a command, and so rejects all later ones.
+    /// Whether the batch has rejected a command, and so rejects all later ones.
     is_closed: bool,
 }
 
@@ -59,13 +59,13 @@ pub(super) struct ShardBatch {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteBatchLimits {
     pub(super) commands_max: usize,
-    /// Whether reads may go between its writes. They must not while an exceeded limit cannot undo the batch.
+    /// Whether reads may go between a batch's writes. They must not while an exceeded limit cannot undo the batch.
     pub(super) takes_reads: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum ShardBatchOutcome {
-    /// The outputs of its commands; for reads, of as many as fitted.
+    /// The replies to the batch's commands; for reads, to as many as fitted.
     Replies(Vec<RedisReply>),
     /// Nothing was applied, but batches of up to this many of its commands may succeed.
     TooLarge(usize),
@@ -78,7 +78,7 @@ impl PipelinedCall {
         Self { position, slot, writes: call.is_write(), call, overflow: Vec::new(), part_of: None }
     }
 
-    /// Returns its call, with the arguments of the further ones.
+    /// Returns `call`, with the arguments of the `overflow` calls appended.
     pub(super) fn into_call(mut self) -> RedisCall {
         self.call.args.extend(self.overflow.into_iter().flat_map(|call| call.args));
         self.call
@@ -94,7 +94,7 @@ impl ShardBatch {
         Self::with_commands(shard, Vec::new())
     }
 
-    /// Returns a batch that gets no further commands, unless it has none yet.
+    /// Returns a batch that takes no further commands, unless `commands` is empty.
     pub(super) fn with_commands(shard: Option<ShardId>, commands: Vec<PipelinedCall>) -> Self {
         Self { shard, is_closed: !commands.is_empty(), commands, bytes: 0 }
     }
@@ -134,13 +134,13 @@ impl ShardBatch {
             && next.overflow.is_empty()
     }
 
-    /// Removes the reads after its last write: they need not be logged.
+    /// Removes the reads after the batch's last write: they need not be logged.
     pub(super) fn take_trailing_reads(&mut self) -> Vec<PipelinedCall> {
         let last_write = self.commands.iter().rposition(|command| command.writes);
         last_write.map_or_else(Vec::new, |at| self.commands.split_off(at + 1))
     }
 
-    /// `calls` is an empty list to use meanwhile.
+    /// `calls` is an empty list that holds the batch's calls while they run.
     pub(super) async fn execute(
         &mut self,
         port: &RedisPortState,

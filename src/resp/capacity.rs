@@ -43,7 +43,7 @@ pub(super) struct RedisPortMemoryBudgets {
     backlog: Arc<ClientMemoryBudget>,
     parked: Arc<ClientMemoryBudget>,
     in_flight: Option<Arc<ClientMemoryBudget>>,
-    /// Bytes of replies over budget that cannot be dropped, because their commands were applied. The node has it too.
+    /// Bytes of replies over budget that cannot be dropped, as their commands were applied. The node shares the count.
     overdraft_bytes: Arc<AtomicUsize>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct ConnectionMemory {
     command_bytes: usize,
     /// Bytes of an open transaction that could not be parked, and count as commands meanwhile.
     unparked_bytes: usize,
-    /// Takes the place of `commands` while one of them blocks.
+    /// Takes the place of the `commands` reservation while a command blocks.
     blocked: MemoryReservation,
     replies: MemoryReservation,
     overdraft_bytes: usize,
@@ -127,7 +127,7 @@ impl ConnectionMemory {
         self.command_bytes += bytes;
     }
 
-    /// Whether all its commands are covered, and `bytes` more.
+    /// Whether the input reservation covers all of the connection's commands, and `bytes` more.
     pub(crate) fn input_reservation_has_room_for(&self, bytes: usize) -> bool {
         self.commands.has_overflow_permit() || self.unparked_bytes + self.command_bytes + bytes <= self.commands.bytes()
     }
@@ -173,8 +173,8 @@ impl ConnectionMemory {
         resize_reservation(&mut self.replies, bytes.min(CLIENT_REPLIES_BYTES_MAX), &self.client).await
     }
 
-    /// Waits until writes with replies of up to `reply_bytes_max` may be sent. The reservation must be dropped once
-    /// these are counted, and before anything waits for the client.
+    /// Waits until writes with replies of up to `reply_bytes_max` may be sent. The reservation must be dropped once the
+    /// replies are counted, and before anything waits for the client.
     pub(super) async fn reserve_in_flight_reply_bytes(
         &self,
         reply_bytes_max: impl FnOnce() -> usize,
@@ -204,7 +204,7 @@ impl ConnectionMemory {
         self.commands.is_empty() && self.replies.is_empty() && self.overdraft_bytes == 0
     }
 
-    /// Whether another client waits for memory that this one holds.
+    /// Whether another client waits for memory that this client holds.
     pub(super) fn holds_memory_others_wait_for(&self) -> bool {
         let delays_writes = 0 < self.overdraft_bytes && self.is_shared_reply_pool_overdrawn();
         self.commands.holds_memory_others_wait_for() || self.replies.holds_memory_others_wait_for() || delays_writes

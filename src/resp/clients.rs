@@ -34,16 +34,16 @@ type ClientFilter = Box<dyn Fn(&RedisClientInfo) -> bool>;
 
 #[derive(Debug)]
 pub(crate) struct RedisClientRegistry {
-    /// Times are counted from here, in milliseconds.
+    /// The clients' times are counted from this instant, in milliseconds.
     began: Instant,
-    /// By number.
+    /// The connected clients, by connection number.
     connected: Mutex<BTreeMap<u64, Arc<RedisClientInfo>>>,
     accepted: AtomicU64,
 }
 
 #[derive(Debug)]
 pub(crate) struct RedisClientInfo {
-    /// The last part of its [id](super::client_id). The others are known only once the node is in a cluster.
+    /// The last part of the client's [id](super::client_id). The other parts are known once the node is in a cluster.
     pub(super) number: u64,
     address: SocketAddr,
     local: SocketAddr,
@@ -68,10 +68,10 @@ pub(crate) struct RedisClientDetails {
     pub(super) db: Database,
     pub(super) command: &'static str,
     pub(super) allows_stale_reads: bool,
-    /// How many channels, patterns and shard channels it listens to.
+    /// How many channels, patterns and shard channels the client listens to.
     pub(super) subscriptions: [usize; 3],
     pub(super) block_state: ClientBlockState,
-    /// Set while it tracks keys: the client that gets the invalidations, or 0 for itself.
+    /// Set while the client tracks keys: the id of the client that gets the invalidations, or 0 for itself.
     pub(super) tracking_redirect: Option<u64>,
 }
 
@@ -135,12 +135,12 @@ impl RedisClientRegistry {
         self.close_gracefully(|_| true);
     }
 
-    /// Does the same for the clients that are subscribed or blocked, and so would never notice a lost majority.
+    /// Gracefully closes the clients that are subscribed or blocked, and so would never notice a lost majority.
     pub(super) fn close_waiting(&self) {
         self.close_gracefully(|client| client.lock_details().is_waiting());
     }
 
-    /// Does the same for all but those that read stale data or watch the node itself.
+    /// Gracefully closes all clients but those that read stale data or watch the node itself.
     pub(super) fn close_users_of_majority(&self) {
         let now = self.now_ms();
         self.close_gracefully(|client| {
@@ -214,7 +214,7 @@ impl RedisClientRegistry {
         report_reply(&line)
     }
 
-    /// Runs the `CLIENT KILL` of the client with the id `caller`, and returns how many it has closed.
+    /// Runs the `CLIENT KILL` of the client with the id `caller`, and returns how many clients it has closed.
     pub(super) fn kill(&self, args: &[Bytes], ids: ClientIdRange, caller: u64) -> Result<u64, Failure> {
         if args.is_empty() {
             return Err(subcommand_arity_error("CLIENT", b"KILL"));
@@ -270,7 +270,7 @@ impl RedisClientRegistry {
         Ok(meant.map(|client| client.abort()).count() as u64)
     }
 
-    /// Runs `CLIENT UNBLOCK`, and returns whether that client was waiting here.
+    /// Runs `CLIENT UNBLOCK`, and returns whether the named client was blocked on this port.
     pub(super) fn unblock(&self, args: &[Bytes], ids: ClientIdRange) -> Result<bool, Failure> {
         let (of, reply) = match args {
             [of] => (of, RedisReply::Nil),
@@ -312,19 +312,19 @@ impl RedisClientInfo {
         if self.lock_details().subscriptions == [0; 3] { "normal" } else { "pubsub" }
     }
 
-    /// Closes its connection, even if it is waiting.
+    /// Closes the client's connection, even if it is waiting.
     pub(super) fn abort(&self) {
         self.is_aborted.store(true, Relaxed);
         self.wakeup.notify_one();
     }
 
-    /// Closes its connection once its pending replies are sent.
+    /// Closes the client's connection once its pending replies are sent.
     pub(super) fn close_gracefully(&self) {
         self.must_close.store(true, Relaxed);
         self.wakeup.notify_one();
     }
 
-    /// Tells it that an invalidation has not reached the client with this id. RESP2 has no message for that.
+    /// Tells this client that an invalidation has not reached client `id`. A RESP2 client is closed instead.
     pub(super) fn report_broken_redirect(&self, id: u64) {
         if self.lock_details().protocol == 3 {
             self.invalidations.add_broken_redirect(id);
@@ -337,19 +337,19 @@ impl RedisClientInfo {
         self.is_aborted.load(Relaxed)
     }
 
-    /// Whether its connection must close after the reply.
+    /// Whether the client's connection must close after the reply.
     pub(super) fn must_close(&self) -> bool {
         self.must_close.load(Relaxed)
     }
 
-    /// Waits until its connection must close while idle.
+    /// Waits until the client's connection must close while idle.
     pub(super) async fn wait_for_close(&self) {
         while !self.is_aborted() && !self.must_close() {
             self.wakeup.notified().await;
         }
     }
 
-    /// Waits until its connection must close mid-request.
+    /// Waits until the client's connection must close mid-request.
     pub(super) async fn wait_for_abort(&self) {
         while !self.is_aborted() {
             self.wakeup.notified().await;
@@ -360,7 +360,7 @@ impl RedisClientInfo {
         self.lock_details().block_state = ClientBlockState::Blocked;
     }
 
-    /// Marks it as no longer blocked. Returns the reply, if another client unblocked it.
+    /// Marks the client as no longer blocked. Returns the reply, if another client unblocked it.
     pub(super) fn clear_blocked(&self) -> Option<RedisReply> {
         match std::mem::replace(&mut self.lock_details().block_state, ClientBlockState::NotBlocked) {
             ClientBlockState::Unblocked(reply) => Some(reply),
@@ -368,7 +368,7 @@ impl RedisClientInfo {
         }
     }
 
-    /// Waits until it is unblocked. Fails if its connection must close.
+    /// Waits until the client is unblocked. Fails if its connection must close.
     pub(super) async fn wait_for_unblock(&self) -> Result<(), RedisClientDisconnected> {
         loop {
             if self.is_aborted() || self.must_close() {

@@ -36,18 +36,18 @@ pub(super) struct ConnectionCommandSpec {
     pub(super) arity: RangeInclusive<usize>,
     pub(super) access: (AclCategory, RequiredAccess),
     pub(super) flags: &'static [ConnectionCommandFlag],
-    /// It runs unless the first argument is one of `subcommands`.
+    /// The handler that runs unless the first argument is one of `subcommands`.
     pub(super) handler: ConnectionCommandHandler,
     pub(super) subcommands: &'static [RedisSubcommandSpec],
     /// The arguments that cluster clients route by: keys and shard channels.
     pub(super) keys: KeySpec,
-    /// The memory to reserve for its reply; 0 if that is short.
+    /// The memory to reserve for the command's reply; 0 if the reply is short.
     pub(super) with_reply_size_bound: fn(&RedisSession) -> usize,
-    /// What it answers instead in RESP2's subscriber mode.
+    /// What the command answers instead in RESP2's subscriber mode.
     pub(super) with_subscribed_mode_reply: Option<fn(&[Bytes]) -> RedisReply>,
 }
 
-/// Its name, how many arguments follow that, its flags and its handler.
+/// A subcommand's name, how many arguments follow the name, its flags and its handler.
 #[derive(Debug)]
 pub(super) struct RedisSubcommandSpec(
     pub(super) &'static str,
@@ -58,30 +58,30 @@ pub(super) struct RedisSubcommandSpec(
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionCommandFlag {
-    /// It runs in subscriber mode too.
+    /// The command runs in subscriber mode too.
     AllowedWhileSubscribed,
-    /// It runs at once inside `MULTI`.
+    /// The command runs at once inside `MULTI`.
     ImmediateInMulti,
-    /// Inside `MULTI` it is queued to run after the operations: it neither changes nor returns keys. A command with
-    /// neither flag cannot be part of a transaction.
+    /// Inside `MULTI` the command is queued to run after the operations: it neither changes nor returns keys. A command
+    /// with neither this flag nor `ImmediateInMulti` cannot be part of a transaction.
     DeferredInMulti,
-    /// It runs a transaction: it may write, and its nil is a missing array.
+    /// The command runs a transaction: it may write, and its nil is a missing array.
     RunsTransaction,
-    /// It sends a message to the channel that is its first argument.
+    /// The command sends a message to the channel that is its first argument.
     Publishes,
-    /// It changes replicated state, so a pipeline with it must not be sent again blindly.
+    /// The command changes replicated state, so a pipeline with it must not be sent again blindly.
     Changes,
-    /// It does not run, but says how the open transaction does.
+    /// The command does not run, but says how the open transaction runs.
     ModifiesTransaction,
-    /// Its arguments are keys that guard the next transaction.
+    /// The command's arguments are keys that guard the next transaction.
     Watches,
-    /// It leaves out of its reply what the caller may not see, so it needs no right to all keys.
+    /// The command leaves out of its reply what the caller may not see, so it needs no right to all keys.
     FiltersByRights,
     /// Too many arguments are a syntax error.
     ExtraIsSyntaxError,
     /// This subcommand is for administrators.
     Admin,
-    /// If it starts with these words, the audit log records it under them.
+    /// If the command starts with these words, the audit log records it under them.
     Audit(&'static str),
 }
 
@@ -91,9 +91,9 @@ pub(super) type RespHandlerResult = Result<RedisReply, Failure>;
 pub(super) enum ConnectionCommandHandler {
     Immediate(fn(ConnectionCommandContext<'_>) -> RespHandlerResult),
     Async(fn(ConnectionCommandContext<'_>) -> BoxFuture<'_, RespHandlerResult>),
-    /// It replies once for each name, so it writes to the socket itself.
+    /// The command replies once for each name, so it writes to the socket itself.
     Subscription(SubscriptionCommand),
-    /// It must learn when its client leaves, so it runs [beside a read](super::attended) of the socket.
+    /// The command must learn when its client leaves, so it runs [beside a read](super::attended) of the socket.
     Attended(AttendedHandler),
 }
 
@@ -117,7 +117,7 @@ pub(super) fn is_keyword(arg: &[u8], name: &str) -> bool {
     arg.eq_ignore_ascii_case(name.as_bytes())
 }
 
-/// Begins a declaration.
+/// Begins the declaration of a connection command.
 pub(super) const fn declare_command(
     name: &'static str,
     arity: RangeInclusive<usize>,
@@ -165,12 +165,12 @@ impl ConnectionCommandSpec {
         self.flags.contains(&flag)
     }
 
-    /// Whether these are as many words as it takes, its name included.
+    /// Whether `args` are as many words as the command takes, its name included.
     pub(super) fn accepts_arg_count(&self, args: &[Bytes]) -> bool {
         self.arity.contains(&(args.len() - 1))
     }
 
-    /// Returns the alternatives that its synopsis begins with.
+    /// Returns the alternatives that the command's synopsis begins with.
     pub(super) fn subcommand_names(&self) -> impl Iterator<Item = &'static str> {
         self.synopsis.trim_start_matches('[').split(' ').next().unwrap_or_default().split('|')
     }
@@ -179,12 +179,12 @@ impl ConnectionCommandSpec {
         self.subcommands.iter().find(|it| is_keyword(name, it.0))
     }
 
-    /// Whether its permission differs by subcommand, and it has none of this name.
+    /// Whether the command's permission differs by subcommand, and it has no subcommand of this name.
     pub(super) fn is_unknown_admin_subcommand(&self, name: &[u8]) -> bool {
         self.subcommands.iter().any(RedisSubcommandSpec::is_for_admins) && self.subcommand(name).is_none()
     }
 
-    /// Returns the permission needed with this first argument; if that is empty, the minimum one.
+    /// Returns the permission that the command needs with the argument `first`; if `first` is empty, the minimum one.
     pub(super) fn permission(&self, first: &[u8]) -> CommandPermission {
         let is_for_admins = !first.is_empty() && self.is_unknown_admin_subcommand(first)
             || self.subcommand(first).is_some_and(RedisSubcommandSpec::is_for_admins);
@@ -219,7 +219,7 @@ impl ConnectionCommandSpec {
         }
     }
 
-    /// Returns what the audit log calls it, if it is an administrative change.
+    /// Returns what the audit log calls the command, if it is an administrative change.
     pub(super) fn audit_action(&self, args: &[Bytes]) -> Option<&'static str> {
         let subcommand = args.get(1).and_then(|name| self.subcommand(name));
         subcommand.map_or(self.flags, |it| it.2).iter().find_map(|flag| {
@@ -259,7 +259,7 @@ impl ConnectionCommandTable {
         }
     }
 
-    /// Checks it against the rights that the client has now.
+    /// Checks the command in `args` against the rights that the client has now.
     pub(super) fn check_acl_for_command(self, session: &RedisSession, args: &[Bytes]) -> Result<(), Failure> {
         if session.needs_login() {
             return Ok(());

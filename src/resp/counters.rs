@@ -14,7 +14,7 @@ use steadfast_state::failure::Failure;
 
 use super::reply::{count_reply, map_reply, text_reply};
 
-/// Most error codes that are counted apart, and the longest.
+/// Most error codes that are counted apart, and the most bytes of such a code.
 const ERROR_CODES_MAX: usize = 128;
 const ERROR_CODE_BYTES_MAX: usize = 32;
 
@@ -31,7 +31,7 @@ pub(crate) struct CommandCounters {
     pub(crate) hits: u64,
     pub(crate) misses: u64,
     pub(super) failures: u64,
-    /// Those by error code.
+    /// The failures, by error code.
     pub(super) failures_by_code: BTreeMap<String, u64>,
 }
 
@@ -183,7 +183,7 @@ impl CommandCounters {
         self.called_commands().map(|(name, counted)| (name, counted.calls + counted.rejected))
     }
 
-    /// Returns the latency of commands on data. The others take no time, or wait for something on purpose.
+    /// Returns the latency of commands on data. Other commands take no time, or wait for something on purpose.
     pub(super) fn data_latency(&self) -> LatencyHistogram {
         let mut sum = LatencyHistogram::default();
         self.commands.iter().chain(self.connection_commands.get("EXEC")).for_each(|it| sum.add(&it.latency));

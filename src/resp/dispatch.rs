@@ -41,13 +41,13 @@ use crate::access::audit::AuditActor;
 
 enum ClassifiedRedisCommand {
     Batched(RedisCall),
-    /// Alone, blocking if necessary.
+    /// The call runs alone, blocking if necessary.
     Blocking(RedisCall, BlockingSpec),
-    /// In parts.
+    /// The command runs in parts.
     Split(CrossSlotSplitCommand),
-    /// Not at all.
+    /// The command does not run.
     Refused(Failure),
-    /// By the connection, after all earlier commands have their replies.
+    /// The connection runs the command, after all earlier commands have their replies.
     Connection(Vec<Bytes>),
 }
 
@@ -150,7 +150,7 @@ impl RedisSession {
         }
     }
 
-    /// Does the same for a call that may block, after settling the commands before it.
+    /// Registers what a call that may block will read and write, after settling the commands before it.
     async fn track_blocking(
         &mut self,
         call: &RedisCall,
@@ -226,7 +226,7 @@ impl RedisSession {
         Ok(())
     }
 
-    /// Executes a connection command. A `PUBLISH` takes those along that directly follow it.
+    /// Executes a connection command. A `PUBLISH` takes along the `PUBLISH` commands that directly follow it.
     async fn execute_connection_commands(
         &mut self,
         first: Vec<Bytes>,
@@ -262,7 +262,7 @@ impl RedisSession {
         Ok(())
     }
 
-    /// Refuses a connection command if others could see its effect. Returns whether it has.
+    /// Refuses a connection command if other clients could see its effect. Returns whether the command was refused.
     fn refuse_behind_unknown_write<S>(&mut self, args: &[Bytes], wire: &mut BufferedRedisConnection<S>) -> bool {
         let Some(command) = COMMANDS.find_by_name(&args[0]) else { return false };
         let is_refused = if self.transaction.is_open() {
@@ -498,7 +498,7 @@ impl RedisSession {
 }
 
 /// Refuses a large connection command, unless it only passes a value on: the node keeps or searches for the words of
-/// the others.
+/// other commands.
 fn check_size(command: Option<&ConnectionCommandSpec>, args: &[Bytes], node: &Node) -> Result<(), Failure> {
     const WORD_BYTES_MAX: usize = limits::ENTRY_BYTES_MAX;
     const BYTES_MAX: usize = 4 * WORD_BYTES_MAX;

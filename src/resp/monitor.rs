@@ -20,7 +20,7 @@ use super::reply::{ReplyBuffer, RespVersion};
 use crate::listener::SMALL_BYTES;
 
 const MONITORS_MAX: usize = 8;
-/// Most bytes that wait for one monitor. Monitors share their lines, so this is about the bound for all of them.
+/// Most bytes that wait for one monitor. Monitors share their lines, so this is about the bound for all monitors.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
 /// What a queued line takes besides its text.
 const LINE_OVERHEAD_BYTES: usize = 48;

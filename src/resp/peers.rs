@@ -15,7 +15,7 @@ use super::port::RedisPortState;
 use super::question::ClientQuestion;
 
 impl RedisPortState {
-    /// Answers the other nodes' questions about this port's clients, for as long as it lives.
+    /// Answers the other nodes' questions about this port's clients, for as long as the port lives.
     pub(crate) fn answer_peers(self: &Arc<Self>) {
         let port = Arc::downgrade(self);
         self.node.status().set_inspection_handler(

@@ -58,7 +58,7 @@ pub(crate) struct CommandPipeline {
     /// Results by position, until they are sent.
     results: Vec<Option<RedisReply>>,
     replies: VecDeque<PipelinedReplyShape>,
-    /// Empty between rounds.
+    /// A list that is lent to a batch for its calls. Empty between rounds.
     lent_calls: Vec<RedisCall>,
     /// The bytes of `results`.
     buffered_reply_bytes: usize,
@@ -118,7 +118,7 @@ impl Default for CommandPipeline {
 }
 
 impl CommandPipeline {
-    /// Makes it as new, for a connection's next commands.
+    /// Makes the pipeline as new, for a connection's next commands.
     pub(crate) fn recycle(&mut self) {
         let Self { mut waiting, mut results, replies, mut lent_calls, is_in_doubt, .. } = std::mem::take(self);
         let mut replies = Vec::from(replies);
@@ -129,7 +129,7 @@ impl CommandPipeline {
         *self = Self { waiting, results, replies: replies.into(), lent_calls, is_in_doubt, ..Self::default() };
     }
 
-    /// Notes how a command has failed that ran outside the rounds, if it has.
+    /// Notes the failure, if any, of a command that ran outside the pipeline's rounds.
     pub(crate) fn note_failure(&mut self, failure: Option<&Failure>, port: &RedisPortState) {
         let is_unknown = failure.is_some_and(|failure| failure.kind() == FailureKind::OutcomeUnknown);
         self.is_in_doubt |= is_unknown && port.order == PipelineOrder::Connection;
@@ -139,7 +139,7 @@ impl CommandPipeline {
         self.is_in_doubt
     }
 
-    /// Lets commands run again if `is_drained` finds that none has been sent without a look at the replies so far.
+    /// Lets commands run again if `is_drained` finds that no command was sent without a look at the replies so far.
     pub(crate) fn end_doubt_if(&mut self, is_drained: impl FnOnce() -> bool) {
         self.is_in_doubt = self.is_in_doubt && !is_drained();
     }
@@ -183,7 +183,7 @@ impl CommandPipeline {
         self.buffered_reply_bytes
     }
 
-    /// Waits until the replies of the next round have memory. The reservation must be dropped once it has run.
+    /// Waits until the replies of the next round have memory. The reservation must be dropped once the round has run.
     pub(crate) async fn reserve_round(
         &mut self,
         wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
@@ -200,7 +200,7 @@ impl CommandPipeline {
         Ok(in_flight)
     }
 
-    /// If a round has found no memory for its replies, sends those written so far, and waits for some.
+    /// If a round has found no memory for its replies, sends the replies written so far, and waits for memory.
     pub(crate) async fn make_room_after_round(
         &self,
         round: Result<(), ReplyBudgetExhausted>,
@@ -218,7 +218,7 @@ impl CommandPipeline {
     }
 
     /// Prepares a round while the reply budget is overdrawn. A reply from the log cannot be dropped, so a command whose
-    /// reply may be large does not share a round with writes. Returns the bytes to reserve, if one runs next.
+    /// reply may be large shares no round with writes. Returns the bytes to reserve if such a command is next.
     fn cap_round_at_large_reply(&mut self) -> Option<usize> {
         let first_write = self.waiting.iter().position(|command| command.writes)?;
         let long = self.waiting[first_write..].iter().position(|it| 0 < it.reply_bytes_max())?;
@@ -379,7 +379,7 @@ impl CommandPipeline {
         self.results[place] = Some(output);
     }
 
-    /// Records a batch's results, and requeues the commands without one.
+    /// Records a batch's replies, and requeues the commands without a reply.
     fn store_replies_and_requeue_rest(&mut self, mut batch: ShardBatch, outputs: Vec<RedisReply>) {
         let unanswered = batch.commands.split_off(outputs.len());
         for (command, output) in batch.commands.drain(..).zip(outputs) {

@@ -66,7 +66,7 @@ pub(super) async fn execute_blocking(
     Ok(reply)
 }
 
-/// Waits in the queues until it has popped or its wait ends.
+/// Waits in the queues of a blocked call's keys until the call has popped or its wait ends.
 async fn wait_and_retry_blocked_call(
     blocking: &mut BlockingCall,
     place: &QueuePlace,

@@ -41,7 +41,7 @@ const TOO_MANY_MEMCACHED_CLIENTS: &[u8] = b"ERROR Too many open connections\r\n"
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RedisPortSettings<'a> {
-    /// How to find the other nodes, if it serves cluster clients.
+    /// How to find the other nodes, if the port serves cluster clients.
     pub(crate) cluster: Option<HttpToRedisClusterPortOffset>,
     pub(crate) files: Option<u64>,
     pub(crate) memory: &'a ClientMemoryPools,
@@ -50,12 +50,12 @@ pub(crate) struct RedisPortSettings<'a> {
 
 #[derive(Debug)]
 pub(crate) struct RedisPortState {
-    /// That of Redis, or of memcached.
+    /// The port's protocol: Redis or memcached.
     pub(super) protocol: ClientProtocol,
     /// The node, with full rights. Client requests use the node handle of their login.
     pub(crate) node: Node,
     pub(crate) authenticator: Arc<Authenticator>,
-    /// How cluster clients find the other nodes, if it serves them.
+    /// How cluster clients find the other nodes, if the port serves such clients.
     pub(super) cluster: Option<HttpToRedisClusterPortOffset>,
     /// Present on the plain port.
     pub(super) sentinel: Option<Arc<Sentinel>>,
@@ -77,7 +77,7 @@ pub(crate) struct RedisPortState {
     pub(crate) began: Instant,
     pub(crate) counters: PerThreadCounters,
     slow_commands: Mutex<SlowCommands>,
-    /// Quicker commands are not among those, and need not take their lock.
+    /// Commands quicker than this are not recorded in `slow_commands`, and need not take its lock.
     slow_from_us: AtomicU64,
 }
 
@@ -148,7 +148,7 @@ impl RedisPortState {
         self.sentinel = Some(Sentinel::start(&self.node, name, address, &self.clients));
     }
 
-    /// Whether it sends clients away, because the node has lost its majority.
+    /// Whether the port sends clients away, because the node has lost its majority.
     pub(super) fn is_cut_off(&self) -> bool {
         self.sentinel.is_some() && self.node.status().is_cut_off()
     }

@@ -18,9 +18,9 @@ use super::recycle::recycle_buffer;
 const SHARED_BYTES_MIN: usize = 8 << 10;
 /// Most buffers per vectored write.
 const IO_SLICES_MAX: usize = 16;
-/// The errors on which clients resend by themselves: some a whole pipeline.
+/// The errors on which clients resend by themselves; some clients resend a whole pipeline.
 const CLIENT_RETRIED_KINDS: [FailureKind; 3] = [FailureKind::TryAgain, FailureKind::ClusterDown, FailureKind::Loading];
-/// The code that replaces theirs where that could repeat a write.
+/// The code that replaces the codes of `CLIENT_RETRIED_KINDS` where a resend could repeat a write.
 const NO_RETRY_CODE: &[u8] = b"-NOTAPPLIED ";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,8 +36,8 @@ pub(crate) struct ReplyBuffer {
     /// The bytes of `pieces`.
     bytes: usize,
     last: BytesMut,
-    /// The pieces that hold [`NO_RETRY_CODE`] until [`ReplyBuffer::unmask_retryable_errors`], and the codes that they stand
-    /// for.
+    /// The pieces that hold [`NO_RETRY_CODE`] until [`ReplyBuffer::unmask_retryable_errors`], and the codes that they
+    /// stand for.
     retry_codes: Vec<(usize, &'static str)>,
     /// Whether a reply has ever said that a shard is unavailable, or that an outcome is unknown.
     pub(super) has_timed_out: bool,
@@ -126,12 +126,12 @@ impl ReplyBuffer {
         self.put_line(failure.message());
     }
 
-    /// Whether some are errors that a client could retry.
+    /// Whether some buffered replies are masked errors that a client could retry.
     pub(super) fn has_masked_retryable_errors(&self) -> bool {
         !self.retry_codes.is_empty()
     }
 
-    /// Gives these errors their own codes, once it is safe to resend their whole pipeline.
+    /// Gives the masked errors their own codes, once it is safe to resend their whole pipeline.
     pub(super) fn unmask_retryable_errors(&mut self) {
         for (at, code) in std::mem::take(&mut self.retry_codes) {
             self.pieces[at] = format!("-{code}").into();
@@ -174,7 +174,7 @@ impl ReplyBuffer {
         self.last.put_slice(bytes);
     }
 
-    /// Does the same without a copy.
+    /// Appends bytes that are encoded already, without a copy.
     pub(super) fn put_shared(&mut self, bytes: Bytes) {
         self.seal_chunk();
         self.bytes += bytes.len();
@@ -234,7 +234,7 @@ impl ReplyBuffer {
         }
     }
 
-    /// Sends some of them, and returns how many bytes. Cancel-safe.
+    /// Sends some of the buffered replies, and returns how many bytes. Cancel-safe.
     pub(super) async fn write_some(&mut self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<usize> {
         self.retry_codes = Vec::new();
         let last = Some(&self.last[..]).filter(|last| !last.is_empty());
@@ -290,7 +290,7 @@ pub(super) fn too_many_args_error(name: &str, arg: &[u8]) -> Failure {
     format!("unknown subcommand or wrong number of arguments for '{arg}'. Try {name} HELP.").into()
 }
 
-/// Returns its short form, for a command that has no help.
+/// Returns Redis's short error for an unknown subcommand or a wrong arity, for a command that has no help.
 pub(super) fn unknown_or_wrong_arity(arg: &[u8]) -> Failure {
     let arg = arg.to_ascii_uppercase();
     format!("unknown subcommand or wrong number of arguments for '{}'", arg.escape_ascii()).into()

@@ -13,8 +13,8 @@ use steadfast_raft::service::commands::placement::CallPlacement;
 use super::batch::PipelinedCall;
 use crate::config::PipelineOrder;
 
-/// Writes that change shards at most this often go to one after another: a commit across shards takes three entries in
-/// a row too, and pauses its shards.
+/// Writes that change shards at most this often go to one shard after another: a commit across shards takes three
+/// entries in a row too, and pauses its shards.
 const SHARD_CHANGES_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]

@@ -24,9 +24,9 @@ use super::cluster::split_host_port;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For how many election timeouts a node may miss its majority. An election takes up to two.
 const TIMEOUTS_UNCONFIRMED_MAX: u32 = 5;
-/// For how many a client's question waits for a master, so that it sees a failover as a pause.
+/// For how many election timeouts a client's question waits for a master, so that a failover looks like a pause.
 const TIMEOUTS_WAITED_MAX: u32 = 3;
-/// How often a node without a majority closes the subscribed and blocked connections that were made since.
+/// How often a node without a majority closes the subscribed and blocked connections made since it last did so.
 const CLOSE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(super) struct Sentinel {
     pub(super) name: String,
     /// Whether a client has sent `SENTINEL`.
     was_asked: AtomicBool,
-    /// When a majority last confirmed the map.
+    /// When a majority last confirmed this node's cluster map.
     confirmed_at: Mutex<Option<Instant>>,
 }
 
@@ -72,7 +72,7 @@ impl Sentinel {
         sentinel
     }
 
-    /// Returns the view, after a short wait if a master is likely to be named soon.
+    /// Returns this node's Sentinel view, after a short wait if a master is likely to be named soon.
     pub(super) async fn view_for_client(&self) -> SentinelView {
         self.was_asked.store(true, Relaxed);
         let deadline = Instant::now() + TIMEOUTS_WAITED_MAX * self.node.tuning().election_max;
@@ -90,7 +90,7 @@ impl Sentinel {
         TIMEOUTS_UNCONFIRMED_MAX * self.node.tuning().election_max
     }
 
-    /// `None`: its map may be out of date.
+    /// `None`: this node's cluster map may be out of date.
     fn view(&self) -> Option<SentinelView> {
         self.confirmed_at.lock().filter(|at| at.elapsed() < self.unconfirmed_max())?;
         let (route, nodes) = (self.node.status().first_shard_route()?, self.node.status().redis_nodes());
@@ -134,7 +134,7 @@ impl Sentinel {
     }
 }
 
-/// Keeps confirming the map, and sends clients away while that fails.
+/// Keeps having a majority confirm this node's cluster map, and sends clients away while that fails.
 async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegistry>) {
     let (mut failed_for, mut closed_at) = (Duration::ZERO, None::<Instant>);
     while let Some(sentinel) = sentinel.upgrade() {

@@ -26,11 +26,11 @@ pub(super) struct RedisSession {
     pub(super) client: Arc<RedisClientInfo>,
     pub(super) protocol: RespVersion,
     pub(super) db: Database,
-    /// Its identity. Not valid while the login deadline is set.
+    /// The client's identity. Not valid while the login deadline is set.
     pub(super) login: ClientLogin,
     /// When an unauthenticated client must have logged in.
     pub(super) login_deadline: Option<Instant>,
-    /// How it reads when it must see all acknowledged writes: linearizably, or by lease.
+    /// How the client reads when it must see all acknowledged writes: linearizably, or by lease.
     pub(super) consistency: ReadConsistency,
     /// Set by `READONLY`.
     pub(super) allows_stale_reads: bool,
@@ -70,7 +70,7 @@ impl RedisSession {
         self.transaction.selected_db().unwrap_or(self.db)
     }
 
-    /// Returns the node, acting for its user, and telling its tracking what scripts read.
+    /// Returns the node handle that acts for the client's user, and tells the client's tracking what scripts read.
     pub(super) fn node_for_calls(&self) -> &Node {
         self.tracking.on.as_ref().map_or(&self.login.node, |on| &on.node)
     }

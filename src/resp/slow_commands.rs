@@ -14,7 +14,7 @@ use super::clients::RedisClientInfo;
 use super::reply::{count_reply, report_reply, text_reply};
 use crate::slow_request::{RequestTiming, SLOW_FROM, SLOWLOG_LEN_DEFAULT};
 
-/// How much of each command is kept.
+/// How much of each command the slow log keeps: arguments, and bytes of each.
 const SLOWLOG_ARGS_MAX: usize = 32;
 const SLOWLOG_ARG_BYTES_MAX: usize = 128;
 const SLOWLOG_LEN_MAX: i64 = 10_000;
@@ -76,7 +76,7 @@ impl SlowlogSettings {
         spike_ms.map_or(slow_us, |ms| slow_us.min(ms.saturating_mul(1_000)))
     }
 
-    /// Changes the named setting, if it is one of these and the value is valid.
+    /// Changes the named setting, if it is a slow log or latency setting and the value is valid.
     pub(super) fn set(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         let value: i64 = str::from_utf8(value).ok()?.parse().ok()?;
         let (setting, allowed) = match name.to_ascii_lowercase().as_slice() {

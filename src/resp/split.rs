@@ -21,11 +21,11 @@ pub(super) struct CrossSlotSplitCommand {
 
 #[derive(Debug)]
 pub(super) enum CrossSlotReplyMerge {
-    /// They list values. For each of these, in the order of the parts, this has its position in the reply.
+    /// The parts' replies list values. The vector has each value's position in the merged reply, part by part.
     Values(Vec<usize>),
-    /// They are counts.
+    /// The parts' replies are counts.
     Counts,
-    /// They are counts, or `OK`, of writes.
+    /// The parts are writes, whose replies are counts or `OK`.
     Writes,
 }
 

@@ -14,7 +14,7 @@ use super::pipeline::LargeRead;
 use super::reply::{ReplyBuffer, RespVersion};
 use super::wire::BufferedRedisConnection;
 
-/// Memory for a page, the one that it is cut from, and its encoding.
+/// Memory for a page of a reply, the page that it is cut from, and its encoding.
 const PAGE_MEMORY_BYTES: usize = 4 * limits::REPLY_PAGE_BYTES;
 
 pub(crate) async fn open_large_read(
@@ -30,8 +30,8 @@ pub(crate) async fn open_large_read(
     }
 }
 
-/// Sends the replies before it, and then the one that `open` yields. Keeps `kept` bytes reserved for later ones. If a
-/// view is lost, the connection ends: nothing else can tell the client.
+/// Sends the buffered replies, and then the reply that `open` yields. Keeps `kept` bytes reserved for later ones. If
+/// the reply's view is lost, the connection ends: nothing else can tell the client.
 pub(super) async fn send_streamed(
     open: impl Future<Output = Result<ReplyStream, Failure>>,
     protocol: RespVersion,

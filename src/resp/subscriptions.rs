@@ -38,7 +38,7 @@ pub(super) struct RedisSubscriptions {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SubscriptionCommand {
-    /// As its replies have it, in lower case.
+    /// The command's name as its replies have it, in lower case.
     pub(super) name: &'static str,
     pub(super) interest: SubscriptionKind,
     pub(super) subscribes: bool,
@@ -67,7 +67,7 @@ impl RedisSubscriptions {
         }
     }
 
-    /// Applies it, and replies for each name.
+    /// Applies a command that subscribes or unsubscribes, and replies for each name.
     pub(super) async fn apply_command(
         &mut self,
         change: SubscriptionCommand,

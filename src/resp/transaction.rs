@@ -23,9 +23,9 @@ use crate::listener::MemoryReservation;
 
 /// Memory that a watched key takes besides its name.
 const WATCHED_MEMORY_BYTES: usize = 128;
-/// Bytes reserved for it in a log entry, besides its name.
+/// Bytes reserved for a watched key in a log entry, besides its name.
 const WATCHED_ENTRY_BYTES: usize = 22;
-/// So many reads of one `WATCH` share a quorum check. No more do, since a leader sends each with its value.
+/// So many reads of one `WATCH` share a quorum check. No more do, since a leader sends each key with its value.
 const CONCURRENT_WATCH_READS_MAX: usize = 128;
 
 const EARLIER_ERRORS: Failure =
@@ -45,7 +45,7 @@ const NO_MEMORY: Failure = Failure::from_static(
 pub(super) struct MultiState {
     queue: Option<MultiQueue>,
     watched: Vec<Condition>,
-    /// The bytes of their names.
+    /// The bytes of the watched keys' names.
     watched_bytes: usize,
     failed_watches: WatchCommandErrors,
     parked: MemoryReservation,
@@ -55,7 +55,7 @@ pub(super) struct MultiState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WatchCommandErrors {
     None,
-    /// One, with this hash of its keys. Clients may retry it by themselves.
+    /// One `WATCH` failed, with this hash of its keys. Clients may retry it by themselves.
     One(u64),
     Several,
 }
@@ -66,21 +66,21 @@ struct MultiQueue {
     /// The name and function of each `FCALL`, with its index in `calls`: it runs the code as of `EXEC`.
     functions: Vec<(usize, Vec<Bytes>)>,
     deferred: CommandsDeferredAfterExec,
-    /// The words of each `INFO` among `calls`, with its index there: the node adds the sections that are not about keys.
+    /// The words of each `INFO` among `calls`, with its index there: the node adds the sections not about keys.
     reports: Vec<(usize, Vec<Bytes>)>,
-    /// Its widest flush, for the audit log.
+    /// The transaction's widest flush, for the audit log.
     flush: Option<KeyspaceCommand>,
-    /// What its last `SELECT` chose. The connection follows only when that runs, among the deferred commands.
+    /// What the transaction's last `SELECT` chose. The connection follows only when that deferred `SELECT` runs.
     db: Option<Database>,
     modifiers: Option<Box<WriteModifiers>>,
-    /// Their bytes in a log entry.
+    /// The bytes of the queued commands in a log entry.
     entry_bytes: usize,
     memory_bytes: usize,
     /// The reply to `EXEC`, once the transaction is certain to fail. Nothing is kept from then on.
     aborted: Option<Failure>,
 }
 
-/// Connection commands to run after the others, with the positions of their replies.
+/// Connection commands to run after a transaction's calls, with the positions of their replies.
 pub(super) type CommandsDeferredAfterExec = Vec<(usize, Vec<Bytes>)>;
 
 impl MultiState {
@@ -107,7 +107,7 @@ impl MultiState {
         self.queue.as_ref()?.flush.map(KeyspaceCommand::name)
     }
 
-    /// Takes the queued `INFO` commands that run as calls, with the indexes of those.
+    /// Takes the queued `INFO` commands that run as calls, with the indexes of those calls.
     pub(super) fn take_reports(&mut self) -> Vec<(usize, Vec<Bytes>)> {
         self.queue.as_mut().map(|queue| std::mem::take(&mut queue.reports)).unwrap_or_default()
     }
@@ -175,13 +175,13 @@ impl MultiState {
         queued + self.watched_bytes + WATCHED_MEMORY_BYTES * self.watched.len()
     }
 
-    /// Counts its memory in the parked budget, and returns the bytes that do not fit there.
+    /// Counts the memory of the transaction and watched keys in the parked budget. Returns the bytes that do not fit.
     pub(super) fn reserve_and_return_shortfall(&mut self) -> usize {
         let bytes = self.memory_bytes();
         if self.parked.try_resize(bytes) { 0 } else { bytes - self.parked.bytes() }
     }
 
-    /// Parks it, or else frees its commands.
+    /// Reserves the transaction's memory in the parked budget, or else fails the transaction and frees its commands.
     pub(super) fn reserve_memory_or_fail_multi(&mut self) {
         if 0 < self.reserve_and_return_shortfall() {
             self.abort_with(NO_MEMORY);
@@ -337,7 +337,7 @@ fn too_long_error(node: &Node, setting: &str, limit: usize) -> Failure {
     format!("the transaction is too long: {setting} is {limit}{}", node.commands().request_limits_hint()).into()
 }
 
-/// Replaces the code of queued `FCALL`s by the current one.
+/// Replaces the code of queued `FCALL`s by their functions' current code.
 fn reparse_queued_fcalls(
     node: &Node,
     calls: &mut [RedisCall],

@@ -56,7 +56,7 @@ pub(crate) trait RequestParser {
     /// Returns the memory that a request takes until it has run.
     fn request_memory_bytes(request: &Self::Request) -> usize;
 
-    /// Returns the memory that it needs to go on.
+    /// Returns the memory that the parser needs to go on.
     fn command_memory_needed(&self) -> usize;
 
     /// Returns the bytes missing from the current value, if known, so that they can be reserved at once.
@@ -79,7 +79,7 @@ pub(crate) struct BufferedRedisConnection<S> {
     pub(super) read_at: Instant,
     /// Whether reading has ended: the node is stopping, and all replies are sent.
     is_done: bool,
-    /// What its first bytes have shown.
+    /// What the connection's first bytes have shown.
     opening: Opening,
     closes_on_timeout: bool,
 }
@@ -260,7 +260,8 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
         Ok(())
     }
 
-    /// Ends the connection in place of such an error, if so configured. The rest of its pipeline does not run.
+    /// Ends the connection, if so configured, in place of a reply that says a shard is unavailable or an outcome
+    /// unknown. The rest of the pipeline does not run.
     fn close_if_timed_out(&self) -> Result<(), RedisClientDisconnected> {
         if self.closes_on_timeout && self.replies.has_timed_out { Err(RedisClientDisconnected) } else { Ok(()) }
     }
@@ -273,7 +274,7 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> BufferedRedisConnection<S> {
-    /// Ends the connection. With TLS this sends close_notify; without that the client would see it as broken.
+    /// Ends the connection. With TLS this sends close_notify, without which the client would see a broken connection.
     pub(super) async fn close(&mut self) -> Result<(), RedisClientDisconnected> {
         timeout(CLOSE_TIMEOUT, self.stream.shutdown())
             .await

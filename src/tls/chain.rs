@@ -7,7 +7,7 @@ use x509_cert::der::Decode;
 use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
 use x509_cert::{Certificate, Version};
 
-/// Files often have the chain in reverse. Only the first must be in its place.
+/// Files often have the chain in reverse. Only the node's own certificate must be in its place, the first.
 pub(super) fn put_own_certificate_first(
     chain: &mut [CertificateDer<'static>],
     key: &PrivateKeyDer<'_>,

@@ -29,7 +29,7 @@ const CA_AS_LEAF: &str = "it is a CA's certificate (CA:TRUE), as `openssl req -x
 
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
-/// The contents of all files, to detect changes.
+/// The contents of all TLS files, to detect changes.
 #[derive(PartialEq, Eq)]
 pub(super) struct TlsFileContents {
     certificate: Vec<u8>,
@@ -43,7 +43,7 @@ pub(super) struct TlsConfigs {
     pub(super) clients: Arc<ServerConfig>,
     /// For nodes that connect.
     pub(super) peers: Arc<ServerConfig>,
-    /// For nodes that this one connects to.
+    /// For nodes that this node connects to.
     pub(super) outbound: Arc<ClientConfig>,
     /// When this node's certificate, or one that it depends on, expires, in Unix seconds.
     pub(super) expires_s: u64,

@@ -40,7 +40,7 @@ pub(crate) use stream::{MaybeTlsReadHalf, MaybeTlsStream};
 const HANDSHAKE_RECORD_TYPE: u8 = 0x16;
 /// How long a handshake may take once it has begun.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the files are checked for changes.
+/// How often the TLS files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A node warns daily from this many days before its certificate expires.
 const WARNING_DAYS: u64 = 30;
@@ -60,12 +60,12 @@ pub(crate) struct TlsContext(Arc<TlsContextInner>);
 struct TlsContextInner {
     settings: TlsSettings,
     current: RwLock<Arc<TlsConfigs>>,
-    /// What the files held when they were last read, if they could be.
+    /// What the TLS files held when they were last read, if they could be read.
     last_read: Mutex<Option<TlsFileContents>>,
 }
 
 impl TlsContext {
-    /// Loads the files, and fails unless they match each other.
+    /// Loads the TLS files, and fails unless they match each other.
     pub(crate) fn load(settings: TlsSettings) -> Result<Self, ConfigError> {
         files::warn_if_key_readable(&settings);
         let files = TlsFileContents::read(&settings)?;
@@ -73,7 +73,7 @@ impl TlsContext {
         Ok(Self(Arc::new(TlsContextInner { settings, current, last_read: Mutex::new(Some(files)) })))
     }
 
-    /// Reads the files again when they change, and warns weeks before the certificate expires.
+    /// Reads the TLS files again when they change, and warns weeks before the certificate expires.
     pub(crate) fn spawn_reloader(&self) {
         drop(spawn(reload_loop(self.clone())));
     }
@@ -121,7 +121,7 @@ impl TlsContext {
         Arc::clone(&self.0.current.read())
     }
 
-    /// Reloads the files if they changed and are valid. Returns nothing if unchanged.
+    /// Reloads the TLS files if they changed and are valid. Returns nothing if unchanged.
     fn reload_if_files_changed(&self) -> Option<Result<(), ConfigError>> {
         let settings = &self.0.settings;
         let mut seen = self.0.last_read.lock();

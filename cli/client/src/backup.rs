@@ -55,7 +55,7 @@ impl Client {
         self.send(call.with_default_timeout(RESTORE_STEP_TIMEOUT)).await?.parse_json(true)
     }
 
-    /// Imports lines for that attempt. The first may continue a collection.
+    /// Imports lines for an attempt of a restore. The first line may continue a collection.
     #[doc(hidden)]
     pub async fn import_for_restore(&self, lines: Bytes, attempt: u64) -> Result<ImportAnswer, ClientError> {
         self.send_import(format!("{IMPORT_PATH}?first_line=2&restore={attempt}"), lines).await
@@ -85,7 +85,7 @@ impl Client {
         self
     }
 
-    /// Sets the settings of that backup, and opens the cluster. Idempotent.
+    /// Finishes a restore: applies the backup's settings, and opens the cluster. Idempotent.
     #[doc(hidden)]
     pub async fn finish_restore(&self, request: &FinishRestoreRequest) -> Result<(), ClientError> {
         let call = ApiRequest::post_json(FINISH_RESTORE_PATH.to_owned(), request);

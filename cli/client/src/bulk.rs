@@ -33,7 +33,7 @@ impl Client {
         self.export_as(prefix, cursor, Consistency::Linearizable).await
     }
 
-    /// The same, with a consistency level for the pages.
+    /// Starts or resumes an export like `export`, with a consistency level for the pages.
     pub async fn export_as(
         &self,
         prefix: &[u8],
@@ -79,9 +79,9 @@ impl Client {
         self.timeout.unwrap_or(EXPORT_CHUNK_TIMEOUT) + RESPONSE_GRACE
     }
 
-    /// Imports these lines, of which the first has this number. Only the first of all is a manifest.
+    /// Imports `lines`, of which the first has the number `first_line`. Only line 1 of an import is a manifest.
     ///
-    /// An error that [`ClientError::import_lines`] knows of leaves all lines up to that one imported.
+    /// After an error for which [`ClientError::import_lines`] returns a line, all lines up to that line are imported.
     pub async fn import(&self, lines: Bytes, first_line: u64, if_absent: bool) -> Result<ImportAnswer, ClientError> {
         let mut target = IMPORT_PATH.to_owned();
         append_query_parameter(&mut target, "first_line", &first_line.to_string());
@@ -103,12 +103,12 @@ impl Client {
 }
 
 impl Export {
-    /// Returns how old what it began with is at most, in milliseconds, where it is stale.
+    /// Returns how old the data at the start of a stale export is at most, in milliseconds.
     pub fn staleness_ms(&self) -> Option<u64> {
         header_number(self.response.headers(), header::STALENESS_MS)
     }
 
-    /// Whether the user's permissions may hide some keys from it.
+    /// Whether the user's permissions may hide some keys from the export.
     pub fn is_partial(&self) -> bool {
         self.response.headers().contains_key(header::PARTIAL)
     }

@@ -20,11 +20,11 @@ const COMPUTE_WAIT: Duration = Duration::from_secs(10);
 pub struct Caching {
     /// For how long a value is fresh.
     pub fresh: Duration,
-    /// How long after that it may be served while being recomputed.
+    /// How long after `fresh` a value may be served while being recomputed.
     pub stale_while_revalidate: Duration,
-    /// How long after that it may be served if recomputing fails.
+    /// How long after `fresh` a value may be served if recomputing fails.
     pub stale_if_error: Duration,
-    /// How long it may take to compute. Then another caller may.
+    /// How long a caller may take to compute a value. Then another caller may compute it.
     pub lease: Duration,
 }
 
@@ -35,7 +35,7 @@ pub struct Leased {
     pub read: Read,
     /// For how long the value has been stale, if it is.
     pub stale_for: Option<Duration>,
-    /// If set, the caller should compute the value and store it with this as [`Condition::EtagIs`].
+    /// If set, the caller should compute the value and store it with this lease as [`Condition::EtagIs`].
     /// `None` without a value: the lease holder did not finish.
     pub lease: Option<String>,
 }
@@ -46,7 +46,7 @@ pub enum ComputeError<E> {
     /// The cluster could not be asked.
     #[error(transparent)]
     Client(ClientError),
-    /// It had none, and computing one failed.
+    /// The cluster had no value, and computing one failed.
     #[error("there was no value, and computing one failed: {0}")]
     Compute(E),
 }

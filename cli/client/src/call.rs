@@ -24,7 +24,7 @@ const KEY_PATHS: [&str; 11] = [
     bulk::IMPORT_PATH,
 ];
 
-/// Those of them that take a fence, a session and an idempotency key.
+/// The routes about keys that take a fence, a session and an idempotency key.
 const MODIFIABLE_PATHS: [&str; 5] = [key::PATH, incr::PATH, txn::PATH, command::PATH, many::BATCH_PATH];
 
 #[derive(Clone, Debug)]
@@ -47,10 +47,10 @@ pub(super) struct ApiRequest {
     pub(super) long_poll_wait: Duration,
     /// Whether the server takes the caller's timeout as a parameter.
     pub(super) takes_timeout: bool,
-    /// Whether it could change anything.
+    /// Whether the request could change anything.
     pub(super) mutates: bool,
     pub(super) idempotency_key: Option<IdempotencyKey>,
-    /// The keys that it may change, for near caches. `None`: any.
+    /// The keys that the request may change, for near caches. `None`: any key.
     pub(super) written_keys: Option<Vec<Vec<u8>>>,
 }
 
@@ -100,7 +100,7 @@ impl ApiRequest {
         Self { mutates: false, default_timeout: READ_TIMEOUT_DEFAULT, ..self }
     }
 
-    /// Declares that it changes no other keys.
+    /// Declares that the request changes no keys but `keys`.
     pub(super) fn writing(self, keys: Vec<Vec<u8>>) -> Self {
         Self { written_keys: Some(keys), ..self }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-/// By session and name of the lock. Clones share them.
+/// The claims of a client's sessions on locks, by session and name of the lock. Clones share the claims.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claims(watch::Sender<BTreeMap<(u64, String), Phase>>);
 
@@ -23,7 +23,7 @@ enum Phase {
 pub(super) struct Turn {
     claims: Claims,
     claim: (u64, String),
-    /// The token with which the session holds the lock. The next turn begins with what this one leaves here.
+    /// The token with which the session holds the lock. The next turn begins with what this turn leaves in the field.
     pub(super) held: Option<u64>,
 }
 
@@ -54,7 +54,7 @@ impl Claims {
         self.change_quietly(|phases| phases.retain(|(its, _), _| *its != session));
     }
 
-    /// Wakes nobody: calls wait only for a turn to end.
+    /// Changes the claims and wakes nobody: calls that wait for a lock's turn need to wake only when a turn ends.
     fn change_quietly<T>(&self, change: impl FnOnce(&mut BTreeMap<(u64, String), Phase>) -> T) -> T {
         let mut result = None;
         self.0.send_if_modified(|phases| {

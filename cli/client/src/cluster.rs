@@ -95,7 +95,7 @@ impl Client {
         .await
     }
 
-    /// Returns what a node knows of all nodes: the first that answers.
+    /// Returns what the first node that answers knows of all nodes.
     pub async fn nodes(&self) -> Result<NodesView, ClientError> {
         self.send(ApiRequest::get_node_local("/v1/cluster/nodes").with_default_timeout(VIEW_TIMEOUT))
             .await?

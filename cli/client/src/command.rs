@@ -8,9 +8,9 @@ use crate::api::library::{self, LibraryAnswer, LibraryRequest};
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commanded {
-    /// The answer.
+    /// The command's reply.
     pub result: Word,
-    /// Where it comes from.
+    /// The response metadata.
     pub facts: Facts,
 }
 

@@ -8,7 +8,7 @@ use super::call::ApiRequest;
 /// Maximum size of a single argument: the kernel allows 128 KiB.
 const ARGUMENT_BYTES_MAX: usize = 64 << 10;
 
-/// Where commands are shown, and where the token comes from, which is never shown.
+/// Shows requests as `curl` commands, which name the token's file and never the token.
 pub(super) struct CurlPrinter {
     pub(super) show: Box<dyn Fn(&str) + Send + Sync>,
     /// What comes behind `curl`, for TLS.

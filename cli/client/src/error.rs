@@ -18,41 +18,41 @@ pub enum ClientError {
     BadEndpoint {
         /// What was given.
         text: String,
-        /// What is wrong with it.
+        /// What is wrong with the text.
         why: String,
     },
     /// No endpoint took the request: none could be connected to, or none answered. Nothing was done.
     #[error("no endpoint could be reached ({})", format_tried_endpoints(tried))]
     Unreachable {
-        /// The endpoints, each with why not.
+        /// The endpoints that were tried, each with why it did not take the request.
         tried: Vec<(String, String)>,
     },
     /// The request was sent, or part of it, and no answer came.
     #[error("{endpoint} did not respond: {why}")]
     NoAnswer {
-        /// Where it was sent.
+        /// Where the request was sent.
         endpoint: String,
-        /// What was seen instead.
+        /// What was seen instead of an answer.
         why: String,
         /// Whether the request could change anything.
         mutates: bool,
     },
-    /// The node said why not.
+    /// A node answered with an error.
     #[error("{}: {}", problem.title, problem.detail)]
     Problem {
-        /// Which node.
+        /// The endpoint of the node that answered.
         endpoint: String,
-        /// The headers of its answer.
+        /// The headers of the node's answer.
         headers: Box<HeaderMap>,
-        /// What it said.
+        /// What the node said.
         problem: Box<Problem>,
     },
     /// The response did not come from a steadfast node.
     #[error("{endpoint} {why}; is it a steadfast node?")]
     Strange {
-        /// Where it came from.
+        /// Where the response came from.
         endpoint: String,
-        /// What is strange.
+        /// What is strange about the response.
         why: String,
         /// Whether the request could change anything.
         mutates: bool,
@@ -141,7 +141,7 @@ impl ClientError {
         }
     }
 
-    /// Returns the exit code of a command that fails so.
+    /// Returns the exit code of a command that fails with this error.
     pub fn exit(&self) -> Exit {
         match (self, self.outcome()) {
             (_, Outcome::Unknown) => Exit::OutcomeUnknown,

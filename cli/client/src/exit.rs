@@ -6,15 +6,15 @@ use crate::api::problem::{Outcome, Problem, code};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// It was done.
+    /// The command succeeded.
     Done = 0,
     /// Something unexpected happened.
     Unexpected = 1,
     /// The usage was wrong.
     Usage = 2,
-    /// There is no such thing.
+    /// What the command asked for does not exist.
     NotFound = 3,
-    /// The condition did not hold.
+    /// The command's condition did not hold.
     PreconditionFailed = 4,
     /// The caller is not authorized.
     NotAuthorised = 5,
@@ -24,7 +24,7 @@ pub enum Exit {
     OutcomeUnknown = 7,
     /// A wait timed out.
     WaitDeadline = 8,
-    /// A safety check refused it.
+    /// A safety check refused the command.
     Refused = 9,
     /// The cluster is not healthy.
     Unhealthy = 10,
@@ -34,7 +34,7 @@ pub enum Exit {
     Undecided = 13,
 }
 
-/// The part of `--help` that lists them.
+/// The part of `--help` that lists the exit codes.
 pub const HELP: &str = "\
 Exit codes:
   0  success                   6  unavailable: not applied, safe to retry

@@ -29,7 +29,7 @@ impl Client {
         self.send_preferring(None, &call, self.deadline(&call)).await
     }
 
-    /// Sends `call` to this node, or to another if that does not answer.
+    /// Sends `call` to the preferred node, or to another if the preferred node does not answer.
     pub(super) async fn send_preferring(
         &self,
         best: Option<String>,

@@ -27,18 +27,18 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
 pub(super) struct EncodedBatchItem {
-    /// `None`: its key cannot be read, and a server will say so.
+    /// The slot of the item's key. `None`: the key cannot be read, and a server will say so.
     pub(super) slot: Option<u16>,
-    /// Whether it changes nothing.
+    /// Whether the item changes nothing.
     pub(super) is_read_only: bool,
     pub(super) json: Vec<u8>,
 }
 
-/// What requests with such items have in common.
+/// What the requests that carry the items of one batch have in common.
 #[derive(Clone, Debug)]
 pub(super) struct BatchRoute {
     pub(super) target: String,
-    /// The name of the list in their bodies.
+    /// The name of the list of items in each request's body.
     pub(super) list_field: &'static str,
 }
 
@@ -144,7 +144,7 @@ pub(super) fn items_fitting_one_request(pieces: &[EncodedBatchItem]) -> usize {
 }
 
 impl ApiResponse {
-    /// Reads the result of so many items.
+    /// Parses the results of a batch, which must have `count` items.
     fn parse_batch_results(self, count: usize, mutates: bool) -> Result<ManyAnswer, ClientError> {
         let many: ManyAnswer = self.parse_json(mutates)?;
         if many.results.len() == count {

@@ -51,7 +51,7 @@ impl RequestOrder {
         Self { client: client.clone(), key }
     }
 
-    /// For requests that are harmless if they come late.
+    /// Returns an order that orders nothing, for requests that are harmless if they come late.
     pub(super) fn unordered(client: &Client) -> Self {
         Self { client: client.clone(), key: None }
     }
@@ -134,7 +134,7 @@ impl Client {
     }
 }
 
-/// Whether an error is the shard's answer, which it gives to every attempt. Any other says nothing of the earlier ones.
+/// Whether an error is the shard's answer, which every attempt gets. Other errors say nothing of earlier attempts.
 fn holds_for_all_attempts(error: &ClientError) -> bool {
     let is_result = matches!(error, ClientError::Problem { headers, .. } if headers.contains_key(header::APPLIED));
     is_result || error.has_code(code::FENCED) || error.has_code(code::NO_SUCH_SESSION)

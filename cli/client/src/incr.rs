@@ -9,18 +9,18 @@ use crate::api::key;
 use crate::api::number::Exact;
 use crate::api::ttl::Ttl;
 
-/// What to add to a number: 1, unless it says otherwise.
+/// The options of an increment, which by default adds 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Incr {
     /// What is added; a negative number is taken away.
     pub by: i64,
-    /// What it is added to where there is no such key.
+    /// The number that `by` is added to if the key does not exist.
     pub initial: i64,
-    /// The sum must not be less.
+    /// The lowest sum that is allowed.
     pub min: Option<i64>,
-    /// The sum must not be more.
+    /// The highest sum that is allowed.
     pub max: Option<i64>,
-    /// The TTL of a key that this creates; an existing key keeps its own.
+    /// The TTL of a key that the increment creates; an existing key keeps its own.
     pub ttl: Option<Duration>,
     /// Whether `ttl` also resets the TTL of an existing key.
     pub renew_ttl: bool,

@@ -45,7 +45,7 @@ pub struct Facts {
     pub node: u32,
     /// The shard's leader, as that node knows it.
     pub leader: Option<u32>,
-    /// The term it leads in: `term.node`.
+    /// The term of the shard's leader: `term.node`.
     pub term: String,
     /// The shard's count of mutations as of the answer.
     pub applied: u64,
@@ -74,14 +74,14 @@ pub enum Consistency {
     /// The answer reflects every write that was acknowledged before the read began.
     #[default]
     Linearizable,
-    /// The same, as long as the clocks of two nodes run at nearly the same rate.
+    /// Linearizable, as long as the clocks of two nodes run at nearly the same rate.
     Lease,
     /// The answer may miss the latest writes, and says how old it is at most.
     Stale {
-        /// It must not be older than this: see also [`Self::max_staleness`].
+        /// The greatest age that the answer may have: see also [`Self::max_staleness`].
         max_staleness_ms: Option<u64>,
-        /// It must reflect so many mutations of the key's shard: the `applied` of an earlier answer's
-        /// facts. It waits for them, within its time.
+        /// How many mutations of the key's shard the answer must reflect: the `applied` of an earlier answer's
+        /// facts. The read waits for those mutations, within its timeout.
         min_revision: Option<u64>,
     },
 }
@@ -121,7 +121,7 @@ pub struct Stored {
 /// A key that is gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deleted {
-    /// Whether it was there before.
+    /// Whether the key existed before the deletion.
     pub existed: bool,
     /// A number higher than any version that the key had.
     pub revision: u64,
@@ -207,14 +207,14 @@ impl Client {
 }
 
 impl Found {
-    /// Returns what is left of its time to live; `None`: it lives until it is deleted.
+    /// Returns what is left of the key's time to live; `None`: the key lives until it is deleted.
     pub fn expires_in(&self) -> Option<Duration> {
         self.expires_in_ms.map(Duration::from_millis)
     }
 }
 
 impl Stored {
-    /// Returns what is left of its time to live; `None`: it lives until it is deleted.
+    /// Returns what is left of the key's time to live; `None`: the key lives until it is deleted.
     pub fn expires_in(&self) -> Option<Duration> {
         self.expires_in_ms.map(Duration::from_millis)
     }

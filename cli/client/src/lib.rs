@@ -100,18 +100,18 @@ pub struct Client {
     endpoints: Vec<String>,
     /// Whether to use TLS for all nodes, whatever addresses they advertise.
     encrypted: bool,
-    /// The equivalent curl options.
+    /// The curl options that are equivalent to the client's TLS settings.
     curl_options: String,
     health: Arc<health::SharedEndpointHealthTracker>,
     timeout: Option<Duration>,
     /// The database of its keys. `None`: the server's default.
     db: Option<u8>,
     fence: Option<Fence>,
-    /// The session that its writes' keys end with.
+    /// The session with which the keys that the client writes end.
     session: Option<u64>,
-    /// `None`: its writes take keys from the pool.
+    /// The idempotency key that the caller chose. `None`: writes take keys from `key_pool`.
     idempotency_key: Option<String>,
-    /// `None`: its writes have no keys, and are not repeated.
+    /// The client's own idempotency keys. `None`: it adds none to its writes, and does not repeat them.
     key_pool: Option<Arc<idempotency::IdempotencyKeyPool>>,
     /// Whether forwarding is disabled.
     direct: bool,
@@ -185,8 +185,8 @@ impl Client {
         Self { direct: true, ..self }
     }
 
-    /// Returns a client for the keys of one of the databases 0 to 15. Without this it uses database 0, but exports
-    /// all. It imports into `db` the lines that name no database.
+    /// Returns a client for the keys of one of the databases 0 to 15. By default a client uses database 0, but exports
+    /// all databases. The returned client imports into `db` the lines that name no database.
     #[must_use]
     pub fn with_db(self, db: u8) -> Self {
         Self { db: Some(db), ..self }
@@ -206,7 +206,7 @@ impl Client {
     }
 
     /// Returns a client for one write, which takes effect once even if another process repeats it with this key of
-    /// visible ASCII. Without this, the client uses keys of its own for its own repeats.
+    /// visible ASCII. By default, a client uses idempotency keys of its own for its own repeats.
     #[must_use]
     pub fn with_idempotency_key(self, key: impl Into<String>) -> Self {
         Self { idempotency_key: Some(key.into()), ..self }

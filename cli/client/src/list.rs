@@ -9,9 +9,9 @@ use crate::api::list::ListAnswer;
 /// Which keys to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// What they begin with.
+    /// What the keys begin with.
     pub prefix: Vec<u8>,
-    /// Whether their values are wanted.
+    /// Whether the keys' values are wanted.
     pub values: bool,
     /// Most keys of a page; `None`: as many as there may be.
     pub limit: Option<u32>,

@@ -29,7 +29,7 @@ use crate::api::duration::{duration_to_ms, format_ms};
 use crate::api::problem::{Outcome, code};
 use crate::api::session::{Fence, LockGrant, LockView, lock_path};
 
-/// How long each request waits, and so how long a node that hangs can hide a change.
+/// How long each long poll of a lock waits, and so how long a node that hangs can hide a change.
 const POLL_WAIT: Duration = Duration::from_secs(5);
 /// How long a call waits at least for the session's previous call on the same lock.
 const TURN_WAIT: Duration = Duration::from_secs(1);
@@ -37,9 +37,9 @@ const TURN_WAIT: Duration = Duration::from_secs(1);
 /// How to acquire a lock: by default exclusively, and however long that takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockOptions {
-    /// How many sessions may hold it at once: see also [`SHARED_PERMITS`](crate::api::session::SHARED_PERMITS).
+    /// How many sessions may hold the lock at once: see also [`SHARED_PERMITS`](crate::api::session::SHARED_PERMITS).
     pub permits: u16,
-    /// What others see of its holder.
+    /// What others see of the lock's holder.
     pub value: String,
     /// How long to wait. `None`: without limit.
     pub wait: Option<Duration>,
@@ -62,7 +62,7 @@ pub struct Lock {
 impl Session {
     /// Acquires a lock, and keeps its place in the queue through failures of nodes. `None`: the wait has ended first.
     ///
-    /// The lock is the session's: acquiring it again returns the same grant. After an error, or if this is cancelled, a
+    /// The lock is the session's: acquiring it again returns the same grant. After an error or a cancelled call, a
     /// task has the session leave the queue, or release a grant that nobody was told of.
     pub async fn lock(&self, name: &str, options: &LockOptions) -> Result<Option<Lock>, ClientError> {
         let end = options.wait.map(|wait| Instant::now() + wait);
@@ -105,7 +105,7 @@ impl Session {
 struct UnsettledClaim<'a> {
     session: &'a Session,
     name: &'a str,
-    /// `None`: whatever the session holds or awaits.
+    /// The token of the grant to release. `None`: whatever the session holds or awaits.
     token: Option<u64>,
     /// Whether there may be anything to release.
     is_due: bool,
@@ -117,7 +117,7 @@ impl UnsettledClaim<'_> {
         &mut self.parts.as_mut().expect("they stay until it is settled").1
     }
 
-    /// Ends the turn. The session then holds the lock with this token, if any.
+    /// Settles the claim and ends its turn. The session then holds the lock with the token `held`, if any.
     fn settle(mut self, held: Option<u64>) {
         if let Some((mut turn, _)) = self.parts.take() {
             turn.held = held;
@@ -175,13 +175,13 @@ impl Lock {
         self.session.client().clone().with_fence(self.fence.clone())
     }
 
-    /// Returns its session, which tells when it is [in doubt](Session::in_doubt).
+    /// Returns the lock's session, which tells when it is [in doubt](Session::in_doubt).
     pub fn session(&self) -> &Session {
         &self.session
     }
 
-    /// Waits until the cluster says that it is no longer held, as after an operator has released it. Of a shared lock,
-    /// that is noticed only when the first holder changes.
+    /// Waits until the cluster says that this grant no longer holds, as after an operator has released it. Of a shared
+    /// lock, the loss is noticed only when the first holder changes.
     pub async fn lost(&self) -> Result<(), ClientError> {
         let (Fence { lock: name, token }, mut known) = (&self.fence, self.fence.token);
         loop {
@@ -195,7 +195,7 @@ impl Lock {
         }
     }
 
-    /// Releases this grant and no later one, or resigns as the leader. After an error, or if this is cancelled, a task
+    /// Releases this grant and no later one, or resigns as the leader. After an error or a cancelled call, a task
     /// goes on trying.
     pub async fn release(self) -> Result<(), ClientError> {
         let (session, Fence { lock: name, token }) = (&self.session, &self.fence);

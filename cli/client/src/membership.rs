@@ -18,9 +18,9 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// The result of asking for a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Begun {
-    /// It has begun.
+    /// The change has begun.
     Now(Operation),
-    /// Nothing to start: it is already done or in progress.
+    /// Nothing to start: the change is already done or in progress.
     Already(Already),
 }
 
@@ -41,17 +41,17 @@ pub enum Change {
     },
     /// Remove a node after moving its replicas.
     Remove {
-        /// Which one.
+        /// The node to remove.
         node: u32,
     },
     /// Move leadership off a node and place no replicas on it.
     Drain {
-        /// Which one.
+        /// The node to drain.
         node: u32,
     },
     /// Undo a drain.
     Undrain {
-        /// Which node.
+        /// The node to undrain.
         node: u32,
     },
     /// Pause rebalancing.
@@ -60,7 +60,7 @@ pub enum Change {
     Resume,
     /// Change the replica count.
     Replicas {
-        /// Of each shard.
+        /// How many replicas each shard is to have.
         count: u16,
     },
 }
@@ -116,7 +116,7 @@ impl Client {
         Ok(response.parse_json::<Operations>(false)?.operations)
     }
 
-    /// Returns the same as the node at `endpoint` knows it, which need not be one of the client's own.
+    /// Returns the recent operations as known to the node at `endpoint`, which need not be one of the client's own.
     pub async fn operations_at(&self, endpoint: &str) -> Result<Vec<Operation>, ClientError> {
         let call = ApiRequest::get_node_local(OPERATIONS_PATH).with_default_timeout(VIEW_TIMEOUT);
         Ok(self.fetch_json_from_node::<Operations>(endpoint, call).await?.operations)

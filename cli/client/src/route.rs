@@ -20,7 +20,7 @@ use super::{ApiRequest, ApiResponse, Client, ClientError};
 use crate::api::routing::Routing;
 use crate::api::slot;
 
-/// A table from a node that lost contact with the meta leader for this long is a last resort.
+/// A routing table from a node that lost contact with the meta leader for this long is a last resort.
 const TABLE_AGE_MS_MAX: u64 = 2_000;
 
 impl Client {
@@ -53,7 +53,7 @@ impl Client {
         }
     }
 
-    /// Fetches the table from the first up-to-date node, or else from any.
+    /// Fetches the routing table from the first up-to-date node, or else from any.
     async fn fetch_routing_table(&self, router: &ClientRouter) {
         let call = ApiRequest::get_node_local("/v1/routing");
         let mut best: Option<Routing> = None;

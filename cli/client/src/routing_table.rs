@@ -75,7 +75,7 @@ impl ClientRouter {
         self.0.lock().table.nodes.values().cloned().collect()
     }
 
-    /// Returns whether the caller should refresh the table: one at a time, and rate-limited.
+    /// Returns whether the caller should refresh the routing table: one caller at a time, and rate-limited.
     pub(super) fn claim_refresh_if_due(&self, age_max: Option<Duration>) -> bool {
         let mut state = self.0.lock();
         let now = Instant::now();
@@ -97,7 +97,7 @@ impl ClientRouter {
         }
     }
 
-    /// Marks the table as possibly stale.
+    /// Marks the routing table as possibly stale.
     pub(super) fn invalidate(&self) {
         self.0.lock().is_fresh = false;
     }

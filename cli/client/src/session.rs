@@ -27,7 +27,7 @@ struct SessionInner {
     client: Client,
     id: u64,
     ttl: Duration,
-    /// Until when it cannot have ended. `None`: it has.
+    /// Until when the session cannot have ended. `None`: it has ended.
     valid_until: watch::Receiver<Option<Instant>>,
     keeper: JoinHandle<()>,
 }
@@ -112,12 +112,12 @@ impl Client {
 }
 
 impl Session {
-    /// Returns its id.
+    /// Returns the session's id.
     pub fn id(&self) -> u64 {
         self.0.id
     }
 
-    /// Returns how long it lasts without a keep-alive.
+    /// Returns how long the session lasts without a keep-alive.
     pub fn ttl(&self) -> Duration {
         self.0.ttl
     }
@@ -131,19 +131,19 @@ impl Session {
         &self.0.client
     }
 
-    /// Returns a test of whether it is still kept alive, which does not keep it so.
+    /// Returns a function that tells whether the session is still kept alive, without itself keeping it alive.
     pub(super) fn is_kept_alive_fn(&self) -> impl Fn() -> bool + use<> {
         let valid_until = self.0.valid_until.clone();
         move || valid_until.has_changed().is_ok()
     }
 
-    /// Returns for how long it cannot end, unless someone closes it. Zero: it is in doubt, or has ended.
+    /// Returns for how long the session cannot end, unless someone closes it. Zero: it is in doubt, or has ended.
     pub fn time_left(&self) -> Duration {
         self.0.valid_until.borrow().map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
     }
 
-    /// Waits until it has ended, or may end within `margin` because the cluster cannot be reached. Work under its locks
-    /// should stop then. It may still survive: an outage of the cluster ends no session.
+    /// Waits until the session has ended, or may end within `margin` because the cluster cannot be reached. Work under
+    /// its locks should stop then. The session may still survive: an outage of the cluster ends no session.
     pub async fn in_doubt(&self, margin: Duration) {
         let mut valid_until = self.0.valid_until.clone();
         while let Some(until) = { *valid_until.borrow_and_update() }
@@ -152,13 +152,13 @@ impl Session {
         }
     }
 
-    /// Waits until the cluster says that it has ended.
+    /// Waits until the cluster says that the session has ended.
     pub async fn ended(&self) {
         // An error means that nothing keeps it alive any more.
         drop(self.0.valid_until.clone().wait_for(Option::is_none).await);
     }
 
-    /// Ends it, releases its locks and deletes its keys. If that fails, it ends after its TTL.
+    /// Ends the session, releases its locks and deletes its keys. If the call fails, the session ends after its TTL.
     pub async fn close(self) -> Result<(), ClientError> {
         self.0.keeper.abort();
         match self.retry_while_valid(|| self.0.client.close_session(self.0.id)).await {

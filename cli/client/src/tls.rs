@@ -41,7 +41,7 @@ pub enum TlsError {
     Malformed {
         /// Which file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         why: String,
     },
 }
@@ -77,12 +77,12 @@ impl Tls {
         shown.map(|config| Self { config, curl_options }).map_err(|error| malformed_file_error(path, &error))
     }
 
-    /// Returns the settings, for connections that another client makes.
+    /// Returns the TLS settings, for connections that another client makes.
     pub fn into_config(self) -> ClientConfig {
         self.config
     }
 
-    /// Trusts no CA, which is enough for `http://`.
+    /// Returns settings that trust no CA, which is enough for `http://`.
     pub(super) fn without_roots() -> Self {
         let config = config_with_roots(RootCertStore::empty()).with_no_client_auth();
         Self { config, curl_options: String::new() }
@@ -109,7 +109,7 @@ fn read_pem_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     Ok(without_byte_order_marks(&text))
 }
 
-/// Returns PEM as a parser takes it. Editors on Windows put such a mark first, and joining files moves it further in.
+/// Returns PEM without byte order marks. Editors on Windows put one first, and joining files moves it further in.
 #[doc(hidden)]
 pub fn without_byte_order_marks(pem: &[u8]) -> Vec<u8> {
     String::from_utf8_lossy(pem).replace('\u{feff}', "").into_bytes()

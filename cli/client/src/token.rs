@@ -24,7 +24,7 @@ pub enum TokenError {
         /// The OS error.
         why: std::io::Error,
     },
-    /// It holds something that no header can carry.
+    /// The file holds something that no header can carry.
     #[error(
         "the token file {path} holds no token: expected one line of printable characters, without \
          spaces"

@@ -8,7 +8,7 @@ use crate::api::txn::{PATH, TxnAnswer, TxnRequest};
 /// A transaction that was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transacted {
-    /// The result of it.
+    /// The transaction's result.
     pub answer: TxnAnswer,
     /// The response metadata.
     pub facts: Facts,

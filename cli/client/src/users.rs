@@ -47,7 +47,7 @@ impl Client {
             .parse_json(true)
     }
 
-    /// Ends a token, and one that it is replacing.
+    /// Revokes a token, and any older token that it is replacing.
     pub async fn revoke_token(&self, user: &str, name: &str) -> Result<UsersView, ClientError> {
         self.send(ApiRequest::new(Method::DELETE, escaped_url_path(&["users", user, "tokens", name])))
             .await?

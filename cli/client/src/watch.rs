@@ -15,7 +15,7 @@ use crate::exit::Exit;
 
 /// How long a watch tries to resume before it returns the error.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause before each attempt.
+/// Pause before each attempt to resume a watch.
 const RESUME_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Longest event: the longest key, escaped, and a position in the most shards fit several times.
 const EVENT_BYTES_MAX: usize = 64 << 10;
@@ -142,7 +142,7 @@ fn map_404_to_failover_error(error: ClientError) -> ClientError {
     error
 }
 
-/// Takes the first line, if it is complete.
+/// Takes the event in the first line of `buffer`, if that line is complete.
 fn take_event(buffer: &mut BytesMut) -> Result<Option<WatchEvent>, String> {
     match buffer.iter().position(|byte| *byte == b'\n') {
         Some(end) => serde_json::from_slice(&buffer.split_to(end + 1))

@@ -19,7 +19,7 @@ pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
     parse_duration_up_to(text, "a timeout", "30s")
 }
 
-/// Anything longer should be reported as no progress.
+/// Parses a wait of at most 24 hours. Anything longer should be reported as no progress.
 pub(super) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
     parse_duration_up_to(text, "a wait", "24h")
 }

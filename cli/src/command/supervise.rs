@@ -25,9 +25,9 @@ use crate::client::session::Session;
 use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 
-/// The child is asked to stop when 1/N of the TTL is left.
+/// The child process is asked to stop when 1/N of its session's TTL is left.
 const TERMINATE_DIVISOR: u32 = 4;
-/// It is killed when 1/N is left.
+/// The child process is killed when 1/N of its session's TTL is left.
 const KILL_DIVISOR: u32 = 20;
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -74,7 +74,7 @@ pub(super) async fn open_session(client: &Client, ttl: Duration, end: Option<Ins
     }
 }
 
-/// Closes the session of a command that has ended so, because others need not wait for its TTL.
+/// Closes the session of a command that has ended with `code`, so that others need not wait for the session's TTL.
 pub(super) async fn close_session_after(
     code: Result<u8, CliError>,
     session: Session,
@@ -89,7 +89,7 @@ pub(super) async fn close_session_after(
     Ok(CliCommandResult::CommandEnded { code: code? })
 }
 
-/// Returns the command's exit code.
+/// Runs the command `words` under a session, and returns the command's exit code.
 pub(super) async fn run_in_session(
     words: &[OsString],
     (session, lock): (&Session, Option<&Lock>),
@@ -147,7 +147,7 @@ struct SupervisedChild {
     child: Child,
     /// Kills the child's process group if this process is killed.
     watchdog: Option<Child>,
-    /// Signals then reach its own children too. With a terminal it must stay in the foreground group, to read from it.
+    /// If set, signals reach the child's children too. To read from a terminal it must stay in the foreground group.
     has_own_group: bool,
     child_ended: unix::Signal,
 }
@@ -189,7 +189,7 @@ impl SupervisedChild {
         }
     }
 
-    /// It does not reap the child, so that its id cannot be given to another process.
+    /// Waits until the child has ended, but does not reap it, so that its id cannot be given to another process.
     async fn wait_until_ended(&mut self) {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         while let Ok(None) = process::waitid(WaitId::Pid(Pid::from_child(&self.child)), options) {
@@ -206,7 +206,7 @@ impl SupervisedChild {
     }
 }
 
-/// Nothing would keep its session alive then, or stop it in time.
+/// Has the child killed when this process dies: nothing would keep the child's session alive then, or stop it in time.
 #[expect(unsafe_code, reason = "only the child can ask for that")]
 fn kill_when_parent_dies(command: &mut Command) {
     let ask = || Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?);

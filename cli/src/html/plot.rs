@@ -42,7 +42,7 @@ impl PlotAxis {
         Self::with_ticks(range, marks.map(|n| (n * step, format!("{:.digits$} s", n * step))))
     }
 
-    /// Returns a logarithmic axis of microseconds, between the powers of ten around these.
+    /// Returns a logarithmic axis of microseconds, between the powers of ten around `min_us` and `max_us`.
     pub fn log_latency_axis(min_us: f64, max_us: f64) -> Self {
         let from = min_us.max(1.0).log10().floor();
         let to = max_us.max(1.0).log10().ceil().max(from + 1.0);
@@ -61,7 +61,7 @@ impl PlotAxis {
     }
 }
 
-/// Returns the next 1, 2 or 5 times a power of ten.
+/// Rounds `rough` up to 1, 2 or 5 times a power of ten.
 fn round_tick_step(rough: f64) -> f64 {
     let power = 10_f64.powf(rough.max(LOG_VALUE_MIN).log10().floor());
     let steps = [1.0, 2.0, 5.0].map(|first| first * power);
@@ -77,7 +77,7 @@ fn integers_between(first: f64, last: f64) -> impl Iterator<Item = f64> {
 pub struct Plot {
     x: PlotAxis,
     y: PlotAxis,
-    /// In pixels, without the margins.
+    /// The plot's height in pixels, without the margins.
     height: f64,
     shapes: String,
 }

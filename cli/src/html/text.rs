@@ -11,7 +11,7 @@ pub fn render_page(title: &str, style: &str, body: &str) -> String {
     )
 }
 
-/// Returns a section of a page. All three are HTML.
+/// Returns a section of a page. All three arguments are HTML.
 pub fn render_section(title: &str, legend: &str, content: &str) -> String {
     format!("<section><h2>{title}</h2><p class=\"legend\">{legend}</p>{content}</section>\n")
 }

@@ -10,20 +10,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// Below the ephemeral range, so that no connection takes a server's port while it is down.
+/// The ports for servers: below the ephemeral range, so that no connection takes a server's port while it is down.
 const PORTS: Range<u16> = 18_000..26_000;
-/// Each claim takes a file descriptor, so a process gives up its oldest beyond so many.
+/// Each claim on a port takes a file descriptor, so a process gives up its oldest claims beyond this many.
 const CLAIMS_MAX: usize = 256;
 
-/// Returns whether a server could listen there.
+/// Returns whether a server could listen at `address`.
 pub fn is_port_free(address: SocketAddr) -> bool {
     TcpListener::bind(address).is_ok()
 }
 
 /// Takes a free port for this process, and returns whether it could.
 ///
-/// A port looks free before its server has started, and while that is down. So the claim is the UDP port of the same
-/// number, which keeps away other processes that ask here, and which the kernel frees however this one ends.
+/// A port looks free before its server has started, and while the server is down. So the claim is the UDP port of the
+/// same number, which keeps away other callers of this function, and which the kernel frees however this process ends.
 pub fn claim_port(address: SocketAddr) -> bool {
     static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
     let Some(claim) = UdpSocket::bind(address).ok().filter(|_| is_port_free(address)) else { return false };

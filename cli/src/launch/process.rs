@@ -18,23 +18,23 @@ pub struct ServerProcess {
     log: PathBuf,
     /// The length of the log at the last start.
     log_start: u64,
-    /// Never one that was waited for, so its pid cannot have been reused.
+    /// The server's process. It has never been waited for, so its pid cannot have been reused.
     child: Option<Child>,
     paused: bool,
 }
 
 impl ServerProcess {
-    /// Returns one that is down, and will append its output to `log`.
+    /// Returns a server that is down, and will append its output to `log`.
     pub fn new(log: PathBuf) -> Self {
         Self { log, log_start: 0, child: None, paused: false }
     }
 
-    /// Starts it in a process group of its own, so that Ctrl-C reaches only its parent.
+    /// Starts the server in a process group of its own, so that Ctrl-C reaches only its parent.
     pub fn start(&mut self, command: &mut Command) -> io::Result<()> {
         self.start_with_stdin(command, Stdio::null())
     }
 
-    /// The same with a standard input, which only the server then holds.
+    /// Starts the server like `start`, with a standard input that only the server then holds.
     pub fn start_with_stdin(&mut self, command: &mut Command, stdin: Stdio) -> io::Result<()> {
         assert!(self.is_down(), "it runs already");
         let log = self.open_log()?;
@@ -46,27 +46,27 @@ impl ServerProcess {
         Ok(())
     }
 
-    /// Returns its process id, unless it is down.
+    /// Returns the server's process id, unless the server is down.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Returns whether it was never started, was killed, or was reaped.
+    /// Returns whether the server was never started, was killed, or was reaped.
     pub fn is_down(&self) -> bool {
         self.child.is_none()
     }
 
-    /// Returns whether it is stopped: connections stay open but get no response.
+    /// Returns whether the server is paused: connections stay open but get no response.
     pub fn is_paused(&self) -> bool {
         !self.is_down() && self.paused
     }
 
-    /// Returns whether it is neither down nor paused.
+    /// Returns whether the server is neither down nor paused.
     pub fn is_running(&self) -> bool {
         !self.is_down() && !self.paused
     }
 
-    /// Sends it a signal, unless it is down.
+    /// Sends the server a signal, unless it is down.
     pub fn signal(&self, signal: Signal) {
         let Some(child) = &self.child else { return };
         if let Err(error) = kill_process(Pid::from_child(child), signal) {
@@ -80,7 +80,7 @@ impl ServerProcess {
         self.signal(Signal::STOP);
     }
 
-    /// Sends SIGCONT if it is paused, and returns whether it was.
+    /// Sends SIGCONT if the server is paused, and returns whether it was.
     pub fn resume(&mut self) -> bool {
         let was_paused = self.is_paused();
         if was_paused {
@@ -90,31 +90,31 @@ impl ServerProcess {
         was_paused
     }
 
-    /// Asks it to shut down gracefully.
+    /// Asks the server to shut down gracefully.
     pub fn terminate(&mut self) {
         self.resume();
         self.signal(Signal::TERM);
     }
 
-    /// Kills it, as `kill -9` does, and waits until it is gone.
+    /// Kills the server, as `kill -9` does, and waits until it is gone.
     pub fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.wait();
     }
 
-    /// Returns whether it has exited and is still to be reaped.
+    /// Returns whether the server has exited and is still to be reaped.
     pub fn has_exited(&self) -> bool {
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let exit = |child| waitid(WaitId::Pid(Pid::from_child(child)), peek).ok().flatten();
         self.child.as_ref().and_then(exit).is_some()
     }
 
-    /// Returns its exit status if it has exited. It is down from then on.
+    /// Returns the server's exit status if it has exited. The server is down from then on.
     pub fn reap(&mut self) -> Option<ExitStatus> {
         if self.has_exited() { self.wait() } else { None }
     }
 
-    /// Blocks until it has exited. `None`: it was down.
+    /// Blocks until the server has exited. `None`: it was down.
     pub fn wait(&mut self) -> Option<ExitStatus> {
         self.child.take()?.wait().ok()
     }
@@ -123,22 +123,22 @@ impl ServerProcess {
         &self.log
     }
 
-    /// Appends a line of the caller's to its log.
+    /// Appends a line of the caller's to the server's log.
     pub fn annotate_log(&self, line: &str) -> io::Result<()> {
         writeln!(self.open_log()?, "{line}")
     }
 
-    /// Returns its output since it was last started.
+    /// Returns the server's output since it was last started.
     pub fn output_since_start(&self) -> String {
         self.read_log(self.log_start)
     }
 
-    /// Returns the output of all its starts.
+    /// Returns the server's output from all its starts.
     pub fn whole_log(&self) -> String {
         self.read_log(0)
     }
 
-    /// Returns the last lines of its log, indented.
+    /// Returns the last lines of the server's log, indented.
     pub fn log_tail(&self) -> String {
         let length = fs::metadata(&self.log).map_or(0, |log| log.len());
         let text = self.read_log(length.saturating_sub(TAIL_BYTES));
@@ -150,7 +150,7 @@ impl ServerProcess {
         File::options().create(true).append(true).open(&self.log)
     }
 
-    /// A log that cannot be read is empty.
+    /// Returns the server's log from `offset` on. A log that cannot be read counts as empty.
     fn read_log(&self, offset: u64) -> String {
         let read = || -> io::Result<Vec<u8>> {
             let (mut file, mut bytes) = (File::open(&self.log)?, Vec::new());

@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Why servers did not become ready.
 #[derive(Debug)]
 pub enum ServerStartupWaitError<E> {
-    /// One of them has exited, and is still to be reaped.
+    /// One of the servers has exited, and is still to be reaped.
     Exited,
     /// Holds the last probe's error.
     TimedOut(E),

@@ -26,7 +26,7 @@ pub struct ScratchDir {
 }
 
 impl ScratchDir {
-    /// Starts a holder: a command that calls [`Self::create_then_delete_on_eof`].
+    /// Creates a directory through `holder`, a cleanup process that calls [`Self::create_then_delete_on_eof`].
     pub fn create_via_cleanup_process(holder: &mut Command) -> io::Result<Self> {
         let holder = holder.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut scratch = Self { path: PathBuf::new(), cleanup_process: holder.spawn()? };
@@ -44,7 +44,7 @@ impl ScratchDir {
         &self.path
     }
 
-    /// The holder's work: keeps a directory in `parent` until standard input closes.
+    /// Creates a directory in `parent`, prints its path, and deletes it when standard input closes.
     pub fn create_then_delete_on_eof(parent: &Path, prefix: &str) -> io::Result<()> {
         let name = format!("{prefix}-{:016x}", RandomState::new().hash_one(()));
         let path = std::path::absolute(parent)?.join(name);

@@ -13,18 +13,18 @@ use crate::api::units::{format_size, format_utc};
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "snake_case", tag = "result")]
 pub enum BackupOutput {
-    /// `sources`: the replicas of stopped nodes that it was read from.
+    /// `sources`: the replicas of stopped nodes that the backup was read from.
     Taken {
         backup: BackupDescription,
         sources: Option<OfflineExportSummary>,
     },
-    /// `fits_cluster`: the id of the cluster that it was checked against, if one was at hand.
+    /// `fits_cluster`: the id of the cluster that the backup was checked against, if a cluster was at hand.
     Checked {
         backup: BackupDescription,
         fits_cluster: Option<String>,
         notes: Vec<String>,
     },
-    /// `left_out`: keys that have expired, or were ephemeral. `notes`: where it is full, and what it will evict.
+    /// `left_out`: expired or ephemeral keys. `notes`: where the cluster is full, and what it will evict.
     Restored {
         backup: BackupDescription,
         stored: u64,
@@ -50,7 +50,7 @@ pub enum BackupOutput {
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct BackupDescription {
-    /// `None`: standard output. `-`: standard input.
+    /// The backup's file. `None`: standard output. `-`: standard input.
     pub file: Option<PathBuf>,
     pub file_bytes: u64,
     pub cluster: String,
@@ -58,17 +58,17 @@ pub struct BackupDescription {
     pub taken_at_ms: u64,
     pub shards: usize,
     pub keys: u64,
-    /// What they count against `memory_max`.
+    /// What the keys count against `memory_max`.
     pub memory_bytes: u64,
     pub users: usize,
     pub namespaces: usize,
     pub libraries: usize,
-    /// Whether the cluster then had only a part of another backup.
+    /// Whether the cluster had restored only a part of another backup when this backup was taken.
     pub has_unfinished_restore: bool,
 }
 
 impl BackupOutput {
-    /// Returns it as text for people.
+    /// Returns the output as text for people.
     pub fn to_table(&self, style: TerminalStyle) -> String {
         match self {
             Self::Taken { backup, sources } => {

@@ -21,23 +21,23 @@ pub struct CacheStatsReport {
     pub hits: u64,
     pub misses: u64,
     pub keys: u64,
-    /// What they count for, once.
+    /// The bytes that the keys count for, each key once however many replicas it has.
     pub bytes: u64,
-    /// How full the fullest node is, from 0 to 1. `None`: none has a bound.
+    /// How full the fullest node is, from 0 to 1. `None`: no node has a memory limit.
     pub fullest: Option<f64>,
     /// Keys evicted since the nodes started.
     pub evicted: u64,
     pub expired: u64,
     pub namespaces: BTreeMap<String, NamespaceStats>,
-    /// Nodes that did not answer, and why: what they know is missing here.
+    /// Nodes that did not answer, and why: what they know is missing from the report.
     pub silent: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TopKeysReport {
-    /// Those keys, in rank order.
+    /// The largest or most used keys, in rank order.
     pub keys: Vec<TopKey>,
-    /// Nodes that did not answer, and why: keys of theirs are missing here.
+    /// Nodes that did not answer, and why: keys of theirs are missing from the report.
     pub silent: Vec<String>,
 }
 

@@ -246,7 +246,7 @@ fn flatten_reply(word: &Word) -> Vec<Option<Vec<u8>>> {
     }
 }
 
-/// An unknown outcome is worst.
+/// Returns the worst exit code of a batch's items. An unknown outcome is worst.
 fn worst_exit_code(results: &[Item]) -> Exit {
     if results.iter().any(|item| item.outcome == ItemOutcome::Unknown) {
         return Exit::OutcomeUnknown;
@@ -287,7 +287,7 @@ fn display_text_or_base64(text: Option<&String>, base64: Option<&String>) -> Str
     }
 }
 
-/// Empty if neither is given.
+/// Returns the bytes of `text`, or else the decoded `base64`. The result is empty if neither is given.
 pub(crate) fn decode_text_or_base64(text: Option<&String>, base64: Option<&String>) -> Vec<u8> {
     match (text, base64) {
         (Some(text), _) => text.clone().into_bytes(),
@@ -295,7 +295,7 @@ pub(crate) fn decode_text_or_base64(text: Option<&String>, base64: Option<&Strin
     }
 }
 
-/// Empty if there is no value.
+/// Returns the value that an item has read, or no bytes if it has none.
 fn item_value_bytes(item: &Item) -> Vec<u8> {
     match &item.result {
         Some(OpResult::Get(GetResult { value, value64, .. })) => {

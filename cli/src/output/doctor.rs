@@ -21,12 +21,12 @@ const TEXT_WIDTH_MIN: usize = 24;
 pub struct DoctorReport {
     #[serde(flatten)]
     pub examination: Examination,
-    /// The file that was written.
+    /// The file that the bundle for a bug report was written to.
     #[serde(serialize_with = "serialize_path")]
     pub bundle: Option<PathBuf>,
 }
 
-/// Serde refuses a path that is not UTF-8.
+/// Serializes a path lossily, because serde refuses a path that is not UTF-8.
 fn serialize_path<S: serde::Serializer>(path: &Option<PathBuf>, serializer: S) -> Result<S::Ok, S::Error> {
     path.as_ref().map(|it| it.to_string_lossy()).serialize(serializer)
 }
@@ -88,7 +88,7 @@ impl DoctorReport {
     }
 }
 
-/// Returns a word and its ANSI colour.
+/// Returns the label of a severity, and the label's ANSI colour.
 fn label(severity: Option<Severity>) -> (&'static str, &'static str) {
     match severity {
         None => ("ok", "32"),

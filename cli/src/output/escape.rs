@@ -86,7 +86,7 @@ fn escape_control_chars(bytes: &[u8], keeps: impl Fn(char, Option<char>) -> bool
     shown
 }
 
-/// Whether a terminal would interpret it: control characters and bidirectional overrides.
+/// Whether a terminal would interpret `c`: control characters and bidirectional overrides.
 fn is_terminal_control(c: char) -> bool {
     let is_turn = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     c.is_control() || is_turn || matches!(c, '\u{2028}' | '\u{2029}')

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::api::key::{Shown, shown};
 use crate::client::kv::Facts;
 
-/// Revisions are strings: JSON readers lose digits of large numbers.
+/// Returns a response's metadata as JSON. Revisions are strings: JSON readers lose digits of large numbers.
 pub(super) fn response_metadata_json(facts: &Facts) -> Value {
     json!({
         "shard": facts.shard,

@@ -17,10 +17,10 @@ use crate::exit::Exit;
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct OfflineExportSummary {
     pub keys: u64,
-    /// Where to; `None`: to standard output.
+    /// The file that the export went to; `None`: standard output.
     pub file: Option<PathBuf>,
     pub shards: Vec<OfflineShardSummary>,
-    /// Shards that the cluster has and these directories have not.
+    /// Shards that the cluster has and the data directories lack.
     pub missing: Vec<UnexportedShard>,
     /// The logs that were read although they are damaged.
     pub damaged_logs: Vec<DamagedLog>,
@@ -30,14 +30,14 @@ pub struct OfflineExportSummary {
 pub struct DamagedLog {
     pub data: PathBuf,
     pub damage: String,
-    /// The shards that were read from it, with shard 0.
+    /// The shards that were read from this log, including shard 0.
     pub shards: Vec<ShardBeforeDamage>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct ShardBeforeDamage {
     pub shard: u32,
-    /// How many later entries it is known to have had. The damaged part may have held more.
+    /// How many entries the shard is known to have had after the damage. The damaged part may have held more.
     pub lost_entries: u64,
 }
 
@@ -68,15 +68,15 @@ pub struct OfflineShardSummary {
     /// The node whose replica was read.
     pub node: u32,
     pub keys: u64,
-    /// The last entry that they reflect.
+    /// The last log entry that the exported keys reflect.
     pub entry: u64,
-    /// When that was proposed, in Unix milliseconds.
+    /// When `entry` was proposed, in Unix milliseconds.
     pub as_of_ms: u64,
-    /// How long ago that was.
+    /// How long ago `entry` was proposed.
     pub age_ms: u64,
-    /// How many entries its log has beyond the last one that it knew to be committed.
+    /// How many entries the replica's log has beyond the last one that the replica knew to be committed.
     pub uncommitted: u64,
-    /// Whether the keys reflect those, too.
+    /// Whether the keys reflect the uncommitted entries, too.
     pub with_uncommitted: bool,
     /// What was unreadable, forcing a fallback to older state.
     pub damaged: Vec<String>,
@@ -86,7 +86,7 @@ pub struct OfflineShardSummary {
 #[derive(Clone, Debug, Serialize)]
 pub struct UnexportedShard {
     pub shard: u32,
-    /// The nodes that have it, by the cluster's map.
+    /// The nodes that have the shard, by the cluster map.
     pub nodes: Vec<u32>,
 }
 

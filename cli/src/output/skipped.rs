@@ -7,13 +7,13 @@ use crate::api::KEY_BYTES_MAX;
 
 /// Maximum names that are kept for one reason.
 const NAMES_MAX: usize = 1_000;
-/// How much is kept of a name that no key can have here.
+/// How much is kept of a name that is too long for a key.
 const LONG_NAME_BYTES: usize = 64;
 const NAMES_SHOWN: usize = 10;
-/// Maximum reasons. What is beyond counts for the last one.
+/// Maximum reasons. Keys with further reasons count for the last one.
 const REASONS_MAX: usize = 30;
 
-/// What was left out, by reason.
+/// What an import left out, by reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SkippedImportKeys(Vec<KeysSkippedForReason>);
@@ -23,7 +23,7 @@ struct KeysSkippedForReason {
     /// The reason, as it follows "keys", such as "of type hash".
     why: String,
     keys: u64,
-    /// The first of them, as a terminal may show them.
+    /// The names of the first keys that were left out, escaped for a terminal.
     names: Vec<String>,
     /// Whether no whole keys were left out, but what `why` says, such as "function libraries".
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -23,17 +23,17 @@ const AGE_WIDTH: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReplicaRoleTableCell {
-    /// It leads, confirmed by a majority just now.
+    /// The replica leads, confirmed by a majority just now.
     Leader,
-    /// It claims to lead, without a recent quorum confirmation.
+    /// The replica claims to lead, without a recent quorum confirmation.
     Unconfirmed,
     Follower,
     Candidate,
     Learner,
     Halted,
-    /// It votes there, and is down.
+    /// The node is a voter of the shard, and is down.
     Down,
-    /// It is a voter and is up, but its role was not reported.
+    /// The node is a voter and is up, but its role was not reported.
     Unknown,
     Absent,
 }

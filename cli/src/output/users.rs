@@ -44,7 +44,7 @@ impl AclCliOutput {
         }
     }
 
-    /// Returns the names, or the token.
+    /// Returns the names of the users or roles, or a new token, for scripts.
     pub(super) fn to_raw(&self) -> String {
         match self {
             Self::Users(view) => view.users.keys().map(|name| format!("{name}\n")).collect(),

@@ -10,9 +10,9 @@ use std::process::Command;
 use super::system::HostProgramError;
 use super::{TestEnvironmentError, env_error};
 
-/// Where distributions put the library, below `/usr`.
+/// Where distributions put libfaketime, below `/usr`.
 const LIBRARY_DIRS: [&str; 5] = ["lib/x86_64-linux-gnu", "lib/aarch64-linux-gnu", "lib64", "lib", "local/lib"];
-/// The variant for programs with threads.
+/// The variant of libfaketime for programs with threads.
 const LIBRARY: &str = "libfaketimeMT.so.1";
 
 pub(crate) fn find_libfaketime() -> Result<PathBuf, HostProgramError> {
@@ -25,19 +25,19 @@ pub(crate) fn find_libfaketime() -> Result<PathBuf, HostProgramError> {
 pub struct LibfaketimeClockControl {
     library: PathBuf,
     file: PathBuf,
-    /// The processes that have used it.
+    /// The processes that have used this clock.
     pids: Vec<u32>,
 }
 
 impl LibfaketimeClockControl {
-    /// Starts with no offset, which is kept in `file`.
+    /// Returns a clock with no offset. The offset is kept in `file`.
     pub fn new(file: PathBuf) -> Result<Self, TestEnvironmentError> {
         let clock = Self { library: find_libfaketime()?, file, pids: Vec::new() };
         clock.set_offset(0)?;
         Ok(clock)
     }
 
-    /// Returns the variables that make a process use it.
+    /// Returns the environment variables that make a process use this clock.
     pub fn env_vars(&self) -> [(&'static str, PathBuf); 5] {
         [
             ("LD_PRELOAD", self.library.clone()),
@@ -48,7 +48,7 @@ impl LibfaketimeClockControl {
         ]
     }
 
-    /// Notes a process that uses it. If that is killed, the library leaves shared memory behind.
+    /// Notes a process that uses this clock. If the process is killed, libfaketime leaves shared memory behind.
     pub fn track_pid_for_shm_cleanup(&mut self, pid: u32) {
         self.pids.push(pid);
     }
@@ -60,7 +60,7 @@ impl LibfaketimeClockControl {
         written.map_err(|error| env_error(&format!("{} cannot be written", self.file.display()), error))
     }
 
-    /// Returns whether this process has the library loaded, and a program that reads the clock finds it so far ahead.
+    /// Returns whether process `pid` has libfaketime loaded, and a program finds this clock `offset_ms` ahead.
     pub(crate) fn is_offset_in_effect(&self, pid: u32, offset_ms: i64) -> bool {
         let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
         let readings =
@@ -82,13 +82,13 @@ impl Drop for LibfaketimeClockControl {
     }
 }
 
-/// Returns an offset as the library reads it: in seconds, with a sign.
+/// Returns an offset as libfaketime reads it: in seconds, with a sign.
 fn format_offset(ms: i64) -> String {
     let sign = if ms < 0 { '-' } else { '+' };
     format!("{sign}{}.{:03}\n", ms.unsigned_abs() / 1_000, ms.unsigned_abs() % 1_000)
 }
 
-/// Returns the wall clock in Unix milliseconds, as a program with these variables reads it.
+/// Returns the wall clock in Unix milliseconds, as a program with these environment variables reads it.
 fn wall_clock_ms_with_env(environment: &[(&str, PathBuf)]) -> Option<i64> {
     let date = Command::new("date").arg("+%s%3N").envs(environment.iter().cloned()).output().ok()?;
     String::from_utf8_lossy(&date.stdout).trim().parse().ok()

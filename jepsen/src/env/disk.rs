@@ -21,13 +21,13 @@ use crate::env::system::{
 };
 use crate::env::{TestEnvironmentError, env_error};
 
-/// The image file is sparse.
+/// The size of a disk's image file, which is sparse.
 const IMAGE_BYTES: u64 = 1 << 30;
 /// The unit compared across a power cut, and the alignment of log batches.
 const BLOCK_BYTES: usize = 4096;
-/// What the harness itself writes just before a cut and does not sync, in bytes.
+/// What the harness itself writes just before a power cut and does not sync, in bytes.
 const CANARY_BYTES: usize = 128 << 10;
-/// The file that it writes that to, and the one that it fills a disk with.
+/// The file for the harness's unsynced bytes, and the file that the harness fills a disk with.
 const CANARY_FILE: &str = "canary";
 const BALLAST_FILE: &str = "ballast";
 
@@ -44,12 +44,12 @@ pub(crate) struct LoopbackTestDisk {
 pub(crate) struct PowerCutLostByteCounts {
     /// Bytes that the node had written and that are gone or as they were before.
     pub(crate) node_bytes: u64,
-    /// The same of bytes that the harness wrote just before.
+    /// Bytes that the harness wrote just before the power cut, and that were lost.
     pub(crate) canary_bytes: u64,
 }
 
 impl LoopbackTestDisk {
-    /// Makes the file, the file system and the mount.
+    /// Makes a disk's image file, its file system and its mount.
     pub(crate) async fn create(
         folder: &Path,
         node: u32,
@@ -119,7 +119,7 @@ impl LoopbackTestDisk {
         Ok(())
     }
 
-    /// Returns the bytes that it took.
+    /// Fills the disk with a ballast file, and returns how many bytes the file took.
     pub(crate) async fn fill_up(&self) -> Result<u64, TestEnvironmentError> {
         let path = self.mount_point.join(BALLAST_FILE);
         let filled = run_blocking(move || fill_filesystem(&path)).await;
@@ -150,7 +150,7 @@ fn fill_filesystem(path: &Path) -> io::Result<u64> {
 struct DiskBlockHashes(BTreeMap<PathBuf, Vec<u64>>);
 
 impl DiskBlockHashes {
-    /// Reads all files. One that cannot be read counts as empty.
+    /// Hashes the blocks of all files under `root`. A file that cannot be read counts as empty.
     fn from_dir(root: &Path) -> Self {
         let (mut files, mut folders) = (BTreeMap::new(), vec![root.to_owned()]);
         while let Some(folder) = folders.pop() {
@@ -222,7 +222,7 @@ pub(super) fn shut_down_ext4(at: &Path) -> io::Result<()> {
 
 const BATCH_MAGIC: &[u8; 7] = b"sfwal\r\n";
 const BATCH_HEADER_BYTES: u64 = 88;
-/// Where the header says the batch's number, and how long its payload is.
+/// Where the header of a log batch has the batch's sequence number, and the length of its payload.
 const SEQUENCE_FIELD: std::ops::Range<usize> = 48..56;
 const LENGTH_FIELD: std::ops::Range<usize> = 76..80;
 
@@ -232,9 +232,9 @@ const LENGTH_FIELD: std::ops::Range<usize> = 76..80;
 pub(crate) enum CorruptionTarget {
     /// The header of a batch in the middle of the log.
     Header,
-    /// The payload of one.
+    /// The payload of a batch in the middle of the log.
     Middle,
-    /// The payload of the last batch that has some.
+    /// The payload of the last batch that has a payload.
     Tail,
     /// The newest snapshot.
     Snapshot,
@@ -251,7 +251,7 @@ pub(crate) enum CorruptionMethod {
 pub(crate) struct InjectedCorruption {
     /// The file, within the node's directory.
     pub(crate) file: PathBuf,
-    /// From which byte on.
+    /// The offset of the first damaged byte.
     pub(crate) offset: u64,
     /// How many bytes are not what they were.
     pub(crate) bytes: u64,
@@ -273,7 +273,7 @@ struct WalBatchLocation {
 ///   data/snapshots/GROUP/ENTRY/   a database, its file `db` first of all
 /// ```
 ///
-/// Damages what the node has in this directory. `None`: it has nothing of that sort.
+/// `data` is the node's data directory. `None`: it has no such `part` to damage.
 pub(crate) fn corrupt_data_dir(
     data: &Path,
     part: CorruptionTarget,
@@ -308,7 +308,7 @@ pub(crate) fn corrupt_data_dir(
     Ok(Some(InjectedCorruption { file, offset, bytes }))
 }
 
-/// Returns a file, and the bytes of it to choose from.
+/// Returns a file to corrupt, and the range of its bytes to choose from.
 fn pick_file_range_to_corrupt(
     data: &Path,
     part: CorruptionTarget,
@@ -342,7 +342,7 @@ fn pick_file_range_to_corrupt(
     }))
 }
 
-/// Returns all that looks like a batch, in the order in which they were written.
+/// Returns everything in a log that looks like a batch, in the order of writing.
 fn find_wal_batches(log: &Path) -> io::Result<Vec<WalBatchLocation>> {
     let mut batches = Vec::new();
     for entry in fs::read_dir(log)? {

@@ -109,7 +109,7 @@ impl NetnsBridge {
         TC.run(&[&rule[..], &matches, &action].concat()).await.map(drop)
     }
 
-    /// Returns how many packets were dropped.
+    /// Restores a cut link, and returns how many packets the cut dropped.
     pub(super) async fn restore_link_count_dropped(&self, link: DirectedLink) -> Result<u64, HostProgramError> {
         let (port, priority) = (self.port_device_name(link.from), link.to.to_string());
         let rule = ["dev", &port, "ingress", "prio", &priority];
@@ -166,7 +166,7 @@ struct ProxyPartitionState {
     cut_links: watch::Sender<BTreeSet<DirectedLink>>,
     /// Bytes held back by a cut.
     held_bytes: AtomicU64,
-    /// The machines of nodes that are not on the one of their own number. No id is used twice.
+    /// The machine of each node whose id is not its machine's number. No id is used twice.
     machines: Mutex<BTreeMap<u32, u32>>,
 }
 
@@ -177,7 +177,7 @@ struct ProxiedLinkDirection {
     node: u32,
     /// The machine that was dialled.
     machine: u32,
-    /// Whether it leads back to who dialled.
+    /// Whether this direction leads back to the dialler.
     is_reverse: bool,
 }
 

@@ -13,7 +13,7 @@ use steadfast_cli::launch::{RedisAddresses, ServerProcess, node_start_args, wait
 use crate::env::clock::LibfaketimeClockControl;
 use crate::env::process::ProcessIdentity;
 
-/// Segments of the log. Small, so that it rotates within a run.
+/// Sets the size of the log's segments: small, so that the log rotates within a run.
 const SEGMENT_ENV: (&str, &str) = ("STEADFAST_SEGMENT_BYTES", "16MiB");
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Two fragments of the log line of a node that exits because it was removed.
@@ -21,17 +21,17 @@ const REMOVAL_LOG_FRAGMENTS: [&str; 2] = ["stopped", "was removed from the clust
 
 #[derive(Clone, Debug)]
 pub(crate) struct TestNodeConfig {
-    /// The number of its machine, from 1. It equals the node id right after bootstrap.
+    /// The number of the node's machine, from 1. It equals the node id right after bootstrap.
     pub(crate) id: u32,
     pub(crate) http: SocketAddr,
     pub(crate) peer: SocketAddr,
     /// The address advertised to peers.
     pub(crate) advertise_peer: SocketAddr,
-    /// Where it listens for clients that speak the Redis protocol, if it does.
+    /// Where the node listens for clients that speak the Redis protocol, if it does.
     pub(crate) redis: Option<RedisAddresses>,
     pub(crate) memcached: Option<SocketAddr>,
     pub(crate) data: PathBuf,
-    /// The command prefix that starts the program in its namespace.
+    /// The command prefix that starts a program in the node's namespace.
     pub(crate) command_prefix: Vec<OsString>,
     pub(crate) program: PathBuf,
     pub(crate) environment: Vec<(String, String)>,
@@ -40,13 +40,13 @@ pub(crate) struct TestNodeConfig {
 #[derive(Debug)]
 pub(crate) struct TestNodeProcess {
     pub(crate) config: TestNodeConfig,
-    /// How it ended, each time that it did so by itself.
+    /// How the node ended, each time that it did so by itself.
     pub(crate) unexpected_exits: Vec<String>,
-    /// Its message if it refused to start; it is not restarted then.
+    /// The node's message if it refused to start; it is not restarted then.
     pub(crate) start_refusal: Option<String>,
-    /// It was removed from the cluster and exited, so its data is useless.
+    /// Whether the node was removed from the cluster and exited, so that its data is useless.
     pub(crate) was_removed: bool,
-    /// Its wall clock, if that is not the machine's.
+    /// The node's wall clock, if it has one other than the machine's.
     pub(crate) clock: Option<LibfaketimeClockControl>,
     pub(crate) server: ServerProcess,
 }
@@ -65,19 +65,19 @@ impl TestNodeProcess {
         ProcessIdentity::from_pid(self.server.pid()?)
     }
 
-    /// Records that it exited by refusing its data, which is correct behaviour.
+    /// Records that the node exited by refusing its data, which is correct behaviour.
     pub(crate) fn mark_refused_to_start(&mut self, why: String) {
         self.unexpected_exits.pop();
         self.start_refusal = Some(why);
     }
 
-    /// Deletes its data, so that it starts as a new node.
+    /// Deletes the node's data, so that it starts as a new node.
     pub(crate) fn wipe_data(&mut self) -> io::Result<()> {
         self.was_removed = false;
         fs::remove_dir_all(&self.config.data)
     }
 
-    /// Starts it, if it is down and may restart.
+    /// Starts the node, if it is down and may restart.
     pub(crate) fn start(&mut self) -> io::Result<()> {
         if !self.server.is_down() || self.start_refusal.is_some() {
             return Ok(());
@@ -110,7 +110,7 @@ impl TestNodeProcess {
         self.server.wait();
     }
 
-    /// Sends SIGSTOP. Returns its process once stopped; `None` if it exited meanwhile.
+    /// Sends SIGSTOP. Returns the node's process once stopped; `None` if it exited meanwhile.
     pub(crate) async fn pause(&mut self) -> Option<ProcessIdentity> {
         let process = self.process().filter(|_| self.server.is_running())?;
         self.server.pause();
@@ -130,7 +130,7 @@ impl TestNodeProcess {
         true
     }
 
-    /// Waits for a requested shutdown, and kills it on timeout. Returns whether it exited cleanly.
+    /// Waits for a requested shutdown, and kills the node on timeout. Returns whether the node exited cleanly.
     pub(crate) async fn wait_for_clean_exit_or_kill(&mut self) -> bool {
         let has_exited = async || self.server.has_exited().then_some(()).ok_or(());
         let in_time = wait_until_ready(&[], SHUTDOWN_TIMEOUT, has_exited).await.is_ok();

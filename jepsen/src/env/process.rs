@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProcessIdentity {
     pub(crate) pid: u32,
-    /// When it started, in ticks since the machine did.
+    /// When the process started, in ticks since the machine booted.
     pub(crate) started: u64,
 }
 
@@ -22,17 +22,17 @@ impl ProcessIdentity {
         Self::from_pid(std::process::id()).expect("a process finds itself in /proc")
     }
 
-    /// Returns whether it is there and not only waiting to be reaped.
+    /// Returns whether the process exists and is not only waiting to be reaped.
     pub(crate) fn is_alive(self) -> bool {
         self.state().is_some_and(|state| state != 'Z')
     }
 
-    /// Returns its state: R, S, D, T, Z...
+    /// Returns the process's state: R, S, D, T, Z...
     pub(crate) fn state(self) -> Option<char> {
         read_proc_stat(self.pid).filter(|stat| stat.start_time == self.started).map(|stat| stat.state)
     }
 
-    /// Returns whether it is stopped: state T, or t under a tracer.
+    /// Returns whether the process is stopped: state T, or t under a tracer.
     pub(crate) fn is_stopped(self) -> bool {
         self.state().is_some_and(|state| matches!(state, 'T' | 't'))
     }
@@ -52,7 +52,7 @@ fn read_proc_stat(pid: u32) -> Option<ProcStat> {
     parse_proc_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-/// The name, in parentheses, may hold anything; the fields are counted behind it.
+/// Parses `/proc/PID/stat`. The process's name, in parentheses, may hold anything, so fields are counted behind it.
 fn parse_proc_stat(text: &str) -> Option<ProcStat> {
     let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
     let state = fields.next()?.chars().next()?;

@@ -28,7 +28,7 @@ pub(crate) const TC: RequiredHostProgram = RequiredHostProgram { name: "tc", pac
 pub(crate) const NSENTER: RequiredHostProgram = RequiredHostProgram { name: "nsenter", package: "util-linux" };
 /// Makes a file system.
 pub(crate) const MKFS: RequiredHostProgram = RequiredHostProgram { name: "mkfs.ext4", package: "e2fsprogs" };
-/// Mounts it, through a loop device that goes with the mount.
+/// Mounts a file system, through a loop device that goes with the mount.
 pub(crate) const MOUNT: RequiredHostProgram = RequiredHostProgram { name: "mount", package: "mount" };
 pub(crate) const UMOUNT: RequiredHostProgram = RequiredHostProgram { name: "umount", package: "mount" };
 /// Lists and frees loop devices.
@@ -58,7 +58,7 @@ impl RequiredHostProgram {
         files.find(|file| file.is_file()).ok_or(missing)
     }
 
-    /// Returns its output.
+    /// Runs the program to its end, and returns its standard output.
     pub(crate) fn run_sync(&self, arguments: &[&str]) -> Result<String, HostProgramError> {
         let line = format!("{} {}", self.name, arguments.join(" "));
         let failed = |why: String| HostProgramError::Failed { line: line.clone(), why };
@@ -71,7 +71,7 @@ impl RequiredHostProgram {
         Err(failed(format!("{} ({})", said.trim(), ended.status)))
     }
 
-    /// Runs it to its end while other tasks go on.
+    /// Runs the program to its end while other tasks go on.
     pub(crate) async fn run(self, arguments: &[&str]) -> Result<String, HostProgramError> {
         let arguments: Vec<_> = arguments.iter().map(|&one| one.to_owned()).collect();
         run_blocking(move || self.run_sync(&arguments.iter().map(String::as_str).collect::<Vec<_>>())).await
@@ -90,12 +90,12 @@ pub(crate) fn path_to_str(path: &Path) -> &str {
     path.to_str().expect("the run's folder was checked to be UTF-8")
 }
 
-/// Makes every sync of a process fail with EIO, from when strace attaches until the child is killed.
+/// Makes every sync of a process fail with EIO, from when strace attaches until the returned strace is killed.
 pub(crate) fn inject_sync_failures(pid: u32) -> Result<Child, TestEnvironmentError> {
     spawn_strace(pid, "inject=fdatasync,fsync:error=EIO")
 }
 
-/// Makes every sync of data take six seconds, likewise.
+/// Delays every `fdatasync` of a process by six seconds, until the returned strace is killed.
 pub(crate) fn inject_sync_delays(pid: u32) -> Result<Child, TestEnvironmentError> {
     spawn_strace(pid, "inject=fdatasync:delay_enter=6000000")
 }
@@ -136,7 +136,7 @@ const LOCK_FILE: &str = "lock";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum HostResourceToCleanUp {
-    /// Whose ledger this is. The first line.
+    /// The process that owns the ledger, which is the ledger's first line.
     Owner(ProcessIdentity),
     Process(ProcessIdentity),
     Namespace(String),
@@ -144,7 +144,7 @@ pub(crate) enum HostResourceToCleanUp {
     /// A file system, mounted through a loop device.
     Mount {
         at: PathBuf,
-        /// The file that holds it.
+        /// The file that holds the file system.
         image: PathBuf,
     },
 }
@@ -174,7 +174,7 @@ impl CleanupLedger {
         Ok(ledger)
     }
 
-    /// Call it before making the change.
+    /// Records a resource durably. Call this method before making the resource.
     pub(crate) fn record(&mut self, made: &HostResourceToCleanUp) -> io::Result<()> {
         let mut line = serde_json::to_vec(made).expect("it becomes JSON");
         line.push(b'\n');
@@ -182,7 +182,7 @@ impl CleanupLedger {
         self.file.sync_data()
     }
 
-    /// Undoes all that it lists. Returns what could not be undone; if that is nothing, the ledger
+    /// Undoes all that the ledger lists. Returns what could not be undone; if that is nothing, the ledger
     /// is gone.
     pub(crate) fn undo_all_and_list_leftovers(&self) -> Vec<String> {
         undo_ledger_and_list_leftovers(&self.path)
@@ -253,7 +253,7 @@ fn undo_ledger_and_list_leftovers(path: &Path) -> Vec<String> {
 }
 
 impl HostResourceToCleanUp {
-    /// What fails here is seen by [`Self::describe_if_still_present`].
+    /// Removes the resource. A failure to do so is seen by [`Self::describe_if_still_present`].
     fn undo(&self) {
         match self {
             Self::Owner(_) => {}
@@ -279,7 +279,7 @@ impl HostResourceToCleanUp {
         }
     }
 
-    /// Returns what is still there of it.
+    /// Describes what is still there of the resource.
     fn describe_if_still_present(&self) -> Option<String> {
         match self {
             Self::Owner(_) => None,

@@ -37,22 +37,22 @@ pub struct HistoryEvent {
     /// When it was noted, in nanoseconds since the run began, by one monotonic clock.
     #[serde(rename = "time")]
     pub time_ns: u64,
-    /// Who does it.
+    /// The client, or the part of the harness, that acts.
     pub process: HistoryProcess,
-    /// Which part of an operation it is.
+    /// Which part of an operation the event is.
     #[serde(rename = "type")]
     pub kind: HistoryEventType,
     /// What is done.
     #[serde(rename = "f")]
     pub function: JepsenOpFunction,
-    /// The key it is done to.
+    /// The key that the operation acts on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// On an `invoke` what is asked for, on an `ok` what was answered. On a `fail` of a condition that did not
     /// hold: what the key is instead.
     #[serde(flatten)]
     pub answer: HistoryEventPayload,
-    /// Why it is a `fail` or an `info`.
+    /// Why the event is a `fail` or an `info`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// For a fault: its `name` and schedule `step`, which its heal repeats, the `nodes` affected
@@ -95,10 +95,10 @@ pub struct HistoryEventPayload {
     /// The shard's own clock as of the answer, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_time_ms: Option<u64>,
-    /// How old the answer is at most, in milliseconds, as it says itself.
+    /// How old the answer is at most, in milliseconds, by the answer's own account.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub staleness_ms: Option<u64>,
-    /// Of a page of a list: what else it says.
+    /// What a page of a list says besides its keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub page: Option<HistoryKeyPageInfo>,
     /// Accounts of a bank: on the `invoke` of a transfer what is to be in them, on an answer what was read.
@@ -150,9 +150,9 @@ impl fmt::Display for ListStep {
 /// What a page of a list says beside its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryKeyPageInfo {
-    /// Whether there is another after it.
+    /// Whether another page follows.
     pub(crate) more: bool,
-    /// The shards that it comes from, each with its count of mutations as of the page.
+    /// The shards that the page comes from, each with its count of mutations as of the page.
     pub(crate) shards: Vec<(u32, u64)>,
 }
 
@@ -160,13 +160,13 @@ pub struct HistoryKeyPageInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BankAccount {
     pub(crate) account: u32,
-    /// What is in it. It is never less than nothing, unless something is wrong.
+    /// What is in the account. It is never negative, unless something is wrong.
     pub(crate) balance: i64,
-    /// The transfer that left it so: its value.
+    /// The value that identifies the transfer which left this balance.
     pub(crate) by: u64,
-    /// The version: the one that it has, or that a transfer expects; 0: no such key, or not reported.
+    /// The version that the account has, or that a transfer expects; 0: no such key, or not reported.
     pub(crate) revision: u64,
-    /// In a transfer across shards, whose versions do not compare: the transfer that it expects to find; 0: no such key.
+    /// For a transfer across shards, whose versions do not compare: the `by` that it expects to find; 0: no such key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaces: Option<u64>,
 }
@@ -175,15 +175,15 @@ pub struct BankAccount {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaHashReport {
     pub(crate) node: u32,
-    /// The last entry that it has applied, and the term of that: `None` if it did not say.
+    /// The last entry that the replica has applied, and that entry's term: `None` if the replica did not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) as_of: Option<(u64, ObservedTerm)>,
-    /// The hash of its state as of that entry.
+    /// The hash of the replica's state as of the entry in `as_of`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hash: Option<String>,
 }
 
-/// Who does something.
+/// The actor of an event in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum HistoryProcess {
@@ -210,15 +210,15 @@ pub enum HarnessActor {
 pub enum HistoryEventType {
     /// The invocation.
     Invoke,
-    /// Completed: it took effect.
+    /// Completed: the operation took effect.
     Ok,
-    /// Completed: it did not take effect and never will.
+    /// Completed: the operation did not take effect and never will.
     Fail,
-    /// Indeterminate: it may have taken effect, or still may.
+    /// Indeterminate: the operation may have taken effect, or still may.
     Info,
 }
 
-/// What is done.
+/// What an operation in a history does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum JepsenOpFunction {
@@ -259,15 +259,15 @@ pub enum JepsenOpFunction {
     Txn,
     /// Acquires a lock, its key, for a new session; the answer is the token and that session.
     Acquire,
-    /// Releases the grant whose token is its value. It succeeds only if that still holds.
+    /// Releases the grant whose token is the operation's value. It succeeds only if that grant still holds.
     Release,
     /// Reads the token and the session of a lock's holder; the value is null if there is none.
     Observe,
     /// Opens a session with a TTL, and stores as many ephemeral keys as its value says. Its key names them all.
     Register,
-    /// Counts those keys, at one instant.
+    /// Counts the ephemeral keys of a `Register`, at one instant.
     LookUp,
-    /// Closes their session. It succeeds also if that has expired.
+    /// Closes the session of a `Register`. It succeeds also if the session has expired.
     Close,
     /// Reads a key through a near cache. The answer to a local hit has its staleness bound.
     NearRead,
@@ -282,7 +282,7 @@ pub enum JepsenOpFunction {
 }
 
 impl JepsenOpFunction {
-    /// Returns whether its value is a result rather than an argument.
+    /// Returns whether the value of an operation with this function is a result rather than an argument.
     pub fn returns_value(self) -> bool {
         matches!(
             self,
@@ -355,11 +355,11 @@ pub enum HistoryValue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReadMode {
-    /// It reflects every write that was acknowledged before it began.
+    /// The read reflects every write that was acknowledged before the read began.
     Linearizable,
-    /// The same, as long as the clocks of two nodes run at nearly the same rate.
+    /// Linearizable, as long as the clocks of two nodes run at nearly the same rate.
     Lease,
-    /// It may be old, and says how old at most.
+    /// The answer may be old, and says how old at most.
     Stale,
 }
 
@@ -369,7 +369,7 @@ pub enum ReadMode {
 pub struct ObservedTerm {
     /// The term.
     pub number: u64,
-    /// The node that leads in it.
+    /// The node that leads in the term.
     pub node: u32,
 }
 

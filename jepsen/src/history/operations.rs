@@ -40,7 +40,7 @@ pub struct JepsenClientOperation {
     pub(crate) key: Option<HistoryKeyId>,
     /// The value to write.
     pub(crate) value: HistoryValue,
-    /// The requested consistency, if it is a read.
+    /// The requested consistency, if the operation is a read.
     pub(crate) mode: Option<ReadMode>,
     pub(crate) ttl_ms: Option<u64>,
     /// The node that was asked.
@@ -66,17 +66,17 @@ pub(crate) struct EventPosition {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JepsenOpOutcome {
-    /// It was done, before this moment.
+    /// The operation took effect, before the event at this position.
     Ok(EventPosition, Box<HistoryEventPayload>),
-    /// It was not applied and never will be. A failed condition holds the key's actual state, which counts as a read.
+    /// The operation never takes effect. A failed condition holds the key's actual state, which counts as a read.
     Fail(EventPosition, Box<str>, Option<Box<HistoryEventPayload>>),
-    /// It may have been done, or may be at any time since it was invoked: its client stopped
-    /// waiting then, or the history ends before it did.
+    /// The operation may have taken effect, or may at any time since it was invoked: its client stopped
+    /// waiting at this position, or the history ends before the client did.
     Open(Option<EventPosition>, Box<str>),
 }
 
 impl JepsenOpOutcome {
-    /// Returns the type of its completion in a history: `ok`, `fail` or `info`.
+    /// Returns the type of the operation's completion in a history: `ok`, `fail` or `info`.
     pub(crate) fn completion_type(&self) -> &'static str {
         match self {
             Self::Ok(..) => "ok",
@@ -87,7 +87,7 @@ impl JepsenOpOutcome {
 }
 
 impl JepsenClientOperation {
-    /// `None` unless it succeeded.
+    /// The payload of the response. `None` unless the operation succeeded.
     pub(crate) fn ok_payload(&self) -> Option<&HistoryEventPayload> {
         match &self.outcome {
             JepsenOpOutcome::Ok(_, response) => Some(response),
@@ -110,7 +110,7 @@ impl JepsenClientOperation {
         }
     }
 
-    /// The index by which it took effect, if it did: `u64::MAX` if it is open.
+    /// The index by which the operation took effect, if it did: `u64::MAX` if it is open.
     pub(crate) fn end_index(&self) -> u64 {
         match &self.outcome {
             JepsenOpOutcome::Ok(moment, _) | JepsenOpOutcome::Fail(moment, ..) => moment.index,
@@ -118,7 +118,7 @@ impl JepsenClientOperation {
         }
     }
 
-    /// When its client stopped waiting.
+    /// When the operation's client stopped waiting.
     pub(crate) fn end_time(&self) -> Option<EventPosition> {
         match &self.outcome {
             JepsenOpOutcome::Ok(moment, _) | JepsenOpOutcome::Fail(moment, ..) => Some(*moment),
@@ -126,7 +126,7 @@ impl JepsenClientOperation {
         }
     }
 
-    /// Why it failed, or why its outcome is unknown.
+    /// Why the operation failed, or why its outcome is unknown.
     pub(crate) fn error(&self) -> Option<&str> {
         match &self.outcome {
             JepsenOpOutcome::Ok(..) => None,
@@ -173,10 +173,10 @@ pub struct InvokeCompletionPairer {
 
 #[derive(Clone, Copy, Debug)]
 enum HistoryClientState {
-    /// Holds the index of its pending operation.
+    /// Holds the index of the client's pending operation.
     Pending(usize),
     Idle,
-    /// Its last operation may never end.
+    /// The client's last operation may never end.
     Crashed,
 }
 
@@ -208,7 +208,7 @@ impl InvokeCompletionPairer {
         Ok(())
     }
 
-    /// Records that the last line was unfinished.
+    /// Records that the history's last line was unfinished.
     pub(crate) fn mark_truncated(&mut self, bytes: usize) {
         self.history.truncated_bytes = Some(bytes);
     }
@@ -286,7 +286,7 @@ impl InvokeCompletionPairer {
     }
 }
 
-/// Returns what a value means to this function.
+/// Turns a compare-and-swap's list of two into a pair. Fails if `value` has the wrong shape for `function`.
 fn normalize_and_check_cas_pair(
     function: JepsenOpFunction,
     value: HistoryValue,
@@ -338,25 +338,25 @@ pub(crate) fn read_history_file(path: &Path) -> Result<OperationHistory, ReadHis
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FaultInterval {
     pub(crate) name: String,
-    /// Its schedule index, if recorded: two faults of one name may overlap.
+    /// The fault's index in the schedule, if recorded: two faults of one name may overlap.
     pub(crate) step: Option<u64>,
     pub(crate) from_ns: u64,
-    /// When it was repaired, if it was.
+    /// When the fault was repaired, if it was.
     pub(crate) until_ns: Option<u64>,
     pub(crate) nodes: Vec<u64>,
-    /// Whether it took effect, according to its events.
+    /// Whether the fault took effect, according to its events.
     pub(crate) took_effect: Option<bool>,
-    /// Whether it had no effect for a recorded reason, such as a rejected request.
+    /// Whether the fault had no effect for a recorded reason, such as a rejected request.
     pub(crate) is_excused: bool,
-    /// The completed membership change, if it was one.
+    /// The completed membership change, if the fault was one.
     pub(crate) change: Option<CompletedMembershipChange>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CompletedMembershipChange {
-    /// What operators call it, such as `replace`.
+    /// What operators call the change, such as `replace`.
     pub(crate) kind: String,
-    /// When the cluster was executing it, excluding rejected attempts.
+    /// When the cluster was executing the change, excluding rejected attempts.
     pub(crate) during_ns: Range<u64>,
 }
 

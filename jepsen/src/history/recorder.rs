@@ -12,7 +12,7 @@ use super::{
     ReplicaHashReport,
 };
 
-/// Writes a history, one line an event. All clients share one.
+/// Writes a history, one line an event. All clients share one recorder.
 ///
 /// Index and time are assigned under one lock, so line order is time order. The caller must call
 /// [`HistoryRecorder::invoke`] before sending the first byte and [`HistoryRecorder::complete`] after reading the
@@ -45,11 +45,11 @@ pub(crate) struct Invocation {
 #[derive(Clone, Debug)]
 pub(crate) enum Completion {
     Ok(HistoryEventPayload),
-    /// It was certainly not done, and never will be: why.
+    /// The operation certainly took no effect, and never will. Holds the reason.
     Fail(String),
     /// A failed condition: the reason, and the key's actual state.
     Refused(String, HistoryEventPayload),
-    /// It may have been done, or may be yet: why.
+    /// The operation may have taken effect, or still may. Holds the reason.
     Info(String),
 }
 
@@ -129,7 +129,7 @@ impl HistoryRecorder {
         lines.append(HistoryEvent { time_ns, ..event });
     }
 
-    /// Writes what is left and returns the count of lines, or why the history is incomplete.
+    /// Writes the buffered lines and returns the count of all lines, or why the history is incomplete.
     pub(crate) fn finish(&self) -> io::Result<u64> {
         let mut lines = self.file.lock();
         lines.flush();

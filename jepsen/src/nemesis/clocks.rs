@@ -9,7 +9,7 @@ use crate::env::clock::LibfaketimeClockControl;
 use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSpec};
 
-/// The offset of a fault whose schedule names none: an hour.
+/// The clock offset of a fault whose schedule names none: an hour.
 const OFFSET_MS_DEFAULT: i64 = 3_600_000;
 /// How long a strobing clock stays wrong, and then right.
 pub(super) const STROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,7 +40,7 @@ impl NemesisTestbed {
         Ok((ActiveClockSkew { nodes, offset_ms, strobes, is_offset_applied: true }, evidence))
     }
 
-    /// Flips the clocks if they strobe, and returns whether they do.
+    /// Flips the skewed clocks between wrong and right if they strobe, and returns whether they do.
     pub(super) fn toggle_offset_if_strobing(&self, skew: &mut ActiveClockSkew) -> Result<bool, TestEnvironmentError> {
         if skew.strobes {
             skew.is_offset_applied = !skew.is_offset_applied;

@@ -194,7 +194,7 @@ impl NemesisTestbed {
         Ok((BadDataDirectoryFault { node: id, refused, original_directory, cut_links }, evidence))
     }
 
-    /// Restores the real directory of a node that refused the staged one, and starts it.
+    /// Restores the real data directory of a node that refused a bad one, and starts the node.
     pub(super) async fn restore_real_directory(
         &mut self,
         staged: BadDataDirectoryFault,
@@ -232,7 +232,7 @@ fn copy_dir_recursive(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Turns the bits of the block in the middle of what was written to the largest log file.
+/// Inverts the bits of the block in the middle of what was written to the largest log file.
 fn invert_middle_log_block(log: &Path) -> io::Result<()> {
     let mut written = Vec::new();
     for entry in fs::read_dir(log)? {

@@ -16,7 +16,7 @@ use crate::nemesis::members::{REQUEST_RETRY_INTERVAL, SETTLE_TIMEOUT};
 use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSchedule, ScheduledFault};
 
-/// How long the map must stay unchanged to count as settled: longer than the controller's interval.
+/// How long the cluster map must stay unchanged to count as settled: longer than the controller's interval.
 const SETTLE_PERIOD: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct NemesisDriver {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct FaultTally {
     pub(crate) tried: u64,
-    /// How often it demonstrably took effect.
+    /// How often the kind of fault demonstrably took effect.
     pub(crate) bit: u64,
 }
 
@@ -50,7 +50,7 @@ impl NemesisDriver {
         &self.fault_counts
     }
 
-    /// Starts now. At the end, all of its faults are healed.
+    /// Runs `schedule`, starting now. At the end, all of the schedule's faults are healed.
     pub(crate) async fn run_schedule(&mut self, schedule: &FaultSchedule) -> Result<(), TestEnvironmentError> {
         let mut moments = Vec::new();
         for (i, step) in schedule.steps.iter().enumerate() {
@@ -110,7 +110,7 @@ impl NemesisDriver {
         ids.into_iter().try_for_each(|id| self.testbed.start_node(id))
     }
 
-    /// Waits until all operations are done and no replica moves. On timeout, returns what is still
+    /// Waits until all membership operations are done and no replica moves. On timeout, returns what is still
     /// running.
     pub(crate) async fn wait_for_membership_settled(&mut self) -> Result<Option<String>, TestEnvironmentError> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
@@ -159,7 +159,7 @@ impl NemesisDriver {
         matches!(self.active.get(&i), Some((_, ActiveFault::MembershipChanging(_))))
     }
 
-    /// Records the membership changes that are over; `late`: those that are not, too.
+    /// Records the membership changes that are finished. With `late`, it records the unfinished changes too.
     async fn record_finished_changes(&mut self, late: bool) -> Result<(), TestEnvironmentError> {
         let over = self.active.iter_mut().filter_map(|(i, (_, active))| {
             let ActiveFault::MembershipChanging(change) = active else { return None };
@@ -183,7 +183,7 @@ impl NemesisDriver {
         Ok(())
     }
 
-    /// Executes and records a step. Returns `false` if it had no target.
+    /// Injects and records a scheduled fault. Returns `false` if the fault had no target.
     async fn try_inject_scheduled_fault(
         &mut self,
         i: usize,
@@ -216,7 +216,7 @@ impl NemesisDriver {
         tally.bit += u64::from(evidence["bit"] == Value::Bool(true));
     }
 
-    /// Records what was done, with the evidence where there is some.
+    /// Records the injection or healing of a fault, with the evidence where there is some.
     fn record_fault_event(&self, function: JepsenOpFunction, i: usize, mut fault: Value, evidence: Value) {
         fault["step"] = json!(i);
         if let Value::Object(fields) = evidence {

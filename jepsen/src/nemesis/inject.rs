@@ -24,7 +24,7 @@ use crate::nemesis::{FaultKind, FaultSchedule, FaultSpec, PartitionShape};
 use crate::observer::JepsenClusterObserver;
 
 const STRACE_ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long nodes may refuse to take a snapshot before that fault is given up.
+/// How long nodes may refuse to take a snapshot before the snapshot fault is given up.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
 
@@ -34,7 +34,7 @@ pub(super) enum ActiveFault {
     Nothing,
     Down(Vec<u32>),
     Paused(Vec<u32>),
-    /// These links are cut; the count is the bytes held before.
+    /// These links are cut. The count is of the bytes that earlier cuts had held back.
     Partitioned(Vec<DirectedLink>, Option<u64>),
     DiskFull(u32),
     DiskFrozen(u32),
@@ -42,7 +42,7 @@ pub(super) enum ActiveFault {
     SyncsFailing(u32, Child),
     /// The tracers with these process ids make nodes' syncs slow.
     SyncsDelayed(Vec<u32>),
-    /// This node was started on something that it must refuse.
+    /// A node was started on a data directory that it must refuse.
     BadDirectory(BadDataDirectoryFault),
     /// The disk of this node is damaged, and it is down.
     Corrupted(u32),
@@ -51,7 +51,7 @@ pub(super) enum ActiveFault {
 }
 
 impl NemesisTestbed {
-    /// Injects a fault. Null: it had no target, because all are down already.
+    /// Injects a fault. Its evidence is null if it had no target, because all nodes are down already.
     pub(super) async fn inject_fault(
         &mut self,
         fault: FaultSpec,
@@ -204,7 +204,7 @@ impl NemesisTestbed {
     }
 
     /// Has every node snapshot every shard. Nodes that have just come back from an earlier fault refuse
-    /// for a moment, so it is asked again until one has done it.
+    /// for a moment, so the requests are repeated until some node has taken a snapshot.
     async fn retry_until_any_snapshot_taken(&self) -> Value {
         let began = Instant::now();
         let mut taken = self.take_snapshots().await;

@@ -42,7 +42,7 @@ pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct NemesisMembershipTask {
     task: JoinSet<Value>,
     result: Option<Value>,
-    /// The machine whose node was killed before.
+    /// The machine whose node was killed before the change began.
     killed_machine: Option<u32>,
 }
 
@@ -166,7 +166,7 @@ impl MembershipChangeRequester {
         }
     }
 
-    /// Returns a client of the node there, if it belongs to the cluster.
+    /// Returns a client of the node on the machine at index `place`, if that node belongs to the cluster.
     fn member_client(&self, place: usize) -> Option<Client> {
         let machine = &self.machines[place];
         machine.node_id()?;

@@ -25,7 +25,7 @@ pub(crate) struct NemesisTestbed {
     pub(super) machines: Vec<JepsenNodeEndpoints>,
     /// The one node whose disk is damaged.
     pub(super) corrupted: Option<u32>,
-    /// The number of faults so far, which tells the next from all others.
+    /// The number of faults so far, which distinguishes the next fault from all others.
     pub(super) fault_count: u64,
     pub(super) slow_sync_tracers: Vec<Child>,
 }

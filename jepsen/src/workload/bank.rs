@@ -33,7 +33,7 @@ use crate::workload::{FINAL_READ_ATTEMPTS, RotatingKeyPool, WorkloadContext};
 const ACCOUNTS_PER_BANK: u32 = 5;
 const INITIAL_BALANCE: i64 = 100;
 
-/// In percent.
+/// How often a client picks each action, in percent.
 pub(super) const ACTION_WEIGHTS: [(BankAction, u32); 2] = [(BankAction::Transfer, 65), (BankAction::Read, 35)];
 
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ pub(super) enum BankAction {
     Read,
 }
 
-/// An account as it was seen, and as it is to be.
+/// An account as a client saw it, and as a transfer is to leave it.
 #[derive(Clone, Copy, Debug)]
 struct AccountChange {
     from: BankAccount,
@@ -53,7 +53,7 @@ struct AccountChange {
 #[derive(Debug)]
 pub(super) struct Bank {
     name: String,
-    /// Their keys.
+    /// The keys of the bank's accounts.
     pub(super) accounts: Vec<String>,
     /// The shard of its name, and of its first account.
     shard: u32,
@@ -62,9 +62,9 @@ pub(super) struct Bank {
 }
 
 enum TransferReply {
-    /// With the new version of each changed account, if the response has them.
+    /// The transfer was made. Holds the new revision of each changed account, if the response has them.
     Done(WorkloadOpSuccess, Vec<u64>),
-    /// With the accounts as they are.
+    /// A condition of the transfer failed. Holds the accounts as they are.
     Refused(HistoryEventPayload),
 }
 
@@ -132,7 +132,7 @@ impl Bank {
         &self.accounts[account.account as usize]
     }
 
-    /// Returns what to record of an HTTP response. One across shards has no count, term or time of any of them.
+    /// Returns what to record of an HTTP response. A response across shards has no revision, term or time of any shard.
     fn success(&self, facts: &Facts, accounts: Vec<BankAccount>) -> WorkloadOpSuccess {
         let metadata = if self.is_spread {
             HistoryEventPayload { node: Some(facts.node), shard: Some(self.shard), ..HistoryEventPayload::default() }
@@ -202,8 +202,8 @@ impl Bank {
     }
 }
 
-/// Returns what a transfer changes: it opens a bank without accounts, and else moves some money from one
-/// account to another; nothing where none has any.
+/// Returns what a transfer changes: it opens a bank without accounts, and else moves some money from one account to
+/// another. It changes nothing if no account has money.
 fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<AccountChange> {
     if seen.is_empty() {
         let open = |account| {
@@ -238,7 +238,7 @@ impl WorkloadClient {
         self.complete_operation(begun, &bank.name, reply, false).await.map(|_| seen)
     }
 
-    /// Changes accounts if they are as they were seen. Returns what is in them all then, as far as this
+    /// Changes accounts if they are as they were `seen`. Returns all accounts of the bank afterwards, as far as this
     /// client knows.
     async fn transfer(
         &mut self,
@@ -275,7 +275,7 @@ impl WorkloadClient {
     }
 }
 
-/// Returns what is in all accounts after a transfer, if nobody else did anything.
+/// Returns all accounts of a bank after a transfer, assuming that no other client changed them.
 fn accounts_after_transfer(seen: &[BankAccount], changes: &[AccountChange], revisions: &[u64]) -> Vec<BankAccount> {
     let revisions = revisions.iter().copied().chain(std::iter::repeat(0));
     let made = changes.iter().zip(revisions).map(|(change, revision)| BankAccount { revision, ..change.to });
@@ -285,7 +285,7 @@ fn accounts_after_transfer(seen: &[BankAccount], changes: &[AccountChange], revi
     all
 }
 
-/// Returns a transfer: the changes, if the accounts are as they were seen; else all accounts are read.
+/// Builds a transaction that makes `changes` if the accounts are as they were seen, and else reads all accounts.
 fn transfer_txn(bank: &Bank, changes: &[AccountChange], by_value: bool) -> TxnRequest {
     let condition = |AccountChange { from, .. }: &AccountChange| {
         let blank = TxnCondition { key: Some(bank.account_key(from).to_owned()), ..TxnCondition::default() };
@@ -313,7 +313,7 @@ fn account_read_ops(bank: &Bank) -> Vec<Op> {
     bank.accounts.iter().cloned().map(read).collect()
 }
 
-/// Parses the reply to an `MGET` of all accounts, which has no versions.
+/// Parses the reply to an `MGET` of all accounts, which has no revisions.
 fn payload_from_values(values: Vec<Option<String>>) -> HistoryEventPayload {
     let found = (0..ACCOUNTS_PER_BANK).zip(values).filter_map(|(account, value)| {
         let (balance, by) = parse_account(&value?);
@@ -336,12 +336,13 @@ fn parse_account_reads(response: &TxnAnswer) -> Vec<BankAccount> {
     found.collect()
 }
 
-/// What an account's key holds: `95.17`, left so by transfer 17.
+/// Returns the value of an account's key: `95.17` is a balance of 95, left by transfer 17.
 fn encode_account(account: &BankAccount) -> String {
     format!("{}.{}", account.balance, account.by)
 }
 
-/// Parses it. Foreign data becomes a value that nobody wrote, so the checker reports it.
+/// Parses an account's balance and last transfer. Foreign text becomes a value that nobody wrote, so the checker
+/// reports it.
 fn parse_account(text: &str) -> (i64, u64) {
     let parts = text.split_once('.');
     let read = parts.and_then(|(balance, by)| Some((balance.parse().ok()?, by.parse().ok()?)));

@@ -131,7 +131,7 @@ impl WorkloadConnection {
         Ok(WorkloadOpSuccess { payload, leader: leader_hint(&deleted.facts), observed: None })
     }
 
-    /// Adds one to a number. Its value is the sum.
+    /// Adds one to the number at `key`. The result's value is the sum.
     pub(super) async fn increment(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let client = match self {
             Self::Http(client) => client,

@@ -16,9 +16,9 @@ use crate::workload::session::WorkloadClient;
 use crate::workload::{CLIENT_PAUSE, SESSION_TTL, WorkloadContext};
 
 const GROUP_KEYS: u64 = 3;
-/// One in this many owners pauses until its session has expired.
+/// One in this many owners of a group of keys pauses until its session has expired.
 const PAUSE_ONE_IN: u32 = 20;
-/// Clients look up so many of the latest groups.
+/// How many of the latest groups of keys the clients look up.
 const LATEST_GROUPS: u64 = 16;
 
 pub(super) async fn run_ephemeral_client(mut client: WorkloadClient) {
@@ -40,7 +40,7 @@ pub(super) async fn run_ephemeral_client(mut client: WorkloadClient) {
     }
 }
 
-/// Reads the latest groups through every node.
+/// Reads the latest groups of ephemeral keys through every node.
 pub(super) async fn look_up_latest(shared: &Arc<WorkloadContext>) {
     let end = shared.values.load(Ordering::Relaxed);
     for machine in shared.member_indexes() {

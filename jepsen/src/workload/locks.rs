@@ -16,7 +16,7 @@ use crate::workload::reply::{WorkloadOpFailure, parse_value};
 use crate::workload::session::WorkloadClient;
 use crate::workload::{CLIENT_PAUSE, SESSION_TTL, WorkloadContext, WorkloadKind};
 
-/// One in this many holders pauses.
+/// One in this many holders of a lock pauses.
 const PAUSE_ONE_IN: u32 = 60;
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 
@@ -83,7 +83,8 @@ impl WorkloadClient {
         self.complete_with_value((begun, name), leader.map_err(Into::into), false).await;
     }
 
-    /// It is recorded as an increment, which it is if the lock keeps others out.
+    /// Reads a number and writes it back plus one. The history records an increment, which holds if the key's lock
+    /// keeps other clients out.
     async fn read_and_write_back(&mut self, key: &str, pause: Duration, fence: Option<Fence>) {
         let (http, begun) = self.begin_over_http(JepsenOpFunction::Increment, key, HistoryEventPayload::default());
         let sum = match http.get(key.as_bytes(), Consistency::Linearizable).await {

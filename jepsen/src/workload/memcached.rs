@@ -77,7 +77,7 @@ impl WorkloadMemcachedConnection {
         }
     }
 
-    /// Adds one to a number. `incr` does not create one, so the first is an `add`.
+    /// Adds one to the number at `key`. `incr` does not create a key, so the first increment is an `add`.
     pub(super) async fn increment(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let reply = self.ask(&format!("incr {key} 1\r\n")).await?;
         let sum = if reply == "NOT_FOUND" {
@@ -88,7 +88,8 @@ impl WorkloadMemcachedConnection {
         Ok(success_with(HistoryValue::One(sum?)))
     }
 
-    /// The reply to a write has no CAS value, so that of the client's own value is read first.
+    /// Returns the CAS value of what the client `saw`. The reply to a write has none, so a value that the client wrote
+    /// itself is read first.
     async fn cas_value_of(&mut self, key: &str, saw: ObservedValue) -> Result<String, WorkloadOpFailure> {
         if !saw.etag.is_empty() {
             return Ok(saw.etag);

@@ -13,10 +13,10 @@ use crate::workload::connection::WorkloadConnection;
 use crate::workload::reply::{WorkloadOpSuccess, WritePrecondition, parse_value};
 use crate::workload::session::WorkloadClient;
 
-/// Shorter than a failover, so that every fault outlasts it.
+/// The staleness that a near cache allows: shorter than a failover, so that every fault outlasts it.
 const STALENESS_MAX_MS: u64 = 200;
 const TIMEOUT: Duration = Duration::from_millis(400);
-/// Hits take no time, and would fill the history.
+/// The pause between a client's operations. Cache hits take no time, and would fill the history.
 const OPERATION_PAUSE: Duration = Duration::from_millis(5);
 /// One in this many operations of a writer is a write.
 const WRITE_ONE_IN: u32 = 25;

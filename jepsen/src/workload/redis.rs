@@ -45,7 +45,7 @@ pub(super) enum ListStepsForm {
     /// A single step, by itself.
     Command,
     Multi,
-    /// A script that declares only the keys of so many first steps.
+    /// A script that declares only the keys of the first `declared_keys` steps.
     Script {
         declared_keys: usize,
     },
@@ -55,7 +55,7 @@ pub(super) enum ListStepsForm {
 #[derive(Debug)]
 pub(super) struct ValueSwap<'a> {
     pub(super) key: &'a str,
-    /// Empty: there is no such key.
+    /// The value that the key must have. Empty: the key must not exist.
     pub(super) old: String,
     pub(super) new: String,
 }
@@ -63,7 +63,7 @@ pub(super) struct ValueSwap<'a> {
 #[derive(Debug)]
 pub(super) struct WorkloadRedisConnection {
     socket: WorkloadSocket,
-    /// How many transactions it has tried.
+    /// How many increments the connection has tried. Every second one is sent as a transaction.
     transactions: u64,
 }
 
@@ -199,7 +199,7 @@ impl WorkloadRedisConnection {
         Ok(self.success_with(HistoryValue::Null))
     }
 
-    /// Adds one to a number: by itself and in a transaction, in turn.
+    /// Adds one to the number at `key`. Calls alternate between a plain `INCR` and one in a transaction.
     pub(super) async fn increment(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         self.transactions += 1;
         let sum = if self.transactions.is_multiple_of(2) {
@@ -212,7 +212,7 @@ impl WorkloadRedisConnection {
         Ok(self.success_with(HistoryValue::One(u64::try_from(sum).unwrap_or(UNPARSABLE_VALUE))))
     }
 
-    /// Appends an item to a list, and returns its length.
+    /// Appends an item to a list, and returns the list's length.
     pub(super) async fn push(&mut self, key: &str, item: u64) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let [len] = self.send_pipeline([&["RPUSH", key, &item.to_string()]]).await?;
         let OwnedFrame::Integer(len) = len else { return Err(classify_error_reply(len)) };
@@ -229,7 +229,7 @@ impl WorkloadRedisConnection {
         self.popped_item_result(item)
     }
 
-    /// The same, waiting for one. A timeout says that nothing was taken, not that the list was empty.
+    /// Pops a list's first item, waiting for one. A timeout says that nothing was taken, not that the list was empty.
     pub(super) async fn blocking_pop(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         match self.send_pipeline([&["BLPOP", key, BLOCK_SECONDS]]).await? {
             [OwnedFrame::Array(mut pair)] if pair.len() == 2 => self.popped_item_result(pair.remove(1)),
@@ -249,8 +249,7 @@ impl WorkloadRedisConnection {
             .success_with(parse_observed_value(item)?.map_or(HistoryValue::Null, |saw| HistoryValue::One(saw.value))))
     }
 
-    /// Watches the key for the next transaction and verifies that it is unchanged. This never
-    /// writes.
+    /// Watches `key` for the next transaction, and verifies that its value is `expected`. Never writes.
     async fn watch_and_verify(&mut self, key: &str, expected: u64) -> Result<(), WorkloadOpFailure> {
         let refused = |failure| WorkloadOpFailure { kind: HistoryEventType::Fail, ..failure };
         let asked = self.send_pipeline([&["UNWATCH"], &["WATCH", key], &["GET", key]]).await;
@@ -302,7 +301,7 @@ impl WorkloadRedisConnection {
     }
 }
 
-/// Parses a value; foreign data becomes one that nobody wrote.
+/// Parses the reply to a read. A foreign value becomes one that nobody wrote.
 fn parse_observed_value(reply: OwnedFrame) -> Result<Option<ObservedValue>, WorkloadOpFailure> {
     if let OwnedFrame::BulkString(bytes) = &reply {
         return Ok(Some(ObservedValue { value: parse_value(bytes), etag: String::new(), revision: None }));

@@ -14,7 +14,7 @@ use crate::workload::{FINAL_READ_ATTEMPTS, FINAL_READERS, WorkloadContext, Workl
 
 /// The range of ttls in milliseconds, sampled log-uniformly.
 const TTL_MS: std::ops::RangeInclusive<u64> = 50..=5000;
-/// How long until everything has expired, even by the slowest allowed clock.
+/// How long until every key with a ttl has expired, even by the slowest allowed clock.
 const ALL_EXPIRED_AFTER: Duration = Duration::from_millis(5500);
 
 #[derive(Clone, Copy, Debug)]
@@ -24,14 +24,14 @@ pub(super) enum RegisterWorkloadOpKind {
     WriteWithTtl,
     Delete,
     ReadThenCas,
-    /// A compare-and-swap of what the client saw of the key last, old or not.
+    /// A compare-and-swap that expects what the client last saw of the key, however long ago.
     CasLastSeen,
     Increment,
     RepeatedIncrement,
     ReadCounter,
 }
 
-/// In percent.
+/// Returns how often the clients of a workload pick each operation, in percent.
 pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkloadOpKind, u32)] {
     use ReadMode::{Lease, Linearizable, Stale};
     use RegisterWorkloadOpKind::{
@@ -74,7 +74,7 @@ pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkl
     }
 }
 
-/// Runs until stopped. How an operation ended is in the history, and a client goes on in any case.
+/// Runs one client until the workload stops. The history records how each operation ended; the client goes on anyway.
 pub(super) async fn run_register_client(mut session: WorkloadClient, mix: &'static [(RegisterWorkloadOpKind, u32)]) {
     // What this client saw last of a key: a value, or that there was none.
     let mut seen: BTreeMap<String, Option<ObservedValue>> = BTreeMap::new();
@@ -150,7 +150,7 @@ pub(super) async fn read_all_registers(workload: WorkloadKind, shared: &Arc<Work
     readers.join_all().await;
 }
 
-/// Returns a time to live by a number between 0 and 1.
+/// Maps a fraction between 0 and 1 to a time to live in `TTL_MS`, on a logarithmic scale.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "within the range")]
 fn ttl_ms_from_fraction(fraction: f64) -> u64 {
     let (least, most) = (*TTL_MS.start() as f64, *TTL_MS.end() as f64);

@@ -12,7 +12,7 @@ pub(super) struct ObservedValue {
     pub(super) value: u64,
     /// Its version; empty if not reported.
     pub(super) etag: String,
-    /// The same as a number.
+    /// The value's version as a number, if reported.
     pub(super) revision: Option<u64>,
 }
 
@@ -27,7 +27,7 @@ pub(super) enum WritePrecondition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaderHintFromReply {
     Node(u32),
-    /// The node that serves clients of Redis Cluster here.
+    /// The node whose Redis Cluster port has this address.
     At(SocketAddr),
 }
 
@@ -35,7 +35,7 @@ pub(super) enum LeaderHintFromReply {
 pub(super) struct WorkloadOpSuccess {
     pub(super) payload: HistoryEventPayload,
     pub(super) leader: Option<LeaderHintFromReply>,
-    /// The current value, if any.
+    /// The key's current value, if any.
     pub(super) observed: Option<ObservedValue>,
 }
 

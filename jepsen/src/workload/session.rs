@@ -22,14 +22,14 @@ use crate::workload::{JepsenNodeEndpoints, WorkloadContext, WorkloadProtocol, re
 
 /// Timeouts of requests. Clients take them in turn.
 const TIMEOUTS_MS: [u64; 4] = [200, 300, 400, 500];
-/// Requests across shards get so many times as long: they wait for the batch before theirs, then commit in three steps.
+/// Requests across shards get this multiple of the timeout: they wait for an earlier batch, then commit in three steps.
 const SPANNING_TIMEOUT_FACTOR: u64 = 3;
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(10);
-/// One in this many requests for a non-member is really sent: it must serve nothing.
+/// One in this many requests for a machine that is no member is really sent: such a machine must serve nothing.
 const NON_MEMBER_ONE_IN: u32 = 50;
 /// One in this many increments with an idempotency key is repeated although it has succeeded.
 const NEEDLESS_REPEAT_ONE_IN: u32 = 5;
-/// Keys whose leader a client remembers.
+/// Most keys whose leader a client remembers.
 const CACHED_LEADERS_MAX: usize = 1000;
 
 #[derive(Debug)]
@@ -37,14 +37,14 @@ pub(super) struct WorkloadClient {
     pub(super) shared: Arc<WorkloadContext>,
     pub(super) random: StdRng,
     process: u64,
-    /// One to each machine.
+    /// One connection to each machine.
     connections: Vec<WorkloadConnection>,
     route: WorkloadNodeChoice,
 }
 
 #[derive(Clone, Debug)]
 enum WorkloadNodeChoice {
-    /// Any, which passes the request on.
+    /// Any node, which forwards the request to the leader.
     Any,
     Fixed(usize),
     /// The leader, by the client's own table of keys and leaders; other nodes reject the request.
@@ -104,7 +104,7 @@ impl WorkloadClient {
         }
     }
 
-    /// Returns whether it may list keys, which needs forwarding because a page spans all shards.
+    /// Returns whether the client may list keys, which needs forwarding because a page spans all shards.
     pub(super) fn may_list_keys(&self) -> bool {
         self.may_span_shards() && self.shared.protocol == WorkloadProtocol::Http
     }
@@ -153,7 +153,7 @@ impl WorkloadClient {
         self.put_and_record(call, key, value, WritePrecondition::None).await.err().unwrap_or(HistoryEventType::Ok)
     }
 
-    /// Stores a value if the key is as it was seen. Returns what is there then.
+    /// Stores a value if the key is still as the client `saw` it. Returns the key's value afterwards.
     pub(super) async fn cas(
         &mut self,
         key: &str,
@@ -210,8 +210,8 @@ impl WorkloadClient {
         drop(self.complete_operation(begun, key, counted, true).await);
     }
 
-    /// Increments under an idempotency key, and repeats that at any node while its outcome is unknown. The history has all
-    /// attempts as one operation, with the last reply.
+    /// Increments under an idempotency key, and repeats the request at any node while its outcome is unknown. The
+    /// history has all attempts as one operation, with the last reply.
     pub(super) async fn increment_with_repeats(&mut self, key: &str, number: u64) {
         let call = self.build_invocation(JepsenOpFunction::Increment, key, HistoryEventPayload::default());
         let (machine, begun) = self.pick_node_and_record_invoke(call);
@@ -245,7 +245,7 @@ impl WorkloadClient {
         self.complete_operation(begun, key, read, false).await
     }
 
-    /// `key`: empty for what is done to none.
+    /// Builds an invocation by this client. `key` is empty for an operation that has no key.
     pub(super) fn build_invocation(
         &self,
         function: JepsenOpFunction,
@@ -305,8 +305,7 @@ impl WorkloadClient {
         (machine, self.shared.recorder.invoke(call))
     }
 
-    /// Returns this machine if its node is a member, otherwise usually a member: unanswerable
-    /// requests test little.
+    /// Returns `machine` if its node is a member, otherwise usually a member: unanswerable requests test little.
     fn usually_swap_spare_for_member(&mut self, machine: usize) -> usize {
         if self.shared.machines[machine].node_id().is_some() || self.random.random_range(0..NON_MEMBER_ONE_IN) == 0 {
             return machine;
@@ -318,7 +317,7 @@ impl WorkloadClient {
         members[self.random.random_range(0..members.len())]
     }
 
-    /// Records how it ended, and learns who leads the key. Returns what was seen.
+    /// Records how an operation ended, and learns who leads its key. Returns the value that the operation observed.
     pub(super) async fn complete_operation(
         &mut self,
         begun: PendingInvocation,
@@ -357,7 +356,7 @@ impl WorkloadClient {
         Err(HistoryEventType::Fail)
     }
 
-    /// Records that a condition did not hold, and what there is instead.
+    /// Records that an operation's condition did not hold, and the `current` state that it found instead.
     pub(super) fn record_failed_condition(&self, begun: PendingInvocation, why: String, current: HistoryEventPayload) {
         self.shared.recorder.complete(begun, Completion::Refused(why, current));
         self.shared.counts.fail.fetch_add(1, Ordering::Relaxed);

@@ -23,12 +23,12 @@ use crate::workload::{FINAL_READ_ATTEMPTS, FINAL_READERS, WorkloadContext};
 
 /// One in this many operations of a listing client is a listing.
 const LIST_ONE_IN: u32 = 300;
-/// The same after an indeterminate add, when a read is likeliest to be stale.
+/// After an indeterminate add, when a read is likeliest to be stale, one in this many operations is a listing.
 const LIST_ONE_IN_AFTER_UNKNOWN: u32 = 3;
-/// Keys of a page while things break: less than there may be, so that a list has many.
+/// Keys per page during faults: fewer than the maximum, so that a listing has many pages.
 const PAGE_KEYS: u32 = 200;
 const FINAL_READ_BATCH_KEYS: usize = 50;
-/// Maximum pages of one list: more than any run has elements for.
+/// Maximum pages of one listing: more than any run has elements for.
 const PAGES_MAX: usize = 100_000;
 
 pub(super) async fn run_set_client(mut session: WorkloadClient) {
@@ -48,7 +48,7 @@ pub(super) async fn run_set_client(mut session: WorkloadClient) {
     }
 }
 
-/// Lists the whole set, with this many attempts per page. Returns whether it reached the end.
+/// Lists the whole set, trying each page up to `attempts` times. Returns whether the listing reached the end.
 async fn list_all_pages(session: &mut WorkloadClient, limit: u32, attempts: usize) -> bool {
     let (mut after, mut cursor) = (HistoryValue::Null, None);
     for _ in 0..PAGES_MAX {
@@ -110,8 +110,8 @@ async fn read_set_one_key_per_element(shared: &Arc<WorkloadContext>, machine: us
 }
 
 impl WorkloadClient {
-    /// Reads a page of the set: of this many elements, after this one, which the cursor says too.
-    /// Returns its last element, and the cursor of the next.
+    /// Reads a page of up to `limit` elements of the set. `after` and `cursor` both say where the page starts. Returns
+    /// the page's last element, and the cursor of the next page.
     async fn list_page(
         &mut self,
         limit: u32,
@@ -143,15 +143,16 @@ impl WorkloadClient {
         self.complete_operation(begun, "", reply, false).await.map(|_| (last, next))
     }
 
-    /// Returns the element that a key in a list stands for: what it holds, if that is what it must.
+    /// Returns the element that a listed key holds, or `UNPARSABLE_VALUE` if that element does not belong under the
+    /// key.
     fn parse_listed_set_element(&self, item: &ListItem) -> u64 {
         let element = parse_value(item.value.as_deref().unwrap_or_default().as_bytes());
         let is_its = item.key.as_ref() == Some(&self.shared.key_name(element));
         if is_its { element } else { UNPARSABLE_VALUE }
     }
 
-    /// Returns which of the elements are there, according to one node. An element is what its key
-    /// says; another value is an element that nobody added.
+    /// Returns which of `elements` are in the set, according to one node. Each is read from its own key; a wrong value
+    /// there counts as an element that nobody added.
     async fn read_present_elements(&mut self, machine: usize, elements: &[u64]) -> Result<Vec<u64>, String> {
         let keys: Vec<_> = elements.iter().map(|element| self.shared.key_name(*element)).collect();
         let mut attempt = 1;

@@ -27,7 +27,7 @@ impl WorkloadSocket {
         Self { address, timeout, stream: None }
     }
 
-    /// Sends a request, and reads until `parse` finds the whole answer in what has come.
+    /// Sends a request, and reads until `parse` finds the whole answer in the bytes received.
     pub(super) async fn exchange<Answer>(
         &mut self,
         request: &str,

@@ -16,7 +16,7 @@ const STEPS_MAX: usize = 4;
 /// How many lists one final read covers.
 const FINAL_READ_LISTS: usize = 16;
 
-/// In percent.
+/// How often a client sends a transaction in each form, in percent.
 const FORM_WEIGHTS: [(ListStepsForm, u32); 4] = [
     (ListStepsForm::Command, 40),
     (ListStepsForm::Multi, 30),

@@ -8,7 +8,7 @@ use super::{ScriptRunState, error_with_location};
 
 /// Maximum table nesting: each level uses the thread's stack.
 const DEPTH_MAX: usize = 128;
-/// Digits of a number, as in Lua.
+/// Most significant digits of an encoded number, as in Lua.
 const PRECISION_MAX: usize = 14;
 /// Bytes of a string that are written between checks of the limits.
 const LIMIT_CHECK_BYTES: usize = 4 << 10;
@@ -18,19 +18,19 @@ const ON: usize = 1;
 const NULL: usize = 2;
 const CHOICES: [&str; 3] = ["off", "on", "null"];
 
-/// What a script has set. A choice is an index of [`CHOICES`].
+/// The `cjson` settings that a script has set. A choice is an index of [`CHOICES`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct JsonSettings {
     /// Whether an array that is too sparse becomes an object, rather than an error.
     sparse_convert: usize,
     /// An array may be this many times as long as its item count; 0: any. Gaps are `null`.
     sparse_ratio: usize,
-    /// It may always have this length.
+    /// An array up to this length is never too sparse.
     sparse_safe_len: usize,
     encode_depth_max: usize,
     decode_depth_max: usize,
     precision: usize,
-    /// It has no effect.
+    /// Scripts can set and read this setting, but it has no effect.
     keep_buffer: usize,
     encode_invalid_numbers: usize,
     decode_invalid_numbers: usize,
@@ -52,7 +52,7 @@ impl Default for JsonSettings {
     }
 }
 
-/// The values of a setting: a choice up to this one, or an integer in this range.
+/// The values that a setting allows: a choice up to the given index, or an integer in the given range.
 #[derive(Clone, Copy, Debug)]
 enum SettingValues {
     Choice(usize),
@@ -65,7 +65,7 @@ const FLAG: SettingValues = SettingValues::Choice(ON);
 const LEN: SettingValues = SettingValues::Integer(0, 0x7fff_ffff);
 const DEPTH: SettingValues = SettingValues::Integer(1, 0x7fff_ffff);
 
-/// The functions that change settings, one for each argument, and return them.
+/// The `cjson` functions that change and return settings: each function's name, and a setting for each argument.
 const SETTERS: &[(&str, &[JsonSetting])] = &[
     (
         "encode_sparse_array",

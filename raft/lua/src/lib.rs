@@ -63,7 +63,7 @@ const NATIVE_FRAMES_MAX: usize = 8;
 const INSTRUCTIONS_PER_CHECK: u32 = 200;
 /// Longest line that a script writes into the log, as in Redis.
 const LOGGED_BYTES_MAX: usize = 1_024;
-/// What an argument takes in Lua besides its bytes.
+/// The memory that a script's argument takes in Lua besides its bytes.
 const LUA_ARG_BYTES: usize = 48;
 /// Compiled scripts cached per interpreter.
 const COMPILED_SCRIPTS_MAX: usize = 500;
@@ -72,7 +72,7 @@ thread_local! {
     static INTERPRETER: RefCell<Option<LuaInterpreter>> = const { RefCell::new(None) };
 }
 
-/// Runs a script on this stage, and returns the stage with the result.
+/// Runs a script on the scratch keyspace `stage`, and returns the result and that keyspace.
 pub fn run_script(
     script: &ScriptInvocation<'_>,
     mut stage: ScriptScratchKeyspace,
@@ -117,11 +117,11 @@ struct ScriptRunState {
     stage: RefCell<ScriptScratchKeyspace>,
     budget: Cell<CpuTimeBudget>,
     is_timed_out: Cell<bool>,
-    /// The error of the first other limit that it exceeded.
+    /// The error of the first limit that the script exceeded, other than its time limit.
     limit_error: RefCell<Option<Failure>>,
-    /// The failure of the call that ended it, if that was not caught. Unlike other errors it keeps its kind.
+    /// The failure of the Redis call that ended the script, if uncaught. Unlike other errors it keeps its kind.
     failed_call: RefCell<Option<Failure>>,
-    /// The source and line of the error that ended it.
+    /// The source and line of the error that ended the script.
     error_location: RefCell<Option<(String, usize)>>,
     /// Whether replies use RESP3 types.
     is_resp3: Cell<bool>,
@@ -142,12 +142,12 @@ impl ScriptRunState {
         self.budget.set(CpuTimeBudget::new(time));
     }
 
-    /// Notes that the script must fail with this error.
+    /// Notes that the script must fail with the error `why`, unless it has exceeded another limit before.
     fn set_limit_error(&self, why: Failure) {
         self.limit_error.borrow_mut().get_or_insert(why);
     }
 
-    /// Notes that it ran out of memory, if Lua's error says so. Lua 5.1 has only the message for that.
+    /// Notes that the script ran out of memory, if the error `why` says so. Lua 5.1 tells that only by the message.
     fn set_limit_error_if_oom(&self, why: &Value) {
         let is_memory = match why {
             Value::String(text) => *text == NO_MEMORY,
@@ -165,7 +165,7 @@ impl ScriptRunState {
         self.is_timed_out.get() || self.limit_error.borrow().is_some()
     }
 
-    /// Aborts the script if its time is up, or if `bytes` allocated outside Lua exceed the limit.
+    /// Aborts the script if its time is up, or if `bytes` allocated outside Lua exceed its memory limit.
     fn check_limits(&self, bytes: usize) -> mlua::Result<()> {
         if limits::SCRIPT_MEMORY_BYTES_MAX < bytes {
             return Err(Error::MemoryError(NO_MEMORY.to_owned()));
@@ -185,7 +185,7 @@ impl ScriptRunState {
 #[derive(Clone, Copy, Debug)]
 pub struct CpuTimeBudget {
     allowed: Duration,
-    /// The CPU time at which it is spent, once measured.
+    /// The thread's CPU time at which the budget is spent, once measured.
     end: Option<Duration>,
     check_at: Instant,
 }
@@ -195,7 +195,7 @@ impl CpuTimeBudget {
         Self { allowed, end: None, check_at: now() + Duration::from_millis(1) }
     }
 
-    /// Begins to count without the free millisecond, for callers that check seldom.
+    /// Starts a budget whose first millisecond counts too, for callers that check seldom.
     pub fn start_immediately(allowed: Duration) -> Self {
         Self { allowed, end: Some(thread_cpu_time() + allowed), check_at: now() + allowed }
     }
@@ -350,7 +350,7 @@ fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// Compiles a script. Also returns whether it declares that it does not write.
+/// Compiles a script. Also returns whether the script declares that it does not write.
 fn compile_with_read_only_flag(lua: &Lua, text: &[u8]) -> Result<(Function, bool), Failure> {
     let (text, only_reads) = split_body_and_no_writes_flag(text)?;
     let chunk = lua.load(text).set_name(SCRIPT_NAME).set_mode(ChunkMode::Text).into_function();
@@ -359,7 +359,8 @@ fn compile_with_read_only_flag(lua: &Lua, text: &[u8]) -> Result<(Function, bool
     Ok((chunk, only_reads))
 }
 
-/// Parses a first line like `#!lua flags=no-writes`. It is left empty, to preserve the line numbers.
+/// Returns a script's body, and whether a first line like `#!lua flags=no-writes` forbids writes. The body keeps that
+/// line empty, to preserve the line numbers.
 fn split_body_and_no_writes_flag(text: &[u8]) -> Result<(&[u8], bool), Failure> {
     if !text.starts_with(b"#!") {
         return Ok((text, false));
@@ -390,7 +391,7 @@ fn split_body_and_no_writes_flag(text: &[u8]) -> Result<(&[u8], bool), Failure> 
     Ok((&text[end..], only_reads))
 }
 
-/// Returns the functions that the prelude builds upon.
+/// Returns the native functions that the prelude, the Lua code that sets up an interpreter, builds upon.
 fn create_prelude_helpers_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<Table> {
     let native = lua.create_table()?;
     native.set("redis", create_redis_table(lua, running)?)?;
@@ -543,7 +544,7 @@ fn error_message(error: &Error) -> String {
     }
 }
 
-/// Returns what a script catches: the text of an error that has one.
+/// Returns what a script's `pcall` catches: the text of the error `why` if it has one, else `why` itself.
 fn normalize_pcall_error(lua: &Lua, why: Value) -> mlua::Result<Value> {
     match &why {
         Value::Error(error) => Ok(Value::String(lua.create_string(error_message(error))?)),

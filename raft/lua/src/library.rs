@@ -14,7 +14,7 @@ use steadfast_state::entry::request::BatchExecutionContext;
 use steadfast_state::failure::Failure;
 use steadfast_state::keyspace::Keyspace;
 
-/// Collects what the code after it registers.
+/// Lua code that goes before a library's code, and collects the functions that the library registers.
 const REGISTER_PRELUDE: &str = "local _registered = {} rawset(_G, 'server', redis) \
     rawset(redis, 'register_function', function(it, callback) \
         if type(it) ~= 'table' then it = { function_name = it, callback = callback } end \
@@ -25,7 +25,7 @@ const LIST_FUNCTIONS: &str = "local all = {} for at, it in ipairs(_registered) d
     all[at] = { it.function_name or '', it.description or '', unpack(it.flags or {}) } end return all";
 const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// Runs a library's code without any data, and returns its name and what it registers.
+/// Runs a library's code without access to keys, and returns the library's name and the functions that it registers.
 pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> {
     let (first_line, body) = split_first_line(code);
     let first_line = String::from_utf8_lossy(first_line);
@@ -66,7 +66,7 @@ pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> 
     Ok((name.to_owned(), FunctionLibrary { code, functions }))
 }
 
-/// Returns the script that calls a function.
+/// Returns the script that calls a function of a library.
 pub fn build_call_script(library: &FunctionLibrary, function: &LibraryFunction) -> Bytes {
     let call = format!(
         "for _, it in ipairs(_registered) do if it.function_name == '{}' then return it.callback(KEYS, ARGV) end end \

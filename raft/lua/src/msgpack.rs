@@ -9,7 +9,7 @@ use super::{ScriptRunState, error_with_location};
 
 /// Maximum table nesting. Deeper tables are packed as nil.
 const DEPTH_MAX: usize = 16;
-/// The same for unpacking: each level uses the thread's stack.
+/// Maximum table nesting when unpacking: each level uses the thread's stack.
 const UNPACKED_DEPTH_MAX: usize = 128;
 const MISSING_BYTES: &str = "Missing bytes in input.";
 const BAD_FORMAT: &str = "Bad data format in input.";
@@ -57,8 +57,8 @@ fn unpack_values(lua: &Lua, text: &LuaString, limit: usize, offset: usize) -> ml
     Ok(values)
 }
 
-/// Appends a marker and a length or number in its shortest form: the first of these forms that fits, each twice
-/// as wide as the one before.
+/// Appends a marker and a length or number in its shortest form: the first of `marks` that fits. Each of `marks` is a
+/// marker and a width in bytes, twice that of the one before.
 fn put_marker_and_len(count: u64, marks: &[(u8, u32)], out: &mut Vec<u8>) {
     let fits = |(_, bytes): &&(u8, u32)| *bytes == 8 || count >> (8 * bytes) == 0;
     let (mark, bytes) = marks.iter().find(fits).expect("what is in memory has a length of 32 bits");

@@ -23,10 +23,10 @@ const GSUB_STEPS_MAX: usize = 1 << 25;
 const REPEATED_STEPS_MAX: usize = 1 << 18;
 /// Longest pattern that Lua matches without a dry run.
 const SHORT_PATTERN_BYTES_MAX: usize = 64;
-/// A pattern without any of these is a plain text.
+/// A pattern without any of these characters is plain text.
 const SPECIAL_CHARS: &[u8] = b"^$*+?.([%-";
 
-/// Adds the natives from which the prelude builds the `string` functions.
+/// Adds to `native` the Rust functions from which the Lua prelude builds the `string` functions.
 pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<()> {
     for (name, is_find) in [("find", true), ("match", false)] {
         let running = Rc::clone(running);
@@ -97,7 +97,7 @@ pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<S
     native.set("try_gmatch", lua.create_function(try_gmatch)?)
 }
 
-/// Returns the start offset: positions count from 1, or from the end if negative.
+/// Converts a Lua position to a byte offset. Positions count from 1, or from the end if negative.
 fn lua_index_to_byte_offset(from: i64, len: usize) -> usize {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let from = if from < 0 { from.saturating_add(len) } else { from - 1 };
@@ -134,7 +134,7 @@ struct LuaPatternMatcher<'a> {
     captures: Vec<PatternCapture>,
     depth: usize,
     steps: usize,
-    /// The steps at which the clock is checked next.
+    /// The count of steps at which the clock is checked next.
     check_at: usize,
 }
 
@@ -147,7 +147,8 @@ impl<'a> LuaPatternMatcher<'a> {
         Self { lua, running, text, pattern, captures, depth: 0, steps: 0, check_at: STEPS_PER_CHECK }
     }
 
-    /// Counts the items that can take many steps in a match that then fails. `None`: the pattern is malformed.
+    /// Counts the pattern's items that can take many steps in a match that then fails. `None`: the pattern is
+    /// malformed.
     fn backtracking_items(&self) -> Option<u32> {
         let (mut p, mut items) = (0, 0);
         loop {
@@ -167,7 +168,7 @@ impl<'a> LuaPatternMatcher<'a> {
         }
     }
 
-    /// Finds up to `max` successive matches. Returns their number, and the steps after the last.
+    /// Finds up to `max` successive matches. Returns their number, and the steps taken after the last match.
     fn dry_run(&mut self, max: usize, is_anchored: bool) -> mlua::Result<(usize, usize)> {
         let (mut matches, mut from, mut steps) = (0, 0, 0);
         while matches < max
@@ -403,7 +404,7 @@ impl<'a> LuaPatternMatcher<'a> {
         }
     }
 
-    /// Whether there is a byte at `s` that an item matches.
+    /// Whether the text has a byte at `s` that matches the pattern item between `p` and `end`.
     fn matches_item(&self, s: usize, p: usize, end: usize) -> bool {
         self.text.get(s).is_some_and(|byte| match self.pattern_byte(p) {
             b'.' => true,

@@ -56,12 +56,12 @@ struct LuaStructPackField {
     kind: LuaStructPackFieldKind,
     bytes: usize,
     is_little_endian: bool,
-    /// Numbers are aligned to their size, or to this.
+    /// A number is aligned to its size or to this many bytes, whichever is less.
     alignment: usize,
 }
 
 impl LuaStructPackField {
-    /// Returns the padding needed before it at offset `at`.
+    /// Returns the padding needed before the field at offset `at`.
     fn padding_at(&self, at: usize) -> usize {
         let is_number = matches!(
             self.kind,

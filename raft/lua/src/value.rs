@@ -84,7 +84,7 @@ pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<Re
 /// A reply being built. A shared table is counted once per reference.
 struct LuaToRedisReplyConverter<'a> {
     running: &'a ScriptRunState,
-    /// Whether the node that asked can decode booleans, big numbers and verbatim text.
+    /// Whether the release that the script runs under has booleans, big numbers and verbatim text in replies.
     has_all_types: bool,
     bytes_left: usize,
 }
@@ -171,7 +171,7 @@ fn as_big_number_or_verbatim(table: &Table) -> mlua::Result<Option<RedisReply>> 
     Ok(None)
 }
 
-/// Returns a number: mlua has two kinds, where Lua has one.
+/// Returns a Lua value's number, if it is one. mlua has integers and floats, where Lua has one kind of number.
 #[expect(clippy::cast_precision_loss, reason = "it was a number of Lua")]
 pub(super) fn as_number(value: &Value) -> Option<f64> {
     match value {
@@ -181,7 +181,7 @@ pub(super) fn as_number(value: &Value) -> Option<f64> {
     }
 }
 
-/// Returns a command argument: a string or a number.
+/// Converts a Lua string or number to a command argument. `None`: the value has another type.
 pub(super) fn to_command_arg(value: &Value) -> Option<Bytes> {
     match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
@@ -191,7 +191,7 @@ pub(super) fn to_command_arg(value: &Value) -> Option<Bytes> {
     }
 }
 
-/// The same, for callers that do not keep it.
+/// Converts a Lua string or number to the bytes of an argument, for callers that do not keep them.
 pub(super) fn to_arg_bytes(value: &Value) -> Option<Vec<u8>> {
     to_command_arg(value).map(Vec::from)
 }

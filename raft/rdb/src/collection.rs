@@ -52,7 +52,7 @@ impl RdbCollectionEncoding {
         Some(Self { kind, rdb_type, is_valkey })
     }
 
-    /// Reads a collection, and passes each item to `emit`. The first error of either ends it.
+    /// Reads a collection, and passes each item to `emit`. Stops at the first error of `decoder` or `emit`.
     pub fn read(
         self,
         decoder: &mut RdbDecoder<impl Read>,
@@ -138,7 +138,7 @@ impl<R: Read> RdbItemReader<'_, R> {
         (self.emit)(RdbCollectionItem::Field { name, value, expires_at_ms })
     }
 
-    /// Each field follows its expiry: 0 for never, 1 for `earliest_ms`, 2 for a millisecond later.
+    /// Reads a hash's fields, each after its expiry: 0 for never, 1 for `earliest_ms`, 2 for a millisecond later.
     fn read_expiring_fields(&mut self, earliest_ms: u64) -> io::Result<()> {
         self.read_count_then_each_item(|reader| {
             let offset_ms = reader.decoder.read_length()?.checked_sub(1);
@@ -146,7 +146,7 @@ impl<R: Read> RdbItemReader<'_, R> {
         })
     }
 
-    /// The expiry follows the field: -1 for never.
+    /// Reads a field of a Valkey hash: its name, its value and its expiry, which is -1 for never.
     fn read_valkey_hash_field(&mut self) -> io::Result<()> {
         let (name, value, expiry) = (self.read_string()?, self.read_string()?, self.decoder.read_unix_ms()?);
         let expires_at_ms = if expiry == u64::MAX { 0 } else { expiry };

@@ -15,7 +15,7 @@ const ZIPLIST_HEADER_BYTES: usize = 10;
 /// The last byte of a listpack or ziplist.
 pub(crate) const END_MARKER: u8 = 0xff;
 
-/// Returns the entries, with integers in decimal, or `None` if the input is malformed.
+/// Decodes a listpack, ziplist or intset into its entries, with integers in decimal. `None`: the input is malformed.
 pub(crate) type RdbCompactDecodeFn = fn(&[u8]) -> Option<Vec<Vec<u8>>>;
 
 pub(crate) fn parse_intset(mut input: &[u8]) -> Option<Vec<Vec<u8>>> {

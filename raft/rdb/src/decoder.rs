@@ -17,22 +17,22 @@ const RDB_ENC_LZF: u8 = 3;
 /// How much of a string is kept in memory.
 #[derive(Clone, Copy, Debug)]
 pub struct RdbStringLimits {
-    /// Of a key, a value or an item of a collection.
+    /// The limit for a key, a value or an item of a collection.
     pub string_bytes_max: usize,
-    /// Of a listpack, ziplist or intset.
+    /// The limit for a listpack, ziplist or intset.
     pub compact_bytes_max: usize,
 }
 
 /// A string that was read up to a limit.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StringHead {
-    /// All of it, or at most the beginning of one that exceeds the limit.
+    /// The whole string, or at most the beginning of a string that exceeds the limit.
     pub head: Vec<u8>,
     pub len: u64,
 }
 
 impl StringHead {
-    /// Whether it is within the limit.
+    /// Whether `head` holds the whole string.
     pub fn is_whole(&self) -> bool {
         self.head.len() as u64 == self.len
     }
@@ -139,7 +139,7 @@ impl<R: Read> RdbDecoder<R> {
         self.input.read_exact(&mut bytes).map(|()| bytes)
     }
 
-    /// Allocates before it reads, so the caller bounds `count`.
+    /// Reads `count` bytes. Allocates before it reads, so the caller must bound `count`.
     pub(crate) fn read_bytes(&mut self, count: usize) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(count);
         self.input.by_ref().take(count as u64).read_to_end(&mut bytes)?;

@@ -47,7 +47,8 @@ impl ListpackBuilder {
         }
     }
 
-    /// The length after an entry has seven bits in a byte, of which all but the first are marked.
+    /// Appends an entry and then its length, with seven bits in each byte. All bytes but the first have the top bit
+    /// set.
     fn push_entry_with_backlen(&mut self, header: &[u8], content: &[u8]) {
         self.entries.put_slice(header);
         self.entries.put_slice(content);

@@ -19,7 +19,7 @@ use crate::types::{RDB_TYPE_ARRAY, RDB_TYPE_HASH_ZIPMAP, RDB_TYPE_MODULE_2, RDB_
 
 const RDB_OPCODE_MIN: u8 = 0xf0;
 const RDB_OPCODE_KEY_META: u8 = 0xf3;
-/// Valkey's meaning of the same number.
+/// Valkey's meaning of the number that Redis uses for `RDB_OPCODE_KEY_META`.
 const RDB_OPCODE_SLOT_IMPORT: u8 = 0xf3;
 const RDB_OPCODE_SLOT_INFO: u8 = 0xf4;
 pub(crate) const RDB_OPCODE_FUNCTION2: u8 = 0xf5;
@@ -36,7 +36,7 @@ const RDB_OPCODE_EOF: u8 = 0xff;
 const CHECKSUM_VERSION_MIN: u32 = 5;
 const SLOT_COUNT: u64 = 16_384;
 
-/// What [`is_rdb`] needs: the magic, the version and the first opcode.
+/// How many of a file's first bytes [`is_rdb`] needs: the magic, the version and the first opcode.
 pub const SIGNATURE_BYTES: u64 = 10;
 
 /// Whether a file that begins with `head` is an RDB file.
@@ -53,7 +53,7 @@ pub enum RdbRecord {
     Key(RdbKeyValueEntry),
     /// The code of a function library.
     Library(StringHead),
-    /// What a module stores outside keys was skipped. This is the name of its type.
+    /// A module's data outside keys, which was skipped. Holds the name of the module's type.
     ModuleData(String),
     /// Slots that Valkey was still receiving from another node: their keys in this file are incomplete.
     ImportingSlots(Vec<RangeInclusive<u64>>),
@@ -64,7 +64,7 @@ pub struct RdbKeyValueEntry {
     pub database: u64,
     pub name: StringHead,
     pub expires_at_ms: Option<u64>,
-    /// Whether modules have attached data to it, which was skipped.
+    /// Whether modules have attached data to the key. That data was skipped.
     pub has_metadata: bool,
     pub value: RdbValueStart,
 }
@@ -72,11 +72,11 @@ pub struct RdbKeyValueEntry {
 /// How a value in an RDB file begins: all of a string, or the encoding of what follows.
 #[derive(Debug)]
 pub enum RdbValueStart {
-    /// Integers are in decimal.
+    /// A whole string value. Integers are in decimal.
     String(StringHead),
-    /// Its items come next: call [`RdbFileReader::read_collection`] before asking for another record.
+    /// The collection's items come next: call [`RdbFileReader::read_collection`] before asking for another record.
     Collection(RdbCollectionEncoding),
-    /// A module's value or an array, which was skipped. This is the name of its type.
+    /// A module's value or an array, which was skipped. Holds the name of its type.
     OtherType(String),
     /// A hash of Redis 2.4, which was skipped.
     Zipmap,
@@ -193,7 +193,7 @@ impl<R: Read> RdbFileReader<R> {
         }
     }
 
-    /// Reads the name of a migration, and its ranges of slots.
+    /// Reads a slot migration of Valkey: skips its name, and returns its ranges of slots.
     fn read_importing_slots(&mut self) -> io::Result<RdbRecord> {
         self.decoder.skip_string()?;
         let count = self.decoder.read_length()?;
@@ -217,7 +217,7 @@ impl<R: Read> RdbFileReader<R> {
         })
     }
 
-    /// Skips hints for the loader and for eviction.
+    /// Skips the operands of an opcode that is only a hint for Redis's loader or for eviction.
     fn skip_operands(&mut self, opcode: u8) -> io::Result<()> {
         match opcode {
             RDB_OPCODE_SLOT_INFO => self.decoder.read_lengths::<3>().map(drop),
@@ -228,7 +228,8 @@ impl<R: Read> RdbFileReader<R> {
         }
     }
 
-    /// Each piece follows its kind: the end, two kinds of integer, a float, a double or a string.
+    /// Skips a module's data. Each piece follows its kind: the end, two kinds of integer, a float, a double or a
+    /// string.
     fn skip_module_data(&mut self) -> io::Result<()> {
         loop {
             match self.decoder.read_length()? {

@@ -11,7 +11,7 @@ use crate::encode::put_string;
 use crate::file::RDB_OPCODE_FUNCTION2;
 use crate::payload::DumpPayload;
 
-/// That of Redis 7.0, which brought functions: every later Redis and Valkey accepts it.
+/// The RDB version of Redis 7.0, which brought functions: every later Redis and Valkey accepts it.
 const VERSION: u16 = 10;
 
 pub fn encode_libraries<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {

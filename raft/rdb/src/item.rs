@@ -12,15 +12,15 @@ pub type RdbStreamId = [u64; 2];
 /// A part of a collection. A stream has its entries, its counters, and then its groups.
 #[derive(Debug, PartialEq)]
 pub enum RdbCollectionItem {
-    /// Of a list or set.
+    /// An element of a list or set.
     Element(Vec<u8>),
-    /// Of a hash. It does not expire if `expires_at_ms` is 0.
+    /// A field of a hash. It does not expire if `expires_at_ms` is 0.
     Field {
         name: Vec<u8>,
         value: Vec<u8>,
         expires_at_ms: u64,
     },
-    /// Of a sorted set.
+    /// A member of a sorted set.
     Member {
         name: Vec<u8>,
         score: RdbScore,
@@ -31,33 +31,33 @@ pub enum RdbCollectionItem {
         fields: Vec<Vec<u8>>,
     },
     Counters(RdbStreamMetadata),
-    /// `entries_read` came with Redis 7, and is all ones if Redis did not know it.
+    /// A consumer group of a stream. `entries_read` came with Redis 7, and is all ones if Redis did not know it.
     Group {
         name: Vec<u8>,
         last_id: RdbStreamId,
         entries_read: Option<u64>,
         pending: Vec<RdbPendingEntry>,
     },
-    /// Of the last group.
+    /// A consumer of the last `Group` item.
     Consumer {
         name: Vec<u8>,
         seen_at_ms: u64,
     },
-    /// A pending entry of the last group, which the last consumer owns.
+    /// A pending entry of the last `Group` item, which the last `Consumer` item owns.
     ConsumerPending(RdbStreamId),
-    /// A pending entry of the last group, which `XNACK` has taken from its consumer.
+    /// A pending entry of the last `Group` item, which `XNACK` has taken from its consumer.
     ReleasedPending(RdbStreamId),
-    /// The stream remembers what producers have added, to detect repeats (`XADD IDMP`). That was skipped.
+    /// The stream has ids of what producers have added, to detect repeats (`XADD IDMP`). Those ids were skipped.
     ProducerIds,
-    /// A string exceeds its limit, so the next item is cut, or some are missing.
+    /// A string exceeds its limit, so the next item is cut, or some items are missing.
     Oversized,
 }
 
 #[derive(Debug, PartialEq)]
 pub enum RdbScore {
-    /// May be NaN.
+    /// A score stored as a double, which may be NaN.
     Binary(f64),
-    /// May be no number.
+    /// A score stored as text, which may not spell a number.
     Text(Vec<u8>),
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct RdbItemReader<'a, R> {
 }
 
 impl<R: Read> RdbItemReader<'_, R> {
-    /// Reads a count, and that many parts.
+    /// Reads a count, and calls `part` that many times.
     pub(crate) fn read_count_then_each_item(
         &mut self,
         mut part: impl FnMut(&mut Self) -> io::Result<()>,

@@ -104,7 +104,7 @@ fn read_consumer_group(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u8) 
     })
 }
 
-/// Skips what Redis remembers to detect repeated entries: `XADD` has no such option here.
+/// Skips the ids that Redis keeps to detect repeated stream entries: steadfast's `XADD` has no `IDMP` option.
 fn skip_producer_ids(reader: &mut RdbItemReader<'_, impl Read>) -> io::Result<()> {
     reader.decoder.read_lengths::<2>()?;
     let mut has_ids = false;

@@ -30,5 +30,5 @@ pub const RDB_TYPE_STREAM_LISTPACKS_4: u8 = 26;
 pub const RDB_TYPE_STREAM_LISTPACKS_5: u8 = 27;
 pub(crate) const RDB_TYPE_ARRAY: u8 = 28;
 
-/// Valkey's hash with field TTLs. From here on, its numbers are not those of Redis.
+/// Valkey's hash with field TTLs. From this number on, Valkey's types are not those of Redis.
 pub const RDB_TYPE_HASH_2: u8 = 22;

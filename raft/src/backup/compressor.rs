@@ -10,7 +10,7 @@ use crate::sys::job::{Job, JobEvent};
 /// Turns the state of a shard into the compressed pages of a backup.
 #[derive(Debug)]
 pub(crate) struct ShardCompressor {
-    /// The state, until the first page is read, so that shards that wait take no thread.
+    /// The shard's state, until the first page is read, so that shards that wait take no thread.
     unread: Option<(ShardStateMachine, DiskIoThreadMode)>,
     job: Option<Job<Bytes, (), ()>>,
 }

@@ -31,27 +31,27 @@ const VERSION: u16 = 1;
 const PREAMBLE_BYTES: usize = MAGIC.len() + size_of::<u16>();
 const CHUNKS_PER_BLOCK: usize = 8;
 const CONTENT_BYTES_MAX: usize = CHUNKS_PER_BLOCK * limits::CHUNK_BYTES;
-/// Content that does not compress grows a little.
+/// The size limit of a block. It exceeds that of its content, because content that does not compress grows a little.
 const BLOCK_BYTES_MAX: usize = 2 * CONTENT_BYTES_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupBlock {
     Header(BackupHeader),
     Shard(BackedUpShard),
-    /// The next part of that shard, for [`decompress`].
+    /// The next compressed part of the shard that the last `Shard` block named, for [`decompress`].
     Content(Bytes),
     End,
-    /// The `memory_max` of those nodes that had one.
+    /// The `memory_max` of each node that had that setting.
     MemoryLimits(Vec<(NodeId, u64)>),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackupHeader {
     pub cluster: ClusterId,
-    /// The first release that can read it.
+    /// The first release that can read the backup.
     pub release: ReleaseVersion,
     pub taken_at: LogTime,
-    /// With shard 0.
+    /// The number of shards in the backup, including shard 0.
     pub shards: u32,
 }
 
@@ -59,7 +59,7 @@ pub struct BackupHeader {
 pub struct BackedUpShard {
     pub shard: ShardId,
     pub keys: u64,
-    /// What they count against `memory_max`.
+    /// The bytes that the shard's keys count against `memory_max`.
     pub bytes: u64,
     pub revision: Revision,
 }
@@ -94,7 +94,7 @@ pub fn shards_in_order(map: &ClusterMap) -> Vec<ShardId> {
     shards.into_iter().map(|(shard, _)| *shard).collect()
 }
 
-/// Returns the fields of a shard's [`BackupBlock::Content`]s.
+/// Compresses a shard's state into the bytes of its [`BackupBlock::Content`]s.
 pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
     let (mut chunks, mut content) = (state.snapshot_chunks(), Vec::new());
     std::iter::from_fn(move || {
@@ -104,7 +104,7 @@ pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
     })
 }
 
-/// `None`: it is not what [`compress`] returns.
+/// Decompresses one block's content. `None`: `compressed` is not what [`compress`] returns.
 pub fn decompress(compressed: &[u8]) -> Option<Vec<u8>> {
     let (len, block) = lz4_flex::block::uncompressed_size(compressed).ok()?;
     (len <= CONTENT_BYTES_MAX).then(|| lz4_flex::block::decompress(block, len).ok())?
@@ -116,7 +116,7 @@ pub struct BackupEncoder {
 }
 
 impl BackupEncoder {
-    /// Returns the next bytes of the file.
+    /// Returns the bytes of `block`, which come next in the backup file.
     pub fn encode(&mut self, block: &BackupBlock) -> Bytes {
         let mut out = BytesMut::with_capacity(block.encoded_len() + 32);
         if let BackupBlock::Header(_) = block {
@@ -132,7 +132,7 @@ impl BackupEncoder {
     }
 }
 
-/// Checks a file as its bytes arrive, with a block's worth of memory.
+/// Checks a backup file as its bytes arrive, with a block's worth of memory.
 #[derive(Debug, Default)]
 pub struct BackupDecoder {
     buffer: BytesMut,
@@ -140,11 +140,11 @@ pub struct BackupDecoder {
     seen: BackupSummary,
 }
 
-/// What the blocks so far have said.
+/// What the blocks of a backup file have said so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupSummary {
     pub header: BackupHeader,
-    /// `None`: the file does not say.
+    /// The `memory_max` of each node that had that setting. `None`: the backup file does not say.
     pub memory_limits: Option<Vec<(NodeId, u64)>>,
     pub shards: Vec<BackedUpShard>,
     pub file_bytes: u64,
@@ -160,7 +160,7 @@ impl BackupDecoder {
         &self.seen
     }
 
-    /// `None`: it needs more bytes.
+    /// Returns the next block of the backup file. `None`: the decoder needs more bytes.
     pub fn next_block(&mut self) -> Result<Option<BackupBlock>, BackupFileError> {
         if self.seen.file_bytes == 0 && !self.skip_preamble()? {
             return Ok(None);
@@ -194,7 +194,7 @@ impl BackupDecoder {
         Ok(Some(block))
     }
 
-    /// Call it once [`Self::next_block`] has returned all blocks.
+    /// Checks that the backup file is complete. Call it once [`Self::next_block`] has returned all blocks.
     pub fn finish(self) -> Result<BackupSummary, BackupFileError> {
         let offset = self.seen.file_bytes;
         match (self.has_ended, self.buffer.len()) {
@@ -204,7 +204,7 @@ impl BackupDecoder {
         }
     }
 
-    /// Returns whether all of it had arrived.
+    /// Checks and skips the file's magic and version. Returns whether both had arrived.
     fn skip_preamble(&mut self) -> Result<bool, BackupFileError> {
         if self.buffer.iter().zip(MAGIC).any(|(found, expected)| *found != expected) {
             return Err(BackupFileError::NotABackup);

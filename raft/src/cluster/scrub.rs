@@ -93,8 +93,8 @@ impl Scrubber {
         }
     }
 
-    /// Returns once a replica has disagreed with a majority, and was closed. It keeps its log and its vote, and so its
-    /// promises. Opening it again rebuilds its state.
+    /// Returns once a replica has disagreed with a majority, and was closed. The replica keeps its log and its vote,
+    /// and so its promises. Opening it again rebuilds its state.
     pub(crate) async fn close_when_diverged(&self, shard: &Shard) {
         let group = shard.group();
         let position = loop {

@@ -26,19 +26,19 @@ pub enum ReadConsistency {
     /// The response reflects every write that was acknowledged before the read began.
     #[default]
     Linearizable,
-    /// The same, as long as the clocks of two nodes run at nearly the same rate.
+    /// Like `Linearizable`, as long as the clocks of any two nodes run at nearly the same rate.
     Lease,
     /// The response may miss the latest writes, and reports its maximum staleness.
     Stale {
         max_staleness: Option<Duration>,
-        /// The minimum mutation count that the response must reflect.
+        /// The lowest revision of the shard that the response must reflect.
         min_applied: Option<Revision>,
     },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// Not applied, and never will be. Retrying is safe.
+    /// The request was not applied, and never will be. Retrying is safe.
     #[error("{0}")]
     NotApplied(RequestRefusal),
     /// The write may have taken effect, or may yet. Never for a read.
@@ -53,7 +53,7 @@ pub enum RequestError {
 pub enum RequestRefusal {
     #[error("this node belongs to no cluster yet")]
     NoCluster,
-    /// A node of the cluster runs a release that does not know the operation yet.
+    /// A node of the cluster runs a release that does not know the requested operation yet.
     #[error(
         "a node of the cluster runs an earlier release, which lacks this; finish the upgrade to {} first",
         ReleaseVersion::LATEST
@@ -70,12 +70,12 @@ pub enum RequestRefusal {
     /// No leader was found, or none confirmed itself, before the deadline.
     #[error("shard {shard} had no confirmed leader within {waited_ms} ms")]
     NoLeader { shard: ShardId, waited_ms: u64 },
-    /// The state here is older than the read allows, and no leader made it fresher in time.
+    /// The node's state is older than the read allows, and no leader made it fresher in time.
     #[error("{}", too_stale_message(*.shard, *.node, *.staleness_ms))]
     TooStale {
         shard: ShardId,
         node: NodeId,
-        /// How old its state is at most, if that is known: not before a first confirmation.
+        /// The maximum age of the node's state. It is unknown before a leader's first confirmation.
         staleness_ms: Option<u64>,
     },
     /// The local state did not reach the requested revision in time.
@@ -83,9 +83,9 @@ pub enum RequestRefusal {
     Behind {
         shard: ShardId,
         node: NodeId,
-        /// How many it has applied.
+        /// The revision that the node has applied.
         applied: Revision,
-        /// How many it should have.
+        /// The revision that the read asked for.
         wanted: Revision,
     },
     #[error("{bound}; it was not applied")]
@@ -100,10 +100,10 @@ pub enum RequestRefusal {
     #[error("the keys and values on {node} are at their limit of {bound_bytes} bytes")]
     MemoryFull {
         node: NodeId,
-        /// Its limit, over all its replicas.
+        /// The node's memory limit, over all its replicas.
         bound_bytes: u64,
     },
-    /// Keys are evicted, and the write would have one key take too large a part of the memory.
+    /// The cluster evicts keys, and the write would have one key take too large a part of the node's memory.
     #[error("the key would grow past {bytes_max} bytes, a quarter of what {node} may hold")]
     KeyFull {
         node: NodeId,
@@ -159,20 +159,20 @@ pub enum InflightLimitKind {
     /// Not a count: the request waited until its deadline for a commit across shards.
     #[error("the shard is waiting for a transaction across shards, which is large or has a shard that does not answer")]
     Locks,
-    /// Not a count either: a request across shards was not committed by its deadline.
+    /// Not a count: a request across shards was not committed by its deadline.
     #[error("the transaction across shards took too long, or its shards were too busy")]
     Commits,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownOutcomeCause {
-    /// It was proposed, and the deadline passed before its outcome was known.
+    /// The write was proposed, and the deadline passed before its outcome was known.
     #[error("shard {shard} did not confirm the write in {waited_ms} ms; it may still take effect")]
     Deadline { shard: ShardId, waited_ms: u64 },
-    /// It was proposed, and leadership changed before its outcome was known.
+    /// The write was proposed, and leadership changed before its outcome was known.
     #[error("the leader of shard {shard} changed before the write was confirmed")]
     LeaderChanged { shard: ShardId },
-    /// It was forwarded to the leader, and the connection broke before the response.
+    /// The write was forwarded to the leader, and the connection broke before the response.
     #[error("the connection to {node} broke before it answered")]
     ConnectionLost {
         /// The leader.
@@ -181,7 +181,7 @@ pub enum UnknownOutcomeCause {
     /// The leader's replica halted while the write was in flight.
     #[error("shard {shard} halted before the write was confirmed: {why}")]
     Halted { shard: ShardId, why: String },
-    /// It repeats an idempotency key.
+    /// The write repeats an idempotency key whose first reply was not kept.
     #[error("{}", IdempotencyError::ReplyNotKept)]
     ReplyNotKept,
 }
@@ -194,7 +194,7 @@ pub struct LocalClusterStatus {
     pub stopping: bool,
     /// The version of its cluster map. 0: it has none yet.
     pub map_version: SlotMapEpoch,
-    /// Whether replica moves are paused in that map.
+    /// Whether replica moves are paused in the node's cluster map.
     pub paused: bool,
     /// The nodes of the cluster, by id.
     pub nodes: Vec<NodeReachability>,
@@ -205,14 +205,14 @@ pub struct LocalClusterStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReachability {
     pub node: NodeId,
-    /// Its phase in the local map.
+    /// The node's phase in the local cluster map.
     pub phase: NodePhase,
     pub peer: PeerAddress,
     /// Its client address, once announced.
     pub http: Option<String>,
     /// Milliseconds since last contact; 0 for this node itself, `None` for never.
     pub heard_ms_ago: Option<u64>,
-    /// Why no connection to it can be made, if the last try failed.
+    /// Why no connection to the node can be made, if the last try failed.
     pub unreachable: Option<UnreachableReason>,
 }
 
@@ -221,37 +221,37 @@ pub struct NodeReachability {
 pub struct RedisNode {
     pub node: NodeId,
     pub is_local: bool,
-    /// `host:port` of its plain Redis port, as it last said. `None`: it never has, as before release 0.3.
+    /// `host:port` of the node's plain Redis port, as it last reported. `None`: it never has, as before release 0.3.
     pub address: Option<String>,
-    /// Whether it is connected and was heard lately; for the local node, whether it is not stopping.
+    /// Whether the node is connected and was heard lately; for the local node, whether it is not stopping.
     pub is_up: bool,
-    /// Whether it is up, and wants clients at that port: it is neither stopping nor cut off from its majority.
+    /// Whether the node is up and wants Redis clients: it is neither stopping nor cut off from its majority.
     pub is_serving: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReport {
     pub node: NodeId,
-    /// Its failure domain. Empty: unknown.
+    /// The node's failure domain. Empty: unknown.
     pub zone: String,
-    /// Its program version. Empty: not reported.
+    /// The node's program version. Empty: not reported.
     pub build: String,
     /// Milliseconds since last contact; 0 for this node itself, `None` for never.
     pub heard_ms_ago: Option<u64>,
-    /// Milliseconds since it reported what follows; 0 for this node itself, `None` for never.
+    /// Milliseconds since the node reported its disk and replicas; 0 for this node itself, `None` for never.
     pub report_age_ms: Option<u64>,
-    /// Bytes that can still be written to the disk that holds its data. See `disk_total_bytes`.
+    /// Bytes that can still be written to the disk that holds the node's data. See `disk_total_bytes`.
     pub disk_free_bytes: u64,
-    /// Bytes that this disk holds in all. 0: they are not known.
+    /// The size of the disk that holds the node's data. 0: its size and free bytes are not known.
     pub disk_total_bytes: u64,
-    /// The replicas that it keeps, or should.
+    /// The replicas that the node keeps, or should.
     pub replicas: Vec<ReplicaReport>,
-    /// The largest lag of these, as their leaders report it. `None`: no leader is known.
+    /// The largest lag of the node's replicas, as their leaders report it. `None`: no leader is known.
     pub lag_entries: Option<u64>,
 }
 
 impl NodeReport {
-    /// Whether the report is recent. A shard that it led before may have another leader by now.
+    /// Whether the report is recent. If not, a shard that the node led may have another leader by now.
     pub fn is_recently_received(&self) -> bool {
         self.report_age_ms.is_some_and(|ms| u128::from(ms) < limits::PEER_SILENCE_MAX.as_millis())
     }
@@ -260,9 +260,9 @@ impl NodeReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardReport {
     pub shard: ShardId,
-    /// The reachable node that reports leading it with a recent quorum.
+    /// The reachable node that reports leading the shard with a recent quorum.
     pub leader: Option<NodeId>,
-    /// Its nodes in map order, each with the age of its report in ms and the reported replica.
+    /// The shard's nodes in the cluster map's order, each with the age of its report in ms and the reported replica.
     pub replicas: Vec<(NodeId, Option<u64>, Option<ReplicaReport>)>,
 }
 
@@ -270,19 +270,19 @@ pub struct ShardReport {
 pub struct LocalShardStatus {
     pub shard: ShardId,
     pub role: ReplicaRole,
-    /// The leader, as the replica here knows it.
+    /// The shard's leader, as the local replica knows it.
     pub leader: Option<NodeId>,
     pub term: LeaderTerm,
     pub voters: Vec<NodeId>,
-    /// The last entry in the log here.
+    /// The last entry in the local replica's log.
     pub last: Option<LogPosition>,
-    /// The last entry applied here.
+    /// The last entry that the local replica has applied.
     pub applied: Option<LogPosition>,
-    /// Live and expired keys in the state here.
+    /// Live and expired keys in the local replica's state.
     pub keys: u64,
-    /// Bytes that the state here counts.
+    /// The accounted bytes of the local replica's state.
     pub bytes: u64,
-    /// Milliseconds since a majority last confirmed the leader, where the replica here leads.
+    /// Milliseconds since a majority last confirmed the local replica as leader, if it leads.
     pub confirmed_ms_ago: Option<u64>,
 }
 
@@ -290,7 +290,7 @@ pub struct LocalShardStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaStateHash {
     pub shard: ShardId,
-    /// The entry it is as of.
+    /// The last log entry that the hashed state reflects.
     pub applied: Option<LogPosition>,
     /// Equal for replicas that applied the same entries (invariant 3).
     pub hash: u128,
@@ -313,11 +313,11 @@ pub enum ForwardingMode {
 #[error("shard {shard} is not led here, and forwarding was not allowed")]
 pub struct Redirect {
     pub shard: ShardId,
-    /// Its leader, or a node that has a replica of it.
+    /// The shard's leader, or a node that has a replica of the shard.
     pub node: NodeId,
-    /// Whether that is the leader. A node without a replica does not know who leads.
+    /// Whether `node` is the shard's leader. A node without a replica does not know who leads.
     pub is_leader: bool,
-    /// Where clients reach that node: a URL.
+    /// The URL at which clients reach `node`.
     pub http: String,
 }
 
@@ -325,11 +325,11 @@ pub struct Redirect {
 pub struct KeyListPage {
     /// The keys, ascending.
     pub keys: Vec<ListedKey>,
-    /// The last key that this page covers. `None`: there are no more.
+    /// The last key that this page covers. `None`: there are no more keys.
     pub covered_up_to: Option<Bytes>,
-    /// Where it comes from, by shard.
+    /// The response header of each shard that the page comes from.
     pub headers: Vec<ResponseHeader>,
-    /// The maximum staleness across shards, if any was stale.
+    /// The maximum staleness across shards, if any shard's read was stale.
     pub staleness: Option<Duration>,
 }
 
@@ -347,7 +347,7 @@ pub struct BootstrapRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrappedCluster {
     pub cluster: ClusterId,
-    /// Whether this call created it.
+    /// Whether this call of the bootstrap created the cluster.
     pub created: bool,
 }
 
@@ -362,7 +362,7 @@ pub enum BootstrapError {
     /// The call ended before anything was claimed, and changed nothing.
     #[error("{0}")]
     NotBegun(String),
-    /// A node did not respond, and some may be claimed. Repeating the call resumes it.
+    /// A node did not respond, and some nodes may be claimed. Repeating the call resumes the bootstrap.
     #[error("{0}")]
     Unavailable(String),
 }
@@ -386,10 +386,10 @@ pub struct ClientRoutingTable {
 pub struct ShardRoute {
     pub shard: ShardId,
     pub slots: Vec<RangeInclusive<Slot>>,
-    /// The nodes that keep its replicas. The first should lead.
+    /// The nodes that keep the shard's replicas. The first should lead.
     pub replicas: Vec<NodeId>,
-    /// The leader, as the replica here knows it. `None` without one here, too.
+    /// The shard's leader, as the local replica knows it. Also `None` if this node has no replica of the shard.
     pub leader: Option<NodeId>,
-    /// Milliseconds since last contact with that leader or, if local, since a quorum confirmed it.
+    /// Milliseconds since last contact with `leader` or, if this node leads, since a quorum confirmed it.
     pub age_ms: Option<u64>,
 }

@@ -33,7 +33,7 @@ pub mod replicas;
 
 pub(crate) const BUILD_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Follows the version that a node announces, if it holds the upgrade to that.
+/// Appended to the version that a node announces, while the node holds back the upgrade to that version.
 pub(crate) const HELD_UPGRADE_SUFFIX: &str = "+held";
 
 /// A node's configuration. Membership is not part of it: that is replicated state.
@@ -48,7 +48,7 @@ pub struct NodeConfig {
     pub http_advertise: String,
     /// Where to look for peers that have moved: any nodes, or names that resolve to several.
     pub seeds: Vec<PeerAddress>,
-    /// The failure domain of this node; empty for none. `None`: keep the last one.
+    /// The failure domain of this node; empty for none. `None`: keep the zone that the cluster map records.
     pub zone: Option<String>,
     /// The secret that the nodes of the cluster share.
     pub token: ClusterToken,
@@ -62,13 +62,13 @@ pub struct NodeTuning {
     pub heartbeat: Duration,
     /// Shortest time without a leader before a follower campaigns. Default: 400 ms.
     pub election_min: Duration,
-    /// Longest such time. Default: 600 ms.
+    /// Longest time without a leader before a follower campaigns. Default: 600 ms.
     pub election_max: Duration,
     /// Bytes of the longest key of a Redis command or an import.
     pub key_bytes_max: usize,
     /// Bytes of a log segment.
     pub segment_bytes: u64,
-    /// Segments past which shards are made to snapshot.
+    /// The number of log segments past which shards are made to snapshot.
     pub segments_max: usize,
     /// Bytes of log entries kept in memory.
     pub log_memory_bytes_max: u64,
@@ -77,7 +77,7 @@ pub struct NodeTuning {
     pub request_limits: RequestLimits,
     /// How long the reply to a write with an idempotency key is kept.
     pub idempotency_ttl: Duration,
-    /// How often each replica is checked.
+    /// How often each replica is checked for damage.
     pub scrub_interval: Duration,
     /// Whether an upgrade waits for the operator to finish it.
     pub holds_upgrade: bool,
@@ -99,7 +99,7 @@ pub struct NodeIo {
     pub disk: Arc<dyn Disk>,
     pub net: Arc<dyn PeerNetwork>,
     pub snapshots: Arc<dyn SnapshotStore>,
-    /// `None`: it has no limit.
+    /// The memory of the process. `None`: the process has no memory limit.
     pub memory: Option<ProcessMemory>,
     /// Where shards and connections of clients run.
     pub threads: RuntimeHandlePool,

@@ -33,7 +33,7 @@ type EntryToApply = (CommittedEntry, Option<ApplyResponder<OpenraftTypeConfig>>)
 
 /// Why entries are no longer applied in place.
 enum Interruption {
-    /// This one is next.
+    /// The next entry has too many steps to be applied in place.
     SlowEntry(Box<EntryToApply>),
     /// Memory is [short](super::write::headroom).
     Pause(Duration),
@@ -63,7 +63,7 @@ impl StateMachineAdapter {
         Ok(())
     }
 
-    /// Applies entries in place until `steps` has used up the budget.
+    /// Applies entries in place until `steps` reaches `limits::QUICK_STEPS_MAX`.
     fn apply_fast_entries(
         &self,
         batch: &mut impl ExactSizeIterator<Item = io::Result<EntryResponder<OpenraftTypeConfig>>>,
@@ -125,7 +125,7 @@ impl StateMachineAdapter {
         Ok(())
     }
 
-    /// Halts the replica at an entry that this build does not know.
+    /// Decodes a committed entry. Halts the replica if the entry is corrupt or unknown to this build.
     fn decode_entry(&self, (entry, responder): EntryResponder<OpenraftTypeConfig>) -> io::Result<EntryToApply> {
         let stamp = Mutant::WallClockInApply.is_enabled().then(|| LogTime(self.time.system_clock().wall_ms()));
         let committed = CommittedEntry::decode(entry.log_id, entry.payload, stamp);

@@ -20,7 +20,7 @@ pub struct AppliedReplicaState {
     pub state: ShardStateMachine,
     /// The last entry that `state` reflects.
     pub position: Option<LogPosition>,
-    /// The membership in effect at that position.
+    /// The membership in effect at `position`.
     pub membership: AppliedMembership,
 }
 
@@ -61,7 +61,7 @@ impl From<UnreadableEntryError> for io::Error {
 }
 
 impl CommittedEntry {
-    /// `stamp`: a mutant's override of the entry's timestamp.
+    /// Decodes an entry from openraft. `stamp` is a mutant's override of the entry's timestamp.
     pub(super) fn decode(
         id: RaftLogId,
         payload: RaftPayload,
@@ -89,7 +89,7 @@ impl CommittedEntry {
         to_log_position(&self.id)
     }
 
-    /// `Blank` for a blank or membership entry.
+    /// Returns the entry's commands. `None` for a blank or membership entry.
     pub(super) fn command_batch(&self) -> Option<&TimestampedLogCommands> {
         if let CommittedPayload::State(entry) = &self.change { Some(entry) } else { None }
     }

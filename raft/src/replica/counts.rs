@@ -15,36 +15,36 @@ use super::Shard;
 
 const ELECTIONS_KEPT: usize = 32;
 
-/// Counts since the node started.
+/// A shard's counts since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardStats {
     /// Entries proposed.
     pub entries: u64,
-    /// Commands in them.
+    /// Commands in the proposed entries.
     pub commands: u64,
     /// Rounds of read confirmation.
     pub rounds: u64,
-    /// Reads that waited for them.
+    /// Reads that waited for a round of confirmation.
     pub reads: u64,
-    /// Rounds that fell back to openraft's heartbeats.
+    /// Rounds of read confirmation that fell back to openraft's heartbeats.
     pub fallbacks: u64,
     /// Reads served by this replica that were hits.
     pub hits: u64,
-    /// Those that were misses.
+    /// Reads served by this replica that were misses.
     pub misses: u64,
     pub leader_changes: u64,
     pub evicted: u64,
     pub expired: u64,
 }
 
-/// Histograms of entries and rounds since the node started.
+/// Histograms of a shard's entries and rounds of read confirmation since the node started.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardHistograms {
     /// Commands in an entry.
     pub entry_commands: Histogram,
     /// Seconds that an entry's first command was queued.
     pub queue_seconds: Histogram,
-    /// Seconds from an entry's proposal until it was committed and applied here.
+    /// Seconds from an entry's proposal until it was committed, and applied by this replica.
     pub entry_seconds: Histogram,
     /// Seconds that a round of read confirmation took, those that failed included.
     pub round_seconds: Histogram,
@@ -107,7 +107,7 @@ impl ShardCounters {
         &self.histograms
     }
 
-    /// Counts a round shared by `reads` reads.
+    /// Counts a round of confirmation shared by `reads` reads.
     pub(crate) fn record_read_round(&self, reads: usize) {
         self.rounds.fetch_add(1, Ordering::Relaxed);
         self.reads.fetch_add(reads as u64, Ordering::Relaxed);
@@ -162,7 +162,7 @@ impl Shard {
     }
 }
 
-/// Runs until the shard stops.
+/// Counts the changes of a shard's leader, until the shard stops.
 pub(crate) async fn count_leader_changes(shard: Shard) {
     let mut leader = shard.leadership().leader;
     loop {

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::content::{AppliedReplicaState, CommittedEntry};
 
-/// For peers that lag behind.
+/// How many recent hashes of its state a replica keeps, for peers that lag behind.
 const HASHES_KEPT: usize = 8;
 
 #[derive(Debug, Default)]

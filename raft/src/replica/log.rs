@@ -169,7 +169,7 @@ fn to_index_range(range: &impl RangeBounds<u64>) -> Range<u64> {
     first..end
 }
 
-/// Returns a callback that wakes the waiter, if it is still there.
+/// Returns a callback for a log sync that wakes the receiver of `done`, if it still waits.
 fn completion_callback(done: oneshot::Sender<()>) -> crate::wal::SyncCallback {
     Box::new(move || done.send(()).unwrap_or(()))
 }

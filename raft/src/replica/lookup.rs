@@ -32,15 +32,15 @@ pub(crate) enum ShardReadError {
     Deadline,
     /// The key's slot is not the shard's. Epoch 0: the shard owns no slots yet.
     NotOwner(SlotMapEpoch),
-    /// A commit across shards has locked it.
+    /// A commit across shards has locked a slot that the read needs.
     Locked,
     /// The local state is too stale and could not be refreshed in time. Holds its maximum age, if known.
     TooStale(Option<Duration>),
     /// The local state did not reach the requested revision in time.
     Behind {
-        /// How many it has applied.
+        /// The revision that the local state has.
         applied: Revision,
-        /// How many it should have.
+        /// The revision that the read needs.
         wanted: Revision,
     },
     Halted,
@@ -65,7 +65,7 @@ impl From<SlotUnavailable> for ShardReadError {
     }
 }
 
-/// What a lookup found. It promises nothing yet: that is for whoever confirmed the state. The inner error is the
+/// What a lookup found, before any guarantee of freshness: the caller confirms the state. The inner error is the
 /// deadline of a key that is still in the state but expired by the leader's clock: the state's time must advance first.
 pub(crate) type UnconfirmedReadResult<T> = Result<Result<(ResponseHeader, T), LogTime>, ShardReadError>;
 
@@ -86,7 +86,7 @@ pub(crate) trait ReadQuery: Send + Sync {
     /// Returns the keys of the read at `index`.
     fn keys(&self, index: usize) -> impl Iterator<Item = &[u8]>;
 
-    /// Returns their database.
+    /// Returns the database of the read at `index`.
     fn db(&self, index: usize) -> Database;
 
     /// Returns for each answered read whether it found anything.
@@ -97,7 +97,7 @@ pub(crate) trait ReadQuery: Send + Sync {
         true
     }
 
-    /// Shortens the TTL that the answer reports, if it is known to be one.
+    /// Shortens the TTL that an answer reports by the time elapsed, if the answer is known to be a TTL.
     fn reduce_ttl(_body: &mut Self::Body, _elapsed: Duration) {}
 }
 
@@ -138,7 +138,7 @@ impl ReadQuery for Key {
     }
 }
 
-/// Read-only calls. As many of the first are answered as fit.
+/// Read-only Redis calls. As many of the first calls are answered as fit.
 impl ReadQuery for Vec<RedisCall> {
     type Body = Vec<RedisReply>;
 
@@ -187,7 +187,7 @@ impl ReadQuery for Vec<RedisCall> {
 }
 
 impl Shard {
-    /// Locks the content for reading, and describes it.
+    /// Locks the replica's applied state for reading, and returns it with a response header that describes it.
     pub(crate) fn response_header_and_state(&self) -> (ResponseHeader, RwLockReadGuard<'_, AppliedReplicaState>) {
         let (leadership, content) = (self.leadership(), self.read_applied_state());
         let header = ResponseHeader {
@@ -214,7 +214,7 @@ impl Shard {
         Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body))
     }
 
-    /// Reads at the leader's time, which is `stamp` at first if that is known. What has expired by then is logged
+    /// Reads at the leader's time, which is `stamp` at first if `stamp` is given. What has expired by then is logged
     /// before the read returns, so that it stays expired whoever reads next.
     async fn read_as_leader<Q: ReadQuery>(
         &self,
@@ -234,7 +234,7 @@ impl Shard {
         }
     }
 
-    /// Does the same for reads that ran on a copy at `time`: waits until the log has all that had expired by then.
+    /// Waits until the log has all that had expired by `time`, for reads that ran on a copy of the state at that time.
     pub(crate) async fn log_expiry_until(&self, time: LogTime, deadline: Instant) -> Result<(), ShardReadError> {
         let is_ahead_of_log = {
             let state = &self.read_applied_state().state;
@@ -243,7 +243,7 @@ impl Shard {
         if is_ahead_of_log { self.propose_tick_and_wait_until(time, deadline).await } else { Ok(()) }
     }
 
-    /// Reads under the lease alone. `None`: the lease does not hold.
+    /// Reads under the leader's lease, without a quorum check. `None`: the lease does not hold.
     pub(crate) async fn read_by_lease<Q: ReadQuery>(
         &self,
         query: &Q,
@@ -284,7 +284,7 @@ impl Shard {
         Ok(found.expect("nothing is due before the next deadline"))
     }
 
-    /// Looks up, once its slots are not locked.
+    /// Looks `query` up, once no commit across shards locks its slots.
     pub(super) async fn look_up_unlocked<Q: ReadQuery>(
         &self,
         query: &Q,
@@ -300,7 +300,7 @@ impl Shard {
         }
     }
 
-    /// Returns a view of the state, once `check` finds no lock in it.
+    /// Returns a view of the state, once `check` finds no locked slot in it.
     pub(crate) async fn unlocked_view(
         &self,
         check: impl Fn(&ShardStateMachine) -> Result<(), SlotUnavailable>,
@@ -316,12 +316,12 @@ impl Shard {
         }
     }
 
-    /// Returns the commit whose part the replica has prepared, if any.
+    /// Returns the commit across shards whose part the replica has prepared, if any.
     pub(crate) fn prepared_commit(&self) -> Option<CommitId> {
         self.read_applied_state().state.prepared_part().map(|part| part.id)
     }
 
-    /// Waits until the part that is prepared now, if any, is finished.
+    /// Waits until the replica's currently prepared part of a commit across shards, if any, is finished.
     pub(crate) async fn wait_for_finish(&self, deadline: Instant) -> Result<(), ShardReadError> {
         let (prepared, mut progress) = (self.prepared_commit(), self.watch_progress());
         let finished = progress.wait_for(|_| prepared.is_none() || self.prepared_commit() != prepared);
@@ -377,7 +377,7 @@ impl Shard {
         });
     }
 
-    /// Counts the reads among logged calls as any others: as hits or misses, and as uses of their keys.
+    /// Counts the read-only calls of a write request as hits or misses, and as uses of their keys.
     pub(crate) fn count_reads_in_write_batch(&self, request: &WriteRequest, result: &WriteResult) {
         if request.commands.len() != result.results().len() || request.calls().all(RedisCall::is_write) {
             return;

@@ -66,7 +66,7 @@ pub(crate) struct SharedReplicaState {
     /// Notified while a key has a deadline. Following `applied` instead would wake a task for every entry.
     pub(super) has_deadline: Notify,
     halted: OnceLock<String>,
-    /// Whether it was told to stop.
+    /// Whether the replica was told to stop.
     pub(super) is_stopped: AtomicBool,
     pub(super) hashes: StateHashes,
     /// The thread that frees discarded states.
@@ -144,8 +144,8 @@ impl SharedReplicaState {
         self.headroom.pause_after(entry, retained_by_part(&content.state, entry))
     }
 
-    /// Frees the state that a snapshot of `snapshot_bytes` is about to replace, unless both fit. The replica then owns no
-    /// slots and has no position, so it serves no read and saves no snapshot.
+    /// Frees the state that a snapshot of `snapshot_bytes` is about to replace, unless both fit in memory. The replica
+    /// then owns no slots and has no position, so it serves no read and saves no snapshot.
     async fn make_room_for_snapshot(&self, snapshot_bytes: u64) -> io::Result<()> {
         // Keys take more in memory than in a snapshot.
         if self.group.shard == ShardId::META || self.headroom.has_room_for(self.state_bytes().max(2 * snapshot_bytes)) {
@@ -164,7 +164,7 @@ impl SharedReplicaState {
         self.capacity.update_usage(before, bytes);
     }
 
-    /// Returns how many keys it has evicted since the node started.
+    /// Returns how many keys the replica has evicted since the node started.
     pub(crate) fn evicted_count(&self) -> u64 {
         self.evicted.load(Ordering::Relaxed)
     }
@@ -307,7 +307,8 @@ pub(crate) struct StateMachineAdapter {
 }
 
 impl StateMachineAdapter {
-    /// Repeats `attempt` while it lacks disk space or file descriptors. To openraft every error is fatal, and these pass.
+    /// Repeats `attempt` while it lacks disk space or file descriptors: such shortages pass, but to openraft every
+    /// error is fatal.
     async fn outlast_shortage<T, F>(&self, attempt: impl Fn() -> F) -> io::Result<T>
     where
         F: Future<Output = io::Result<T>>,
@@ -375,8 +376,8 @@ impl RaftSnapshotBuilder<OpenraftTypeConfig> for StateMachineAdapter {
 
     /// Returns a snapshot that is durable and published: the log below it can be purged.
     ///
-    /// The shard saves its snapshots itself and then has openraft adopt them here, because an error here would stop the
-    /// replica, and a full disk must not do that.
+    /// The shard saves its snapshots itself and then has openraft adopt them through this call, because an error of
+    /// this call would stop the replica, and a full disk must not do that.
     async fn build_snapshot(&mut self) -> io::Result<MachineSnapshot> {
         if let Some(ready) = self.snapshots.take_ready_for_raft().await? {
             return Ok(ready);

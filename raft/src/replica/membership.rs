@@ -49,7 +49,7 @@ pub(crate) struct EffectiveMembership {
 pub(crate) enum MembershipStepResult {
     /// No step was needed: the membership matches the target.
     Complete,
-    /// It was taken. There may be another.
+    /// A step toward the target membership was taken. There may be another.
     Advanced,
     Blocked(String),
     /// Blocked on a future voter that does not respond.
@@ -93,7 +93,7 @@ impl Shard {
         leads.then(|| EffectiveMembership { vote: metrics.vote, stored: (*metrics.membership_config).clone() })
     }
 
-    /// Returns the nodes of the replicas in the group, voters and learners, as far as is known here.
+    /// Returns the replicas in the group, voters and learners, as far as the local replica knows.
     pub(crate) fn member_replicas(&self) -> BTreeSet<ReplicaId> {
         let metrics = self.inner.metrics.borrow_watched();
         metrics.membership_config.membership().nodes().map(|(id, _)| ReplicaId(*id)).collect()

@@ -103,7 +103,7 @@ pub struct RaftTimers {
     pub heartbeat: Duration,
     /// Shortest time without a leader before a follower campaigns.
     pub election_min: Duration,
-    /// Longest such time.
+    /// Longest time without a leader before a follower campaigns.
     pub election_max: Duration,
 }
 
@@ -118,7 +118,7 @@ impl RaftTimers {
 #[derive(Debug)]
 pub(crate) struct ShardOpenParams {
     pub group: GroupId,
-    /// This node's replica in it.
+    /// This node's replica in the group.
     pub me: ReplicaId,
     pub timers: RaftTimers,
     /// The group's log, which already starts where `content` ends.
@@ -188,7 +188,7 @@ struct ShardInner {
     snapshot_requests: mpsc::Sender<snapshots::compaction::SnapshotRequestWaiter>,
     snapshot_queue: SnapshotQueue,
     tasks: Mutex<Vec<Task<()>>>,
-    /// Watches these tasks and openraft's.
+    /// Records a panic of the replica's `tasks`, or of openraft's.
     panics: PanicRecord,
 }
 
@@ -200,7 +200,7 @@ impl fmt::Debug for ShardInner {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ShardStartError {
-    /// The timers do not fit each other.
+    /// The Raft timers do not fit each other.
     #[error("the Raft timers are inconsistent: {0}")]
     Timers(String),
     /// openraft refused what the log and the snapshot say.
@@ -326,7 +326,7 @@ impl Shard {
         &self.inner.time
     }
 
-    /// Locks what the replica holds, for a lookup.
+    /// Locks the replica's applied state for reading.
     pub(crate) fn read_applied_state(&self) -> RwLockReadGuard<'_, AppliedReplicaState> {
         self.inner.replica.read_content()
     }
@@ -335,12 +335,12 @@ impl Shard {
         self.inner.replica.lock_outcomes()
     }
 
-    /// Returns the bytes that the state here counts, as of the last batch applied.
+    /// Returns the accounted bytes of the replica's state, as of the last batch applied.
     pub(crate) fn state_bytes(&self) -> u64 {
         self.inner.replica.state_bytes()
     }
 
-    /// Returns the bytes of its recent events.
+    /// Returns the bytes of the recent events that the replica keeps for watchers.
     pub(crate) fn watch_history_bytes(&self) -> u64 {
         self.inner.replica.history.memory_bytes() as u64
     }
@@ -363,7 +363,7 @@ impl Shard {
         &self.inner.replica.apply_seconds
     }
 
-    /// Initialises the group with these replicas. Idempotent: an existing group is left unchanged.
+    /// Initialises the Raft group with `replicas`. Idempotent: an existing group is left unchanged.
     pub(crate) async fn initialize_group(&self, replicas: &[ReplicaId]) -> Result<(), ShardStartError> {
         let nodes: BTreeMap<u64, EmptyNode> = replicas.iter().map(|replica| (replica.0, EmptyNode {})).collect();
         let refused = |why: String| ShardStartError::Refused { group: self.group(), why };
@@ -420,13 +420,13 @@ impl Shard {
         join_all(tasks).await;
     }
 
-    /// Runs a task until the replica stops. If it panics, the replica has halted.
+    /// Runs a task until the replica stops. If the task panics, the replica has halted.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.inner.tasks.lock().push(runtime::spawn(self.inner.panics.clone().watch(task)));
     }
 }
 
-/// Returns openraft's configuration. What is not set here stays at openraft's default.
+/// Returns openraft's configuration. What this function does not set stays at openraft's default.
 fn openraft_config(timers: RaftTimers, guard: RestartElectionGuard) -> Result<Config, ShardStartError> {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     Config {

@@ -7,19 +7,19 @@ use super::lookup::ReadQuery;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceCacheStats {
-    /// Reads served here that were hits.
+    /// Reads of the namespace that this replica served and that were hits.
     pub hits: u64,
-    /// Those that were misses.
+    /// Reads of the namespace that this replica served and that were misses.
     pub misses: u64,
     pub keys: u64,
-    /// Their accounted bytes.
+    /// The accounted bytes of the namespace's keys.
     pub bytes: u64,
-    /// Keys evicted since it was created.
+    /// Keys evicted since the namespace was created.
     pub evicted: u64,
 }
 
 impl Shard {
-    /// Counts a read for the namespaces of its keys: as a hit or miss of the first, and as a use of each.
+    /// Counts a read for the namespaces of its keys: as a hit or miss of the first key, and as a use of each key.
     pub(super) fn record_namespace_reads<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
         let content = self.read_applied_state();
         let namespaces = content.state.namespaces();

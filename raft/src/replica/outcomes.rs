@@ -19,11 +19,11 @@ use tokio::time::Instant;
 pub(crate) enum WriteOutcome<T> {
     Applied(T),
     NotApplied,
-    /// It may have been applied, but its result is not kept here.
+    /// The write may have been applied, but this replica does not have its result.
     Forgotten,
 }
 
-/// A result, with the shard's revision and time after it.
+/// A write's result, with the shard's revision and time after the write.
 pub(crate) type AppliedResult = (WriteResult, Revision, LogTime);
 
 #[derive(Debug, Default)]
@@ -31,15 +31,16 @@ pub(crate) struct WriteOutcomes {
     /// The last entry of the snapshot that the state comes from.
     snapshot: Option<LogPosition>,
     senders: BTreeMap<NodeId, SenderOutcomes>,
-    /// For each node, the newest attempt that it has given up: neither that one nor an older one may be proposed.
+    /// For each node, the newest write attempt that it has given up: neither that attempt nor an older one may be
+    /// proposed.
     fences: BTreeMap<NodeId, (BootNumber, u64)>,
 }
 
-/// The results of one process of one node, by sequence. `None`: it was too large for the log.
+/// The results of the writes of one process of one node, by sequence. `None`: the result was too large for the log.
 #[derive(Debug)]
 struct SenderOutcomes {
     boot: BootNumber,
-    /// Ascending. They mostly come in that order.
+    /// The results by ascending sequence. They mostly come in that order.
     results: VecDeque<(u64, Option<AppliedResult>)>,
     bytes: usize,
     /// Results below this sequence may have been dropped.
@@ -48,7 +49,7 @@ struct SenderOutcomes {
 }
 
 impl WriteOutcomes {
-    /// Notes that the entries up to `position` were not applied here.
+    /// Notes that this replica did not apply the entries up to `position` itself.
     pub(super) fn skip_to(&mut self, position: Option<LogPosition>) {
         self.snapshot = position;
     }
@@ -85,7 +86,8 @@ impl WriteOutcomes {
         sender.last_applied_at = now;
     }
 
-    /// Drops the oldest results of the sender that has the most. One result may exceed the limit.
+    /// Drops the oldest results of the sender that has the most bytes, until all fit the limit. One result may exceed
+    /// it.
     fn shrink_to_limit(&mut self) {
         while limits::OUTCOMES_BYTES_MAX < self.senders.values().map(|it| it.bytes).sum() {
             let newest = self.senders.values().map(|it| it.last_applied_at).max();
@@ -120,7 +122,7 @@ impl WriteOutcomes {
         }
     }
 
-    /// Keeps this attempt, and its sender's older ones, from being proposed here.
+    /// Keeps the write attempt `id`, and its sender's older attempts, from being proposed by this replica.
     pub(crate) fn fence(&mut self, id: WriteId) {
         let fence = self.fences.entry(id.node).or_insert((id.boot, id.sequence));
         *fence = (id.boot, id.sequence).max(*fence);

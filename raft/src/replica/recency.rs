@@ -6,7 +6,7 @@
 
 use steadfast_codec::types::LogTime;
 
-/// The precision of times. 32 bits of it last four years.
+/// The precision of the times of last use. A 32-bit count of ticks lasts four years.
 const TICK_MS: u64 = 32;
 const SLOTS_MIN: usize = 1 << 10;
 const KEYS_PER_SLOT_MAX: usize = 2;
@@ -16,12 +16,12 @@ const KEYS_PER_SLOT_MAX: usize = 2;
 pub(super) struct KeyRecencyTable {
     /// When the first use was noted.
     start: LogTime,
-    /// Ticks since then, from 1. The length is a power of two.
+    /// Each slot's time of last use, in ticks since `start`, from 1. The length is a power of two.
     slots: Vec<u32>,
 }
 
 impl KeyRecencyTable {
-    /// Notes uses at `now`, in a shard of so many keys.
+    /// Records that the keys with these hashes were used at `now`, in a shard of `keys` keys.
     pub(super) fn record_uses(&mut self, hashes: impl Iterator<Item = u32>, now: LogTime, keys: usize) {
         if self.slots.is_empty() {
             (self.start, self.slots) = (now, vec![0; SLOTS_MIN]);

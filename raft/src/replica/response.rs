@@ -8,26 +8,26 @@ use steadfast_state::values::collection::ReportedValue;
 /// A shard's answer, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardResponse<T> {
-    /// The state that it reflects.
+    /// The state that the answer reflects.
     pub header: ResponseHeader,
-    /// How fresh that is.
+    /// How fresh the answer is.
     pub guarantee: FreshnessGuarantee,
-    /// Where the time of a write went at its leader. Leaders before release 0.3 do not pass that on.
+    /// Where the time of a write went at its leader. Leaders before release 0.3 do not report these timings.
     pub stages: Option<WriteTimings>,
     /// What was asked for.
     pub body: T,
 }
 
-/// Where an answer comes from. Counts, time and epoch are read under one lock with the answer; leader and term just
-/// before.
+/// Where an answer comes from. `applied`, `log_time` and `map_epoch` are read under one lock with the answer; `leader`
+/// and `term` just before.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResponseHeader {
     /// The shard of the key.
     pub shard: ShardId,
     pub node: NodeId,
-    /// The shard's leader, as that node knows it.
+    /// The shard's leader, as the answering node knows it.
     pub leader: Option<NodeId>,
-    /// The term it leads in.
+    /// The term in which the shard's leader leads.
     pub term: LeaderTerm,
     /// The shard's count of mutations as of the answer. After a write, the revision of the last key that it wrote.
     pub applied: Revision,
@@ -40,23 +40,23 @@ pub struct ResponseHeader {
 /// What an answer promises: never less than was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FreshnessGuarantee {
-    /// It reflects every write that was acknowledged before the read began.
+    /// The answer reflects every write that was acknowledged before the read began.
     Linearizable,
-    /// The same, as long as the clocks of two nodes run at nearly the same rate.
+    /// The answer is linearizable, as long as the clocks of two nodes run at nearly the same rate.
     Lease,
-    /// It reflects every write acknowledged at least `staleness` before the response.
+    /// The answer reflects every write acknowledged at least `staleness` before the response.
     Stale {
         /// At least 1 ms, in whole milliseconds.
         staleness: Duration,
     },
 }
 
-/// What a write took at its leader.
+/// How long a write took at its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteTimings {
-    /// Until it was part of an entry.
+    /// The time until the write was part of an entry.
     pub queue: Duration,
-    /// From then until a majority had it on disk, and it was applied.
+    /// The time from the entry's proposal until a majority had it on disk, and it was applied.
     pub commit: Duration,
 }
 
@@ -65,17 +65,17 @@ pub struct WriteTimings {
 pub struct FoundKey {
     pub content: ReportedValue,
     pub revision: Revision,
-    /// What is left of its time to live, if it has one. At least 1 ms.
+    /// What is left of the key's time to live, if it has one. At least 1 ms.
     pub expires_in: Option<TtlMs>,
 }
 
 impl<T> ShardResponse<T> {
-    /// Returns one without stages.
+    /// Returns a response without write timings.
     pub fn new(header: ResponseHeader, guarantee: FreshnessGuarantee, body: T) -> Self {
         Self { header, guarantee, stages: None, body }
     }
 
-    /// Converts its body.
+    /// Converts the response's body.
     pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> ShardResponse<U> {
         let Self { header, guarantee, stages, body } = self;
         ShardResponse { header, guarantee, stages, body: convert(body) }
@@ -83,7 +83,7 @@ impl<T> ShardResponse<T> {
 }
 
 impl ResponseHeader {
-    /// Returns what is left until a key's deadline: at least 1 ms.
+    /// Returns the time left until a key's deadline: at least 1 ms.
     pub fn expires_in(&self, deadline: Option<LogTime>) -> Option<TtlMs> {
         Some(TtlMs(deadline?.0.saturating_sub(self.log_time.0).max(1)))
     }

@@ -27,18 +27,18 @@ const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StateComparison {
-    /// A majority of the voters has the same state.
+    /// A majority of the voters has the same state as this replica.
     Agrees,
-    /// A majority has another.
+    /// A majority of the voters shares a state that differs from this replica's.
     Diverged,
     /// States differ, and none is known to be a majority's.
     NoMajority,
-    /// Too few have answered.
+    /// Too few voters have answered.
     Unknown,
 }
 
 impl Shard {
-    /// Waits for an entry that asks for it, and compares the state after that with those of the voters.
+    /// Waits for an entry that asks for a hash of the state, and compares the state after that entry with the voters'.
     pub(crate) async fn compare_next_state(
         &self,
         transport: &PeerTransport,
@@ -86,13 +86,13 @@ impl Shard {
         self.inner.replica.hashes.get(position)
     }
 
-    /// Applies an entry here alone, as a bug or a flipped bit might.
+    /// Applies an entry to this replica alone, as a bug or a flipped bit might.
     #[cfg(test)]
     pub(crate) fn corrupt_with(&self, entry: &steadfast_state::entry::TimestampedLogCommands) {
         self.inner.replica.write_content().state.apply(entry);
     }
 
-    /// Reads its snapshots, and replaces damaged ones by a new one. Returns what was damaged.
+    /// Reads this replica's snapshots, and replaces damaged ones by a new snapshot. Returns what was damaged.
     pub(crate) async fn scrub_snapshots(&self) -> Result<Vec<SnapshotError>, SnapshotError> {
         let turn = self.inner.snapshot_queue.acquire_for_request().await;
         let damaged = self.snapshots().remove_damaged().await?;

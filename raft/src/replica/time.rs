@@ -24,7 +24,7 @@ pub(crate) struct ShardClock {
 }
 
 impl ShardClock {
-    /// Returns the time of a shard on node `me`. `samples` is the node's, shared by its shards.
+    /// Returns the clock of a shard on node `me`. `samples` is the node's, shared by its shards.
     pub(crate) fn new(me: NodeId, clock: Arc<dyn Clock>, samples: Arc<Mutex<PeerClockSamples>>) -> Self {
         let log_clock = Mutex::new(LogTimestampClock::new(clock.boottime()));
         Self { me, clock, samples, log_clock }
@@ -48,7 +48,7 @@ impl ShardClock {
         self.log_clock.lock().advance_and_read_log_time(self.clock.boottime())
     }
 
-    /// Returns the same without committing this process to it.
+    /// Returns the current log time, if known, without committing this process to that time.
     pub(crate) fn estimate(&self) -> Option<LogTime> {
         self.log_clock.lock().clone().advance_and_read_log_time(self.clock.boottime())
     }

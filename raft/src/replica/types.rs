@@ -50,7 +50,7 @@ pub struct OpenraftTypeConfig;
 
 impl RaftTypeConfig for OpenraftTypeConfig {
     type D = EncodedEntry;
-    /// One for each command of an entry. None for entries of Raft's own.
+    /// One reply for each command of an entry, and none for entries of Raft's own.
     type R = Vec<LogCommandReply>;
     type NodeId = u64;
     type Node = EmptyNode;

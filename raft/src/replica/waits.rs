@@ -52,14 +52,14 @@ impl KeyWaitQueues {
         woken.for_each(|it| it.notify_one());
     }
 
-    /// Wakes all: the state was replaced.
+    /// Wakes all waiters, for when the replica's state was replaced.
     pub(crate) fn wake_all(&self) {
         self.0.by_key.lock().values().flatten().for_each(|it| it.notify_one());
     }
 }
 
 impl KeyWaitRegistration {
-    /// Registers, for a single request or for many.
+    /// Registers a waiter for `key`, on behalf of a single request or of many.
     pub(crate) fn new(waits: KeyWaitQueues, key: Key, is_single_request: bool) -> Self {
         let woken = Arc::new(Notify::new());
         {
@@ -71,7 +71,7 @@ impl KeyWaitRegistration {
         Self { waits, key, woken, is_single_request }
     }
 
-    /// Waits until the key may have changed since this was last called, or since the beginning.
+    /// Waits until the key may have changed since the last call, or since the waiter registered.
     pub(crate) async fn changed(&self) {
         self.woken.notified().await;
     }
@@ -98,7 +98,7 @@ impl std::fmt::Debug for KeyWaitRegistration {
 }
 
 impl Shard {
-    /// Registers for `key`, for a single request or for many. The node limits the number.
+    /// Registers a waiter for `key`, on behalf of a single request or of many. The node limits the number of waiters.
     pub(crate) fn register_key_waiter(&self, key: Key, is_requests: bool) -> KeyWaitRegistration {
         KeyWaitRegistration::new(self.inner.replica.waits.clone(), key, is_requests)
     }

@@ -87,7 +87,7 @@ impl Shard {
         Some(grant)
     }
 
-    /// Returns a workspace like the leader's, from the replica here. `None`: this replica is at another entry.
+    /// Returns a workspace like the leader's, from this replica. `None`: this replica is at another entry than `grant`.
     pub(crate) async fn copy_workspace(&self, grant: HoldGrant, release: ReleaseVersion) -> Option<Workspace> {
         let mut progress = self.watch_progress();
         let reached = progress.wait_for(|it| it.position.is_some_and(|it| grant.position.index <= it.index));

@@ -42,9 +42,9 @@ use crate::transport::frame::PeerRequestKind;
 pub(crate) const CONFIRM_LEADERSHIP: PeerCall<VoteConfirmRequests, Vec<bool>> =
     PeerCall::new(PeerRequestKind::ConfirmLeadership).version(1);
 
-/// Longest time that an unfinished round holds the next one up.
+/// Longest time that an unfinished round of read confirmation holds the next round up.
 const ROUND_BLOCK_MAX: Duration = Duration::from_millis(10);
-/// How long the quickest peer may take before all are asked.
+/// How long the quickest peer may take to confirm reads before all peers are asked.
 const HEDGE_DELAY: Duration = Duration::from_millis(3);
 const FASTEST_PEER_PERIOD: Duration = Duration::from_millis(50);
 
@@ -57,7 +57,7 @@ pub(crate) struct VoteConfirmRequest {
     term: LeaderTerm,
 }
 
-/// Runs until the node stops.
+/// Confirms the reads of all shards that this node leads, in rounds, until the node stops.
 pub(crate) async fn run_read_confirmer(router: Arc<RequestRouter>) {
     let mut late: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
     let mut quickest: Option<(NodeId, Instant)> = None;
@@ -102,7 +102,7 @@ struct ReadConfirmRound {
     deadline: Instant,
 }
 
-/// What one peer is asked.
+/// The questions that one peer is asked in a round, one for each group.
 type VoteConfirmRequests = Vec<VoteConfirmRequest>;
 
 impl ReadConfirmRound {
@@ -130,7 +130,7 @@ impl ReadConfirmRound {
         round
     }
 
-    /// Asks the quickest peer if it is enough, and else all. Waits for as long as the next round may be held up.
+    /// Asks the quickest peer if it completes every quorum, and else all. Waits while the next round may be held up.
     async fn query_peers(&mut self, router: &RequestRouter, quickest: &mut Option<(NodeId, Instant)>) {
         let began = Instant::now();
         if let Some((node, since)) = *quickest
@@ -217,7 +217,7 @@ impl ReadConfirmRound {
 }
 
 impl RequestRouter {
-    /// Replies to a leader whether this node has voted for anyone above it.
+    /// Replies to each of a leader's questions whether this node's replica has seen no vote above that leader's.
     pub(crate) fn confirm_leadership(&self, questions: &[VoteConfirmRequest]) -> Vec<bool> {
         let confirms = |&VoteConfirmRequest { group, to, term }| {
             let vote = Vote { term, committed: true };

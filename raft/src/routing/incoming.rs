@@ -88,7 +88,7 @@ impl ForwardedRequest {
         input.expect_end().map(|()| (request, left))
     }
 
-    /// Returns the shard that it names. `None`: it is for the owner of its keys.
+    /// Returns the shard that the request names. `None`: the request is for the owner of its keys.
     fn shard(&self) -> Option<ShardId> {
         match self {
             Self::Get(_) | Self::Calls(_) | Self::Sessions(_) | Self::Write(_) => None,
@@ -167,7 +167,7 @@ impl RequestRouter {
         }
     }
 
-    /// Serves a request with the replica here, and returns the bytes of the verdict.
+    /// Serves a request with this node's replica of `group`, and returns the encoded response.
     async fn serve_and_encode(&self, group: GroupId, request: &impl ShardRequest, deadline: Instant) -> Bytes {
         let Some(shard) = self.replicas.get_by_group(group) else {
             return forward::encode_response(request, &Err(ServeAttemptError::Retry(None)));
@@ -196,7 +196,7 @@ impl RequestRouter {
     }
 }
 
-/// Keeps its permit until its last part is sent.
+/// An encoded large response, which keeps its permit until its last part is sent.
 struct LargeResponse {
     bytes: Bytes,
     _permit: OwnedSemaphorePermit,

@@ -43,12 +43,13 @@ impl ShardRequest for LeaderQuery {
     }
 }
 
-/// For shards without a replica here: the newest answer, and when it was last asked for.
+/// For each shard without a replica on this node: the newest answer to a `LeaderQuery`, and when one was last sent.
 #[derive(Debug, Default)]
 pub(super) struct RemoteLeaders(Mutex<BTreeMap<GroupId, (LogPosition, Instant)>>);
 
 impl RemoteLeaders {
-    /// Returns the leader, if it was asked for lately. A hung node is avoided by this until its connection fails.
+    /// Returns the leader of `group`, if it was asked for lately, so that a hung node is avoided until its connection
+    /// fails.
     pub(super) fn recent_leader(&self, group: GroupId) -> Option<NodeId> {
         let (position, asked_at) = *self.0.lock().get(&group)?;
         (asked_at.elapsed() < limits::PEER_SILENCE_MAX).then(|| position.term.leader.node())
@@ -83,7 +84,8 @@ impl RequestRouter {
         Some(*position)
     }
 
-    /// Returns the newest answer. A majority has a node that took part in the last election.
+    /// Asks `nodes` who leads `group`, and returns the newest answer. A majority has a node that took part in the last
+    /// election.
     async fn ask_majority_for_leader(
         &self,
         group: GroupId,

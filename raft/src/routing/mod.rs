@@ -60,7 +60,7 @@ impl RequestRouter {
         Self { ctx, replicas, leaders, remote_leaders, pending_writes, coordinator, large_requests, large_responses }
     }
 
-    /// Waits until this node's map is at least what the meta shard had when this was called.
+    /// Waits until this node's cluster map is at least as new as the meta shard's was when the wait began.
     pub(crate) async fn wait_for_newest_map(&self, deadline: Instant) -> Result<(), String> {
         let asked = self.route_and_serve_with_retries(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline).await;
         let version = asked.map_err(|error| error.to_string())?;
@@ -70,7 +70,8 @@ impl RequestRouter {
         Err(format!("version {version} of the map has not reached this node yet"))
     }
 
-    /// Changes the map and waits for the local table. Returns the version, and whether it changed.
+    /// Changes the cluster map and waits for this node's routing table. Returns the map's version, and whether it
+    /// changed.
     pub(crate) async fn change_map(
         &self,
         command: MetaCommand,
@@ -83,14 +84,14 @@ impl RequestRouter {
         Ok((version, changed))
     }
 
-    /// Waits until this node's map is of `version` or newer. Returns `false` if it is not in time.
+    /// Waits until this node's cluster map is of `version` or newer. Returns `false` if the deadline passes first.
     pub(crate) async fn wait_for_map(&self, version: SlotMapEpoch, deadline: Instant) -> bool {
         let mut tables = self.ctx.watch_routing_table();
         let known = tables.wait_for(|table| version <= table.version());
         timeout_at(deadline, known).await.is_ok()
     }
 
-    /// Waits until every node of the cluster understands operations in its log.
+    /// Waits until all nodes run release 0.2 or later, and so understand Redis calls in the log.
     pub(crate) async fn wait_for_redis_capable_release(&self, deadline: Instant) -> Result<(), RequestRefusal> {
         let known = |release: ReleaseVersion| ReleaseVersion::V0_2 <= release;
         if self.ctx.with_cluster_map(|map| known(map.release())) {

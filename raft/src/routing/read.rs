@@ -35,11 +35,11 @@ pub(crate) struct ShardKeyScanRequest {
     pub(crate) consistency: ReadConsistency,
 }
 
-/// Counts the changes of the cluster's map, linearizably. Nodes ask this of one another; no client can.
+/// Asks for the version of the cluster map, linearizably. Nodes ask this of one another; no client can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterMapVersionRequest;
 
-/// The bytes of a query and of what it finds.
+/// How a read's query, and what the query finds, are encoded between nodes.
 pub(crate) trait ReadQueryWireCodec: ReadQuery + Encode {
     const REQUEST_TAG: u8;
     const RESPONSE_TAG: u8;
@@ -48,7 +48,7 @@ pub(crate) trait ReadQueryWireCodec: ReadQuery + Encode {
     fn decode_body(input: &mut Bytes) -> Result<Self::Body, DecodeError>;
 }
 
-/// A zero byte, or a [`FoundKey`], whose first byte is never zero.
+/// The response's body is a zero byte, or a [`FoundKey`], whose first byte is never zero.
 impl ReadQueryWireCodec for Key {
     const REQUEST_TAG: u8 = request_tag::GET;
     const RESPONSE_TAG: u8 = response_tag::FOUND;
@@ -65,7 +65,7 @@ impl ReadQueryWireCodec for Key {
     }
 }
 
-/// As the outputs of a batch that ran.
+/// The response's body is the byte 1 and the list of the calls' replies.
 impl ReadQueryWireCodec for Vec<RedisCall> {
     const REQUEST_TAG: u8 = request_tag::CALLS;
     const RESPONSE_TAG: u8 = response_tag::RESPONSE_OUTPUTS;
@@ -121,7 +121,7 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
         router.count_hits_or_map_read_error(shard, &self.query, response)
     }
 
-    /// A lease is the leader's. This promises as much, and says what it is.
+    /// Only a leader has a lease, so a follower reads by a read index, and its response reports that guarantee.
     fn serve_at_follower<'a>(
         &'a self,
         router: &'a RequestRouter,
@@ -306,7 +306,7 @@ async fn scan_shard(
     Ok((page, FreshnessGuarantee::Stale { staleness }))
 }
 
-/// Adds the time in transit to a stale response's age, and refuses it if that is too much.
+/// Adds the time in transit to a stale response's staleness, and refuses the response if it is then too stale.
 pub(crate) fn add_transit_to_staleness<T>(
     response: &mut ShardResponse<T>,
     transit: Duration,

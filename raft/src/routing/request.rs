@@ -79,7 +79,7 @@ pub(crate) trait ShardRequest: ShardCodec + Send + Sync + Sized {
         false
     }
 
-    /// Tries the request once, here or at a peer.
+    /// Tries the request once, at this node or at a peer.
     fn attempt(
         &self,
         router: &RequestRouter,
@@ -122,7 +122,7 @@ pub(crate) enum ShardDestination {
 /// Where a request goes, as of one attempt.
 pub(crate) struct RequestRoute {
     pub(super) table: Arc<RoutingTable>,
-    /// The shard; `None` while the map is not known.
+    /// The request's shard; `None` while the cluster map is not known.
     pub(crate) shard: Option<ShardId>,
     pub(crate) local_replica: Option<Shard>,
 }
@@ -137,11 +137,11 @@ impl RequestRoute {
 pub(crate) struct Attempt<'a> {
     pub(super) target: &'a RequestRoute,
     pub(super) route: ForwardingMode,
-    /// Who is said to lead. Only a node without a replica needs that.
+    /// The node that is said to lead the shard. Only a node without a replica needs this hint.
     pub(super) leader_hint: Option<NodeId>,
-    /// How many attempts came before.
+    /// How many attempts of the request came before this one.
     pub(super) tries: usize,
-    /// When the first of them began.
+    /// When the request's first attempt began.
     pub(super) started: Instant,
     pub(super) deadline: Instant,
 }
@@ -152,9 +152,10 @@ pub(crate) type AttemptResult<T> = Result<T, ServeAttemptError>;
 /// Why an attempt gave no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ServeAttemptError {
-    /// Not applied, and worth retrying: at this leader, if one was named.
+    /// The request was not applied, and is worth retrying: at this leader, if one was named.
     Retry(Option<NodeId>),
-    /// It must not be retried.
+    /// The request failed. The router retries only after a full disk or log, or an unknown outcome if resending is
+    /// safe.
     Failed(RequestError),
 }
 

@@ -42,10 +42,10 @@ use crate::replica::write::tags::TermTag;
 /// How long a node without a replica goes by what it was told of the leader. An older position is more likely to lie
 /// before the next leader's snapshot, which would leave the outcome unknown.
 const LEADER_AGE_MAX: Duration = Duration::from_secs(1);
-/// The same after a refusal.
+/// How long a node without a replica goes by what it was told of the leader, when it retries a request.
 const RETRY_LEADER_AGE_MAX: Duration = Duration::from_millis(20);
 
-/// One attempt of a write. One for shard 0 spans shards, and is coordinated there.
+/// One attempt of a write, with its tag. A write for shard 0 spans shards, and shard 0's leader coordinates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TaggedWrite<R> {
     pub(crate) shard: ShardId,
@@ -53,18 +53,18 @@ pub(crate) struct TaggedWrite<R> {
     pub(crate) request: R,
 }
 
-/// Asks a shard's leader what became of an attempt.
+/// Asks a shard's leader what became of one attempt of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutcomeQuery {
     pub(crate) shard: ShardId,
     pub(crate) id: WriteId,
-    /// The term that it was sent for, and an index that was committed before.
+    /// The term that the attempt was sent for, and an index that was committed before it was sent.
     pub(crate) sent_after: LogPosition,
 }
 
 layout!(struct OutcomeQuery { shard, id, sent_after });
 
-/// Numbers this process's attempts for each shard, and knows which of them still wait for their result.
+/// Numbers this process's attempts to write to each shard, and knows which of them still wait for their result.
 #[derive(Debug)]
 pub(super) struct PendingWrites {
     boot: BootNumber,
@@ -74,11 +74,11 @@ pub(super) struct PendingWrites {
 #[derive(Debug, Default)]
 struct SequenceWindow {
     oldest_pending: u64,
-    /// Whether it is pending, for that attempt and each later one.
+    /// Whether each attempt is pending, from number `oldest_pending` on.
     is_pending: VecDeque<bool>,
 }
 
-/// An attempt is pending until this is dropped.
+/// An attempt of a write, which is pending until this guard is dropped.
 struct PendingWrite<'a> {
     window: &'a Mutex<SequenceWindow>,
     tag: WriteTag,
@@ -112,7 +112,8 @@ impl Drop for PendingWrite<'_> {
 }
 
 impl Attempt<'_> {
-    /// Whether a write can be tagged: all nodes must know tags, and this one must be able to send it.
+    /// Whether a write can be tagged: all nodes must know tags, and this node must have a replica or be allowed to
+    /// forward.
     pub(super) fn can_tag(&self) -> bool {
         ReleaseVersion::V0_3 <= self.target.table.cluster_map().release()
             && (self.target.local_replica.is_some() || self.route == ForwardingMode::Proxy)
@@ -126,8 +127,8 @@ impl RequestRouter {
         self.find_leader(attempt.target, age_max, attempt.deadline).await
     }
 
-    /// Runs the flush that is scheduled for `time`, as the leader of shard 0, which is `meta`. Its outcome needs no
-    /// question: the map shows it.
+    /// Runs the flush that is scheduled for `time`, as the leader of shard 0, which is `meta`. Nobody needs to ask for
+    /// the outcome: the cluster map shows it.
     pub(crate) async fn commit_scheduled_flush(
         &self,
         meta: &Shard,

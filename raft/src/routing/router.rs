@@ -126,7 +126,7 @@ impl RequestRouter {
         record.replicas.len() / 2 < with_room && waited < HANDOVER_WAIT_MAX
     }
 
-    /// Passes an error on, and records for the status if this node's memory caused it.
+    /// Passes an error on. If the error is that this node's memory is full, records the refusal for the node's status.
     pub(super) fn record_memory_refusal(&self, error: RequestError) -> RequestError {
         if let RequestError::NotApplied(RequestRefusal::MemoryFull { node, .. }) = &error
             && *node == self.ctx.node_id()
@@ -162,7 +162,7 @@ impl RequestRouter {
         }
     }
 
-    /// Tries a request once, here or at a peer.
+    /// Tries a request once, at this node or at a peer.
     pub(super) async fn attempt<R: ShardRequest>(
         &self,
         request: &R,
@@ -187,7 +187,7 @@ impl RequestRouter {
         self.forward_to_node(group, node, request, attempt).await
     }
 
-    /// Serves a request that is not to be forwarded, if the replica here leads, or is enough.
+    /// Serves a request that is not to be forwarded, if the local replica leads or can serve it as a follower.
     async fn serve_without_forwarding<R: ShardRequest>(
         &self,
         target: &RequestRoute,
@@ -293,7 +293,7 @@ impl RequestRouter {
         }
     }
 
-    /// Refuses a request that no retry can help: the node is stopping, or has no map.
+    /// Refuses a request that no retry can help: the node is stopping, or has no cluster map.
     pub(crate) fn check_has_map_and_not_stopping(&self, target: &RequestRoute) -> Result<(), RequestRefusal> {
         match target.shard {
             Some(_) if !self.ctx.tasks.is_stopping() => Ok(()),
@@ -323,7 +323,7 @@ impl RequestRouter {
     }
 }
 
-/// Returns the frame that completes a large request. `None`: the peer did not take an earlier one.
+/// Sends all but the last piece of a large request, and returns the last. `None`: the peer did not take a piece.
 async fn send_all_but_last_piece(peer: &PeerHandle, group: GroupId, body: Bytes) -> Option<Bytes> {
     let mut pieces = forward::pieces::split_request(runtime::task_rng().random(), body);
     let mut last = pieces.next()?;

@@ -20,14 +20,14 @@ use crate::node::api::{
     ForwardingMode, ReadConsistency, RequestError, RequestRefusal, ResponseHeader, ShardResponse, UnknownOutcomeCause,
 };
 
-/// The type of what an operation on sessions returns. Logs and frames have all of these as one enum.
+/// The type of what an operation on sessions returns. Logs and frames carry all such types as a `SessionResult`.
 pub(crate) trait SessionReply: Sized {
-    /// `None`: the result is that of another kind of operation.
+    /// Extracts the reply from `result`. `None`: the result is that of another kind of operation.
     fn from_result(result: SessionResult) -> Option<Self>;
 }
 
 impl RequestRouter {
-    /// Logs a command in the shard of the sessions.
+    /// Logs a command in the shard that keeps the sessions.
     pub(crate) async fn log_session_command<R: SessionReply>(
         &self,
         command: SessionCommand,
@@ -63,7 +63,7 @@ impl RequestRouter {
     }
 }
 
-/// Returns what the sessions have answered to a write, which is the last of its results.
+/// Returns the reply to a write's session command, which is the last of the write's results.
 pub(crate) fn session_reply<R: SessionReply>(response: &ShardResponse<WriteResult>) -> Result<R, RequestError> {
     check_not_refused(&response.body)?;
     let Some(KeyCommandResult::Session(result)) = response.body.results().last() else {
@@ -72,7 +72,7 @@ pub(crate) fn session_reply<R: SessionReply>(response: &ShardResponse<WriteResul
     R::from_result(SessionResult::clone(result)).ok_or_else(|| unreadable_reply(&response.header))
 }
 
-/// A reply of the wrong kind tells no more than one that was lost.
+/// Returns the error for a reply of the wrong kind, which tells no more than a lost reply.
 fn unreadable_reply(&ResponseHeader { node, .. }: &ResponseHeader) -> RequestError {
     tracing::error!(%node, "a reply about sessions does not fit its request");
     RequestError::Unknown(UnknownOutcomeCause::ConnectionLost { node })
@@ -128,7 +128,7 @@ impl SessionReply for u64 {
     }
 }
 
-/// A flag, then the result if it is set, and else the error.
+/// The response's body is a flag, then the result if the flag is set, and else the error.
 impl ReadQueryWireCodec for SessionQuery {
     const REQUEST_TAG: u8 = request_tag::SESSIONS;
     const RESPONSE_TAG: u8 = response_tag::SESSIONS;

@@ -34,11 +34,11 @@ pub(crate) struct KeylessWriteRequest {
     pub(crate) request: WriteRequest,
 }
 
-/// Changes what a shard owns, or its map. Nodes ask this of one another; no client can.
+/// Changes which slots a shard owns, or its cluster map. Nodes ask this of one another; no client can.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ShardAdminCommandRequest {
     pub(crate) shard: ShardId,
-    /// Not a write.
+    /// The command to log, which is never a `LogCommand::Write`.
     pub(crate) command: LogCommand,
 }
 
@@ -124,7 +124,7 @@ impl ShardRequest for KeylessWriteRequest {
 }
 
 impl ShardCodec for ShardAdminCommandRequest {
-    /// The version of the map or of the shard's slots, and whether the map changed.
+    /// The version of the cluster map or of the shard's slots, and whether the cluster map changed.
     type Response = (SlotMapEpoch, bool);
 
     fn encode_request(&self, out: &mut impl ByteSink) {
@@ -176,7 +176,7 @@ impl ShardRequest for ShardAdminCommandRequest {
 }
 
 impl RequestRouter {
-    /// Serves a write with the replica here.
+    /// Serves a write with the local replica.
     pub(super) async fn serve_write(
         &self,
         shard: &Shard,
@@ -192,7 +192,7 @@ impl RequestRouter {
         Ok(response)
     }
 
-    /// Gives scripts a brief run, and the full time only once they are known to end. One that meets a lock waits for it.
+    /// Gives scripts a brief run, and the full time only once they are known to end. A script that meets a lock waits.
     async fn propose_write_with_scripts(
         &self,
         shard: &Shard,
@@ -296,7 +296,8 @@ impl RequestRouter {
         self.reserve_log(codec::command_encoded_len(command), ends_commit)
     }
 
-    /// An entry that `ends_commit` may use what is kept free for followers, so that a full log leaves no key locked.
+    /// Reserves `bytes` of the log. An entry that `ends_commit` may use what is kept free for followers, so that a full
+    /// log leaves no key locked.
     pub(super) fn reserve_log(&self, bytes: usize, ends_commit: bool) -> Result<WalReservation, RequestRefusal> {
         let (node, wal, bytes) = (self.ctx.node_id(), self.ctx.directory.wal(), bytes as u64);
         let room = if ends_commit { wal.reserve_for_follower_append(bytes) } else { wal.reserve_for_proposal(bytes) };

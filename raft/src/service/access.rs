@@ -45,7 +45,7 @@ impl From<AccessDenied> for RequestError {
 }
 
 impl Node {
-    /// Returns a node that is limited to this user's rights.
+    /// Returns a handle of this node that is limited to the rights of `caller`.
     pub fn acting_for(&self, caller: AuthenticatedCaller) -> Self {
         Self { caller: Some(Arc::new(caller)), ..self.clone() }
     }

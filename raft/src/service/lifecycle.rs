@@ -39,7 +39,7 @@ const HALT_TIMEOUT: Duration = Duration::from_secs(1);
 const TASK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a starting node checks whether its replicas are open.
 const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A change of the free disk space that may be a new snapshot.
+/// The least change of the free disk space that may be a new snapshot, and so has the disk reserve checked.
 const SPACE_CHANGE_BYTES_MIN: u64 = 1 << 20;
 
 /// The writer of the log: a thread on a real disk, a task on a simulated one.
@@ -303,7 +303,7 @@ impl NodeInner {
         }
     }
 
-    /// Whether every replica that the map assigns to this node has read its snapshot.
+    /// Whether every replica that the cluster map assigns to this node has read its snapshot.
     fn are_replicas_open(&self) -> bool {
         if self.ctx.directory.member().is_none() {
             return true;

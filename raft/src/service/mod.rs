@@ -97,7 +97,7 @@ pub(crate) struct NodeInner {
 }
 
 impl Node {
-    /// Returns the node acting for itself, with full rights.
+    /// Returns a handle through which the node acts for itself, with full rights.
     pub(crate) fn new(inner: Arc<NodeInner>) -> Self {
         Self { inner, forwarding: ForwardingMode::default(), caller: None, modifiers: None, script_reads: None }
     }

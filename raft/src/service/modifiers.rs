@@ -25,7 +25,7 @@ pub struct WriteModifiers {
     /// The written keys are deleted when this session ends.
     pub session: Option<SessionId>,
     pub idempotency_key: Option<IdempotencyKey>,
-    /// The write, or change of settings, is that of this attempt of a [restore](super::admin::restore).
+    /// The attempt of a [restore](super::admin::restore) that the write, or the change of settings, belongs to.
     pub restore_attempt: Option<u64>,
 }
 
@@ -33,7 +33,7 @@ pub struct WriteModifiers {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
     text: Bytes,
-    /// A client may use a key again with a higher number, and so needs only one for each write in flight.
+    /// A client may use a key again with a higher sequence number, and so needs only one key for each write in flight.
     sequence: u64,
     /// The index of the item of a batch that the key is for. Each item is a request of its own.
     item: u32,
@@ -50,7 +50,8 @@ impl IdempotencyKey {
         is_valid.then(|| Self { text: Bytes::copy_from_slice(text), sequence, item: 0 }).ok_or(InvalidIdempotencyKey)
     }
 
-    /// The hash is cryptographic, so that no user can find a key that names another's record.
+    /// Hashes the key with its user's `identity`: cryptographically, so that no user can find a key that names
+    /// another's record.
     fn id_for(&self, identity: &String) -> u128 {
         let hash = Sha256::digest((identity, &self.text, self.item).to_bytes());
         u128::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
@@ -94,7 +95,7 @@ impl Node {
         Ok(())
     }
 
-    /// Returns what makes a command about a lock take effect once, if this node was given an idempotency key.
+    /// Returns what makes a command about a lock take effect once, if this handle was given an idempotency key.
     pub(super) fn session_idempotency(&self, command: &SessionCommand) -> Result<Option<Idempotency>, RequestError> {
         // Release 0.3 heeds no key on such commands.
         if command.release.is_none() || !command.operation.takes_idempotency_key() {
@@ -124,7 +125,7 @@ impl Node {
         node_bytes_max.unwrap_or(limits::IDEMPOTENCY_BYTES_DEFAULT) / shards as u64
     }
 
-    /// Refuses an idempotency key that a replica here has seen with another request. A request's own shard knows only
+    /// Refuses an idempotency key that a local replica has seen with another request. A request's own shard knows only
     /// the keys that were used on that shard.
     fn check_key_unused_here(&self, request: &Idempotency) -> Result<(), RequestError> {
         if 0 < request.sequence {
@@ -140,8 +141,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns a node whose writes belong to an attempt of a restore. Without an attempt, the fence takes them for a
-    /// client's.
+    /// Returns a node whose writes belong to an attempt of a restore. Without an attempt, the restore fence treats them
+    /// as an ordinary client's writes.
     #[must_use]
     pub fn for_restore(&self, restore_attempt: Option<u64>) -> Self {
         restore_attempt.map_or_else(

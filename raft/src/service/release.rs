@@ -13,8 +13,8 @@ impl Node {
         self.inner.ctx.with_cluster_map(ClusterMap::release)
     }
 
-    /// Refuses what 0.2 lacks, such as long keys, databases and requests across shards, until all nodes know it
-    /// (decision 7).
+    /// Fails until all nodes run release 0.3 or later. Guards what 0.2 lacks, such as long keys, databases and requests
+    /// across shards (decision 7).
     pub async fn check_release_0_3(&self, deadline: Instant) -> Result<(), RequestError> {
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         if self.cluster_release() < ReleaseVersion::V0_3 {

@@ -14,11 +14,12 @@ use crate::replica::waits::KeyWaitRegistration;
 use crate::routing::request::ShardDestination;
 use crate::service::Node;
 
-/// Where a request can wait for a key to change: at the replica here, or only at another node.
+/// Where a request can wait for a key to change: at this node's replica, or only at another node.
 #[derive(Debug)]
 pub(crate) enum KeyWait {
     Local(KeyWaitRegistration),
-    /// No replica is here. Waits are not forwarded: they would tie up the peer connection.
+    /// This node has no running replica of the key's shard. Waits are not forwarded: they would tie up the peer
+    /// connection.
     Redirect(Redirect),
 }
 
@@ -26,7 +27,7 @@ pub(crate) enum KeyWait {
 pub(super) trait KeyWaiter {
     type WaitOutcome;
 
-    /// Lets the waiter renew its registration at the local replica. Most waiters keep the first.
+    /// Lets the waiter renew its registration at the local replica. Most waiters keep their first one.
     fn renew_registration(&self, _registration: &mut Option<KeyWaitRegistration>) {}
 
     /// Waits until the waiter has a reason of its own to look at the key, such as a timer.
@@ -36,7 +37,8 @@ pub(super) trait KeyWaiter {
     async fn check(&mut self, is_woken: bool) -> Result<Option<Self::WaitOutcome>, RequestError>;
 }
 
-/// Checks whenever the key may have changed or the waiter's pause ends, until the waiter has an outcome.
+/// Has `waiter` check its key whenever the key may have changed or the waiter's pause ends, until the waiter has an
+/// outcome.
 pub(super) async fn wait_for_key<W: KeyWaiter>(
     mut waiter: W,
     mut registration: Option<KeyWaitRegistration>,

@@ -21,7 +21,7 @@ pub(super) struct SnapshotDirectory {
 }
 
 impl SnapshotDirectory {
-    /// Opens the folder at `root`, and creates it, durably, if it is not there.
+    /// Opens the snapshot directory at `root`, and creates it, durably, if it is not there.
     ///
     /// A process that was killed between a rename and its fsync has left a name that a power cut may still undo, so all
     /// names are synced before they are read.
@@ -37,7 +37,7 @@ impl SnapshotDirectory {
         Ok(directory)
     }
 
-    /// Returns the folder at `root` as it is, without creating or syncing anything.
+    /// Returns the snapshot directory at `root` as it is, without creating or syncing anything.
     pub(super) fn open_read_only(disk: Arc<dyn Disk>, root: &Path) -> Self {
         Self { disk, root: root.to_owned() }
     }
@@ -105,14 +105,15 @@ impl SnapshotDirectory {
         Ok(begun)
     }
 
-    /// Publishes what was begun. Its files and their directories are durable already.
+    /// Publishes the unpublished snapshot of `group` at `position`. Its files and their directories are durable
+    /// already.
     pub(super) fn publish(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
         let path = self.snapshot_path(group, position);
         self.disk.rename(&with_extension(&path, "tmp"), &path)?;
         self.disk.sync_dir(&self.group_dir(group))
     }
 
-    /// Removes a snapshot, begun or published.
+    /// Removes a snapshot, published or not.
     pub(super) fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
         let path = self.snapshot_path(group, position);
         let removed = with_extension(&path, "gone");
@@ -162,7 +163,7 @@ fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Returns the unpublished name that belongs to `path`.
+/// Returns `path` with the extension `suffix`, which marks a snapshot's directory as unpublished.
 pub(super) fn with_extension(path: &Path, suffix: &str) -> PathBuf {
     path.with_extension(suffix)
 }

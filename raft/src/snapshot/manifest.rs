@@ -29,13 +29,13 @@ use super::{SnapshotError, SnapshotReadFailure, SnapshotReader};
 const VERSION: u16 = 1;
 const ENVELOPE: FileEnvelope = FileEnvelope { name: "manifest", magic: *b"sfsnapsh", version: VERSION };
 
-/// Describes a snapshot. Written after all chunks, so its presence says that they are there.
+/// Describes a snapshot. The manifest is written after all chunks, so its presence says that they exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotManifest {
     pub group: GroupId,
-    /// The last entry that the state reflects.
+    /// The last entry that the snapshot's state reflects.
     pub position: LogPosition,
-    /// The membership in force there, as the shard layer encodes it.
+    /// The membership in force at `position`, as the shard layer encodes it.
     pub membership: Bytes,
     pub chunks: u64,
     pub bytes: u64,
@@ -71,9 +71,9 @@ impl SnapshotManifest {
     }
 }
 
-/// Bytes that a seal adds to a chunk.
+/// Bytes that sealing, which prepends a checksum, adds to a chunk.
 const SEAL_BYTES: usize = 8;
-/// Most bytes of a sealed chunk.
+/// Most bytes of a chunk with its checksum.
 pub(super) const SEALED_BYTES_MAX: usize = SEAL_BYTES + CHUNK_BYTES;
 
 /// Counts and hashes the chunks of a content stream, in order.
@@ -136,7 +136,7 @@ pub fn verify_snapshot(reader: &mut dyn SnapshotReader) -> Result<(), SnapshotEr
     read_all_chunks(reader, |_| Ok(()))
 }
 
-/// Returns `chunk` with a hash that is valid only for this chunk number.
+/// Returns `chunk` after a checksum that is valid only for this chunk number.
 pub(super) fn prepend_chunk_checksum(number: u64, chunk: &[u8]) -> Vec<u8> {
     assert!(chunk.len() <= CHUNK_BYTES, "a chunk of {} bytes", chunk.len());
     let mut sealed = Vec::with_capacity(SEAL_BYTES + chunk.len());
@@ -145,7 +145,7 @@ pub(super) fn prepend_chunk_checksum(number: u64, chunk: &[u8]) -> Vec<u8> {
     sealed
 }
 
-/// Returns the chunk that was sealed under this number.
+/// Returns the chunk in `sealed` without its checksum, if the checksum is valid for chunk `number`.
 pub(super) fn verify_and_strip_checksum(number: u64, mut sealed: Bytes) -> Result<Bytes, SnapshotReadFailure> {
     let hash = sealed.read();
     if hash != Ok(xxh3_64_with_seed(&sealed, number)) || CHUNK_BYTES < sealed.len() {
@@ -169,7 +169,7 @@ pub(super) fn check_publishable(
     Ok(())
 }
 
-/// Reads the manifest of the snapshot that was found at this place.
+/// Decodes a snapshot's manifest, and checks that it names `group` and `position`.
 pub(super) fn decode_and_check_manifest(
     bytes: Bytes,
     group: GroupId,

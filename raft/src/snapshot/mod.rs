@@ -40,23 +40,23 @@ pub use self::sled::SledSnapshotStore;
 pub use crate::sys::disk::DiskIoThreadMode;
 
 pub trait SnapshotStore: fmt::Debug + Send + Sync + 'static {
-    /// Returns the thread for the calls below, and for those of writers and readers.
+    /// Returns the thread for the calls of this store, and of its writers and readers.
     fn io_thread_mode(&self) -> DiskIoThreadMode;
     /// Removes what a crash left half written, in all groups. It would also remove snapshots being written or read, so
     /// call it at startup, before either.
     fn remove_unpublished(&self) -> io::Result<()>;
     /// Returns the positions of the published snapshots of `group`, newest first.
     fn list(&self, group: GroupId) -> io::Result<Vec<LogPosition>>;
-    /// Starts to write the snapshot of `group` as of `position`, over any debris of an earlier try.
-    /// Fails with [`io::ErrorKind::AlreadyExists`] if that one is published: remove it first. A
-    /// position has one writer at a time.
+    /// Starts to write the snapshot of `group` as of `position`, over any debris of an earlier try. Fails with
+    /// [`io::ErrorKind::AlreadyExists`] if that snapshot is published: remove it first. A position has one writer at a
+    /// time.
     fn create_writer(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>>;
     /// Opens a published snapshot, with its manifest. Fails with [`io::ErrorKind::NotFound`] if
     /// it is not published.
     fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError>;
     /// Removes a snapshot, published or not. A missing one is no error.
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()>;
-    /// Returns how many bytes of disk it takes to read the largest published one, if reading takes any.
+    /// Returns how many bytes of disk it takes to read the largest published snapshot, if reading takes any.
     fn scratch_space_needed_to_read(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
@@ -70,7 +70,7 @@ pub trait SnapshotWriter: Send {
     /// snapshot may be listed, and is complete then, but a power cut may still lose it: do not rely on it before the
     /// next start.
     ///
-    /// Returns whether all of it was also read back and verified.
+    /// Returns whether the whole snapshot was also read back and verified.
     fn publish_and_report_if_verified(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool>;
 }
 
@@ -82,7 +82,7 @@ pub trait SnapshotReader: Send {
 
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// Its bytes are not those that were written. Another snapshot may serve.
+    /// The snapshot's bytes are not those that were written. Another snapshot may serve.
     #[error("the snapshot of {group} at {position} is damaged: {what}")]
     Damaged { group: GroupId, position: LogPosition, what: String },
     /// An I/O error. Nothing is known of the snapshot, so nothing may be deleted.
@@ -93,7 +93,7 @@ pub enum SnapshotError {
 /// A read failure that is not yet attributed to a snapshot.
 #[derive(Debug)]
 enum SnapshotReadFailure {
-    /// The bytes were read and are not those that were written; this is what does not match.
+    /// The bytes were read and are not those that were written; the text says what does not match.
     Damaged(String),
     /// The bytes were not read, or not understood.
     Io(io::Error),

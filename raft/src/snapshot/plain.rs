@@ -32,7 +32,7 @@ pub struct PlainSnapshotStore {
 }
 
 impl PlainSnapshotStore {
-    /// Opens the snapshots below `root`, creating it if need be.
+    /// Opens the snapshots below `root`, creating that directory if need be.
     pub fn open(disk: Arc<dyn Disk>, root: &Path) -> io::Result<Self> {
         Ok(Self { directory: SnapshotDirectory::open(disk, root)? })
     }

@@ -50,7 +50,7 @@ fn read_clock(clock: rustix::time::ClockId) -> Duration {
 pub struct SimClock {
     origin: tokio::time::Instant,
     origin_wall_ms: u64,
-    /// Milliseconds that the wall clock is ahead.
+    /// Milliseconds that the wall clock is ahead of the simulation's true time.
     pub skew_ms: std::sync::atomic::AtomicI64,
     suspended_ms: std::sync::atomic::AtomicU64,
 }
@@ -62,7 +62,7 @@ impl SimClock {
         Self { origin, origin_wall_ms, skew_ms: 0.into(), suspended_ms: 0.into() }
     }
 
-    /// Timers stand still, but the boottime advances.
+    /// Simulates a suspend of `ms` milliseconds: timers stand still, but the boottime advances.
     pub fn simulate_suspend(&self, ms: u64) {
         self.suspended_ms.fetch_add(ms, std::sync::atomic::Ordering::Relaxed);
     }

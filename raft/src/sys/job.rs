@@ -6,7 +6,7 @@ use tokio::sync::Notify;
 
 use super::disk::DiskIoThreadMode;
 
-/// The runtime's end. Dropping it makes the work's questions fail.
+/// The runtime's handle on blocking work that asks it questions. Dropping the handle makes those questions fail.
 #[derive(Debug)]
 pub(crate) struct Job<Question, Answer, Output> {
     mode: DiskIoThreadMode,
@@ -15,7 +15,7 @@ pub(crate) struct Job<Question, Answer, Output> {
     answers: mpsc::SyncSender<Answer>,
 }
 
-/// The work's end.
+/// The handle through which a job's blocking work asks the runtime questions.
 #[derive(Debug)]
 pub(crate) struct JobCaller<Question, Answer, Output> {
     events: EventSender<Question, Output>,
@@ -24,12 +24,12 @@ pub(crate) struct JobCaller<Question, Answer, Output> {
 
 #[derive(Debug)]
 pub(crate) enum JobEvent<Question, Output> {
-    /// The work waits for [`Job::answer`].
+    /// The job's work waits for [`Job::answer`].
     Asked(Question),
     Done(Output),
 }
 
-/// Wakes the runtime when it sends, and when it is dropped, as in a panic.
+/// Sends a job's events. Wakes the runtime when it sends, and when it is dropped, as in a panic.
 #[derive(Debug)]
 struct EventSender<Question, Output>(Option<mpsc::SyncSender<JobEvent<Question, Output>>>, Arc<Notify>);
 
@@ -51,7 +51,7 @@ impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static> J
         Self { mode, events, has_event, answers }
     }
 
-    /// `None`: the work has panicked.
+    /// Waits for the job's next question, or its output. `None`: the job's work has panicked.
     pub(crate) async fn next_event(&mut self) -> Option<JobEvent<Question, Output>> {
         // A simulation stands still while the work runs, so it stays deterministic.
         if self.mode == DiskIoThreadMode::Runtime {
@@ -72,7 +72,7 @@ impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static> J
 }
 
 impl<Question, Answer, Output> JobCaller<Question, Answer, Output> {
-    /// Blocks until the answer is there. `None`: nobody waits for the work any more.
+    /// Asks the runtime `question`, and blocks until it answers. `None`: nobody waits for the job any more.
     pub(crate) fn ask(&self, question: Question) -> Option<Answer> {
         self.events.send(JobEvent::Asked(question))?;
         self.answers.recv().ok()

@@ -3,6 +3,6 @@
 #[derive(Clone, Copy, Debug)]
 pub struct ProcessMemory {
     pub limit_bytes: u64,
-    /// Measures the resident size. It must not block.
+    /// Measures the resident size of the process. The function must not block.
     pub resident_bytes: fn() -> u64,
 }

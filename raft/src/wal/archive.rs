@@ -46,14 +46,14 @@ pub(super) struct WalContents {
 pub(super) struct WalReadLocation {
     at: WalPosition,
     live: Arc<LiveWalSegment>,
-    /// The batch there, if it is not in the file yet.
+    /// The batch at `at`, if it is being relocated and is not in the file yet.
     relocating: Option<Bytes>,
-    /// The index up to which to read.
+    /// The entry index up to which to read.
     end: u64,
 }
 
 impl WalContents {
-    /// Returns where to read for an entry, if it is there.
+    /// Returns where to read for entry `index` of `group`, if the log holds it.
     pub(super) fn locate(&self, group: GroupId, index: u64) -> Option<WalReadLocation> {
         let (at, end) = self.index.groups.get(&group)?.locate(index)?;
         let live = Arc::clone(self.live.get(&at.segment)?);
@@ -72,8 +72,8 @@ impl WalContents {
     }
 }
 
-/// Reads at least one entry from the front of `range`, and as many as fit in `bytes_max` payload bytes. None: the first
-/// is not, or no longer, in the log.
+/// Reads at least one entry from the front of `range`, and as many as fit in `bytes_max` payload bytes. Returns none if
+/// the first is not, or no longer, in the log.
 pub(super) fn read_entries(
     archive: &Mutex<WalContents>,
     group: GroupId,
@@ -135,7 +135,7 @@ struct WalReadProgress {
 }
 
 impl WalReadProgress {
-    /// Takes the next entry, if it fits.
+    /// Takes `entry` if it is the first or fits in the bytes left, and returns whether it did.
     fn try_push(&mut self, entry: LogEntry) -> bool {
         let left = self.bytes_left.checked_sub(entry.payload.bytes().len() as u64);
         if left.is_none() && !self.entries.is_empty() {
@@ -151,7 +151,7 @@ impl WalReadProgress {
 pub(super) struct SegmentBatchReader<'a> {
     live: &'a LiveWalSegment,
     at: WalPosition,
-    /// What was read last, and from which offset on.
+    /// The bytes that were last read from the segment, and from which offset on.
     window: Bytes,
     window_offset: u64,
 }

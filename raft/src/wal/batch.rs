@@ -23,11 +23,11 @@ use super::secret::{ChecksumSeed, SECRET_BYTES};
 /// The unit of lengths on disk, and the grid on which recovery looks for headers.
 pub(super) const BLOCK_BYTES: usize = 4096;
 pub(super) const HEADER_BYTES: usize = 88;
-/// Bytes of a head's payload before its records: the seed and the segment length.
+/// Bytes of a segment head's payload before its records: the seed and the segment length.
 pub(super) const HEAD_BYTES: usize = SECRET_BYTES + 8;
-/// How every header begins; the version of the format follows.
+/// How every batch header begins; the version of the format follows.
 pub(super) const MAGIC: [u8; 7] = *b"sfwal\r\n";
-/// The version of the format that this program reads and writes.
+/// The version of the log's format that this program reads and writes.
 pub(super) const VERSION: u8 = 1;
 
 /// The number of a segment. Counts from 1; each rotation takes the next.
@@ -42,12 +42,12 @@ impl SegmentId {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WalBatchHeader {
-    /// The directory that the log belongs to.
+    /// The data directory that the log belongs to.
     pub(super) directory: DirectoryId,
     pub(super) segment: SegmentId,
-    /// Where in the segment it lies, in bytes. A head lies at 0.
+    /// Where in the segment the batch lies, in bytes. A segment's head lies at 0.
     pub(super) offset: u64,
-    /// The boot that wrote it.
+    /// The boot that wrote the batch.
     pub(super) boot: BootNumber,
     pub(super) sequence: WalSequence,
     /// The last batch for which a sync had returned when this one was composed.
@@ -66,7 +66,7 @@ layout!(struct WalBatchHeader {
 });
 
 impl WalBatchHeader {
-    /// Returns its length on disk in bytes, padding included.
+    /// Returns the batch's length on disk in bytes, padding included.
     pub(super) fn disk_bytes(&self) -> u64 {
         u64::from(self.blocks) * BLOCK_BYTES as u64
     }

@@ -23,7 +23,7 @@ use crate::sys::runtime::watch;
 
 /// The log of a node. Cheap to clone.
 ///
-/// It stops when it is closed, or when this and all [`GroupLog`]s are dropped.
+/// It stops when it is closed, or when all its clones and all [`GroupLog`]s are dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Wal {
     pub(super) shared: Arc<WalShared>,
@@ -71,8 +71,8 @@ impl Wal {
         lock_or_panic(&self.shared.caches).keys().copied().collect()
     }
 
-    /// Drops everything of `group` except its vote, which must outlive it: a replica never votes twice in a term,
-    /// whatever happens to its group. Durable once this returns.
+    /// Drops everything of `group` except its vote, which must outlive the group: a replica never votes twice in a
+    /// term, whatever happens to its group. Durable once this returns.
     ///
     /// # Errors
     ///
@@ -112,13 +112,14 @@ impl Wal {
         self.shared.refresh_free_space();
     }
 
-    /// Reads all that is durable. Fails with [`io::ErrorKind::InvalidData`] if a start would find it damaged.
+    /// Reads all of the log that is durable. Fails with [`io::ErrorKind::InvalidData`] if a start would find it
+    /// damaged.
     pub(crate) async fn verify(&self) -> io::Result<()> {
         let (archive, synced) = (Arc::clone(&self.shared.archive), self.last_synced());
         self.shared.thread.run(move || archive::verify_segments(&archive, synced)).await
     }
 
-    /// Has snapshots replace all that is on disk now, because some of it is damaged.
+    /// Has snapshots replace all segments that are on disk now, because some of the log is damaged.
     pub(crate) async fn retire_segments(&self) -> Result<(), WalClosedError> {
         self.shared.queue.send(WalWriterRequest::RetireSegments).await.or(Err(WalClosedError))
     }
@@ -175,13 +176,13 @@ impl GroupLog {
         lock_or_panic(&self.cache)
     }
 
-    /// Returns all but the entries, as of the last change.
+    /// Returns the status of the group's log, without its entries, as of the last change.
     pub(crate) fn state(&self) -> GroupLogStatus {
         self.lock_cache().summary.group_state()
     }
 
-    /// Returns the payload bytes of the last `entries`. It knows as many as a transfer's target may lag, and none from
-    /// before a restart or a truncation.
+    /// Returns the payload bytes of the last `entries`. The log knows the sizes of as many entries as the target of a
+    /// leadership transfer may lag, and of none from before a restart or a truncation.
     pub(crate) fn tail_bytes(&self, entries: u64) -> u64 {
         self.lock_cache().tail_bytes(entries)
     }
@@ -232,7 +233,7 @@ impl GroupLog {
     ///
     /// # Panics
     ///
-    /// If there are none, or they do not continue the log.
+    /// If there are no entries, or they do not continue the log.
     pub(crate) async fn append(&self, entries: Vec<LogEntry>, done: SyncCallback) -> Result<(), WalClosedError> {
         assert!(!entries.is_empty(), "{}: an append of nothing", self.id);
         let mut parts = split_by_bytes(entries, self.shared.append_bytes_max).into_iter().peekable();
@@ -252,7 +253,7 @@ impl GroupLog {
     ///
     /// # Panics
     ///
-    /// If that would remove purged entries.
+    /// If the truncation would remove purged entries.
     pub(crate) async fn truncate_after(&self, last: Option<u64>) -> Result<(), WalClosedError> {
         let (purged, next) = {
             let state = self.lock_cache().summary.state;
@@ -309,7 +310,7 @@ impl GroupLog {
         self.submit_record(WalRecord::Vote(self.id, vote), Some(done)).await
     }
 
-    /// Saves what is known to be committed: a hint for the next start. Not synced.
+    /// Saves the last position that is known to be committed: a hint for the next start. Not synced.
     ///
     /// # Errors
     ///

@@ -12,13 +12,13 @@ use super::index::GroupLogSummary;
 use super::record::{WalRecord, entry_bytes};
 use super::space::{EntryMemoryGuard, WalSharedCounters};
 
-/// Newest parts that are checked before a full search.
+/// How many of a cache's newest appends a lookup checks before a full search.
 const NEWEST_PARTS: usize = 4;
 
 pub(super) type LogCachesByGroup = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupLogCache>>>>;
 
-/// Locks a cache or the index. Their mutexes are those of `std`, which a panic poisons, so that no later write builds on
-/// half a change.
+/// Locks a group's cache or the log's index. Their mutexes are those of `std`, which a panic poisons, so that no later
+/// write builds on half a change.
 pub(super) fn lock_or_panic<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics in the middle of a change")
 }
@@ -31,18 +31,18 @@ pub(super) struct GroupLogCache {
     parts: VecDeque<CachedAppend>,
     /// The payload bytes of each of the last entries, oldest first, cached or not.
     last_entry_bytes: VecDeque<u64>,
-    /// How many changes were queued.
+    /// How many changes to the group's log were queued.
     changes: u64,
-    /// How many of them truncated the log.
+    /// How many of the queued changes truncated the log.
     truncations: u64,
 }
 
 /// Entries that were appended together.
 #[derive(Debug)]
 struct CachedAppend {
-    /// The number of the change that appended them.
+    /// The number of the change that appended the entries.
     change: u64,
-    /// Never empty.
+    /// The appended entries: at least one.
     entries: Arc<[LogEntry]>,
     _memory: EntryMemoryGuard,
 }
@@ -61,7 +61,7 @@ impl CachedAppend {
 pub(super) enum LogCacheLookup {
     /// In memory: the requested entries, possibly none.
     InMemory(Vec<LogEntry>),
-    /// The first ones are only on disk. Carries the truncation count at the time of the lookup.
+    /// The first of the requested entries are only on disk. Carries the truncation count at the time of the lookup.
     OnDisk(Range<u64>, u64),
 }
 
@@ -75,7 +75,7 @@ impl GroupLogCache {
     ///
     /// # Panics
     ///
-    /// If it does not fit: the caller would leave a hole in the log.
+    /// If the record does not follow the log's state: the caller would leave a hole in the log.
     pub(super) fn apply_returning_change_number(
         &mut self,
         id: GroupId,
@@ -164,7 +164,8 @@ impl GroupLogCache {
         LogCacheLookup::InMemory(fits.cloned().collect())
     }
 
-    /// Returns whether `entries`, read from disk at this truncation count, are still in the log.
+    /// Returns whether `entries`, read from disk at this truncation count, are still in the log. `None`: the log was
+    /// truncated since.
     pub(super) fn recheck_unless_truncated(&self, entries: &[LogEntry], cuts: u64) -> Option<bool> {
         // After a truncation they may have been replaced.
         (self.truncations == cuts).then(|| {

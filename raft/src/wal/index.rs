@@ -20,7 +20,7 @@ pub(super) struct WalRecordMismatch;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WalPosition {
     pub(super) segment: SegmentId,
-    /// The offset in it, in bytes.
+    /// The offset in the segment, in bytes.
     pub(super) offset: u64,
 }
 
@@ -95,8 +95,8 @@ impl GroupLogMetadata {
 #[derive(Clone, Debug, Default)]
 pub(super) struct GroupLogSummary {
     pub(super) state: GroupLogMetadata,
-    /// The first index of each term, ascending. During a replay from the middle of a log, those of the first entries
-    /// may be missing.
+    /// The first index of each term, ascending. During a replay from the middle of a log, the terms of the first
+    /// entries may be missing.
     terms: VecDeque<(u64, LeaderTerm)>,
 }
 
@@ -157,26 +157,26 @@ impl GroupLogSummary {
 /// Consecutive entries of one group in one segment. Other groups' entries may be interleaved.
 #[derive(Clone, Copy, Debug)]
 struct WalEntryRun {
-    /// The index of the first.
+    /// The index of the run's first entry.
     first: u64,
-    /// The batch of the first. The others are in it or in later batches.
+    /// The batch of the run's first entry. The others are in it or in later batches.
     at: WalPosition,
-    /// How many bytes the group had appended before them.
+    /// How many bytes the group had appended before the run.
     before_bytes: u64,
 }
 
 /// What is covered by the newest snapshot of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SnapshotCoverage {
-    /// The index of the first entry that it does not cover.
+    /// The index of the first entry that the snapshot does not cover.
     pub(super) next: u64,
-    /// Its size.
+    /// The snapshot's size.
     pub(super) bytes: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct GroupLogIndex {
-    /// All but the entries.
+    /// The group's state and terms, without the locations of its entries.
     pub(super) summary: GroupLogSummary,
     /// Where entries `start..next` are. During a replay from the middle of a log, the first ones may be missing until
     /// later records release them.
@@ -187,7 +187,7 @@ pub(super) struct GroupLogIndex {
     bytes: u64,
     /// The newest snapshot. `None` until the shard is open.
     snapshot: Option<SnapshotCoverage>,
-    /// Bytes of the entries above it.
+    /// Bytes of the entries after the newest snapshot.
     bytes_since_snapshot: u64,
 }
 
@@ -257,7 +257,7 @@ impl GroupLogIndex {
         self.is_truncated = false;
     }
 
-    /// Counts what the newest snapshot does not cover.
+    /// Counts the bytes of the entries that the newest snapshot does not cover.
     fn recount_bytes_since_snapshot(&mut self) {
         let next = self.summary.state.next;
         self.bytes_since_snapshot =
@@ -278,18 +278,18 @@ impl GroupLogIndex {
         run.before_bytes + u64::try_from(part).expect("a part of what fits")
     }
 
-    /// Returns about how many bytes its entries take on disk.
+    /// Returns about how many bytes the group's entries take on disk.
     pub(super) fn disk_bytes(&self) -> u64 {
         let GroupLogMetadata { start, next, .. } = self.summary.state;
         self.bytes - self.bytes_before(start, next)
     }
 
-    /// Returns the size of its newest snapshot, and about how many bytes the entries above that take.
+    /// Returns the size of the group's newest snapshot, and about how many bytes the entries after it take.
     pub(super) fn snapshot_and_tail_bytes(&self) -> (u64, u64) {
         (self.snapshot.map_or(0, |saved| saved.bytes), self.bytes_since_snapshot)
     }
 
-    /// Returns whether exactly the expected entries are present.
+    /// Returns whether the index has locations for all entries that the group keeps, and none if it keeps no entries.
     fn has_locations_for_all_entries(&self) -> bool {
         let GroupLogMetadata { start, next, .. } = self.summary.state;
         match self.runs.front() {
@@ -316,7 +316,7 @@ impl GroupLogIndex {
 
 #[derive(Debug, Default)]
 pub(super) struct WalIndex {
-    /// Ordered, so that heads are deterministic.
+    /// The index of each group. Ordered, so that the heads of segments are deterministic.
     pub(super) groups: BTreeMap<GroupId, GroupLogIndex>,
 }
 
@@ -335,7 +335,7 @@ impl WalIndex {
         holding.recount_bytes_since_snapshot();
     }
 
-    /// Returns how much the newest snapshots of all groups hold. `None` while some are not known.
+    /// Returns how many bytes the newest snapshots of all groups hold. `None` while some are not known.
     pub(super) fn snapshots_bytes(&self) -> Option<u64> {
         let groups = self.groups.values().filter(|holding| 0 < holding.summary.state.next);
         groups.map(|holding| Some(holding.snapshot?.bytes)).sum()

@@ -85,8 +85,8 @@ pub(crate) use writer::WalWriter;
 pub(crate) struct WalConfig {
     /// Bytes of a segment: a multiple of 4096. Must hold the largest entry four times over.
     pub segment_bytes: u64,
-    /// Segments past which the groups that pin the oldest are made to snapshot, however large the data is.
-    /// At twice as many, entries are refused. At least 2.
+    /// The number of segments past which the groups that pin the oldest are made to snapshot, however large the data
+    /// is. At twice as many, entries are refused. At least 2.
     pub segments_max: usize,
     /// Most bytes of entries in memory. Entries already on disk use only a small part.
     pub memory_bytes_max: u64,
@@ -117,7 +117,7 @@ impl WalEntryPayload {
     }
 }
 
-/// Shows kind and length.
+/// Shows the payload's kind and length, but not its bytes.
 impl fmt::Debug for WalEntryPayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -137,35 +137,36 @@ pub(crate) struct GroupLogStatus {
     pub vote: Option<Vote>,
     /// The last commit position from Raft.
     pub committed: Option<LogPosition>,
-    /// The position of the older snapshot: entries above it stay on disk.
+    /// The position of the older of the group's two snapshots: entries above it stay on disk.
     pub floor: Option<LogPosition>,
 }
 
-/// Called once, after the fdatasync that covers its change. Dropped uncalled if the log fails.
+/// A callback for a change to the log: called once, after the fdatasync that covers the change. Dropped uncalled if the
+/// log fails.
 pub type SyncCallback = Box<dyn FnOnce() + Send>;
 
 /// Where a log lives, and who opens it.
 #[derive(Clone, Debug)]
 pub(crate) struct WalHome {
     pub disk: Arc<dyn Disk>,
-    /// The directory, which holds nothing but the log. The first start makes it.
+    /// The log's directory, which holds nothing but the log. The first start makes it.
     pub directory: PathBuf,
     /// The data directory that the log belongs to.
     pub id: DirectoryId,
-    /// This boot of the node, already recorded in the identity.
+    /// This boot of the node, already recorded in the data directory's identity.
     pub boot: BootNumber,
 }
 
-/// Whether this directory has been used before, according to its identity.
+/// Whether the data directory has been used before, according to its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalOpenMode {
-    /// There is no identity yet, so there must be no log yet either.
+    /// The data directory has no identity yet, so there must be no log yet either.
     Create,
-    /// There is an identity, so there must be a log.
+    /// The data directory has an identity, so there must be a log.
     Reopen,
 }
 
-/// The writer has stopped: the node is going down. Changes not yet called back may or may not become durable.
+/// The log's writer has stopped: the node is going down. Changes not yet called back may or may not become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the log has stopped; the node is shutting down, restart it")]
 pub(crate) struct WalClosedError;
@@ -195,7 +196,7 @@ pub(crate) enum WalError {
          node must not vote with it, and nothing was changed; {LOST_DATA_ADVICE}"
     )]
     Damaged { directory: PathBuf, what: String },
-    /// The log belongs to another directory.
+    /// The log belongs to another data directory.
     #[error(
         "{path} belongs to the log of directory {found}, not {expected}; nothing was changed; \
          restore this directory's own files, or start with the other directory"
@@ -207,13 +208,13 @@ pub(crate) enum WalError {
          changed; start the version that wrote it, or a newer one"
     )]
     Version { path: PathBuf, found: u8 },
-    /// There is a log, but the directory has no identity.
+    /// There is a log, but the data directory has no identity.
     #[error(
         "{path} holds a log that was in use, but the directory has no identity; nothing was \
          changed; restore the identity beside it, or start a new node on another directory"
     )]
     Orphaned { path: PathBuf },
-    /// The identity is older than the log.
+    /// The data directory's identity is older than the log.
     #[error(
         "the log was last written by start {last} of this node, but its identity says that this \
          is only start {boot}: the identity was restored from an older copy; nothing was changed; \
@@ -221,7 +222,7 @@ pub(crate) enum WalError {
     )]
     Restored {
         boot: BootNumber,
-        /// The number of the boot that wrote last.
+        /// The number of the boot that wrote to the log last.
         last: BootNumber,
     },
 }

@@ -137,7 +137,7 @@ fn write_first_batch_after_boot(tail: &mut WalSegmentAppender) -> io::Result<()>
     tail.fsync_and_retire_old_segments()
 }
 
-/// Returns the tail of a log without batches.
+/// Returns the appender of a log that has no batches yet.
 #[expect(clippy::too_many_arguments, reason = "they are what the two ways to open a log differ in")]
 fn new_tail(
     place: &WalHome,

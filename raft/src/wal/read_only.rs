@@ -27,7 +27,7 @@ use crate::sys::disk::Disk;
 
 #[derive(Debug)]
 pub(crate) struct ReadOnlyWal {
-    /// Oldest first.
+    /// The stretches of the log that damage does not interrupt, oldest first. An intact log is one stretch.
     stretches: Vec<Mutex<WalContents>>,
     damage: Option<String>,
     /// In a damaged log: the index after the last entry of each group in any intact batch.
@@ -39,7 +39,7 @@ pub(crate) struct ReadOnlyWal {
 pub(crate) struct EntriesAfterSnapshot {
     pub(crate) range: Range<u64>,
     pub(crate) status: GroupLogStatus,
-    /// How many more the log is known to have had.
+    /// How many entries after `range` the log is known to have had.
     pub(crate) lost: u64,
     stretch: usize,
 }
@@ -65,7 +65,7 @@ impl ReadOnlyWal {
         }
     }
 
-    /// Returns why its node would not start with it.
+    /// Returns why the log's node would not start with this log, if it is damaged.
     pub(crate) fn damage(&self) -> Option<&str> {
         self.damage.as_deref()
     }
@@ -75,7 +75,8 @@ impl ReadOnlyWal {
         self.stretches.iter().flat_map(groups).collect()
     }
 
-    /// `None`: the two are not a state that the replica had.
+    /// Returns the entries of `group` that follow `snapshot`. `None`: the snapshot and the log together are not a state
+    /// that the replica had.
     pub(crate) fn after_snapshot(&self, group: GroupId, snapshot: Option<LogPosition>) -> Option<EntriesAfterSnapshot> {
         let from = index_after(snapshot);
         let found = (0..self.stretches.len()).rev().find_map(|stretch| self.find_in(stretch, group, snapshot));

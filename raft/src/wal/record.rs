@@ -37,7 +37,7 @@ pub(super) struct GroupLogMetadata {
     /// The last commit position from Raft. A hint: it may lag.
     pub(super) committed: Option<LogPosition>,
     pub(super) purged: Option<LogPosition>,
-    /// The position of the older snapshot. Entries above it stay on disk.
+    /// The position of the older of the group's two snapshots. Entries above it stay on disk.
     pub(super) floor: Option<LogPosition>,
     /// The index of the first entry that is kept on disk.
     pub(super) start: u64,
@@ -48,18 +48,18 @@ pub(super) struct GroupLogMetadata {
 /// One change to what the log holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum WalRecord {
-    /// In heads: all that is known of the group here.
+    /// In a segment's head: the group's metadata at that point of the log.
     State(GroupId, GroupLogMetadata),
     /// Entries at the end of the group's log. Never empty.
     Append(GroupId, Arc<[LogEntry]>),
     /// Entries with a higher index (all, if `None`) are no longer part of the log.
     Truncate(GroupId, Option<u64>),
-    /// Raft needs no entries up to here; `None` undoes all purges, at startup.
+    /// Raft needs no entries up to this position; `None` undoes all purges, at startup.
     Purge(GroupId, Option<LogPosition>),
-    /// Snapshots need no entries up to here.
+    /// Snapshots need no entries up to this position.
     Floor(GroupId, LogPosition),
     Vote(GroupId, Vote),
-    /// What is committed, as far as is known.
+    /// The group's last committed position, as far as is known.
     Committed(GroupId, Option<LogPosition>),
     /// All entries of the group, from the given index; they supersede the earlier records.
     Replace(GroupId, u64, Arc<[LogEntry]>),
@@ -67,7 +67,7 @@ pub(super) enum WalRecord {
     Reset(GroupId, LogPosition),
     /// The group is dropped, except for its vote.
     Drop(GroupId),
-    /// The next segment's seed. The last record of a segment.
+    /// The next segment's checksum seed. The last record of a segment.
     Close(ChecksumSeed),
 }
 
@@ -166,7 +166,7 @@ impl Decode for WalRecord {
 
 layout!(struct GroupLogMetadata { vote, committed, purged, floor, start, next });
 
-/// Without its index, which follows from its place in the record.
+/// Encodes an entry without its index, which follows from its place in the record.
 impl Encode for LogEntry {
     fn put(&self, out: &mut impl ByteSink) {
         let kind: u8 = match self.payload {
@@ -206,8 +206,8 @@ fn skip_entries(input: &mut impl ByteSource) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// Decodes all records of a payload (in a head: those after the seed). `None` if they are malformed despite a valid
-/// checksum.
+/// Decodes all records of a batch's payload (in a segment's head: those after the checksum seed). `None` if they are
+/// malformed despite a valid checksum.
 pub(super) fn decode_records(payload: &Bytes) -> Option<Vec<WalRecord>> {
     let mut input = LittleEndian(payload.clone());
     let mut records = Vec::new();
@@ -217,8 +217,8 @@ pub(super) fn decode_records(payload: &Bytes) -> Option<Vec<WalRecord>> {
     Some(records)
 }
 
-/// Collects the entries of `group` in a payload into `found`; each truncates what was there from its index on. `None`
-/// as in [`decode_records`].
+/// Collects the entries of `group` in a payload into `found`; each truncates what `found` held from its index on.
+/// `None` if the records are malformed, as in [`decode_records`].
 pub(super) fn collect_group_entries(payload: &Bytes, group: GroupId, found: &mut Vec<LogEntry>) -> Option<()> {
     let mut input = LittleEndian(payload.clone());
     while let Some((tag, rest)) = input.remaining_bytes().split_first() {

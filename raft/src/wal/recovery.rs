@@ -31,13 +31,13 @@ struct RecoveredBatch {
 }
 
 impl RecoveredBatch {
-    /// Returns the length of the segment that this is the head of, in bytes.
+    /// Returns the length of the segment that this batch is the head of, in bytes.
     fn declared_segment_size(&self) -> Option<u64> {
         LittleEndian(self.payload.get(HEAD_BYTES - 8..)?).read().ok()
     }
 }
 
-/// Returns the header at `offset`, if it verifies. Its payload may not.
+/// Returns the batch header at `offset`, if it verifies. Its payload may not.
 fn verified_header_at(place: &WalHome, bytes: &[u8], offset: usize, secret: ChecksumSeed) -> Option<WalBatchHeader> {
     let bytes = bytes.get(offset..)?;
     let header = WalBatchHeader::parse_unverified(bytes)?;
@@ -48,25 +48,25 @@ fn verified_header_at(place: &WalHome, bytes: &[u8], offset: usize, secret: Chec
 pub(super) struct WalRecovery<'a> {
     location: &'a WalHome,
     files: Vec<SegmentFile>,
-    /// The files with intact heads.
+    /// For each segment with an intact head, the index of its file in `files`.
     heads: BTreeMap<SegmentId, usize>,
-    /// All seeds found in plaintext.
+    /// The checksum seeds of segments, as found in plaintext.
     secrets: BTreeMap<SegmentId, ChecksumSeed>,
-    /// The files already scanned, and their candidate batches that may claim more than the chain.
+    /// The files already scanned, and their candidate batches that may claim more than the chain of batches holds.
     scanned: BTreeSet<usize>,
     candidates: Vec<CandidateWalBatchHeader>,
 }
 
-/// What looks like a header, with as many bytes as a closing batch has.
+/// Bytes that look like a batch header, with as many bytes as a closing batch has.
 struct CandidateWalBatchHeader {
     header: WalBatchHeader,
     bytes: Bytes,
 }
 
-/// The last batch of the chain.
+/// The last batch of the log's unbroken chain of batches.
 pub(super) struct LastValidWalBatch {
     pub(super) header: WalBatchHeader,
-    /// The next segment's seed, if this is a closing batch.
+    /// The next segment's checksum seed, if this is a closing batch.
     pub(super) next_seed: Option<ChecksumSeed>,
 }
 
@@ -144,7 +144,7 @@ impl<'a> WalRecovery<'a> {
         batches
     }
 
-    /// Walks the whole chain. Returns the index that it builds, and where it ends.
+    /// Walks the log's whole chain of batches. Returns the index that it builds, and the chain's last batch.
     pub(super) fn replay_all_segments(&mut self) -> Result<(WalIndex, LastValidWalBatch), WalError> {
         let Some((&highest, &file)) = self.heads.last_key_value() else {
             return Err(self.corruption_error("no segment has a valid header".to_owned()));
@@ -184,7 +184,7 @@ impl<'a> WalRecovery<'a> {
         }
     }
 
-    /// Replays a segment's records. Returns the seed announced by its closing batch.
+    /// Replays a segment's records. Returns the next segment's checksum seed, as announced by its closing batch.
     fn replay_returning_next_seed(
         &self,
         index: &mut WalIndex,
@@ -264,7 +264,7 @@ impl<'a> WalRecovery<'a> {
         }
     }
 
-    /// Walks every piece of the chain that begins with an intact head.
+    /// Walks every piece of the chain of batches that begins with an intact head.
     pub(super) fn salvage(mut self) -> Result<SalvagedWal, WalError> {
         let (mut salvaged, mut end) = (SalvagedWal::default(), None::<LastValidWalBatch>);
         for (&segment, &file) in &self.heads {
@@ -317,7 +317,7 @@ impl<'a> WalRecovery<'a> {
         file.file.sync_data().map_err(map_io_error("sync", &file.path))
     }
 
-    /// Sorts the files into live and reusable ones.
+    /// Sorts the log's files into live and reusable ones.
     pub(super) fn split_live_and_unused_files(
         self,
         end: &LastValidWalBatch,
@@ -338,7 +338,7 @@ impl<'a> WalRecovery<'a> {
         (live, unused)
     }
 
-    /// Takes the files into use, or makes them ready for it.
+    /// Returns the log's live segments, and a pool of its other files, which are synced and then kept or deleted.
     pub(super) fn into_live_segments_and_pool(
         self,
         end: &LastValidWalBatch,
@@ -366,7 +366,7 @@ impl LastValidWalBatch {
     }
 }
 
-/// Returns whether b can come right after a, wherever they lie.
+/// Returns whether batch `b` can come right after batch `a`, wherever they lie.
 fn is_successor(a: &WalBatchHeader, b: &WalBatchHeader) -> bool {
     b.sequence.0 == a.sequence.0 + 1 && a.boot <= b.boot
 }

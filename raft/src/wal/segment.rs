@@ -36,13 +36,13 @@ pub(super) struct SegmentFilePool {
     directory: PathBuf,
     segment_bytes: u64,
     free: Vec<SegmentFile>,
-    /// How many of them are kept.
+    /// How many spare files are kept.
     free_max: usize,
     /// Segments that are no longer needed, but may still have readers.
     retired: Vec<Arc<LiveWalSegment>>,
     filling: Option<PreallocatingFile>,
-    /// Cached free space, and when it was measured: that costs a system call, and a busy log asks a thousand times a
-    /// second.
+    /// The disk's cached free space, and when it was measured: measuring costs a system call, and a busy log asks a
+    /// thousand times a second.
     pub(super) space: DiskSpace,
     measured_at: Option<Instant>,
     /// When creating a file last failed despite free space: the disk may be out of inodes, or the user out of quota,
@@ -74,14 +74,14 @@ impl SegmentFilePool {
         self.free.len() as u64
     }
 
-    /// Returns the bytes of all these files.
+    /// Returns the bytes of the pool's files: spare, retired, or being prepared.
     pub(super) fn non_live_file_bytes(&self) -> u64 {
         let lent = self.retired.iter().map(|live| live.file.bytes);
         let free = self.free.iter().map(|file| file.bytes);
         lent.chain(free).sum::<u64>() + self.zero_filled_bytes()
     }
 
-    /// Returns how much of the file that is being prepared is done.
+    /// Returns how many bytes of the file that is being prepared are filled with zeros.
     pub(super) fn zero_filled_bytes(&self) -> u64 {
         self.filling.as_ref().map_or(0, |file| file.filled)
     }
@@ -114,15 +114,15 @@ impl SegmentFilePool {
         }
     }
 
-    /// Reclaims unneeded segments' files, given the live count. Only a synced batch's `oldest_needed` decides that
-    /// (invariant 4).
+    /// Reclaims unneeded segments' files, given the number of `live` segments. Only a synced batch's `oldest_needed`
+    /// decides that (invariant 4).
     pub(super) fn retire_segments(&mut self, unneeded: Vec<Arc<LiveWalSegment>>, live: usize) -> io::Result<()> {
         self.free_max = limits::SEGMENTS_FREE_MAX.max(live / limits::SEGMENTS_FREE_DIVISOR);
         self.retired.extend(unneeded);
         self.recycle_unreferenced_retired()
     }
 
-    /// Recycles the files that no longer have readers.
+    /// Recycles the files of retired segments that no longer have readers.
     fn recycle_unreferenced_retired(&mut self) -> io::Result<()> {
         for live in std::mem::take(&mut self.retired) {
             match Arc::try_unwrap(live) {
@@ -150,8 +150,8 @@ impl SegmentFilePool {
         }
     }
 
-    /// Does one write's worth of work on the reserve. Returns whether there is more to do. A full disk is no error
-    /// here: it shows in [`SegmentFilePool::creatable_count`], and entries are refused.
+    /// Does one write's worth of work on the spare file that the log keeps in reserve. Returns whether there is more to
+    /// do. A full disk is no error here: it shows in [`SegmentFilePool::creatable_count`], and entries are refused.
     pub(super) fn preallocate_step(&mut self) -> io::Result<bool> {
         self.recycle_unreferenced_retired()?;
         if !self.free.is_empty() || self.filling.is_none() && self.creatable_count()? == 0 {

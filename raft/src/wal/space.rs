@@ -41,16 +41,19 @@ use super::WalConfig;
 use super::batch::SegmentId;
 use super::index::WalIndex;
 
-/// Syncs whose durations are kept for diagnostics: the histogram never forgets, so it hides a recent change.
+/// How many of the latest syncs have their durations kept for diagnostics: the histogram never forgets, so it hides a
+/// recent change.
 const RECENT_SYNCS_MAX: usize = 512;
 const FILL_TIME: Duration = Duration::from_secs(8);
-/// So that writes speed up soon after a snapshot has freed room.
+/// The longest pause of leaders while the log is nearly full: short, so that writes speed up soon after a snapshot has
+/// freed room.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Why the log takes no more entries. None was appended: not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WalFullError {
-    /// It is at its limit: in segments until a snapshot is published, or in memory until it is written.
+    /// The log is at its limit: in segments until a snapshot is published, or in memory until queued entries are
+    /// written.
     #[error("the log is full until the next snapshot completes; try again soon")]
     Log,
     /// The disk has no space for the largest entry.
@@ -60,9 +63,9 @@ pub(crate) enum WalFullError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AppendOrigin {
-    /// A client; this node is the leader.
+    /// The entries come from a client; this node is the leader.
     Proposal,
-    /// A leader; this node is a follower.
+    /// The entries come from a leader; this node is a follower.
     Leader,
 }
 
@@ -80,7 +83,8 @@ impl WalReservation {
         self.gauges.reserve(AppendOrigin::Proposal, bytes)
     }
 
-    /// Returns how long its leader must pause before the next entry, if the log is nearly full.
+    /// Returns how long a leader that holds this reservation must pause before its next entry, if the log is nearly
+    /// full.
     pub(crate) fn write_pause(&self) -> Option<Duration> {
         let is_low = self.gauges.is_low_on_space.load(Ordering::Relaxed);
         is_low.then(|| self.gauges.paused_until.lock().checked_duration_since(Instant::now()))?
@@ -93,7 +97,7 @@ impl Drop for WalReservation {
     }
 }
 
-/// Accounts for the memory of entries while it lives.
+/// Counts the bytes of entries as in memory until this guard is dropped.
 #[derive(Debug)]
 pub(super) struct EntryMemoryGuard {
     gauges: Arc<WalSharedCounters>,
@@ -116,9 +120,9 @@ pub struct WalStats {
     /// Records written for groups.
     pub records: u64,
     pub segments: u64,
-    /// Bytes of all files, ready and unused ones included.
+    /// Bytes of all of the log's files, ready and unused ones included.
     pub disk_bytes: u64,
-    /// Bytes of entries in memory, those in the queue included.
+    /// Bytes of entries in memory, those in the writer's queue included.
     pub memory_bytes: u64,
     pub queued_bytes: u64,
     /// Bytes writable before the disk is full. At 0 the largest entry does not fit, and client writes are refused.
@@ -131,7 +135,7 @@ pub struct WalStats {
     pub log_room_bytes: u64,
 }
 
-/// The numbers that the writer and the handles share.
+/// The numbers that the log's writer and its handles share.
 #[derive(Debug)]
 pub(super) struct WalSharedCounters {
     memory_bytes_max: u64,
@@ -160,8 +164,8 @@ pub(super) struct WalSharedCounters {
 }
 
 impl WalSharedCounters {
-    /// Returns gauges at zero. An entry that gets a batch of its own takes up to `batch_overhead`
-    /// bytes beside its own: header, padding, marker.
+    /// Returns counters at zero. An entry that gets a batch of its own takes up to `batch_overhead` bytes beside its
+    /// own: header, padding, marker.
     pub(super) fn new(config: &WalConfig, batch_overhead: u64) -> Self {
         let entry_bytes_max = (config.segment_bytes / 4).min(limits::ENTRY_BYTES_MAX as u64);
         Self {
@@ -237,7 +241,7 @@ impl WalSharedCounters {
         self.queued_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Extends the leaders' pause for a batch that was written, if the log is nearly full.
+    /// Extends the leaders' pause in proportion to the `written_bytes` of a batch, if the log is nearly full.
     pub(super) fn throttle_after(&self, written_bytes: usize) {
         if self.is_low_on_space.load(Ordering::Relaxed) {
             let share = written_bytes as f64 / self.log_room_bytes.load(Ordering::Relaxed).max(1) as f64;
@@ -304,9 +308,9 @@ impl WalSharedCounters {
 /// The groups that should snapshot now, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupsDueForSnapshot {
-    /// Their log since the last snapshot is long enough.
+    /// The groups whose log since the last snapshot is long enough.
     pub due: Vec<GroupId>,
-    /// They keep the oldest segment from being freed, and the log has more than it should, or that one is retired.
+    /// The groups that keep the oldest segment from being freed, while the log has too many or that segment is retired.
     pub pinning: Vec<GroupId>,
     /// The log is well past where it asks for snapshots, or may be damaged.
     pub is_urgent: bool,
@@ -321,19 +325,19 @@ impl GroupsDueForSnapshot {
 /// How much of the disk the log may use, in segments.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WalSegmentCountLimits {
-    /// Above this many, the groups that pin the oldest are asked to snapshot.
+    /// Above this many segments, the groups that pin the oldest are asked to snapshot.
     pub(super) soft_max: usize,
-    /// At so many, entries are refused.
+    /// At this many segments, entries are refused.
     pub(super) hard_max: usize,
 }
 
 impl WalSegmentCountLimits {
-    /// Returns the initial limits, before the size of the data is known.
+    /// Returns the initial limits, before the size of the shards' data is known.
     pub(super) fn new(config: &WalConfig) -> Self {
         Self { soft_max: config.segments_max, hard_max: 2 * config.segments_max }
     }
 
-    /// Adapts to the data size and the free disk space, for a log with `used` segments.
+    /// Adapts the limits to the size of the snapshots and the free disk space, for a log with `used` segments.
     pub(super) fn adapt(&mut self, config: &WalConfig, index: &WalIndex, used: usize, free_bytes: u64) {
         let segments = |bytes: u64| usize::try_from(bytes / config.segment_bytes).unwrap_or(usize::MAX);
         self.soft_max = match index.snapshots_bytes() {
@@ -357,7 +361,7 @@ impl WalSegmentCountLimits {
         }
     }
 
-    /// Returns whether the log is closer to its bound than to where it asks for snapshots.
+    /// Returns whether a log of `used` segments is over 1.5 times `soft_max`, past which it asks for snapshots.
     pub(super) fn is_well_over_soft_limit(&self, used: usize) -> bool {
         3 * self.soft_max < 2 * used
     }

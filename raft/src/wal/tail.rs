@@ -43,7 +43,7 @@ pub(super) struct WalSegmentAppender {
     /// The last batch written, and the last for which a sync has returned.
     pub(super) sequence: WalSequence,
     pub(super) synced: WalSequence,
-    /// The next segment's seed, once the closing batch has announced it.
+    /// The next segment's checksum seed, once the closing batch has announced it.
     pub(super) next_seed: Option<ChecksumSeed>,
     pub(super) buffer: WalBatchBuffer,
     /// Whether the buffered batch is sealed but unwritten, for lack of space.
@@ -63,9 +63,9 @@ impl WalSegmentAppender {
         quarter.min(limits::BATCH_BYTES_MAX)
     }
 
-    /// Writes a batch, in the next segment if this one is full. Does not sync it.  After a transient error
-    /// ([`crate::sys::disk::is_disk_full_or_out_of_fds`]) the same call resumes where this one stopped. `records` are those not yet
-    /// in a batch.
+    /// Writes a batch, in the next segment if the current one is full. Does not sync it.  After a transient error
+    /// ([`crate::sys::disk::is_disk_full_or_out_of_fds`]) the same call resumes where it stopped. `records` are those
+    /// not yet in a batch.
     pub(super) fn write_batch(&mut self, records: &mut Vec<WalRecord>) -> io::Result<()> {
         self.write_sealed_batch()?;
         if records.is_empty() {
@@ -86,7 +86,7 @@ impl WalSegmentAppender {
         self.write_sealed_batch()
     }
 
-    /// Returns whether a batch of `bytes` bytes leaves room for the closing batch.
+    /// Returns whether a batch of `bytes` bytes leaves room in the current segment for the closing batch.
     pub(super) fn fits_in_segment(&self, bytes: usize) -> bool {
         let span = bytes.next_multiple_of(self.align) as u64;
         self.next_seed.is_none() && self.offset + span + self.align as u64 <= self.segment_bytes()
@@ -96,7 +96,8 @@ impl WalSegmentAppender {
         self.live.file.bytes
     }
 
-    /// Writes an empty batch that records what was synced (invariant 6), if it fits. Otherwise the next head does.
+    /// Writes an empty batch that records what was synced (invariant 6), if it fits. Otherwise the next segment's head
+    /// records that.
     pub(super) fn write_sync_marker(&mut self) -> io::Result<()> {
         self.write_sealed_batch()?;
         if self.fits_in_segment(HEADER_BYTES) { self.compose_and_write(&[]) } else { Ok(()) }
@@ -136,7 +137,7 @@ impl WalSegmentAppender {
         self.write_sealed_batch()
     }
 
-    /// Makes a batch of `records`, which count as part of the log from here on.
+    /// Makes a batch of `records`, which count as part of the log from now on.
     fn encode_index_and_seal_batch(&mut self, records: &[WalRecord]) {
         let at = WalPosition { segment: self.segment, offset: self.offset };
         self.buffer.begin_batch();
@@ -172,8 +173,8 @@ impl WalSegmentAppender {
         self.has_unwritten_batch = true;
     }
 
-    /// Writes the buffered batch, unless that is done. Writing it twice is harmless: the bytes are the same, and
-    /// nothing was written after them.
+    /// Writes the buffered batch, unless it is written already. Writing it twice is harmless: the bytes are the same,
+    /// and nothing was written after them.
     fn write_sealed_batch(&mut self) -> io::Result<()> {
         if !self.has_unwritten_batch {
             return Ok(());
@@ -209,7 +210,7 @@ impl WalSegmentAppender {
         self.begin_segment(self.segment.next())
     }
 
-    /// Begins a segment, in the file that is live, with its head.
+    /// Begins `segment` in the file of `self.live`, by writing the segment's head.
     pub(super) fn begin_segment(&mut self, segment: SegmentId) -> io::Result<()> {
         (self.segment, self.offset, self.next_seed) = (segment, 0, None);
         self.buffer.begin_segment_head(self.live.secret, self.live.file.bytes);

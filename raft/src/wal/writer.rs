@@ -28,7 +28,7 @@ use crate::sys::runtime::watch;
 pub(crate) struct WalWriter {
     pub(super) tail: WalSegmentAppender,
     queue: mpsc::Receiver<WalWriterRequest>,
-    /// An item that did not go with the last batch.
+    /// A request that did not go with the last batch.
     carried_over: Option<WalWriterRequest>,
     records: Vec<WalRecord>,
     /// Bytes that are written and still count as queued, until free space is measured again.
@@ -43,7 +43,7 @@ pub(crate) struct WalWriter {
     pub(super) wakeup: Arc<WalWriterWakeup>,
 }
 
-/// Wakes the writer's thread when a record with a waiter is queued.
+/// Wakes the log writer's thread when a record with a waiter is queued.
 #[derive(Debug, Default)]
 pub(super) struct WalWriterWakeup {
     is_signalled: AtomicBool,
@@ -96,9 +96,9 @@ impl WalWriter {
         }
     }
 
-    /// Runs in its own thread. A failed sync aborts the process: the disk's contents are then unknown, and a retry
-    /// would only appear to succeed (invariant 9). So does a write that a broken disk rejects; one that lacks space
-    /// waits for it.
+    /// Runs the writer in its own thread. A failed sync aborts the process: the disk's contents are then unknown, and a
+    /// retry would only appear to succeed (invariant 9). So does a write that a broken disk rejects; one that lacks
+    /// space waits for space.
     ///
     /// # Panics
     ///
@@ -150,8 +150,8 @@ impl WalWriter {
         }
     }
 
-    /// Runs as a task. `sync_latency` passes between each write that is synced and its sync, so
-    /// that a simulated crash can fall between.
+    /// Runs the writer as a task. `sync_latency` passes between each write that is synced and its sync, so that a
+    /// simulated crash can fall between.
     ///
     /// # Errors
     ///
@@ -178,7 +178,7 @@ impl WalWriter {
         }
     }
 
-    /// Returns the next item, if there is one. While there is none, prepares the reserve.
+    /// Returns the next request, if there is one. While there is none, preallocates a spare segment file.
     fn next_request_or_preallocate(&mut self) -> io::Result<Option<WalWriterRequest>> {
         loop {
             if let Some(item) = self.carried_over.take() {
@@ -212,8 +212,8 @@ impl WalWriter {
         }
     }
 
-    /// Writes what was gathered. Returns `false` if there is no space now: entries are then refused, and the next call
-    /// resumes here.
+    /// Writes the gathered records. Returns `false` if there is no space now: entries are then refused, and the next
+    /// call resumes the write.
     fn try_write_gathered_batch(&mut self) -> io::Result<bool> {
         let was_stuck = self.is_stuck;
         let written = self.tail.write_batch(&mut self.records);
@@ -269,7 +269,7 @@ impl WalWriter {
     }
 
     /// Drops the oldest cached entries while the cache is too large, or holds many that only a lagging follower would
-    /// need. Everything dequeued is in its file, so they can be read from there.
+    /// need. All dequeued entries are in their segments, and can be read from there.
     fn trim_caches(&mut self) {
         let (gauges, now) = (&self.tail.gauges, Instant::now());
         while let Some(&(group, change, came)) = self.appended.front()
@@ -324,8 +324,8 @@ impl WalWriter {
         Ok(())
     }
 
-    /// Prepares the next segment twice as fast as this one is written, so that it is ready in time and the reserve is
-    /// really allocated. No faster, because batches wait while a part is filled.
+    /// Prepares the next segment twice as fast as the current one is written, so that it is ready in time and the spare
+    /// file is really allocated. No faster, because batches wait while a part is filled.
     fn preallocate_ahead(&mut self) -> io::Result<()> {
         let parts = 1 + 2 * self.written_bytes / limits::SEGMENT_FILL_BYTES;
         for _ in 0..parts {
@@ -344,7 +344,7 @@ impl WalWriter {
         self.tail.fsync_and_retire_old_segments()
     }
 
-    /// Records in the log what was synced. If there is no space now, the next write does that first.
+    /// Records in the log what was synced. If there is no space now, the next write writes this marker first.
     fn write_sync_marker(&mut self) -> io::Result<()> {
         match self.tail.write_sync_marker() {
             Err(error) if is_disk_full_or_out_of_fds(&error) => Ok(()),
@@ -365,7 +365,7 @@ pub(super) enum WalWriterRequest {
     RefreshFreeSpace,
     /// Write what is queued, and stop.
     Close,
-    /// Stop needing the segments that there are now.
+    /// Stop needing the segments that exist now, because some may be damaged.
     RetireSegments,
 }
 

@@ -15,18 +15,18 @@ use crate::limit;
 
 /// Estimated memory of a part of a reply, or of an item being visited, besides its bytes.
 const PART_MEMORY_BYTES: usize = 64;
-/// A reply shares longer strings with the data.
+/// The longest string that a reply copies. It shares longer strings with the keyspace.
 const COPIED_BYTES_MAX: usize = 1 << 10;
 
 /// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandContext {
     pub reply_bytes_max: usize,
-    /// Most collection items that it may visit.
+    /// Most collection items that the call may visit.
     pub visits_max: usize,
-    /// Most reply bytes that it may build before exceeding its work budget. Applies only to unlogged reads.
+    /// Most reply bytes that the call may build before exceeding its work budget. Applies only to unlogged reads.
     pub built_bytes_max: usize,
-    /// Longest value that it may be given or store.
+    /// Longest value that the call may be given or store.
     pub value_bytes_max: usize,
     pub seed: u64,
 }
@@ -48,7 +48,7 @@ impl CommandContext {
         Self { visits_max: limits::QUICK_VISITS_MAX, built_bytes_max: limits::QUICK_BYTES_MAX, ..self }
     }
 
-    /// Returns the limits of a [paged](crate::commands::paged) read that may build this much.
+    /// Returns the limits of a [paged](crate::commands::paged) read that may build `memory_bytes_max` bytes.
     pub fn for_paged_read(memory_bytes_max: usize, seed: u64) -> Self {
         let visits_max = limits::VISITS_MAX.max(memory_bytes_max / PART_MEMORY_BYTES);
         Self { reply_bytes_max: memory_bytes_max, visits_max, ..Self::with_default_limits(seed) }
@@ -58,7 +58,7 @@ impl CommandContext {
         ReplyBudget { left: self.reply_bytes_max, left_to_build: self.built_bytes_max, counts_memory: false }
     }
 
-    /// Returns the inputs of a request's first command.
+    /// Returns the context of the first command of a request with this `mode`.
     pub(crate) fn for_atomicity_mode(mode: &Atomicity) -> Self {
         match mode {
             Atomicity::Single => Self::with_default_limits(0),
@@ -70,7 +70,7 @@ impl CommandContext {
         }
     }
 
-    /// Returns those of a batch's first call.
+    /// Returns the context of a batch's first call.
     pub(crate) fn from_batch(batch: &BatchExecutionContext) -> Self {
         let reply_bytes_max = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
         let visits_max = usize::try_from(batch.visits_max).unwrap_or(usize::MAX);
@@ -161,7 +161,7 @@ impl ItemVisitBudget<'_> {
 pub(crate) struct ReplyBudget {
     left: usize,
     left_to_build: usize,
-    /// Whether it bounds the reply's own memory instead of its length: long strings are shared with the data.
+    /// Whether the budget bounds the reply's own memory instead of its length: the keyspace shares long strings.
     pub(crate) counts_memory: bool,
 }
 

@@ -18,13 +18,13 @@ macro_rules! kinds {
             $($(#[$doc])* $kind,)*
         }
 
-        /// In the order of the variants. A text has the first kind whose prefix it starts with.
+        /// Each kind's prefix, in the order of the variants. A text has the first kind whose prefix it starts with.
         const PREFIXES: &[(FailureKind, &str)] = &[$((FailureKind::$kind, $prefix),)*];
     };
 }
 
 kinds! {
-    /// Nothing tells it from others but its message.
+    /// A failure that only its message tells from others.
     Generic = "ERR ",
     /// The key holds another type.
     WrongType = "WRONGTYPE ",
@@ -42,13 +42,13 @@ kinds! {
     Discarded = "EXECABORT ",
     /// The write may or may not have been applied. No other kind leaves that open.
     OutcomeUnknown = "UNKNOWN ",
-    /// The shard cannot serve it now.
+    /// The shard cannot serve the request now.
     TryAgain = "TRYAGAIN ",
     /// The shard has no leader, or there is no cluster.
     ClusterDown = "CLUSTERDOWN ",
     /// The node is not ready yet.
     Loading = "LOADING ",
-    /// Its message begins with its own code, which only clients act on, such as `NOSCRIPT`.
+    /// The message begins with its own code, which only clients act on, such as `NOSCRIPT`.
     Custom = "",
 
     // No prefix is parsed as one of these.
@@ -63,7 +63,7 @@ kinds! {
     TooManyVisits = "ERR ",
     /// The limit on the time of one script.
     ScriptTimeout = "ERR ",
-    /// The limit on the time of the scripts before it.
+    /// The limit on the time of the earlier scripts of the same log entry or commit.
     Busy = "BUSY ",
     /// A script needs more than a brief run. Clients never see it.
     Slow = "SLOW ",
@@ -72,7 +72,7 @@ kinds! {
 
     /// The limit on the size of a reply, which is higher for a read in pages, or a write that has waited for its turn.
     ReplyTooLarge = "ERR ",
-    /// A script has raised it. Its message is its whole text.
+    /// A script has raised the error. The message is the error's whole text.
     Raised = "",
     /// A script needs keys of other shards. Clients never see it.
     OtherShards = "CROSSSLOT ",
@@ -81,12 +81,12 @@ kinds! {
 }
 
 impl FailureKind {
-    /// Returns what precedes the message in its text.
+    /// Returns what precedes the message in the text of a failure of this kind.
     pub fn prefix(self) -> &'static str {
         PREFIXES[self as usize].1
     }
 
-    /// Whether it undoes its whole transaction or script.
+    /// Whether the kind is a limit, which undoes the whole transaction or script.
     ///
     /// Redis lets a transaction go on after an error, and a script catch one. Programs expect that of their own
     /// mistakes, but not of commands that work in Redis: `LRANGE` and `DEL` in one transaction must not delete what was
@@ -110,7 +110,7 @@ impl Failure {
         Self { kind, message: message.into() }
     }
 
-    /// Makes a constant.
+    /// Makes a failure that can be a constant. `message` excludes the kind's prefix.
     pub const fn from_static(kind: FailureKind, message: &'static str) -> Self {
         Self { kind, message: Cow::Borrowed(message) }
     }
@@ -141,7 +141,8 @@ impl Failure {
         Self::new(kind, message.to_owned())
     }
 
-    /// Gives back its kind to a limit that has travelled as text. None of our messages begins with a user's words.
+    /// Restores the kind of a limit's failure that has travelled as text. No message of ours begins with a user's
+    /// words.
     pub(crate) fn with_kind_of_limit(self) -> Self {
         const BEGINNINGS: [(&str, FailureKind); 5] = [
             ("the answer would be too large", FailureKind::ReplyTooLarge),
@@ -159,22 +160,22 @@ impl Failure {
         self.kind
     }
 
-    /// Returns its text without the kind's prefix.
+    /// Returns the failure's text without the kind's prefix.
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// Returns the length of its text.
+    /// Returns the length of the failure's text, prefix included.
     pub(crate) fn text_len(&self) -> usize {
         self.kind.prefix().len() + self.message.len()
     }
 
-    /// Returns it with more words at the end.
+    /// Returns the failure with `more` appended to its message.
     pub fn with_suffix(self, more: &str) -> Self {
         Self::new(self.kind, self.message.into_owned() + more)
     }
 
-    /// Returns it with a kind that nodes of this release can decode, and the same text.
+    /// Returns the failure with a kind that nodes of this release can decode, and the same text.
     pub(crate) fn for_release(self, release: ReleaseVersion) -> Self {
         let renamed = [(FailureKind::ReplyTooLarge, FailureKind::Limit), (FailureKind::Raised, FailureKind::Custom)];
         let earlier = renamed.into_iter().find(|(kind, _)| *kind == self.kind && release < ReleaseVersion::V0_4);
@@ -197,7 +198,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// With its exact kind. Kinds are therefore only ever appended.
+/// Encodes a failure with the number of its exact kind. Kinds are therefore only ever appended.
 impl Encode for Failure {
     fn put(&self, out: &mut impl ByteSink) {
         (self.kind as u8).put(out);

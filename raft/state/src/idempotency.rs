@@ -54,7 +54,7 @@ impl IdempotencyTable {
         self.0.insert_sorted(&(DEADLINE, record.deadline, record.id).to_bytes());
     }
 
-    /// Removes as many as an entry can add.
+    /// Removes expired records, at most as many as one log entry can add.
     pub(crate) fn remove_expired(&mut self, now: LogTime) {
         if self.0.is_empty() {
             return;
@@ -70,7 +70,7 @@ impl IdempotencyTable {
         }
     }
 
-    /// Returns the items that a snapshot holds: the deadlines follow from them.
+    /// Returns the encoded records, for a snapshot. The table's deadline items follow from them.
     pub(crate) fn encoded_records(&self) -> SequenceIter<'_> {
         self.0.range(0..self.0.len() / 2)
     }
@@ -95,8 +95,8 @@ fn decode<T: Decode>(item: &[u8]) -> T {
 }
 
 impl IdempotencyRecord {
-    /// Returns the record of a request after which the shard had this revision and time. `None`: it has no idempotency
-    /// key, or it has changed nothing and may run again.
+    /// Returns the record of a request after which the shard had this revision and time. `None`: the request has no
+    /// idempotency key, or it has changed nothing and may run again.
     pub(crate) fn of(
         request: &WriteRequest,
         result: &WriteResult,
@@ -162,7 +162,7 @@ fn encode_for_replay(result: &WriteResult) -> Bytes {
     encoded.freeze()
 }
 
-/// A repeat must not publish what a script has published.
+/// Drops a script's messages from its result, because a repeat of the request must not publish them again.
 fn drop_published_messages(result: &mut KeyCommandResult) {
     if let KeyCommandResult::Output(RedisReply::WithMessages(reply, _)) = result {
         *result = KeyCommandResult::Output(std::mem::replace(reply, RedisReply::Nil));

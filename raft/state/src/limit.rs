@@ -3,7 +3,7 @@
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 
-/// Before 0.3 the limit was no setting.
+/// The error for too long a string before 0.3, when the limit was no setting.
 pub(crate) const STRING_TOO_LONG_V0_2: Failure =
     Failure::from_static(FailureKind::Limit, "string exceeds maximum allowed size (proto-max-bulk-len)");
 pub(crate) const STRING_TOO_LONG: Failure =

@@ -47,7 +47,7 @@ pub enum AclCategory {
 }
 
 impl AclCategory {
-    /// Returns its name in rules, without the `@`.
+    /// Returns the category's name in ACL rules, without the `@`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Admin => "admin",
@@ -75,7 +75,7 @@ impl AclCategory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandPermission {
     pub name: &'static str,
-    /// What `ACL CAT` lists it under.
+    /// What `ACL CAT` lists the command under.
     pub category: AclCategory,
     pub access: RequiredAccess,
 }
@@ -99,7 +99,7 @@ pub enum AccessDenied {
 /// Sentinel clients log in at the address that a message on this channel names, so users may not publish there.
 pub const SWITCH_MASTER_CHANNEL: &[u8] = b"+switch-master";
 
-/// Commands of `@dangerous` besides those of administrators: they take long, or destroy much.
+/// Commands of the ACL category `@dangerous` besides those of administrators: they take long, or destroy much.
 const DANGEROUS: [&str; 6] = ["FLUSHALL", "FLUSHDB", "KEYS", "RESTORE", "SORT", "SORT_RO"];
 
 impl CommandPermission {
@@ -155,12 +155,12 @@ impl RolePermissions {
 }
 
 impl UserRights {
-    /// Whether they allow everything. The checks below are for those that do not.
+    /// Whether the rights allow everything. The other checks of `UserRights` are for rights that do not.
     pub fn is_admin(&self) -> bool {
         self.0.iter().any(|grant| grant.is_admin)
     }
 
-    /// Returns those that apply to the keys of `db`.
+    /// Returns the rights that apply to the keys of `db`.
     pub fn in_db(&self, db: Database) -> Cow<'_, Self> {
         if db == Database::ZERO {
             return Cow::Borrowed(self);
@@ -231,7 +231,7 @@ impl UserRights {
         if parts.is_empty() { Err(AccessDenied::Key(permission.name)) } else { Ok(parts) }
     }
 
-    /// Whether any grant has a prefix of this key or channel for that access, ignoring commands.
+    /// Whether any grant has a prefix of this key or channel for the access `need`, ignoring commands.
     pub fn has_prefix_for(&self, need: RequiredAccess, name: &[u8]) -> bool {
         self.0.iter().flat_map(|it| it.allowed_prefixes(need)).any(|prefix| name.starts_with(prefix))
     }

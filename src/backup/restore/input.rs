@@ -10,7 +10,7 @@ use steadfast_cli::command::decompress_if_gzip;
 #[derive(Debug)]
 pub(super) struct BackupInput(File);
 
-/// It stays open, so that its name may be removed or reused between the passes.
+/// A backup file that can be read again. It stays open, so that its name may be removed or reused between the reads.
 #[derive(Debug)]
 pub(super) struct RepeatableInput {
     file: File,
@@ -18,7 +18,7 @@ pub(super) struct RepeatableInput {
 }
 
 impl BackupInput {
-    /// `-` is standard input.
+    /// Opens the backup at `path`. `-` is standard input.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file =
             if path == Path::new("-") { io::stdin().as_fd().try_clone_to_owned()?.into() } else { File::open(path)? };

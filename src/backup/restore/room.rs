@@ -16,14 +16,14 @@ use steadfast_state::machine::StoredKeyValue;
 use crate::backup::file::CheckedBackup;
 
 /// A node like those of the backup may take 1/N more than its limit, as any node may while it evicts: its shards need
-/// not be placed as theirs were.
+/// not be placed as on the backup's nodes.
 const OVERSHOOT_DIVISOR: u64 = 8;
 
 /// What a backup's keys count against `memory_max` and quotas.
 #[derive(Debug, Default)]
 pub(in crate::backup) struct Footprint {
     all: BytesBySlot,
-    /// By the index of the namespace.
+    /// The bytes of each namespace, by its index.
     namespaces: BTreeMap<usize, BytesBySlot>,
 }
 
@@ -96,7 +96,8 @@ impl Footprint {
         }
     }
 
-    /// Each shard has an equal share of a quota, so another number of shards may not hold what the backup's did.
+    /// Checks the namespaces' quotas. Each shard has an equal share of a quota, so a cluster with another number of
+    /// shards may not hold what the backup's shards did.
     fn check_namespaces(
         &self,
         backup: &CheckedBackup,
@@ -134,7 +135,7 @@ impl Footprint {
 }
 
 /// Returns how much a node with this `memory_max` may get. A full node holds somewhat more than its limit, so if the
-/// backup is of nodes with no more memory, this one may hold what they did.
+/// backup is of nodes with no more memory, this node may hold what they did.
 fn allowed_bytes(backup: &CheckedBackup, bytes_max: u64) -> u64 {
     let with_overshoot = bytes_max.saturating_add(bytes_max / OVERSHOOT_DIVISOR);
     let Some(limits) = &backup.summary.memory_limits else { return with_overshoot };

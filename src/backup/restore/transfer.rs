@@ -28,7 +28,7 @@ const REQUEST_BYTES_MAX: usize = 2 << 20;
 const CONCURRENT_REQUESTS: usize = 4;
 /// How long a step is repeated after its first failure: longer than a failover.
 const RETRY_TIME: Duration = Duration::from_secs(30);
-/// A large key may take longer than that to fail again.
+/// The fewest tries of a step: a large key may take longer than `RETRY_TIME` to fail again.
 const TRIES_MIN: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -68,7 +68,7 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Returns how many were stored.
+    /// Sends the backup's keys to the cluster, and returns how many were stored.
     pub(super) async fn send_keys(
         &mut self,
         input: io::Result<impl Read>,
@@ -147,7 +147,7 @@ pub(in crate::backup) fn import_bodies(keys: &BackedUpKeys) -> impl Iterator<Ite
     })
 }
 
-/// Returns how many were stored, or else the keys with the error.
+/// Imports `keys` into the cluster. Returns how many were stored, or else the keys with the error.
 async fn import(client: &Client, keys: BackedUpKeys, attempt: u64) -> Result<u64, (BackedUpKeys, ClientError)> {
     let send = async {
         let mut stored = 0;
@@ -159,7 +159,8 @@ async fn import(client: &Client, keys: BackedUpKeys, attempt: u64) -> Result<u64
     send.await.map_err(|error| (keys, error))
 }
 
-/// A renewal of its own that arrived late supersedes an attempt too. If it was another restore, the next is refused.
+/// Whether a new attempt of the restore may get past `error`. The restore's own late renewal can supersede an attempt;
+/// if another restore did, the next attempt is refused.
 fn may_succeed_in_new_attempt(error: &ClientError) -> bool {
     error.is_transient() || error.has_code(code::IMPORT_STOPPED) || error.has_code(code::RESTORE_SUPERSEDED)
 }

@@ -257,7 +257,7 @@ impl ExportStream {
         Ok(out.into())
     }
 
-    /// Appends a line, with the deadlines of its fields by the wall clock.
+    /// Appends a line of a collection, with the deadlines of its fields by the wall clock.
     fn push_items(&self, key: &[u8], mut line: Line, out: &mut Vec<u8>) {
         if let Some(deadlines) = &mut line.fields_expire_at_ms {
             let lead_ms = self.node.keys().log_time_lead_ms(key);
@@ -266,7 +266,7 @@ impl ExportStream {
         line.push_to(out);
     }
 
-    /// Ends the page after this key, or else its database, and after the last database the export.
+    /// Ends the page after the key `upto`. Without one, ends the database, and after the last database the export.
     fn end_page(&mut self, upto: Option<Bytes>, mut out: Vec<u8>) -> Bytes {
         if let Some(last) = upto {
             self.from = key_after(&last);

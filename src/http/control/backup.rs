@@ -25,7 +25,7 @@ use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
 
 const EXAMPLE: &str = "use `steadfast backup` and `steadfast restore`";
-/// In base64, and with room for namespaces.
+/// Longest body that carries a backup's settings: users and libraries in base64, with room for namespaces.
 const SETTINGS_BYTES_MAX: usize = 2 * (limits::USERS_BYTES_MAX + limits::LIBRARIES_BYTES_MAX);
 /// Revisions must stay exact in JavaScript and Lua.
 const REVISION_MAX: u64 = (1 << 53) - (1 << 48);

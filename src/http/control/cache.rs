@@ -75,7 +75,7 @@ fn parse_top_keys_query(uri: &Uri) -> Result<(TopKeysMetric, usize), Box<Problem
 
 const EXAMPLE: &str = "send {\"policy\": \"allkeys-lfu\"} as application/json";
 
-/// Shows the policy, as this node knows it.
+/// Shows the eviction policy, as this node knows it.
 pub(in crate::http) fn handle_get_eviction(app: &HttpSharedState) -> HttpHandlerResult {
     Ok(policy_response(app.node.settings().eviction_policy()))
 }

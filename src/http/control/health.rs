@@ -68,7 +68,7 @@ pub(super) fn token_lifetimes(node: &Node) -> TokenLifetimes {
     lifetimes
 }
 
-/// Logs changes once a second, until the node stops.
+/// Logs the health findings that have begun or ended, once a second, until the node stops.
 pub(in crate::http) async fn log_findings(app: Weak<HttpSharedState>) {
     let mut logged = LoggedFindings::default();
     loop {

@@ -16,7 +16,7 @@ use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
 
 const EXAMPLE: &str = "send {\"code\": \"#!lua name=lib\\n...\"} as application/json";
-/// The longest code, with room for its escapes.
+/// Longest body: the longest code of a library, with room for its escapes.
 const BODY_BYTES_MAX: usize = 2 * limits::LIBRARIES_BYTES_MAX;
 
 pub(in crate::http) async fn handle_load_library(

@@ -48,7 +48,7 @@ pub(in crate::http) async fn transfer_leadership(
     Ok(json_response(StatusCode::OK, &TransferAnswer { shard: shard.0, leader: to.0 }))
 }
 
-/// Takes a snapshot of the replica here.
+/// Takes a snapshot of this node's replica of a shard.
 pub(in crate::http) async fn take_snapshot(
     app: &HttpSharedState,
     _: &HttpConnectionContext,

@@ -19,7 +19,7 @@ use crate::http::peers;
 use crate::http::query::QueryParams;
 use crate::http::response::{HttpHandlerResult, json_response};
 
-/// A node that takes longer is judged by what it last reported.
+/// How long to wait for a node's view of the cluster. A slower node is judged by what it last reported.
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(in crate::http) async fn handle_verdict(

@@ -25,7 +25,7 @@ const ROLE_EXAMPLE: &str = "send {\"write\": [\"shop/\"], \"read\": [\"prices/\"
 const USER_EXAMPLE: &str = "send {\"roles\": [\"shop\"], \"password\": \"...\"} as application/json";
 const TOKEN_EXAMPLE: &str = "send {} or {\"ttl\": \"90d\", \"overlap\": \"1h\"} as application/json";
 
-/// Shows users and roles, as this node knows them.
+/// Shows the caller's user, whether the caller is an administrator, and whether the node runs under `steadfast dev`.
 pub(in crate::http) fn handle_whoami(app: &HttpSharedState) -> HttpHandlerResult {
     let user = app.login.as_ref().and_then(|login| login.actor.user.clone());
     let admin = matches!(app.node.caller_rights_if_restricted(), Ok(None));

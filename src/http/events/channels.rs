@@ -128,8 +128,8 @@ impl HttpSubscription {
         self.framing.encode(None, &ChannelEvent { kind, reason, ..ChannelEvent::default() })
     }
 
-    /// Takes the next message and writes its event up to the payload's opening quote. All messages
-    /// pass through here.
+    /// Takes the next message and writes its event up to the payload's opening quote. All messages pass through this
+    /// function.
     fn dequeue_and_encode_event_head(&mut self, out: &mut Vec<u8>) -> Option<PubSubMessageRemainder> {
         let rights = self.reauthorize_subscriptions().ok()?;
         let Delivery { message, pattern } = loop {

@@ -16,7 +16,7 @@ use crate::http::problem::ErrorCode;
 enum WritePreconditionEtag {
     /// `*`: any version.
     Any,
-    /// `"7"`: this one.
+    /// `"7"`: exactly this revision.
     Is(Revision),
 }
 
@@ -24,7 +24,7 @@ enum WritePreconditionEtag {
 pub(super) enum ReadEtags {
     /// `*`: any version.
     Any,
-    /// Those of the listed tags that are ours.
+    /// The revisions of those listed tags that have the form of steadfast's ETags.
     OneOf(Vec<Revision>),
 }
 
@@ -65,7 +65,7 @@ pub(super) fn read_preconditions(headers: &HeaderMap) -> Result<ReadPrecondition
     })
 }
 
-/// Parses one of a read's two headers. `weak_count`: whether weak tags match.
+/// Parses a read's `If-Match` or `If-None-Match`. `weak_count`: whether weak tags match.
 fn parse_read_etags(
     headers: &HeaderMap,
     name: &HeaderName,
@@ -88,7 +88,7 @@ fn parse_read_etags(
     Ok(Some(ReadEtags::OneOf(found)))
 }
 
-/// Adds those tags of a list that are ours. Returns whether it is a list of tags.
+/// Adds to `found` the tags in `list` that have the form of steadfast's ETags. Returns whether `list` is well-formed.
 fn parse_etag_list(mut list: &[u8], weak_count: bool, found: &mut Vec<Revision>) -> bool {
     loop {
         list = list.trim_ascii_start();
@@ -110,7 +110,7 @@ fn parse_etag_list(mut list: &[u8], weak_count: bool, found: &mut Vec<Revision>)
     }
 }
 
-/// Reads one of the two headers of a write.
+/// Parses a write's `If-Match` or `If-None-Match`.
 fn parse_write_etag(headers: &HeaderMap, name: &HeaderName) -> Result<Option<WritePreconditionEtag>, Box<Problem>> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };

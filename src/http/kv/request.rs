@@ -57,9 +57,9 @@ pub(super) enum KeyOperation {
         /// The client's ETags.
         versions: ReadPreconditions,
     },
-    /// Read it once it has changed, or is there.
+    /// Read the key once it has changed, or exists.
     Wait(LongPoll),
-    /// Read it, or get a lease to fetch it.
+    /// Read the key, or get a lease to fetch its value.
     GetOrLease(LeaseParams),
     Put {
         key: Key,
@@ -195,7 +195,7 @@ pub(super) fn parse_query<'a>(
     QueryParams::parse(uri, &[&[QueryParam::Db], key64, known].concat())
 }
 
-/// Parses the consistency level, which is never silently weakened (decision 13).
+/// Parses the consistency level, which is never silently weakened.
 pub(in crate::http) fn parse_consistency(query: &QueryParams<'_>) -> Result<ReadConsistency, Box<Problem>> {
     let max_staleness = query.get(QueryParam::MaxStaleness);
     let min_revision = query.get(QueryParam::MinRevision);

@@ -51,7 +51,7 @@ const LEASE: HeaderName = HeaderName::from_static(header::LEASE);
 const STALE_MS: HeaderName = HeaderName::from_static(header::STALE_MS);
 const EXISTED: HeaderName = HeaderName::from_static(header::EXISTED);
 
-/// More than any response has, so that the map is allocated once.
+/// More headers than any response has, so that its header map is allocated once.
 const HEADERS_MAX: usize = 21;
 /// Bytes of the numbers in a response's headers, but for improbable ones.
 const NUMBERS_BYTES: usize = 96;

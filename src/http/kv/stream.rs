@@ -11,7 +11,7 @@ use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
 
 use super::command::reply_to_json;
 
-/// Returns the body of a `CommandAnswer`. If a view is lost, it breaks off: nothing else can tell the client.
+/// Returns the body of a `CommandAnswer`. It breaks off if the reply's view is lost: only that can tell the client.
 pub(super) fn streamed_answer(reply: ReplyStream) -> Body {
     let pages = stream::try_unfold((reply, Vec::new()), |(mut reply, mut begun)| async move {
         let mut json = Vec::new();

@@ -101,7 +101,7 @@ fn parse_txn_ops(db: Database, operations: Vec<Op>, list: &str) -> Result<Vec<Ke
     operations.into_iter().enumerate().map(command).collect()
 }
 
-/// Rejects keys of several slots, unless all nodes run 0.3 and this one may forward the request.
+/// Rejects keys of several slots, unless all nodes run 0.3 and this node may forward the request.
 pub(super) async fn check_slots(
     node: &Node,
     transaction: &WriteRequest,
@@ -138,7 +138,7 @@ fn cross_slot_problem(transaction: &WriteRequest, why: &str) -> Box<Problem> {
     ErrorCode::CrossSlot.with_detail(detail)
 }
 
-/// Returns the revision of all writes of a transaction. Across shards, each result has that of its own.
+/// Returns the revision of all writes of a transaction. Across shards there is none: each result has its own revision.
 pub(super) fn shared_revision(changed: bool, header: &ResponseHeader) -> Option<Revision> {
     (changed && header.shard != ShardId::META).then_some(header.applied)
 }

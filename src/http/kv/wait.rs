@@ -13,7 +13,7 @@ use crate::listener::DrainSignal;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LongPoll {
     pub(super) key: Key,
-    /// The client's versions. Without any it waits for the key to exist.
+    /// The versions of the key that the client has. Without any, the poll waits for the key to exist.
     pub(super) versions: ReadPreconditions,
     /// How long to wait for a change.
     pub(super) wait_max: Duration,

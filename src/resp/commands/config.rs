@@ -26,7 +26,7 @@ fn reset_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     Ok(RedisReply::Done)
 }
 
-/// Changes all of these settings, or none.
+/// Changes all the settings that `CONFIG SET` names, or none.
 async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let (pairs, []) = it.args.as_chunks() else { return Err(SYNTAX_ERROR) };

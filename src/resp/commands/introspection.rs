@@ -107,7 +107,7 @@ impl KnownCommand {
         }
     }
 
-    /// Returns the permission that it needs with this subcommand; with an empty one, the least.
+    /// Returns the permission that the command needs with `subcommand`; if `subcommand` is empty, the least permission.
     fn permission(self, subcommand: &str) -> CommandPermission {
         match self {
             Self::Operation(it) => {
@@ -118,7 +118,7 @@ impl KnownCommand {
         }
     }
 
-    /// Returns the names of its subcommands, each with its arity.
+    /// Returns the names of the command's subcommands, each with its arity.
     fn subcommands(self) -> Vec<(&'static str, i64)> {
         match self {
             // A subcommand precedes the key.
@@ -164,7 +164,7 @@ impl KnownCommand {
         status_set(flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)))
     }
 
-    /// Returns what it may do to each of its keys. A write's sources count as written too.
+    /// Returns what the command may do to each of its keys. A write's sources count as written too.
     fn key_flags(self) -> &'static [&'static str] {
         match self {
             _ if self.is_pubsub() => &["not_key"],
@@ -173,7 +173,7 @@ impl KnownCommand {
         }
     }
 
-    /// Returns its `COMMAND` entry, or that of a subcommand with this name and arity.
+    /// Returns the command's entry in `COMMAND`, or the entry of a subcommand with this name and arity.
     fn info_reply(self, subcommand: Option<(&str, i64)>) -> RedisReply {
         let (_, keys) = self.synopsis_and_keys();
         let permission = self.permission(subcommand.map_or("", |it| it.0));

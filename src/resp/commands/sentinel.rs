@@ -29,7 +29,7 @@ fn sentinel_of(port: &RedisPortState) -> Result<&Sentinel, Failure> {
     port.sentinel.as_deref().ok_or_else(|| "Sentinel is not served to cluster clients: use the port of --redis".into())
 }
 
-/// Returns the view and its master, if `name` is the master's name.
+/// Returns this node's Sentinel view and the master in it, if `name` is the master's name.
 async fn named_master(port: &RedisPortState, name: &[u8]) -> Result<(SentinelView, SentinelInstance), Failure> {
     let sentinel = sentinel_of(port)?;
     if name != sentinel.name.as_bytes() {

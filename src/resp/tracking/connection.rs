@@ -47,7 +47,7 @@ pub(in crate::resp) struct TrackingOptions {
     pub(in crate::resp) mode: TrackingMode,
     pub(in crate::resp) is_noloop: bool,
     pub(in crate::resp) redirect: Option<Redirect>,
-    /// At least one in `BCAST` mode.
+    /// There is at least one prefix in `BCAST` mode.
     pub(in crate::resp) prefixes: Vec<Bytes>,
 }
 
@@ -64,12 +64,12 @@ pub(crate) struct ActiveTracking {
     client: Arc<RedisClientInfo>,
     id: TrackerId,
     tail: Arc<ChangeTail>,
-    /// Acts for its user, and reports what scripts read to the table.
+    /// The node handle that acts for the client's user, and reports what scripts read to the tracking table.
     pub(in crate::resp) node: Node,
     pub(in crate::resp) mode: TrackingMode,
     pub(in crate::resp) is_noloop: bool,
     pub(in crate::resp) caching: CachingException,
-    /// The shards that it has written to since its last replies. `None` stands for all.
+    /// The shards that the client has written to since its last replies. `None` stands for all.
     written: BTreeSet<Option<ShardId>>,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct ActiveTracking {
 pub(in crate::resp) enum CachingException {
     No,
     ForNextCommand,
-    /// It ends with the transaction that is running, even if that repeats `CLIENT CACHING`.
+    /// The exception ends with the transaction that is running, even if the transaction repeats `CLIENT CACHING`.
     UntilExecEnds,
 }
 
@@ -130,7 +130,7 @@ impl ConnectionTracking {
         Ok(())
     }
 
-    /// Follows a login.
+    /// Makes tracking act for the user of `node`, after a login.
     pub(in crate::resp) fn set_user(&mut self, node: &Node) {
         if let Some(on) = &mut self.on {
             on.node = on.port.tracking.listen_to_scripts(on.id, node);
@@ -147,7 +147,7 @@ impl ConnectionTracking {
         }
     }
 
-    /// Does the same for a command that the connection runs or queues.
+    /// Registers what a command that the connection runs or queues will read and write.
     pub(in crate::resp) fn before_command(&mut self, args: &[Bytes], transaction: &MultiState) {
         let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         let executed = transaction.queued().filter(|_| is("EXEC"));
@@ -172,14 +172,14 @@ impl ConnectionTracking {
         }
     }
 
-    /// To be called once no invalidation can overtake the replies to its reads.
+    /// To be called once no invalidation can overtake the replies to the connection's reads.
     pub(in crate::resp) fn after_replies(&self) {
         if let Some(on) = &self.on {
             on.port.tracking.lock().end_reads(on.id);
         }
     }
 
-    /// Returns its client, if that may get invalidations between replies.
+    /// Returns the connection's client, if it may get invalidations between replies.
     pub(in crate::resp) fn receiver(&self, protocol: RespVersion) -> Option<Arc<RedisClientInfo>> {
         self.on.as_ref().filter(|_| protocol == RespVersion::Resp3).map(|on| Arc::clone(&on.client))
     }
@@ -223,7 +223,7 @@ impl ActiveTracking {
         self.port.tracking.lock().tracker(self.id).prefixes.clone()
     }
 
-    /// Returns the id of the client that gets its invalidations instead, and whether they no longer reach it.
+    /// Returns the id of the client that invalidations are redirected to, and whether they no longer reach that client.
     pub(in crate::resp) fn redirect(&self) -> Option<(u64, bool)> {
         let mut table = self.port.tracking.lock();
         table.tracker(self.id).redirect.as_ref().map(|it| (it.id, it.is_broken()))
@@ -268,7 +268,7 @@ impl ActiveTracking {
         }
     }
 
-    /// Waits for the invalidations that its writes cause, before their replies are sent.
+    /// Waits for the invalidations that the client's writes cause, before the replies to the writes are sent.
     pub(in crate::resp) async fn after_writes(&mut self) {
         let written = take(&mut self.written);
         if written.is_empty() {

@@ -14,14 +14,14 @@ use steadfast_state::entry::call::RedisReply;
 use crate::listener::MemoryReservation;
 use crate::resp::reply::{ReplyBuffer, RespVersion, count_reply, text_reply};
 
-/// Memory that a key takes in an inbox or in the table, besides its name.
+/// Memory that a key takes in an inbox or in the tracking table, besides its name.
 pub(super) const KEY_OVERHEAD_BYTES: usize = 96;
 /// Most bytes of keys in an inbox. With more, its client is told to drop everything.
 const INBOX_BYTES_MAX: usize = 1 << 20;
 /// Where RESP2 clients get invalidations.
 const CHANNEL: &str = "__redis__:invalidate";
 
-/// Takes no lock and no memory while it is empty.
+/// The invalidations that wait for one client. An empty inbox takes no lock and no memory.
 #[derive(Debug, Default)]
 pub(in crate::resp) struct InvalidationInbox {
     waiting: Mutex<Option<Box<WaitingInvalidations>>>,
@@ -31,7 +31,7 @@ pub(in crate::resp) struct InvalidationInbox {
     waker: AtomicWaker,
 }
 
-/// The content of an inbox, on its way to one at another node.
+/// The content of an inbox, on its way to an inbox at another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::resp) struct Invalidations {
     pub(in crate::resp) is_all: bool,
@@ -48,7 +48,7 @@ struct WaitingInvalidations {
     bytes: usize,
     memory: Option<MemoryReservation>,
     is_all: bool,
-    /// The client that was to get this one's invalidations, and has gone.
+    /// The client that was to get this client's invalidations, and has gone.
     broken_redirect: Option<u64>,
 }
 
@@ -80,7 +80,7 @@ impl InvalidationInbox {
         }
     }
 
-    /// Removes all that it holds, if there is anything.
+    /// Removes all that the inbox holds, if there is anything.
     pub(super) fn take(&self) -> Option<Invalidations> {
         self.take_waiting().map(|waiting| Invalidations { is_all: waiting.is_all, keys: Vec::from_iter(waiting.keys) })
     }
@@ -103,7 +103,7 @@ impl InvalidationInbox {
         self.waker.wake();
     }
 
-    /// Waits until it holds something. Only its connection may wait.
+    /// Waits until the inbox holds something. Only its connection may wait.
     pub(in crate::resp) async fn filled(&self) {
         poll_fn(|context| {
             self.waker.register(context.waker());
@@ -112,8 +112,8 @@ impl InvalidationInbox {
         .await;
     }
 
-    /// Moves all that it holds to `replies`, and returns whether there was anything. As in Redis, a RESP2 client that
-    /// is no subscriber gets nothing: it would take it for a reply. It is told to drop everything once it subscribes.
+    /// Moves the inbox's content to `replies`, and returns whether there was any. As in Redis, a RESP2 client that is
+    /// no subscriber gets nothing, which it would take for a reply. It is told to drop everything once it subscribes.
     pub(in crate::resp) fn write(&self, replies: &mut ReplyBuffer, protocol: RespVersion, is_subscribed: bool) -> bool {
         if is_subscribed && self.has_dropped.swap(false, Ordering::Relaxed) {
             self.add_all();

@@ -32,7 +32,7 @@ fn proof_of_change(call: &RedisCall) -> Option<ProofOfChange> {
     }
 }
 
-/// Whether some reply to it would prove a change.
+/// Whether some reply to `call` would prove a change.
 pub(super) fn may_prove_change(call: &RedisCall) -> bool {
     proof_of_change(call).is_some()
 }

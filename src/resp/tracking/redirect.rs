@@ -63,7 +63,7 @@ pub(in crate::resp) struct RemoteRedirects {
     capacity: Arc<RedisPortMemoryBudgets>,
     relays: Mutex<BTreeMap<NodeId, RelayHandle>>,
     last_serial: AtomicU64,
-    /// When each redirect to a client here ends, unless it is renewed.
+    /// When each redirect to a client of this port ends, unless it is renewed.
     leases: Arc<Mutex<BTreeMap<RedirectId, Instant>>>,
 }
 
@@ -87,7 +87,7 @@ pub(in crate::resp) struct RedirectRequest {
 struct RelayedRedirect {
     request: RedirectRequest,
     serial: u64,
-    /// Shared with the [`Redirect`] while that lives.
+    /// Shared with the [`Redirect`] while the redirect lives.
     outbox: Arc<Outbox>,
     /// Takes the result of the first delivery.
     opened: Option<oneshot::Sender<Result<Receipt, String>>>,

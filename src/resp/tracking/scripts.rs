@@ -16,7 +16,7 @@ const CHANGES_BYTES_MAX: usize = 4 << 20;
 pub(super) struct RecentChanges {
     keys: VecDeque<Key>,
     bytes: usize,
-    /// The position of the first of them, among all that were ever remembered.
+    /// The position of the first of `keys`, among all keys that were ever remembered.
     start: u64,
     /// How many [`AwaitedScripts`] there are.
     waiting: usize,
@@ -25,9 +25,9 @@ pub(super) struct RecentChanges {
 /// The scripts of one connection whose replies have not been sent.
 #[derive(Debug)]
 pub(super) struct AwaitedScripts {
-    /// The position of the first change that they may have missed.
+    /// The position of the first change that the scripts may have missed.
     since: u64,
-    /// Whether their reads are tracked, by the hash of their arguments.
+    /// Whether each script's reads are tracked, by the hash of its arguments.
     is_tracked: BTreeMap<u64, bool>,
 }
 

@@ -32,7 +32,7 @@ use crate::resp::clients::RedisClientInfo;
 /// Most bytes of tracked keys, and the part of `memory_limit` that they get at most.
 const TABLE_BYTES_MAX: usize = 64 << 20;
 const TABLE_DIVISOR: u64 = 32;
-/// Most keys of a connection's unanswered reads, and of its writes. With more reads, it is told to drop everything.
+/// Most keys of a connection's unanswered reads, and of its writes. With more reads, its client must drop everything.
 const UNANSWERED_KEYS_MAX: usize = 1 << 16;
 /// How often rights are checked besides before each change, since a token may expire.
 const RIGHTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ pub(super) struct TrackedKeys {
     reads: BTreeSet<(Bytes, TrackerId)>,
     read_bytes: usize,
     read_bytes_max: usize,
-    /// Eviction goes round the table from here.
+    /// Eviction goes round `reads`, starting after this entry.
     last_evicted: (Bytes, TrackerId),
     prefixes: BTreeMap<Bytes, BTreeSet<TrackerId>>,
     /// The keys that `NOLOOP` trackers are writing: the events so far, less those that they have surely caused.
@@ -66,19 +66,19 @@ pub(super) struct TrackedKeys {
 #[derive(Debug)]
 pub(super) struct Tracker {
     client: Arc<RedisClientInfo>,
-    /// The node, acting for its user.
+    /// The node, acting for the tracker's user.
     node: Node,
-    /// That user's rights when they were last checked, and what follows from them.
+    /// The rights of the tracker's user when they were last checked, and the keys that they make visible.
     rights: Option<UserRights>,
     visible: VisibleKeys,
     pub(super) redirect: Option<Redirect>,
-    /// Empty unless it is in `BCAST` mode.
+    /// Empty unless the tracker is in `BCAST` mode.
     pub(super) prefixes: Vec<Bytes>,
-    /// Whether it has read anything since it was last told to drop everything.
+    /// Whether the tracker has read anything since it was last told to drop everything.
     has_read: bool,
     /// The keys of its unanswered reads, and whether each was invalidated meanwhile.
     unanswered: BTreeMap<Bytes, bool>,
-    /// Whether it has read keys that are not registered.
+    /// Whether the tracker has read keys that are not registered.
     pub(super) has_untracked_reads: bool,
     scripts: Option<AwaitedScripts>,
     /// Its keys in `foreign_events`.

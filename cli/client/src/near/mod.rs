@@ -47,14 +47,14 @@ pub struct NearCacheOptions {
 }
 
 impl NearCacheOptions {
-    /// Returns options with this bound, for all keys, in 64 MiB.
+    /// Returns options with this staleness bound, for all keys, in 64 MiB.
     pub fn new(staleness_max: Duration) -> Self {
         Self { staleness_max, bytes_max: 64 << 20, prefix: Vec::new() }
     }
 }
 
 /// Serves reads from local memory while the cluster keeps confirming it, and from the cluster otherwise. Reads reflect
-/// the earlier writes of its client and of all clones of that. Cheap to clone; clones share the entries.
+/// the earlier writes of the cache's client and of that client's clones. Cheap to clone; clones share the entries.
 #[derive(Clone, Debug)]
 pub struct NearCache(Arc<NearCacheInner>);
 
@@ -63,12 +63,12 @@ struct NearCacheInner {
     client: Client,
     prefix: Vec<u8>,
     store: Arc<NearStore>,
-    /// The missing keys that a caller is computing. Each channel closes when it is done.
+    /// The missing keys that a caller is computing. Each channel closes when its computation ends.
     computations: Mutex<HashMap<Vec<u8>, watch::Receiver<()>>>,
     poller: JoinHandle<()>,
 }
 
-/// Dropping it wakes those who wait for the key.
+/// A caller's computation of a missing key. Dropping it wakes the callers that wait for the key.
 struct RegisteredComputation<'a> {
     cache: &'a NearCache,
     key: &'a [u8],
@@ -149,17 +149,17 @@ impl NearCache {
         self.0.client.delete(key, condition).await
     }
 
-    /// Returns its client, for other writes and for linearizable reads.
+    /// Returns the cache's client, for other writes and for linearizable reads.
     pub fn client(&self) -> &Client {
         &self.0.client
     }
 
-    /// Returns its statistics.
+    /// Returns the cache's statistics.
     pub fn stats(&self) -> NearCacheStats {
         self.0.store.stats()
     }
 
-    /// Breaks the bound on purpose, to show that the harness notices.
+    /// Breaks the staleness bound on purpose, to show that the fault-testing harness notices.
     #[cfg(feature = "mutants")]
     pub fn ignore_confirmations(&self) {
         self.0.store.ignores_confirmations.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -178,7 +178,7 @@ impl NearCache {
         }
     }
 
-    /// A follower takes the other fetch's result only as a hit: that fetch may have been sent too long ago.
+    /// Fetches `key`, or waits for a fetch in flight. That fetch may be too old, so its result counts only as a hit.
     async fn fetch_or_follow(&self, key: &[u8]) -> Result<NearEntry, ClientError> {
         let store = &self.0.store;
         let mut role = store.begin_fetch(key);
@@ -211,7 +211,7 @@ impl NearCache {
         Ok(NearEntry { value: found.map(|found| found.value), expiry })
     }
 
-    /// Fails with a channel to wait on, if another caller computes the key.
+    /// Registers the caller as computing `key`. Fails with a channel to wait on, if another caller computes the key.
     fn begin_computation<'a>(&'a self, key: &'a [u8]) -> Result<RegisteredComputation<'a>, watch::Receiver<()>> {
         let mut computations = self.0.computations.lock();
         if let Some(done) = computations.get(key) {

@@ -9,7 +9,7 @@ use super::store::NearStore;
 #[derive(Debug, Default)]
 pub(crate) struct NearCacheRegistry(RwLock<Vec<Weak<NearStore>>>);
 
-/// A write in flight. It invalidates when it is dropped, so that failed and cancelled writes count too.
+/// A write in flight. Dropping it invalidates its keys in near caches, so failed and cancelled writes count too.
 #[derive(Debug)]
 pub(crate) struct OwnWrite<'a> {
     registry: &'a NearCacheRegistry,
@@ -23,7 +23,7 @@ impl NearCacheRegistry {
         stores.push(Arc::downgrade(store));
     }
 
-    /// `None`: it may change any key.
+    /// Begins a write of `keys`. `None`: the write may change any key.
     pub(crate) fn begin_write<'a>(&'a self, keys: Option<&'a [Vec<u8>]>) -> OwnWrite<'a> {
         OwnWrite { registry: self, keys }
     }

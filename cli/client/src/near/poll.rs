@@ -13,15 +13,15 @@ use crate::api::key::{from_key64, to_key64};
 use crate::api::watch::{CHANGES_PATH, ChangesAnswer};
 use crate::{ApiRequest, Client, ClientError, append_query_parameter};
 
-/// So a poll may take three quarters of the bound before hits stop.
+/// Polls per staleness bound. A poll may thus take three quarters of the bound before hits stop.
 const POLLS_PER_BOUND: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// Rarer polls would find the history gone, or too many changes to list.
+/// Longest time between polls. Rarer polls would find the history of changes gone, or too many changes to list.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How long polls go on after the last read.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Never returns. The first read starts the polls.
+/// Polls for changed keys while the near cache is being read, from its first read on. Never returns.
 pub(super) async fn poll_while_read(client: Client, store: Arc<NearStore>, prefix: Vec<u8>, staleness_max: Duration) {
     let interval = (staleness_max / POLLS_PER_BOUND).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
     let (mut position, mut idle_at) = (None, Instant::now());

@@ -24,7 +24,7 @@ use super::clock::Moment;
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 /// A guess, which only sizes the eviction policy's memory of evicted keys.
 const ENTRY_BYTES_TYPICAL: u64 = 1 << 10;
-/// Log time runs up to 5% fast, and a failover may advance it by this much (decision 5).
+/// Log time runs up to 1/N (5%) fast, and a failover may advance it by `LOG_TIME_JUMP_MAX` (decision 5).
 const LOG_TIME_DRIFT_DIVISOR: u32 = 20;
 const LOG_TIME_JUMP_MAX: Duration = Duration::from_millis(50);
 
@@ -40,7 +40,7 @@ pub struct NearCacheStats {
     pub invalidations: u64,
     /// Cached keys, including absent ones.
     pub entries: usize,
-    /// Their size, with overhead.
+    /// The size of the entries, with overhead.
     pub bytes: u64,
     /// Whether entries may be served now.
     pub is_confirmed: bool,
@@ -70,7 +70,7 @@ pub(super) struct NearStore {
     was_read: AtomicBool,
     /// Wakes the poller if it is idle.
     pub(super) first_read: Notify,
-    /// Asks for a poll before it is due.
+    /// Asks for a poll before the next is due.
     pub(super) poll_wanted: Notify,
     #[cfg(feature = "mutants")]
     pub(super) ignores_confirmations: AtomicBool,
@@ -103,7 +103,7 @@ pub(super) enum FetchRole<'a> {
     Follow(watch::Receiver<()>),
 }
 
-/// Dropping it ends the fetch, also if that was cancelled.
+/// A fetch in flight that other reads of its key may wait for. Dropping it ends the fetch, even a cancelled one.
 #[derive(Debug)]
 pub(super) struct RegisteredFetch<'a> {
     store: &'a NearStore,
@@ -113,7 +113,7 @@ pub(super) struct RegisteredFetch<'a> {
 }
 
 impl NearEntry {
-    /// Whether its key certainly has more than `margin` to live.
+    /// Whether the entry's key certainly has more than `margin` to live.
     pub(super) fn outlives(&self, now: Moment, margin: Duration) -> bool {
         self.expiry.is_none_or(|(sent, ttl)| {
             let age = now.since(sent);

@@ -20,9 +20,9 @@ const FAILURE_DETECTION_TIME: Duration = Duration::from_millis(200);
 /// How long a survey waits for endpoints, where that is less than the client's timeout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StatusPollTimeouts {
-    /// For the first response.
+    /// How long to wait for the first response.
     pub(super) first: Duration,
-    /// For the others, once a node has responded: it can speak for them.
+    /// How long to wait for the other nodes once one has responded, which can speak for them.
     pub(super) others: Duration,
 }
 
@@ -30,10 +30,10 @@ type ClusterStatusByEndpoint = BTreeMap<String, Result<ClusterView, ClientError>
 
 /// Asks every endpoint of `client`, and every node that those name.
 ///
-/// If one does not respond, the others are asked what they know of its shards: it may be healthy
-/// but unreachable from here.
+/// If a node does not respond, the others are asked what they know of its shards: it may be healthy
+/// but unreachable from this machine.
 ///
-/// A node that rejects the token is up, so that is the error if no other responded.
+/// A node that rejects the token is up, so its rejection is the error if no other node responded.
 pub(crate) async fn survey_cluster(client: &Client) -> Result<ClusterReport, ClientError> {
     survey_with_timeouts(client, None).await
 }

@@ -45,7 +45,7 @@ pub(super) async fn write_bundle(path: &Path, client: &Client, facts: &HealthFac
     })
 }
 
-/// A part that the node does not give is replaced by the error, which a bug report needs too.
+/// Collects a node's parts of the bundle. An error takes the place of a missing part: a bug report needs it too.
 async fn collect_node(client: &Client, node: &NodeFacts) -> Value {
     let or_error =
         |part: Result<Value, ClientError>| part.unwrap_or_else(|error| json!({ "error": error.to_string() }));

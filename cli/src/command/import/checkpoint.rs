@@ -15,9 +15,9 @@ use crate::command::error::CliError;
 /// The checkpoint of an unfinished import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ImportCheckpoint {
-    /// All lines up to this one are imported.
+    /// The number of the line up to which all lines are imported.
     pub(super) lines: u64,
-    /// The file's length, to detect a different file.
+    /// The length of the imported file, to detect a different file.
     pub(super) file_bytes: u64,
     /// The destination cluster.
     pub(super) cluster: Option<String>,
@@ -36,7 +36,7 @@ pub(super) struct ImportCheckpointFile {
 }
 
 impl ImportCheckpointFile {
-    /// For a source that can be read only once.
+    /// Returns a checkpoint file that stores nothing, for a source that can be read only once.
     pub(super) fn disabled() -> Self {
         Self { path: None, current: ImportCheckpoint::default() }
     }

@@ -34,7 +34,7 @@ struct CsvDialect {
     delimiter: u8,
     /// How many rows stand before the first key.
     skip_rows: usize,
-    /// What the columns hold. Those without a name are empty.
+    /// The names of the columns. A column without a name has an empty string.
     columns: Vec<String>,
     has_header: bool,
     trims_spaces: bool,
@@ -46,7 +46,7 @@ type CsvDialectDetectionRow = (u64, Vec<String>);
 /// Yields text line by line, so the CSV reader never buffers past its current row.
 struct LineByLineReader<R> {
     text: R,
-    /// The number of the line that was given last, or a part of it.
+    /// The number of the last line that was yielded, whole or in part.
     line: u64,
     is_over: bool,
     /// How much may be read until the end of a row.
@@ -262,7 +262,7 @@ fn has_only_known_column_names(row: &[String]) -> bool {
     1 < row.len() && row.iter().all(is_name)
 }
 
-/// Returns the names, if each is one that an import knows, once.
+/// Returns the column names, if an import knows each and none occurs twice.
 fn validate_column_names(line: u64, names: Vec<String>) -> Result<Vec<String>, ImportParseError> {
     for (i, name) in names.iter().enumerate() {
         let is_twice = !name.is_empty() && names[..i].contains(name);

@@ -19,7 +19,7 @@ pub(super) async fn fetch_import_evicted_warning(client: &Client) -> Option<Warn
     find_warning(client, Warning::IMPORT_EVICTED).await
 }
 
-/// Returns that warning if it has changed since `before`. Waits for it if memory is short.
+/// Returns the warning that an import evicted keys, if it differs from `before`. Waits for it if memory is short.
 pub(super) async fn wait_for_new_eviction_warning(client: &Client, before: Option<&Warning>) -> Option<Warning> {
     let deadline = Instant::now() + EVICTION_DELAY_MAX;
     loop {

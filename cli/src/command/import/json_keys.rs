@@ -45,7 +45,7 @@ struct JsonImportRecord {
     #[serde(alias = "expires_in_ms")]
     ttl_ms: Option<u64>,
     expires_at_ms: Option<u64>,
-    /// Present in list output; an import assigns a new one.
+    /// A key's revision, present in list output. An import assigns a new revision.
     revision: Option<IgnoredAny>,
     /// Marks of an export without its manifest.
     cursor: Option<IgnoredAny>,

@@ -61,7 +61,7 @@ impl SourceSocket {
         self.0.get_mut().write_all(commands).map_err(map_timeout_error)
     }
 
-    /// Returns the next line with its end, which one that is too long lacks.
+    /// Returns the next line with its line end. A line that is too long comes without a line end.
     pub(super) fn read_line(&mut self) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
         self.0.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(map_timeout_error)?;

@@ -101,7 +101,7 @@ impl ImportSource {
         Self::from_input(&name, ImportFormatReader::Server(Box::new(server)), lines)
     }
 
-    /// The same for a memcached.
+    /// Reads a live memcached server, numbering its lines after `lines`.
     pub(super) fn from_memcached_server(server: MemcachedServerReader, lines: u64) -> Self {
         let name = server.name().to_owned();
         Self::from_input(&name, ImportFormatReader::Memcached(Box::new(server)), lines)
@@ -122,7 +122,7 @@ impl ImportSource {
         }
     }
 
-    /// Whether it is an export, which has an end marker.
+    /// Whether the source is an export, which has an end marker.
     pub(super) fn is_export(&self) -> bool {
         matches!(self.input, ImportFormatReader::Export(_))
     }
@@ -256,7 +256,7 @@ impl ImportSource {
         self.append_next_queued_line(part)
     }
 
-    /// Appends its next line: a blank one if the cluster did not store the first.
+    /// Appends the next line of the current Redis key: a blank line if the cluster did not store the key's first.
     fn append_next_queued_line(&mut self, part: &mut Vec<u8>) -> bool {
         let Some(line) = self.rest.pop_front() else { return false };
         self.lines_read += 1;
@@ -296,7 +296,7 @@ impl ImportSource {
     }
 }
 
-/// Goes by the first bytes, whatever the name of the file.
+/// Decompresses input whose first bytes are those of gzip, whatever the name of the file.
 pub fn decompress_if_gzip(bytes: impl Read + 'static) -> io::Result<Box<dyn Read>> {
     let (head, bytes) = peek_head(Box::new(bytes), GZIP_MAGIC.len() as u64)?;
     Ok(if head == GZIP_MAGIC { Box::new(MultiGzDecoder::new(bytes)) } else { bytes })
@@ -392,7 +392,7 @@ fn looks_like_export(head: &[u8]) -> bool {
     serde_json::from_slice::<Value>(line).is_ok_and(|line| line.get("export").is_some())
 }
 
-/// Whether it begins as objects do. Keys may begin with a brace, too: `{a}1,one`.
+/// Whether `head` begins as JSON objects do. Keys may begin with a brace, too: `{a}1,one`.
 fn looks_like_json(head: &[u8]) -> bool {
     let mut visible = head.iter().filter(|byte| !byte.is_ascii_whitespace());
     match (visible.next(), visible.next()) {

@@ -117,7 +117,7 @@ impl ClusterBootstrapper {
         released.await.unwrap_or_else(|| Err(BootstrapUnclaimError::Unknown("this node is stopping".into())))
     }
 
-    /// Refuses after a fatal error: the disk may not hold what the node believes.
+    /// Refuses a peer's request after a fatal error: the disk may not hold what this node believes.
     pub(super) fn check_node_has_no_fatal_error(&self) -> Result<(), PeerRequestRefusal> {
         match &*self.ctx.tasks.watch_failure().borrow() {
             None => Ok(()),

@@ -47,7 +47,7 @@ pub(crate) struct ClusterBootstrapper {
     lock: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Held while bootstrapping through this node or releasing it.
+/// Held while this node coordinates a bootstrap, or while its claim is released.
 type BootstrapLockGuard = OwnedMutexGuard<()>;
 
 impl ClusterBootstrapper {
@@ -97,7 +97,7 @@ impl ClusterBootstrapper {
         })
     }
 
-    /// Claims this node for a new cluster, once all others are known to be there and free.
+    /// Claims this node for a new cluster, once all other nodes of `claim` are known to be up and unclaimed.
     async fn check_peers_then_claim_self(
         &self,
         claim: BootstrapClaim,
@@ -117,7 +117,7 @@ impl ClusterBootstrapper {
         self.claim_self(claim).await
     }
 
-    /// Goes from a claim to the first map. Returns whether this call wrote it.
+    /// Claims the other nodes, and goes on to the first cluster map. Returns whether this call wrote that map.
     async fn create_cluster(
         &self,
         claim: &BootstrapClaim,
@@ -203,8 +203,8 @@ impl ClusterBootstrapper {
 
     /// Releases all claims after a refusal, including those that an earlier call may have made.
     ///
-    /// This node's claim goes last, and only if no other can be left. Without it a retry would use
-    /// a new cluster id, which a node that still holds the old claim would refuse for ever.
+    /// This node's claim goes last, and only if no other claim can be left. Without it a retry would use a new cluster
+    /// id, which a node that still holds the old claim would refuse for ever.
     async fn roll_back_claims(
         &self,
         claim: &BootstrapClaim,
@@ -255,7 +255,7 @@ impl ClusterBootstrapper {
         }
     }
 
-    /// Writes the first map, unless there is one. Returns whether this call did.
+    /// Writes the first cluster map, unless one exists. Returns whether this call wrote it.
     async fn write_first_map(&self, claim: &BootstrapClaim, deadline: Instant) -> Result<bool, String> {
         let nodes: Vec<NodeId> = claim.nodes.iter().map(|(node, _)| *node).collect();
         let addresses = |(node, listed): &(NodeId, PeerAddress)| {
@@ -297,7 +297,7 @@ impl ClusterBootstrapper {
 
 enum BootstrapClaimFailure {
     Refused(String),
-    /// It did not respond, or does not know: it may be claimed.
+    /// A node did not respond, or does not know whether it is claimed: it may be.
     Unknown(String),
 }
 
@@ -319,7 +319,7 @@ fn other_claimed_nodes(claim: &BootstrapClaim) -> impl Iterator<Item = &(NodeId,
     claim.nodes.iter().filter(|(node, _)| *node != claim.node)
 }
 
-/// Returns the claim held if it is for the same cluster as the one asked for.
+/// Returns the claim `held` if it equals the claim `asked` apart from the cluster's id, and else a conflict.
 fn check_same_claim(held: BootstrapClaim, asked: BootstrapClaim) -> Result<BootstrapClaim, BootstrapError> {
     let asked = BootstrapClaim { cluster: held.cluster, ..asked };
     if held == asked {

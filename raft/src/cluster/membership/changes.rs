@@ -35,7 +35,7 @@ pub enum MembershipChangeRequest {
     Add {
         peer: PeerAddress,
     },
-    /// Replace a node by the one at this address.
+    /// Replace `node` by the node at the address `peer`.
     Replace {
         node: NodeId,
         peer: PeerAddress,
@@ -54,9 +54,9 @@ pub enum MembershipChangeRequest {
     },
     /// Begin no more changes of shards' members.
     Pause,
-    /// Resume those changes.
+    /// Begin changes of shards' members again, after a pause.
     Resume,
-    /// Give each data shard this many replicas.
+    /// Give each data shard `count` replicas.
     SetReplicas {
         count: u16,
     },
@@ -84,18 +84,18 @@ pub enum MembershipChangeError {
     /// A shard could lose its majority, or a replica would have no place.
     #[error("{}", describe_blocked_plan(.0))]
     Unsafe(PlacementPlan),
-    /// The map has changed since the plan was made.
+    /// The cluster map has changed since the plan was made.
     #[error("the plan was made on version {planned} of the cluster map, which is now at {now}")]
     Outdated {
-        /// The version of the plan.
+        /// The version of the cluster map that the plan was made on.
         planned: SlotMapEpoch,
-        /// The version now.
+        /// The current version of the cluster map.
         now: SlotMapEpoch,
     },
     /// The new node or the meta shard did not respond.
     #[error("{0}")]
     Unavailable(String),
-    /// It may have begun.
+    /// The requested change may have begun.
     #[error("{0}")]
     Unknown(String),
 }
@@ -113,11 +113,11 @@ fn describe_blocked_plan(plan: &PlacementPlan) -> String {
 /// A request that is already done or under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedundantMembershipChange {
-    /// The map version that shows it.
+    /// The version of the cluster map that shows the request to be redundant.
     pub at: SlotMapEpoch,
     /// Why it is redundant.
     pub why: String,
-    /// The operation responsible, if still recorded.
+    /// The operation that made the request redundant, if the cluster map still records it.
     pub operation: Option<MembershipOperationProgress>,
 }
 
@@ -157,7 +157,7 @@ impl LocalMembershipReconciler {
         Ok((request, plan))
     }
 
-    /// Enables the release of this build, whoever holds the upgrade. Idempotent.
+    /// Enables the release of this build, even if nodes are set to hold the upgrade back. Idempotent.
     pub(crate) async fn finish_upgrade(&self, deadline: Instant) -> Result<ReleaseVersion, MembershipChangeError> {
         self.router.wait_for_newest_map(deadline).await.map_err(MembershipChangeError::Unavailable)?;
         let (table, release) = (self.ctx.routing_table(), build_release());
@@ -175,7 +175,7 @@ impl LocalMembershipReconciler {
         Ok(release)
     }
 
-    /// Validates an operator's request and translates it for the map.
+    /// Validates an operator's request, and translates it into the request that the cluster map records.
     async fn validate_and_resolve_request(
         &self,
         table: &RoutingTable,
@@ -287,14 +287,14 @@ fn why_not_allowed(map: &ClusterMap, request: &MembershipRequest) -> String {
     }
 }
 
-/// Why a request is redundant, and the operation that made it so, if the map still has it.
+/// Why a request is redundant, and the operation that made it so, if the cluster map still has that operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct RedundantChangeReason {
     why: String,
     operation: Option<MembershipOperationId>,
 }
 
-/// Detects from the map alone that a request is already done or under way.
+/// Detects from the cluster map alone that a request is already done or under way.
 fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> Option<RedundantChangeReason> {
     let phase = |node: &NodeId| map.nodes().get(node).map(|record| record.phase);
     let earlier = latest_matching_operation(map, asked);
@@ -374,14 +374,14 @@ fn duplicate_if_already_member(
     })
 }
 
-/// Returns the node that leaves once its replacement has its replicas.
+/// Returns the node that `heir` replaces, which leaves once `heir` has its replicas.
 fn node_replaced_by(map: &ClusterMap, heir: NodeId) -> Option<NodeId> {
     let mut nodes = map.nodes().iter();
     let found = nodes.find(|(_, it)| it.phase == NodePhase::Leaving { replacement: Some(heir) });
     found.map(|(node, _)| *node)
 }
 
-/// Returns the operation that brought `node` in, by whatever address it was asked for.
+/// Returns the operation that added `node` to the cluster, whichever address the request named.
 fn operation_that_added(map: &ClusterMap, node: NodeId) -> Option<MembershipOperationId> {
     let brings = |record: &MembershipOperationRecord| {
         record.node == Some(node)

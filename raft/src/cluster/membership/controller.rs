@@ -28,15 +28,16 @@ use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM};
 
-/// How often the map is checked while there is work.
+/// How often the cluster map is checked while an operation or a change of members is under way.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long an operation whose changes are made waits for nodes to be ready. One may be unready for another reason.
+/// How long an operation whose changes are made waits for nodes to be ready. A node may be unready for another reason.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For each such operation, the meta shard's applied index and the time when its changes were made.
+/// For each operation that waits for nodes to be ready: the meta shard's applied index, and the time, when its changes
+/// were made.
 type SettledOperations = BTreeMap<MembershipOperationId, (u64, Instant)>;
 
-/// Runs the controller whenever the local replica leads the meta shard.
+/// Drives operators' membership requests whenever the local replica leads the meta shard.
 pub(super) async fn run_membership_controller(membership: Arc<LocalMembershipReconciler>, meta: Shard) {
     loop {
         let before = meta.leadership();
@@ -71,7 +72,7 @@ impl MetaLeaderMembershipDriver<'_> {
         now.leader == Some(self.meta.replica_id()) && now.term == self.term
     }
 
-    /// Waits until there may be something else to do.
+    /// Waits until the cluster map changes, or until a pause has passed.
     async fn wait_for_map_change_or_tick(&self, map: &ClusterMap) {
         let mut tables = self.membership.ctx.watch_routing_table();
         let changed = tables.wait_for(|table| table.version() != map.version());
@@ -155,7 +156,7 @@ impl MetaLeaderMembershipDriver<'_> {
         }
     }
 
-    /// Raises the map's release once every node runs it and has recorded that.
+    /// Raises the cluster map's release once every node runs the new release and has recorded that.
     async fn run_cluster_version_bump_loop(&self) {
         while self.is_still_leader() {
             let table = self.membership.ctx.routing_table();
@@ -197,7 +198,7 @@ impl MetaLeaderMembershipDriver<'_> {
             .or(next.decision)
     }
 
-    /// Finds a change whose target node is silent, full or leaving.
+    /// Finds a change of a shard's members whose target node is silent, full or leaving.
     fn change_to_cancel(&self, map: &ClusterMap) -> Option<MembershipOperationStep> {
         let leaves = |node: NodeId| {
             let phase = map.nodes().get(&node).map(|record| record.phase);
@@ -249,13 +250,14 @@ impl MetaLeaderMembershipDriver<'_> {
         })
     }
 
-    /// A new replica gets its vote once it has the entries, which it may not have applied yet.
+    /// Whether every reachable node that is not degraded is ready as of `meta_index`. A new replica gets its vote once
+    /// it has the log's entries, which it may not have applied yet.
     fn are_nodes_ready(&self, cluster_state: &PlacementFacts, meta_index: u64) -> bool {
         let mut sound = cluster_state.reachable.difference(&cluster_state.degraded);
         sound.all(|node| self.membership.monitor.is_ready_as_of(*node, meta_index))
     }
 
-    /// Whether a node may still lead anything, by its reports after `since`. A silent one does not.
+    /// Whether a node may still lead any shard, by its reports after `since`. A silent node leads none.
     fn may_node_still_lead_shards(&self, node: NodeId, since: LogTime) -> bool {
         let now = self.meta.time().current_log_time();
         let elapsed_ms = now.map_or(0, |now| now.0.saturating_sub(since.0));
@@ -272,7 +274,7 @@ impl MetaLeaderMembershipDriver<'_> {
         self.propose_and_wait(MetaCommand::Decide { at, decision: Box::new(decision) }).await
     }
 
-    /// Proposes a command and waits for the local map. Returns whether it changed anything.
+    /// Proposes a command, and waits until the local cluster map has it. Returns whether the command changed anything.
     async fn propose_and_wait(&self, command: MetaCommand) -> bool {
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         match self.membership.router.change_map(command, deadline).await {
@@ -285,7 +287,7 @@ impl MetaLeaderMembershipDriver<'_> {
     }
 }
 
-/// Finds a node to remove from the map: it has left, or its join was abandoned.
+/// Finds a node to remove from the cluster map: the node has left, or its join was abandoned.
 fn node_to_forget(map: &ClusterMap) -> Option<MembershipOperationStep> {
     let is_awaited = |node: &NodeId| map.operations().values().any(|it| it.node == Some(*node) && it.ended.is_none());
     map.nodes().iter().find_map(|(node, record)| {

@@ -44,7 +44,7 @@ use crate::routing::write::ShardAdminCommandRequest;
 const STEP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const ACTIVATION_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Takes activation steps until the map says that the group is active.
+/// Takes activation steps until the cluster map says that the shard's group is active.
 pub(super) async fn drive_new_shard_until_active(membership: &LocalMembershipReconciler, shard: &Shard) {
     let group = shard.group();
     let mut tables = membership.ctx.watch_routing_table();
@@ -67,7 +67,7 @@ fn record_if_creating(table: &RoutingTable, group: GroupId) -> Option<&ShardReco
     table.group_record(group).filter(|record| record.phase == GroupCreationPhase::Creating)
 }
 
-/// Reconciles a shard's members with the map whenever this replica leads.
+/// Reconciles a shard's members with the cluster map whenever the local replica leads.
 pub(super) async fn run_raft_membership_reconciler(membership: &LocalMembershipReconciler, shard: &Shard) {
     let mut tables = membership.ctx.watch_routing_table();
     let mut silent_since = None;
@@ -112,7 +112,7 @@ pub(super) async fn run_raft_membership_reconciler(membership: &LocalMembershipR
 }
 
 impl LocalMembershipReconciler {
-    /// Takes the step that falls to this replica, if one does.
+    /// Takes the step in activating a new shard that falls to the local replica, if any does.
     async fn run_activation_step(&self, shard: &Shard, record: &ShardRecord) -> Result<(), String> {
         let deadline = Instant::now() + limits::BOOTSTRAP_TIMEOUT;
         // Not `leads`, which lags behind the event that woke this task.
@@ -137,7 +137,8 @@ impl LocalMembershipReconciler {
         Ok(())
     }
 
-    /// Takes all steps that can be taken now. Returns the one that has to wait, or [`MembershipStepResult::Complete`].
+    /// Takes all steps toward a shard's target members that can be taken now. Returns the step that has to wait, or
+    /// [`MembershipStepResult::Complete`].
     async fn reconcile_steps(&self, shard: &Shard) -> Result<MembershipStepResult, String> {
         let id = shard.group().shard;
         loop {
@@ -172,7 +173,7 @@ impl LocalMembershipReconciler {
         drop(self.router.change_map(MetaCommand::Decide { at, decision }, deadline).await);
     }
 
-    /// Records a change's result in the map, if there is one.
+    /// Records in the cluster map how a shard's pending change of members ended, if the shard has such a change.
     async fn commit_change_result_to_map(
         &self,
         shard: &Shard,
@@ -194,12 +195,12 @@ impl LocalMembershipReconciler {
     }
 }
 
-/// Whether the members match the local map. If that is stale, its next version wakes the loop.
+/// Whether a shard's members are those of `map`. If `map` is stale, its next version wakes the reconciler.
 fn members_match_map(map: &ClusterMap, shard: ShardId, seen: &EffectiveMembership) -> bool {
     !map.pending_changes().contains_key(&shard) && seen.matches(&target_members(map, shard, seen))
 }
 
-/// Returns the members that the map asks for, where those in force are `seen`.
+/// Returns the members that `map` asks for in a shard whose current members are `seen`.
 fn target_members(map: &ClusterMap, shard: ShardId, seen: &EffectiveMembership) -> TargetMembership {
     let old = map.shards().get(&shard).map(|record| to_replica_set(&record.replicas)).unwrap_or_default();
     let voters = match map.pending_changes().get(&shard) {

@@ -45,7 +45,7 @@ pub(crate) mod upgrade;
 /// Time between attempts to erase former replicas.
 const ERASE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps this node, and the shards that it leads, in line with the map.
+/// Keeps this node, and the shards that it leads, in line with the cluster map.
 pub(crate) struct LocalMembershipReconciler {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
@@ -53,17 +53,17 @@ pub(crate) struct LocalMembershipReconciler {
     router: Arc<RequestRouter>,
     monitor: Arc<StatusMonitor>,
     pub(crate) scrubber: Scrubber,
-    /// Whether the replica of the meta shard is open or being repaired. Locked to open or close it:
-    /// two replicas on one log would vote twice.
+    /// Whether the replica of the meta shard is open or being repaired. Locked to open or close that replica: two
+    /// replicas on one log would vote twice.
     joined: tokio::sync::Mutex<bool>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapUnclaimError {
-    /// It never will be.
+    /// The node's claim will never be released.
     #[error("the cluster is already bootstrapped; a claim can no longer be released")]
     Bootstrapped,
-    /// It may be held or not.
+    /// The node may or may not still hold its claim.
     #[error("{0}")]
     Unknown(String),
 }
@@ -89,7 +89,7 @@ impl LocalMembershipReconciler {
         joining.await.unwrap_or_else(|| Err("this node is stopping".into()))
     }
 
-    /// Sets the peers, opens the replica of the meta shard, and starts to follow the map.
+    /// Sets the peers, opens the replica of the meta shard, and starts to follow the cluster map.
     async fn join_locked(self: &Arc<Self>, joined: &mut bool) -> Result<(), String> {
         if *joined {
             return Ok(());
@@ -137,7 +137,7 @@ impl LocalMembershipReconciler {
         *joined = false;
     }
 
-    /// Gives up the claim of `cluster`, unless Raft has made any state under it.
+    /// Gives up this node's claim by `cluster`, unless Raft has made any state under that claim.
     pub(crate) async fn undo_bootstrap_claim(
         self: &Arc<Self>,
         cluster: ClusterId,
@@ -170,7 +170,7 @@ impl LocalMembershipReconciler {
         BootstrapUnclaimError::Unknown(why)
     }
 
-    /// Returns the data replicas that the map assigns to this node.
+    /// Returns the data replicas that the cluster map assigns to this node.
     fn assigned_replicas(&self) -> Vec<ReplicaAssignment> {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
         let records = table.cluster_map().shards().values();
@@ -182,7 +182,7 @@ impl LocalMembershipReconciler {
         records.filter(|record| record.group.shard != ShardId::META).filter_map(assignment).collect()
     }
 
-    /// Closes replicas that the map no longer lists. One that is still opening is closed later.
+    /// Closes replicas that the cluster map no longer lists. A replica that is still opening is closed later.
     async fn close_unlisted_replicas(&self) {
         let table = self.ctx.routing_table();
         if !table.has_cluster_map() {
@@ -198,7 +198,7 @@ impl LocalMembershipReconciler {
     }
 }
 
-/// Follows the map that `meta` applies, for ever.
+/// Follows the cluster map that `meta` applies, for ever.
 async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Shard) {
     let mut progress = meta.watch_progress();
     // One future per group: successive replicas share a log, so they must not overlap.
@@ -239,7 +239,8 @@ async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Sh
     }
 }
 
-/// Opens a replica, activates its group and reconciles its members, while the map lists it and it has not diverged.
+/// Opens a replica, activates its group and reconciles its members, while the cluster map lists the replica and it has
+/// not diverged.
 async fn run_replica(membership: Arc<LocalMembershipReconciler>, assignment: ReplicaAssignment) -> GroupId {
     let opened = membership.replicas.open_or_repair(&assignment).await;
     let serving = async {
@@ -263,7 +264,7 @@ async fn run_replica(membership: Arc<LocalMembershipReconciler>, assignment: Rep
     assignment.group
 }
 
-/// Erases the data of former replicas, once a quorum confirms that they are gone.
+/// Erases the data of this node's former replicas, once a quorum confirms that the cluster map no longer lists them.
 async fn erase_former_replicas(membership: &LocalMembershipReconciler) {
     let mut tables = membership.ctx.watch_routing_table();
     loop {

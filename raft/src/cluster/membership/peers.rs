@@ -19,11 +19,11 @@ use crate::node::context::RoutingTable;
 use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
 
-/// Time between checks. It doubles while the same peers are missing.
+/// The shortest time between checks for missing peers. The time doubles while the same peers are missing.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// Asks the seeds while any peer is missing.
+/// Asks the configured seeds for peers' addresses while any peer is disconnected.
 pub(crate) async fn rediscover_peers(membership: Arc<LocalMembershipReconciler>) {
     if membership.ctx.config.seeds.is_empty() {
         return;
@@ -41,7 +41,7 @@ pub(crate) async fn rediscover_peers(membership: Arc<LocalMembershipReconciler>)
     }
 }
 
-/// Announces this node's addresses and zone whenever the map has others.
+/// Announces this node's addresses and zone whenever the cluster map records different ones.
 pub(super) async fn announce_own_addresses(membership: &LocalMembershipReconciler) {
     let mut tables = membership.ctx.watch_routing_table();
     let mut pause = limits::ANNOUNCE_RETRY_MIN;
@@ -72,7 +72,7 @@ impl LocalMembershipReconciler {
         peers.filter(|peer| !peer.is_connected()).map(|peer| peer.node_id()).collect()
     }
 
-    /// Queries every address of every seed for its node.
+    /// Asks every address of every seed which node it is, and records the addresses of this cluster's nodes.
     async fn learn_peer_addrs_from_seeds(&self) {
         let Some(own) = self.ctx.directory.member() else { return };
         let resolve = |seed| self.ctx.io.net.resolve(seed);
@@ -92,9 +92,9 @@ impl LocalMembershipReconciler {
         }
     }
 
-    /// Dials the nodes of the map, and former ones that are still in the meta shard: its leader
-    /// must tell them of their removal. Nodes newer than the map stay too: one may lead the meta
-    /// shard while this node replays old maps.
+    /// Dials the nodes of the cluster map, and former nodes that are still in the meta shard: its leader must tell them
+    /// of their removal. Nodes newer than the map stay too: one may lead the meta shard while this node replays old
+    /// maps.
     pub(super) fn sync_transport_peers_with_map(&self, meta: &Shard) {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
         if !table.has_cluster_map() {
@@ -118,7 +118,8 @@ impl LocalMembershipReconciler {
         self.ctx.transport().set_peers(&peers);
     }
 
-    /// Whether a node joined after the local map, or without a map after the claim.
+    /// Whether a node's id is above all those in the local cluster map or, without a map, in this node's bootstrap
+    /// claim.
     pub(crate) fn is_node_id_beyond_known_map(&self, node: NodeId) -> bool {
         let table = self.ctx.routing_table();
         if node == self.ctx.node_id() {
@@ -132,7 +133,7 @@ impl LocalMembershipReconciler {
         last.is_some_and(|last| last < node)
     }
 
-    /// Returns the command that corrects this node's record in the map, if it is out of date.
+    /// Returns the command that corrects this node's record in the cluster map, if that record is out of date.
     fn pending_announcement(&self, table: &RoutingTable) -> Option<MetaCommand> {
         let (node, addresses) = (self.ctx.node_id(), self.ctx.own_addresses());
         let record = table.cluster_map().nodes().get(&node)?;

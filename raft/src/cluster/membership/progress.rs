@@ -11,9 +11,9 @@ use crate::cluster::placement::policy;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipOperationProgress {
     pub operation: MembershipOperationId,
-    /// What the map knows of it.
+    /// What the cluster map records of the operation.
     pub record: MembershipOperationRecord,
-    /// Changes of shards' members that are still to come, over all operations. 0 once it has ended.
+    /// Changes of shards' members that are still to come, over all operations. 0 once this operation has ended.
     pub changes_left: usize,
     /// Bytes that new replicas are still to be sent, over all operations.
     pub bytes_left: u64,
@@ -32,7 +32,7 @@ pub(crate) struct RemainingPlacementWork {
 }
 
 impl LocalMembershipReconciler {
-    /// Returns how far an operation has come by this map, if that remembers it.
+    /// Returns how far an operation has come by `map`, if `map` still records the operation.
     pub(crate) fn operation_progress(
         &self,
         map: &ClusterMap,
@@ -42,7 +42,7 @@ impl LocalMembershipReconciler {
         Some(self.build_progress(map, operation, record, &self.remaining_work(map, [record])))
     }
 
-    /// Returns the remaining work, if any of these operations is running.
+    /// Returns the remaining work of placement, if any of `operations` is running.
     pub(crate) fn remaining_work<'a>(
         &self,
         map: &ClusterMap,

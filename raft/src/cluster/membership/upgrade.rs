@@ -44,7 +44,7 @@ impl LocalMembershipReconciler {
         map.nodes().keys().copied().filter(holds).collect()
     }
 
-    /// Returns the release to raise the map to, once every node runs it and has recorded that.
+    /// Has every node record a newer release that all of them run. Returns that release, to raise the cluster map to.
     pub(super) async fn pin_next_release_on_all_nodes(&self, map: &ClusterMap) -> Option<ReleaseVersion> {
         let release = self.lowest_running_release(map).filter(|release| map.release() < *release)?;
         let noting = map.nodes().keys().map(|node| self.ask_node_to_pin_min_release(*node, release));
@@ -57,7 +57,7 @@ impl LocalMembershipReconciler {
         }
     }
 
-    /// Returns the release that every node of the map runs at least, if all are connected.
+    /// Returns the lowest release that a node of `map` runs, if all of them are connected.
     pub(super) fn lowest_running_release(&self, map: &ClusterMap) -> Option<ReleaseVersion> {
         let release = |node: &NodeId| {
             if *node == self.ctx.node_id() {
@@ -78,7 +78,7 @@ impl LocalMembershipReconciler {
         peer.call(PIN_RELEASE, GroupId::default(), &release).await.map_err(|error| format!("{node}: {error}"))
     }
 
-    /// Records the release that the local data requires, at the meta leader's request.
+    /// Records that this node's data directory requires `release`, at the meta leader's request.
     pub(crate) async fn handle_pin_release(&self, release: ReleaseVersion) -> Result<(), PeerRequestRefusal> {
         let noted = self.persist_min_release(release).await;
         noted.map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::NotNow, error.to_string()))
@@ -95,7 +95,7 @@ impl LocalMembershipReconciler {
     }
 }
 
-/// Rejects a node whose release is too old to read the logs.
+/// Rejects a node whose release is too old to read the cluster's Raft logs.
 pub(crate) fn check_release(map: &ClusterMap, build: &str) -> Result<(), ConnectionRefusal> {
     let needed = map.release();
     if needed <= ReleaseVersion::parse(build).unwrap_or_default() {

@@ -30,7 +30,7 @@ pub mod plan;
 pub(crate) mod policy;
 
 pub(crate) const FIRST_EPOCH: SlotMapEpoch = SlotMapEpoch(1);
-/// The counter of the first replicas of every node.
+/// The counter in the id of each replica that a new cluster starts with.
 pub(crate) const FIRST_COUNTER: u32 = 1;
 
 /// Places the meta shard and `shards` more, each with `replicas` replicas.
@@ -84,8 +84,8 @@ fn replica_preference_orders(nodes: usize, shards: usize, replicas: usize) -> Ve
     orders
 }
 
-/// Returns the node with the lowest count that is not in `order`; of several, the one with the
-/// lowest second count, and of several the next one after the first in `order`.
+/// Returns the node that is lowest in `counts` and not in `order`. Ties go to the node that is lowest in `second`, and
+/// then to the next node after the first in `order`.
 fn least_loaded_node(counts: &[usize], second: &[usize], order: &[usize]) -> usize {
     let nodes = counts.len();
     let round = (1..nodes).map(|step| (order[0] + step) % nodes);

@@ -10,11 +10,11 @@ use super::policy::{self, BlockedReplicaMove, PlacementFacts};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementPlan {
-    /// The version of the map that it was made on. It is void on any other.
+    /// The version of the cluster map that the plan was made on. The plan is void on any other version.
     pub map_version: SlotMapEpoch,
     /// The changes of shards' members, in the order in which they would begin.
     pub changes: Vec<PlannedReplicaMove>,
-    /// The shards that block the request, with reasons. Empty: it is allowed.
+    /// The shards that block the request, with reasons. Empty: the request is allowed.
     pub blocked: Vec<PlacementBlockingShard>,
     /// Non-blocking problems.
     pub warnings: Vec<String>,
@@ -29,21 +29,21 @@ pub struct PlannedReplicaMove {
     pub to: Vec<NodeId>,
     /// Bytes that new replicas are sent.
     pub bytes: u64,
-    /// How many of the new nodes can be reached now.
+    /// How many of the nodes in `to` can be reached now.
     pub reachable: usize,
-    /// How many of these the shard could lose then, and still serve.
+    /// How many of the reachable nodes in `to` the shard could lose after the move, and still serve.
     pub tolerated_failures: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementBlockingShard {
     pub shard: ShardId,
-    /// Why, and what would help.
+    /// Why the shard blocks the request, and what would help.
     pub why: String,
     pub needs_another_node: bool,
 }
 
-/// Returns the plan for `request` on this map. `None`: the map does not allow it at all.
+/// Returns the plan for `request` on `map`. `None`: `map` does not allow the request at all.
 pub(crate) fn plan_request(
     map: &ClusterMap,
     request: &MembershipRequest,
@@ -162,7 +162,7 @@ fn format_node_names(nodes: &[(&NodeId, &NodeRecord)]) -> String {
     nodes.iter().map(|(node, _)| node.to_string()).collect::<Vec<_>>().join(" and ")
 }
 
-/// Says how many shards have no majority without these nodes, if any.
+/// Says how many shards have no majority without the nodes `stopped` and `gone`, if any.
 fn describe_quorum_loss(map: &ClusterMap, stopped: NodeId, gone: &[(&NodeId, &NodeRecord)]) -> Option<String> {
     let is_there = |replica: &&ReplicaId| {
         let node = replica.node();
@@ -193,7 +193,7 @@ fn shards_without_eligible_leader(map: &ClusterMap, cluster_state: &PlacementFac
     unled.map(stuck).collect()
 }
 
-/// Returns the moves not yet started on this map, and the blocked ones.
+/// Returns the moves of replicas that have not yet started on `map`, and the blocked moves.
 pub(crate) fn remaining_changes(
     map: &ClusterMap,
     cluster_state: &PlacementFacts,

@@ -42,7 +42,7 @@ const REPLICAS_MIN: usize = limits::REPLICAS_MIN as usize;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PlacementDecision {
     pub(crate) decision: Option<MembershipOperationStep>,
-    /// What should be done and cannot be.
+    /// The moves of replicas that should be made and cannot be.
     pub(crate) blocked: Vec<BlockedReplicaMove>,
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn has_replica_count(map: &ClusterMap) -> bool {
     map.shards().iter().all(|(shard, record)| *shard == ShardId::META || record.replicas.len() == count)
 }
 
-/// Says why an active node stays short of replicas: its disk is full, or some do not run.
+/// Says why an active node stays short of replicas: its disk is full, or some of its replicas do not run.
 pub(crate) fn why_node_lacks_replicas(
     map: &ClusterMap,
     cluster_state: &PlacementFacts,
@@ -130,7 +130,7 @@ struct PlacementPlannerState<'a> {
     cluster_state: &'a PlacementFacts,
     /// Each shard's nodes once the moves in progress finish.
     target_nodes: BTreeMap<ShardId, Vec<NodeId>>,
-    /// Replicas of each node, those of the meta shard aside.
+    /// How many replicas of data shards each node has.
     replica_counts: BTreeMap<NodeId, usize>,
 }
 
@@ -186,7 +186,7 @@ impl<'a> PlacementPlannerState<'a> {
         free.min_by_key(|node| (self.count_in_same_zone(*node, staying), self.replica_counts[node], *node))
     }
 
-    /// Whether one more change of a data shard may begin that sends a replica to `to`.
+    /// Whether a move of a data shard's replica to the node `to` may start now.
     fn can_start_move_to(&self, to: NodeId) -> bool {
         let under_way = self.map.pending_changes().iter().filter(|(shard, _)| **shard != ShardId::META);
         let changes: Vec<_> = under_way.collect();
@@ -365,8 +365,8 @@ impl<'a> PlacementPlannerState<'a> {
         None
     }
 
-    /// Evens out preferred leaders that differ by two, if necessary along a chain of shards from
-    /// the busiest node to an idle one. The last shard of the chain moves first.
+    /// Evens out the nodes' counts of preferred leaders where they differ by two, if necessary along a chain of shards
+    /// from the busiest node to an idle one. The last shard of the chain moves first.
     fn balance_preferred_leaders(&self) -> Option<MembershipOperationStep> {
         let active = self.map.nodes().keys().copied().filter(|node| self.is_active(*node));
         let mut leads: BTreeMap<NodeId, usize> = active.map(|node| (node, 0)).collect();

@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use steadfast_codec::types::Key;
 
-/// Keys examined per step, during which nothing else is served.
+/// Keys examined in one step of the search for top keys, during which nothing else is served.
 pub(crate) const KEYS_PER_STEP: usize = 4_096;
 pub(crate) const SCAN_PAUSE: Duration = Duration::from_millis(1);
 
 /// A node's cache statistics. Summed over all nodes they are the cluster's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeCacheStats {
-    /// Read hits since it started.
+    /// Read hits since the node started.
     pub hits: u64,
-    /// Read misses since it started.
+    /// Read misses since the node started.
     pub misses: u64,
-    /// Keys of the shards that it leads.
+    /// Keys of the shards that the node leads.
     pub keys: u64,
-    /// Their accounted bytes.
+    /// The accounted bytes of the keys in the shards that the node leads.
     pub bytes: u64,
-    /// Keys evicted since it started.
+    /// Keys evicted since the node started.
     pub evicted: u64,
-    /// Keys expired since it started.
+    /// Keys expired since the node started.
     pub expired: u64,
 }
 
@@ -35,7 +35,7 @@ pub enum TopKeysMetric {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RankedKey {
-    /// What it was ranked by.
+    /// What the key was ranked by.
     pub(crate) weight: (u64, u64),
     pub key: Key,
     /// Its accounted bytes.

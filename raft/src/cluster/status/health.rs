@@ -17,14 +17,15 @@ use crate::transport::exchange::{NodeHazards, NodeHealthReport};
 
 /// How long a refused write indicates full memory, unless memory is freed.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);
-/// How long after an import evictions are attributed to it: followers request them once a second.
+/// How long after an import evictions are attributed to it: followers request evictions once a second.
 const IMPORT_EFFECT_TIME: Duration = Duration::from_secs(3);
 /// For how long evictions during an import are reported.
 const IMPORT_REPORT_TIME: Duration = Duration::from_secs(600);
-/// For how long a snapshot that lacked space is reported, unless another succeeds. One that the log needs is retried.
+/// How long a snapshot that lacked space is reported, unless another succeeds. A snapshot that the log needs is
+/// retried.
 const SNAPSHOT_FAILURE_REPORT_TIME: Duration = Duration::from_secs(600);
 
-/// What one node knows of the cluster's health. The server's rules judge it.
+/// What one node knows of the cluster's health, for the health rules to judge.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterConditions {
     /// The nodes that are not ready, and why. Nodes before release 0.3 do not tell their peers.
@@ -36,7 +37,7 @@ pub struct ClusterConditions {
     pub is_restoring: bool,
     /// The last violation that this node's probe saw.
     pub probe_violation: Option<String>,
-    /// The tables of the replicas here.
+    /// The sizes of the tables of this node's replicas.
     pub tables: Vec<TableSizes>,
     /// The size from which a shard refuses new idempotency keys.
     pub idempotency_bytes_max: u64,
@@ -66,12 +67,12 @@ pub(super) struct ImportEvictionTracker {
     ended: Option<Instant>,
     /// The local replicas' count of evicted keys at the last update.
     evicted_total: u64,
-    /// How many were evicted during imports, and when the last of them was noticed.
+    /// How many keys were evicted during imports, and when the last of them was noticed.
     evicted: Option<(u64, Instant)>,
 }
 
 impl ImportEvictionTracker {
-    /// Takes in the current count of evicted keys. Returns how many recent imports have displaced.
+    /// Takes in the current count of evicted keys. Returns how many keys recent imports have displaced.
     fn tally_evictions_during_import(&mut self, evicted_total: u64) -> u64 {
         let new = evicted_total.saturating_sub(self.evicted_total);
         self.evicted_total = evicted_total;
@@ -156,7 +157,7 @@ impl StatusMonitor {
         }
     }
 
-    /// Whether writes that add data are refused: one just was, or nearly any would be.
+    /// Whether writes that add data are refused for lack of memory: one just was, or nearly any would be.
     fn is_memory_full(&self) -> bool {
         let Some(bytes_max) = self.ctx.config.settings.memory_bytes_max else { return false };
         let (bytes, policy) = (self.replicas.state_bytes(), self.ctx.routing_table().cluster_map().eviction_policy());

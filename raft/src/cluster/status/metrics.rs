@@ -37,8 +37,8 @@ impl EncodeMetric for PerShardHistograms {
     }
 }
 
-/// Per-shard counts under a name that ends in `_total`. The name without that suffix is a gauge,
-/// for compatibility. OpenMetrics would take both for one counter, so this has no type.
+/// Per-shard counts under a name that ends in `_total`. The name without that suffix is a gauge, for compatibility.
+/// OpenMetrics would take both for one counter, so this metric has no type.
 #[derive(Debug)]
 struct PerShardTotals(Vec<(u32, u64)>);
 
@@ -168,7 +168,7 @@ impl StatusMonitor {
         });
     }
 
-    /// Registers what only grows: as a counter, and under its first name as a gauge.
+    /// Registers the shards' counts that only grow: each with the suffix `_total`, and without it as a gauge.
     pub(crate) fn register_shard_counters(&self, registry: &mut Registry) {
         let shards = self.replicas.all();
         let mut count = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {

@@ -79,7 +79,7 @@ impl StatusMonitor {
         })
     }
 
-    /// Returns why a shard with a replica here cannot be served.
+    /// Returns why a shard with a replica on this node cannot be served.
     fn why_shard_unavailable(&self, record: &ShardRecord) -> Option<String> {
         let id = record.group.shard;
         // Or a node whose map is a little late would be ready before it had caught up with that shard.
@@ -100,7 +100,7 @@ impl StatusMonitor {
         (!owns).then(|| format!("shard {id} is still bootstrapping"))
     }
 
-    /// Returns why the shard has no working leader. Raft does not say: a leader without a quorum stays one, and its
+    /// Returns why the shard has no working leader. Raft does not say: a leader without a quorum stays leader, and its
     /// followers keep it until they learn of another.
     fn why_leaderless(&self, shard: &Shard) -> Option<String> {
         let Some(leader) = shard.leadership().leader else { return Some("has no leader".into()) };
@@ -128,7 +128,7 @@ impl StatusMonitor {
         listed.into_iter().map(|(node, it)| self.node_status(claim.node, node, it)).collect()
     }
 
-    /// Prefers the addresses that a node announced to those that are `listed`.
+    /// Returns a node's reachability, with the addresses that it announced, or else those that are `listed`.
     fn node_status(&self, me: NodeId, node: NodeId, listed: NodeAddresses) -> NodeReachability {
         let peer = self.ctx.transport().peer(node);
         let told = peer.as_ref().and_then(PeerHandle::announcement);
@@ -188,8 +188,8 @@ impl StatusMonitor {
         Some((node, age_ms))
     }
 
-    /// Returns a shard's leader as its replica here knows it, but this node only while a majority confirms that: in
-    /// Raft, a leader without a quorum stays one.
+    /// Returns a shard's leader as the local replica knows it, but this node only while a majority confirms that it
+    /// leads: in Raft, a leader without a quorum stays leader.
     fn credible_leader(&self, shard: &Shard) -> Option<NodeId> {
         let is_credible =
             |leader: &ReplicaId| *leader != shard.replica_id() || self.replicas.is_confirmed_leader(shard);

@@ -19,7 +19,7 @@ const NAMED_SHARDS_MAX: usize = 12;
 struct Connectivity {
     /// The peers, and why each that is missing cannot be reached.
     peers: BTreeMap<NodeId, Option<String>>,
-    /// Who votes in the shards that have a replica here: one set, or two while the members change.
+    /// Who votes in each shard that has a replica on this node: one set, or two while the members change.
     voters: BTreeMap<ShardId, Vec<Vec<NodeId>>>,
 }
 
@@ -54,7 +54,7 @@ impl fmt::Display for ShardList {
     }
 }
 
-/// Logs changes once a second, until the node stops.
+/// Logs, once a second, the peers and quorums that were lost or came back, until the node stops.
 pub(crate) async fn log_outages(monitor: Arc<StatusMonitor>) {
     let mut reported = Outages::default();
     loop {
@@ -69,7 +69,7 @@ pub(crate) async fn log_outages(monitor: Arc<StatusMonitor>) {
 }
 
 impl Outages {
-    /// Returns what has changed since the last observation.
+    /// Returns the outages that have begun or ended since the last update.
     fn update(&mut self, now: Connectivity) -> Vec<OutageEvent> {
         let mut events = Vec::new();
         self.missing.retain(|node, _| now.peers.contains_key(node));

@@ -19,7 +19,7 @@ use crate::transport::exchange::{NodeHazards, NodeHealthReport, PeerStatusMessag
 use crate::transport::peer::PeerHandle;
 use crate::transport::refusal::ConnectionRefusal;
 
-/// The silence after which clients are no longer sent to a peer: it has missed two exchanges.
+/// The silence after which clients are no longer sent to a peer: the peer has missed two status exchanges.
 const UP_SILENCE_MAX: Duration = Duration::from_millis(2_500);
 
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ struct ReceivedPeerReport {
     replicas: Vec<ReplicaReport>,
     health: Option<NodeHealthReport>,
     hazards: Option<NodeHazards>,
-    /// From the last report that had one.
+    /// The peer's Redis address, from its last report that had one.
     redis_address: Option<String>,
 }
 
@@ -124,7 +124,7 @@ impl StatusMonitor {
         Ok(())
     }
 
-    /// Returns why a connected peer is not ready, if its release says so.
+    /// Returns why a connected peer is not ready, if it runs a release that reports its health.
     pub(crate) fn why_peer_unready(&self, peer: &PeerHandle) -> Option<String> {
         // A report from before the connection may be that of an earlier process.
         let age_max = peer.connected_for().filter(|_| peer.supports_health_reports())?;
@@ -135,8 +135,8 @@ impl StatusMonitor {
         }
     }
 
-    /// Whether a node is ready by a map that has the entry at `meta_index`. With an earlier one, it may not count its
-    /// new replicas yet.
+    /// Whether a node is ready, and has applied the meta shard's entry at `meta_index`. With an earlier cluster map,
+    /// the node may not count its new replicas yet.
     pub(crate) fn is_ready_as_of(&self, node: NodeId, meta_index: u64) -> bool {
         if node == self.ctx.node_id() {
             return self.why_not_ready().is_none();
@@ -147,7 +147,7 @@ impl StatusMonitor {
         })
     }
 
-    /// Returns the nodes of the map, by id, each with the Redis address that it last reported.
+    /// Returns the nodes of the cluster map, by id, each with the Redis address that it last reported.
     pub(crate) fn redis_nodes(&self) -> Vec<RedisNode> {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
         let of = |&node: &NodeId| {
@@ -214,7 +214,7 @@ impl StatusMonitor {
         table.cluster_map().shards().iter().map(of).collect()
     }
 
-    /// Returns the shards that a node leads according to its report, if that is fresh.
+    /// Returns the shards that a node leads according to its report, if that report is fresh.
     pub(crate) fn shards_led_by(&self, node: NodeId) -> Vec<ShardId> {
         let facts = self.node_reports().into_iter().find(|it| it.node == node && it.is_recently_received());
         let replicas = facts.map(|facts| facts.replicas).unwrap_or_default().into_iter();

@@ -34,11 +34,11 @@ pub(crate) struct NodeContext {
     pub(crate) directory: Arc<DataDirectory>,
     pub(crate) tasks: BackgroundTasks,
     pub(crate) stalls: StallDetector,
-    /// Set after the parts exist, because its callbacks lead to them.
+    /// Set after the node's other parts exist, because the transport's callbacks lead to them.
     transport: OnceLock<PeerTransport>,
-    /// Empty until the map is known.
+    /// The routing table, for watchers. Empty until the cluster map is known.
     table: watch::LatestValueSender<Arc<RoutingTable>>,
-    /// The same without a lock, since every request reads it.
+    /// A copy of `table` without a lock, since every request reads it.
     current_table: ArcSwap<RoutingTable>,
     memory_refusal: Mutex<Option<LastOutOfMemoryRefusal>>,
 }
@@ -85,7 +85,7 @@ impl NodeContext {
         self.current_table.load_full()
     }
 
-    /// Reads the map, without the shared count of references that [`NodeContext::routing_table`] changes.
+    /// Reads the cluster map, without the shared count of references that [`NodeContext::routing_table`] changes.
     pub(crate) fn with_cluster_map<T>(&self, read: impl FnOnce(&ClusterMap) -> T) -> T {
         read(self.current_table.load().cluster_map())
     }
@@ -101,7 +101,7 @@ impl NodeContext {
         });
     }
 
-    /// Waits until the map has no such replica.
+    /// Waits until the cluster map no longer lists `replica` in `group`.
     pub(crate) async fn wait_until_unlisted(&self, group: GroupId, replica: ReplicaId) {
         let mut tables = self.watch_routing_table();
         let unlisted = tables.wait_for(|table| !table.lists_replica(group, replica)).await;
@@ -144,7 +144,7 @@ impl NodeContext {
         call.decode_response(response).map_err(|error| format!("{address} sent an invalid response: {error}"))
     }
 
-    /// Runs `work` even if the caller is cancelled, as by a broken connection. `None`: stopping.
+    /// Runs `work` even if the caller is cancelled, as by a broken connection. `None`: the node is stopping.
     pub(crate) async fn run_uncancellable<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 /// A gap between two heartbeats that is this much longer than their interval is a stall.
 const STALL_MIN: Duration = Duration::from_secs(2);
-/// One that is this much longer is a pause, which some clients do not wait out.
+/// A gap between heartbeats that is this much longer than their interval is a pause, which some clients do not wait
+/// out.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The time after a stall in which to find the new leaders.
 const RECOVERY: Duration = Duration::from_secs(3);

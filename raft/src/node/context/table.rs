@@ -14,7 +14,7 @@ use steadfast_state::machine::meta::ClusterMap;
 #[derive(Debug, Default)]
 pub(crate) struct RoutingTable {
     meta: Arc<ClusterMap>,
-    /// Ascending and disjoint.
+    /// The ranges of slots, ascending and disjoint, each with its shard.
     slots: Vec<(RangeInclusive<Slot>, ShardId)>,
 }
 
@@ -33,7 +33,7 @@ impl RoutingTable {
         &self.meta
     }
 
-    /// Returns the map's count of changes. 0: it is not known.
+    /// Returns the cluster map's count of changes. 0: the map is not known.
     pub(crate) fn version(&self) -> SlotMapEpoch {
         self.meta.version()
     }
@@ -42,7 +42,7 @@ impl RoutingTable {
         self.version() != SlotMapEpoch(0)
     }
 
-    /// Returns the shard that should own `slot`, if the map is known.
+    /// Returns the shard that should own `slot`, if the cluster map is known.
     pub(crate) fn shard_for_slot(&self, slot: Slot) -> Option<ShardId> {
         let at = self.slots.partition_point(|(range, _)| *range.end() < slot);
         let (range, shard) = self.slots.get(at)?;
@@ -53,12 +53,12 @@ impl RoutingTable {
         self.meta.shards().get(&shard)
     }
 
-    /// Returns the record of a group's shard, unless another group has replaced it.
+    /// Returns the record of a group's shard, unless another group has replaced `group`.
     pub(crate) fn group_record(&self, group: GroupId) -> Option<&ShardRecord> {
         self.shard_record(group.shard).filter(|record| record.group == group)
     }
 
-    /// Whether the map lists this replica in this group: joining, staying or leaving.
+    /// Whether the cluster map lists `replica` in `group`: joining, staying or leaving.
     pub(crate) fn lists_replica(&self, group: GroupId, replica: ReplicaId) -> bool {
         self.group_record(group).is_some() && self.meta.current_and_pending_replicas(group.shard).contains(&replica)
     }

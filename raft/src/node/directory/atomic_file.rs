@@ -15,7 +15,7 @@ use crate::sys::disk::{Disk, is_out_of_descriptors};
 
 /// Bytes of a file with an empty body.
 const BYTES_MIN: usize = 18;
-/// Longer files were not written here.
+/// A longer file was not written by this module.
 const BYTES_MAX: u64 = 1 << 20;
 
 /// The name and format of a small file that is replaced atomically.
@@ -31,7 +31,7 @@ pub(crate) enum AtomicFileError {
     /// Nothing was changed.
     #[error("{path} cannot be read: {error}; check the disk, its mount and its permissions")]
     Io { path: PathBuf, error: io::Error },
-    /// An earlier build wrote it, and this one does not read that form. Nothing was changed.
+    /// An earlier build wrote the file, in a version that this build does not read. Nothing was changed.
     #[error(
         "{path} was written by an earlier build: it has version {found}, and this build reads \
          version {known}; nothing was changed; use the build that wrote it, or start on an empty \
@@ -40,10 +40,10 @@ pub(crate) enum AtomicFileError {
     OlderVersion {
         path: PathBuf,
         found: u16,
-        /// The version that is read here.
+        /// The version that this build reads.
         known: u16,
     },
-    /// A later build wrote it. Nothing was changed.
+    /// A later build wrote the file. Nothing was changed.
     #[error(
         "{path} was written by a later build: it has version {found}, and this build reads version \
          {known}; nothing was changed; upgrade to the build that wrote it"
@@ -51,28 +51,28 @@ pub(crate) enum AtomicFileError {
     NewerVersion {
         path: PathBuf,
         found: u16,
-        /// The version that is read here.
+        /// The version that this build reads.
         known: u16,
     },
-    /// A later release has used the directory. Nothing was changed.
+    /// A later release has used the data directory. Nothing was changed.
     #[error(
         "{path} says that this directory needs release {needed}, but this build is release \
          {build}; nothing was changed; upgrade to release {needed} or later"
     )]
     NewerRelease {
         path: PathBuf,
-        /// The first release that reads all that is there.
+        /// The first release that can read all of the data directory.
         needed: ReleaseVersion,
-        /// The one of this build.
+        /// The release of this build.
         build: ReleaseVersion,
     },
-    /// The bytes are not those that were written.
+    /// The file's bytes are not those that were written.
     #[error("{path} is damaged ({malformed}); {advice}")]
     Damaged { path: PathBuf, malformed: DecodeError, advice: &'static str },
 }
 
 impl AtomicFileFormat {
-    /// Reads the body; `None` if there is no such file.
+    /// Reads the body of this format's file in `directory`; `None` if the file does not exist.
     pub(crate) fn read(
         self,
         disk: &dyn Disk,
@@ -83,7 +83,7 @@ impl AtomicFileFormat {
         Ok(read.map(|(_version, body)| body))
     }
 
-    /// Reads the body of a file that may be of any version since `oldest`, and says of which.
+    /// Reads a file that may be of any version since `oldest`, and returns its version and its body.
     pub(crate) fn read_versioned(
         self,
         oldest: u16,
@@ -136,7 +136,7 @@ impl AtomicFileFormat {
         self.envelope().encode(|out| out.put_bytes32(body))
     }
 
-    /// Verifies the bytes, and returns the version and the body.
+    /// Verifies a file's bytes, and returns its version and its body.
     fn verify_and_unwrap(self, bytes: Bytes) -> Result<(u16, Bytes), DecodeError> {
         if bytes.len() < BYTES_MIN {
             return Err(DecodeError::Invalid(format!("{} bytes are too few", bytes.len())));

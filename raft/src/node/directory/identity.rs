@@ -39,7 +39,7 @@ use crate::transport::bootstrap::BootstrapClaim;
 use crate::transport::hello::MemberId;
 
 const IDENTITY_FILE: AtomicFileFormat = AtomicFileFormat { name: "identity", magic: *b"stdf-idn", version: 3 };
-/// The version of a directory that the first release can read.
+/// The version of the identity file in a data directory that the first release can read.
 const FIRST_VERSION: u16 = 2;
 const DAMAGE_ADVICE: &str =
     "do not repair it, and keep the directory: start a new node on another one, and replace this one";
@@ -72,7 +72,7 @@ struct IdentityFileContents {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BootstrapClaimOutcome {
-    /// It was taken, and is durable.
+    /// The claim was taken, and is durable.
     New,
     AlreadyHeld,
 }
@@ -91,7 +91,7 @@ pub(crate) enum BootstrapClaimError {
          again"
     )]
     DiskFull(io::Error),
-    /// The disk failed. Either may be on it, so the node must stop.
+    /// The disk failed. It may hold the old identity or the new one, so the node must stop.
     #[error("the identity could not be written: {0}; check the disk and start the node again")]
     Io(io::Error),
 }
@@ -130,7 +130,7 @@ impl DataDirIdentityFile {
         self.write_file(&self.contents)
     }
 
-    /// Records a start that grants leases of `lease`. Nothing may be written under its boot before.
+    /// Records a boot that grants leases of `lease`. Nothing may be written under that boot before it is recorded.
     pub(crate) fn record_boot(&mut self, lease: Duration, random: &mut impl Rng) -> io::Result<()> {
         let mut known = self.contents.clone();
         known.boots.add_boot(random.random());
@@ -138,7 +138,7 @@ impl DataDirIdentityFile {
         self.persist_and_replace(known)
     }
 
-    /// Returns the longest lease that this or an earlier start may have granted.
+    /// Returns the longest lease that this or an earlier start of the node may have granted.
     pub(crate) fn longest_lease(&self) -> Duration {
         self.contents.lease
     }
@@ -208,7 +208,7 @@ impl DataDirIdentityFile {
         self.contents.claim.as_ref()
     }
 
-    /// Returns the cluster and node id, if any.
+    /// Returns the ids of this node and its cluster, if the node is claimed.
     pub(crate) fn member(&self) -> Option<MemberId> {
         let claim = self.contents.claim.as_ref()?;
         Some(MemberId { cluster: claim.cluster, node: claim.node })

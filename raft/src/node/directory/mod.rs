@@ -45,7 +45,7 @@ pub mod stopped;
 
 /// Holds the files of a recovered cluster until they are in their places.
 const RECOVERED_DIRECTORY: &str = "recovered";
-/// It is saved only if it changed.
+/// How often the peer history is saved, if it has changed.
 const PEER_HISTORY_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -64,13 +64,13 @@ pub(crate) struct DataDirectory {
     node: AtomicU32,
     peer_history: Mutex<PersistedPeerBoots>,
     write_lock: Arc<tokio::sync::Mutex<()>>,
-    /// The last durable sequence of the log as this start found it.
+    /// The last durable sequence of the log, as the node found it at startup.
     recovered: WalSequence,
     wal: Wal,
     _lock: Box<dyn DiskFile>,
 }
 
-/// Opens the directory for this process alone. It waits for the disk, and reads the whole log.
+/// Opens the data directory for this process alone. The call waits for the disk, and reads the whole log.
 pub(crate) fn open_data_directory(
     config: &NodeConfig,
     seams: &NodeIo,
@@ -195,7 +195,7 @@ fn directory_io_error(path: &Path, what: &str, error: &io::Error) -> NodeStartEr
 }
 
 impl DataDirectory {
-    /// Returns the cluster and node id, if any.
+    /// Returns the ids of this node and its cluster, if the node is claimed.
     pub(crate) fn member(&self) -> Option<MemberId> {
         self.identity.lock().member()
     }
@@ -243,18 +243,18 @@ impl DataDirectory {
         self.run_disk_write(noting).await
     }
 
-    /// Whether an earlier release can still read it, and the operator wants to keep it so.
+    /// Whether an earlier release can still read the data directory, and the operator wants to keep it so.
     pub(crate) fn is_holding_upgrade(&self) -> bool {
         let identity = self.identity.lock();
         self.holds_upgrade && identity.member().is_some() && identity.required_release() < build_release()
     }
 
-    /// Returns the longest lease that a leader may hold from this or an earlier start.
+    /// Returns the longest lease that a leader may hold from this or an earlier start of the node.
     pub(crate) fn longest_lease(&self) -> Duration {
         self.identity.lock().longest_lease()
     }
 
-    /// Forgets earlier starts' leases once they have expired. A full disk only delays that.
+    /// Waits until the leases of the node's earlier boots have expired, and forgets them. A full disk only delays that.
     pub(crate) async fn wait_out_previous_boot_lease(self: &Arc<Self>) -> io::Result<()> {
         tokio::time::sleep(self.longest_lease()).await;
         let forgetting = self.run_disk_write(|directory| {
@@ -268,7 +268,7 @@ impl DataDirectory {
         &self.wal
     }
 
-    /// Returns whether any replica here has voted or holds any log.
+    /// Returns whether any replica on this node has voted or holds any log.
     pub(crate) fn has_raft_state(&self) -> bool {
         let wal = self.wal();
         wal.group_ids().into_iter().any(|group| {
@@ -302,13 +302,13 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// As the log's writer last saw it.
+    /// Returns the disk's free and total bytes, as the log's writer last saw them.
     pub(crate) fn disk_space(&self) -> DiskSpace {
         let counts = self.wal.stats();
         DiskSpace { free_bytes: counts.disk_free_bytes, total_bytes: counts.disk_total_bytes }
     }
 
-    /// Leaves out the parts about the disk and the replicas.
+    /// Builds this node's status message for a peer, without the parts about the disk and the replicas.
     pub(crate) fn build_status_exchange(&self) -> PeerStatusMessage {
         let identity = self.identity.lock();
         PeerStatusMessage {
@@ -320,7 +320,7 @@ impl DataDirectory {
         }
     }
 
-    /// Fails if the peer must not go on.
+    /// Checks a peer's status against its history, and records it. Fails if the peer must stop.
     pub(crate) fn verify_and_record_peer_status(
         &self,
         node: NodeId,
@@ -351,7 +351,7 @@ impl DataDirectory {
         }
     }
 
-    /// Saves it if it changed. A failed save is tried again.
+    /// Saves the peer history if it has changed. After a failure, the next call tries again.
     pub(crate) async fn save_peer_history(self: &Arc<Self>) -> io::Result<()> {
         self.run_disk_write(Self::write_peer_history_file).await
     }
@@ -365,7 +365,7 @@ impl DataDirectory {
         saved
     }
 
-    /// Reserves `bytes` for the next start, or as many as fit. Returns whether all do.
+    /// Reserves `bytes` of disk space for the node's next start, or as many as fit. Returns whether all fit.
     pub(crate) async fn reserve_disk_space(self: &Arc<Self>, bytes: u64) -> io::Result<bool> {
         self.run_disk_write(move |directory| reserve::grow_reserve(&*directory.disk, &directory.path, bytes)).await
     }

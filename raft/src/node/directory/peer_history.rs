@@ -50,12 +50,12 @@ pub(crate) struct PersistedPeerBoots {
 struct PeerRecord {
     directory: DirectoryId,
     start: BootId,
-    /// Never decreases.
+    /// The highest durable log sequence that the peer has reported. Never decreases.
     synced: WalSequence,
 }
 
 impl PersistedPeerBoots {
-    /// Reads what was saved in `directory`; nothing if nothing was.
+    /// Reads the peer history that was saved in `directory`. It is empty if none was saved.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
         let Some(body) = PEERS_FILE.read(disk, directory, DAMAGE_ADVICE)? else { return Ok(Self::default()) };
         let peers = decode_peers(body).map_err(|malformed| {
@@ -71,14 +71,14 @@ impl PersistedPeerBoots {
         remembered.check_handshake(member.node, presented)
     }
 
-    /// Call it once the handshake has passed the check.
+    /// Remembers a peer's directory, boot and log sequence. Call it once the handshake has passed `check_handshake`.
     pub(crate) fn record_handshake(&mut self, presented: &HandshakeInfo) {
         let Some(member) = presented.member else { return };
         let (directory, start) = (presented.directory, presented.current_boot());
         self.update_entry(member.node, PeerRecord { directory, start, synced: presented.synced });
     }
 
-    /// Fails if the peer must not go on.
+    /// Checks a peer's status against what is remembered of the peer, and records it. Fails if the peer must stop.
     pub(crate) fn verify_and_record_peer_status(
         &mut self,
         node: NodeId,
@@ -112,8 +112,8 @@ impl PersistedPeerBoots {
         self.changed |= self.peers.len() != before;
     }
 
-    /// Returns what must be saved, at least every second, if anything changed since the last call. Give it to
-    /// [`write_peers_file`]; if that fails other than for a full disk, the node must stop.
+    /// Returns the encoded peer history, if it changed since the last call. Give it to [`write_peers_file`] at least
+    /// every second; if that fails other than for a full disk, the node must stop.
     pub(crate) fn take_unsaved(&mut self) -> Option<Bytes> {
         std::mem::take(&mut self.changed).then(|| encode_peers(&self.peers))
     }
@@ -124,7 +124,7 @@ impl PersistedPeerBoots {
         self.peers.clear();
     }
 
-    /// Call it when saving failed.
+    /// Has the next `take_unsaved` return the peer history again. Call it when saving failed.
     pub(crate) fn mark_unsaved(&mut self) {
         self.changed = true;
     }

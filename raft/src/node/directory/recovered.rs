@@ -28,7 +28,7 @@ use crate::transport::bootstrap::BootstrapClaim;
 use crate::wal::{self, WalConfig, WalHome, WalOpenMode};
 
 pub const FORMER_DIRECTORY: &str = "before-recovery";
-/// The smallest that the settings allow. The node's own setting applies from its next segment.
+/// The smallest log segment that the settings allow. The node's own setting applies from its next segment.
 const FIRST_SEGMENT_BYTES: u64 = 16 << 20;
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub struct RecoveredDirectory {
 }
 
 impl RecoveredDirectory {
-    /// The caller holds the lock of `data`.
+    /// Creates an empty staging directory in `data`. The caller holds the lock of `data`.
     pub fn create(data: &Path) -> io::Result<Self> {
         let staging = data.join(RECOVERED_DIRECTORY).with_extension("tmp");
         if staging.exists() {
@@ -49,12 +49,12 @@ impl RecoveredDirectory {
         Ok(Self { data: data.to_owned(), snapshots: SledSnapshotStore::open(&staging.join("snapshots"))?, staging })
     }
 
-    /// `record` is of the new map.
+    /// Saves `state` as a shard's snapshot. `record` is the shard's record in the new cluster map.
     pub fn add_shard(&self, record: &ShardRecord, state: ShardStateMachine) -> io::Result<()> {
         Ok(ShardSnapshots::save_for_sole_member(&self.snapshots, (record.group, record.replicas[0]), state)?)
     }
 
-    /// Decides the recovery. Call [`move_recovered_files`] next.
+    /// Commits the recovery to the new cluster of `map`. Call [`move_recovered_files`] next.
     pub fn commit(self, map: &ClusterMap) -> io::Result<()> {
         let Self { data, staging, snapshots } = self;
         drop(snapshots);

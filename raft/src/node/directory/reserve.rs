@@ -13,12 +13,12 @@ use std::path::Path;
 use crate::sys::disk::{Disk, is_disk_full, is_disk_full_or_out_of_fds};
 
 const RESERVE_FILE: &str = "reserve";
-/// What stays reserved while the replicas are opened.
+/// The disk space that stays reserved for the next identity file while the replicas are opened.
 pub(super) const IDENTITY_BYTES: u64 = 256 << 10;
-/// The smallest part that is worth taking: a block.
+/// The smallest step by which the reserve is worth growing: a disk block.
 const STEP_BYTES_MIN: u64 = 4 << 10;
 
-/// Frees the space that an earlier start kept for this one.
+/// Frees the disk space that the node's previous start reserved for this start.
 pub(super) fn free_reserve(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     match disk.remove_file(&directory.join(RESERVE_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -23,7 +23,7 @@ pub struct OfflineDataDirectory {
     member: MemberId,
     log: ReadOnlyWal,
     snapshots: SledSnapshotStore,
-    /// Keeps the node from starting meanwhile. A copy may lack the file.
+    /// Keeps the node from starting while its directory is read. A copy of a directory may lack the lock file.
     _lock: Option<Box<dyn DiskFile>>,
 }
 
@@ -73,12 +73,12 @@ impl OfflineDataDirectory {
         &self.path
     }
 
-    /// Reads a replica, with uncommitted entries if `all`. `None`: no snapshot of it is readable.
+    /// Reads a replica, with uncommitted entries if `all`. `None`: no snapshot of the replica is readable.
     pub fn read_replica(&self, group: GroupId, all: bool) -> Result<Option<OfflineReplica>, NodeStartError> {
         OfflineReplica::read(&self.snapshots, &self.log, group, all).map_err(to_start_error)
     }
 
-    /// Returns how its log is damaged, if it is. Replicas are then read up to the damage.
+    /// Returns how the node's log is damaged, if it is. Replicas are then read up to the damage.
     pub fn log_damage(&self) -> Option<&str> {
         self.log.damage()
     }

@@ -43,7 +43,7 @@ pub mod transfer;
 #[cfg(test)]
 mod tests;
 
-/// How long a transfer that nobody waits for may take.
+/// How long a leadership transfer that nobody waits for may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a failed handover is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -61,7 +61,7 @@ pub(crate) struct LeaderBalancer {
 struct LeaderBalancerState {
     eligibility: BTreeMap<NodeId, LeaderEligibility>,
     transfers: RecentLeaderTransfers,
-    /// The terms in which groups are led here, and when that was first seen.
+    /// The term in which this node leads each group, and when that was first seen.
     leading_since: BTreeMap<GroupId, (LeaderTerm, Instant)>,
 }
 
@@ -85,7 +85,7 @@ impl LeaderBalancer {
         self.disk_full.notify_one();
     }
 
-    /// Records a peer's eligibility and the transfers that it knows of.
+    /// Records a peer's eligibility to lead, and the leadership transfers that it knows of.
     pub(crate) fn record_peer_status(&self, node: NodeId, standing: LeaderEligibility, moves: &[LeaderTransferRecord]) {
         let mut known = self.state.lock();
         known.eligibility.insert(node, standing);
@@ -114,7 +114,7 @@ impl LeaderBalancer {
         matches!(phase, Some(NodePhase::Draining | NodePhase::Leaving { .. }))
     }
 
-    /// Moves the shards led here to their preferred leaders, until the node stops.
+    /// Moves the shards that this node leads to their preferred leaders, until the node stops.
     pub(crate) async fn run_balancer(&self) {
         loop {
             drop(timeout(limits::LEADER_BALANCE_INTERVAL, self.disk_full.notified()).await);
@@ -132,7 +132,7 @@ impl LeaderBalancer {
         }
     }
 
-    /// Hands over all shards led here, until `deadline`. Returns whether none is left.
+    /// Hands over all shards that this node leads, until `deadline`. Returns whether none is left.
     pub(crate) async fn hand_over_all(&self, deadline: Instant) -> bool {
         loop {
             let mut given = BTreeMap::new();
@@ -157,7 +157,7 @@ impl LeaderBalancer {
         }
     }
 
-    /// Notes that the process of a peer seems to be gone.
+    /// Tells the local replicas of the shards that `node` leads that its process seems to be gone.
     pub(crate) fn notify_shards_of_lost_leader(&self, node: NodeId) {
         for shard in self.replicas.all() {
             if shard.leadership().leader.is_some_and(|leader| leader.node() == node) {
@@ -185,7 +185,7 @@ impl LeaderBalancer {
         }
     }
 
-    /// Transfers leadership of a shard that is led here, and has all nodes remember it.
+    /// Transfers leadership of a shard that this node leads, and has all nodes remember the transfer.
     async fn transfer_and_gossip(
         &self,
         shard: &Shard,
@@ -219,7 +219,7 @@ impl LeaderBalancer {
         vec![(GroupId::first_attempt(ShardId::META), nodes)]
     }
 
-    /// Returns the group of a shard, and its nodes, if there is such a shard.
+    /// Returns a shard's group, and its nodes in the order in which they should lead, if the shard exists.
     fn preferred_leaders_of(&self, shard: ShardId) -> Option<(GroupId, Vec<NodeId>)> {
         self.preferred_leaders().into_iter().find(|(group, _)| group.shard == shard)
     }
@@ -268,7 +268,7 @@ impl LeaderBalancer {
     }
 }
 
-/// Returns what the leader here knows of its shard, if the replica here leads.
+/// Returns what the local replica knows of its shard and followers, if it leads.
 fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<Leadership> {
     let followers = shard.followers().filter(|_| shard.is_leader())?;
     let able = followers.iter().filter(|it| it.is_voter && shard.is_follower_responsive(it));
@@ -290,12 +290,12 @@ async fn hand_over_shard(shard: &Shard, to: NodeId, deadline: Instant) {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TimedLeaderTransfer {
-    /// Its age is as of when it was recorded.
+    /// The transfer, with the age that it had when it was recorded.
     transfer: LeaderTransferRecord,
     at: Instant,
 }
 
-/// Oldest first.
+/// The leadership transfers that this node remembers, oldest first.
 #[derive(Clone, Debug, Default)]
 struct RecentLeaderTransfers {
     entries: VecDeque<TimedLeaderTransfer>,
@@ -354,7 +354,7 @@ impl RecentLeaderTransfers {
         self.trim(transfer.group);
     }
 
-    /// Drops the oldest beyond the limits.
+    /// Drops the oldest transfers beyond the limits for `group` and for all groups.
     fn trim(&mut self, group: GroupId) {
         let of_group = |it: &TimedLeaderTransfer| it.transfer.group == group;
         if limits::TRANSFERS_KEPT_PER_SHARD < self.entries.iter().filter(|it| of_group(it)).count() {

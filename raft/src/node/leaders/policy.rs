@@ -36,29 +36,29 @@ use crate::transport::exchange::LeaderEligibility;
 pub(super) struct LeaderBalancerInput {
     pub(super) me: NodeId,
     pub(super) eligibility: LeaderEligibility,
-    /// The other nodes that it is connected to.
+    /// The other nodes that this node is connected to.
     pub(super) nodes: BTreeMap<NodeId, LeaderBalancerNodeInput>,
-    /// The shards that it knows of, by id.
+    /// The shards that this node knows of, by id.
     pub(super) shards: Vec<LeaderBalancerShardInput>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaderBalancerNodeInput {
     pub(super) eligibility: LeaderEligibility,
-    /// How long it has been connected without a break.
+    /// How long the node has been connected without a break.
     pub(super) connected_for: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LeaderBalancerShardInput {
     pub(super) shard: ShardId,
-    /// The nodes of its replicas, the one that should lead first.
+    /// The nodes of the shard's replicas, in the order in which they should lead.
     pub(super) preferred: Vec<NodeId>,
-    /// Who leads it, as far as is known here.
+    /// Who leads the shard, as far as this node knows.
     pub(super) leader: Option<NodeId>,
-    /// What its leader knows of it, if that is this node.
+    /// What this node knows of the shard as its leader. `None`: this node does not lead it.
     pub(super) leader_view: Option<Leadership>,
-    /// Transfers of the last [`limits::TRANSFERS_WINDOW`].
+    /// How many leadership transfers the shard had in the last [`limits::TRANSFERS_WINDOW`].
     pub(super) transfers: usize,
     pub(super) is_operator_choice: bool,
 }
@@ -75,10 +75,10 @@ pub(super) struct Leadership {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum PeerPresence {
-    /// It has been connected long enough.
+    /// The peer has been connected long enough to be asked to lead.
     Stable,
     JustConnected,
-    /// It is not connected, is about to stop, or has a full disk.
+    /// The peer is not connected, is about to stop, or has a full disk.
     Unavailable,
 }
 

@@ -47,12 +47,12 @@ pub enum LeaderTransferError {
     /// Nobody led the shard before the deadline. Nothing was changed.
     #[error("shard {shard} had no leader to transfer from in {waited_ms} ms")]
     NoLeader { shard: ShardId, waited_ms: u64 },
-    /// The transfer started, but the node was not seen to lead.
+    /// The transfer started, but its target node was not seen to lead.
     #[error("the transfer of shard {shard} to {node} was not confirmed in time")]
     TimedOut {
         shard: ShardId,
         node: NodeId,
-        /// Who leads now, if that is known.
+        /// The shard's current leader, if known.
         leader: Option<NodeId>,
     },
 }
@@ -66,7 +66,7 @@ pub enum LeaderTransferRefusal {
         /// The voters.
         voters: Vec<NodeId>,
     },
-    /// The node has not responded to the leader recently.
+    /// The transfer's target node has not responded to the leader recently.
     #[error("the leader has not heard from the node recently")]
     Unreachable,
     #[error("the node is {}", describe_lag(*.entries))]
@@ -88,12 +88,12 @@ pub(crate) struct LeaderTransferRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderTransferResponse {
-    /// The node leads.
+    /// The transfer's target node leads.
     Done,
     /// This node is not the shard's confirmed leader.
     NotHere,
     Refused(LeaderTransferRefusal),
-    /// The transfer started, but the node was not seen to lead.
+    /// The transfer started, but its target node was not seen to lead.
     TimedOut(Option<NodeId>),
 }
 
@@ -194,7 +194,7 @@ impl LeaderBalancer {
         }
     }
 
-    /// Returns why a node cannot be asked to lead, as far as it can be seen from here.
+    /// Returns why `node` cannot be asked to lead, as far as this node can see.
     fn why_ineligible(&self, node: NodeId) -> Option<LeaderTransferRefusal> {
         if node == self.ctx.node_id() {
             return None;

@@ -42,14 +42,14 @@ const HOLDINGS_FILE: AtomicFileFormat = AtomicFileFormat { name: "holdings", mag
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogOwnerReplicaByGroup {
     owners: BTreeMap<GroupId, LogOwnerReplica>,
-    /// The groups of which a replica is being opened: what it reads must not be erased.
+    /// The groups of which a replica is being opened: what that replica reads must not be erased.
     opening: BTreeSet<GroupId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LogOwnerReplica {
     replica: ReplicaId,
-    /// Whether it left for good, and its log is erased or will be.
+    /// Whether the replica left for good, and its log is erased or will be.
     is_retired: bool,
 }
 
@@ -58,16 +58,16 @@ layout!(struct LogOwnerReplica { replica, is_retired });
 /// Whose log a replica finds when it is about to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LogOwnerRelativeAge {
-    /// Its own log, or none yet.
+    /// The replica's own log, or no log yet.
     Own,
     /// An earlier replica's log.
     Older,
-    /// A later replica's log, or it is retired itself.
+    /// A later replica's log, or the opening replica is itself retired.
     Newer,
 }
 
 impl LogOwnerReplicaByGroup {
-    /// Reads the file. Nothing is there in a new directory.
+    /// Reads the `holdings` file. A new data directory has none, and so no owners.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
         let Some(body) = HOLDINGS_FILE.read(disk, directory, LOST_DATA_ADVICE)? else {
             return Ok(Self::default());
@@ -96,7 +96,7 @@ impl LogOwnerReplicaByGroup {
 
 impl LocalReplicas {
     /// Ensures that the group's log and snapshots are `replica`'s or empty, and protects them until
-    /// [`Self::clear_opening_mark`]. `false`: they are a later replica's, so the map is stale.
+    /// [`Self::clear_opening_mark`]. `false`: they are a later replica's, so the cluster map is stale.
     pub(crate) async fn claim_log_unless_newer_owner(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
         let mut log_owners = self.log_owners.lock().await;
         match log_owners.ownership(group, replica) {
@@ -135,7 +135,7 @@ impl LocalReplicas {
         self.log_owners.lock().await.opening.remove(&group);
     }
 
-    /// Erases the data of groups without a replica here. The map must be known to be current.
+    /// Erases the data of groups without a replica on this node. The cluster map must be known to be current.
     pub(crate) async fn erase_unlisted_groups(&self) -> io::Result<()> {
         let mut log_owners = self.log_owners.lock().await;
         for (group, held) in log_owners.owners.clone() {
@@ -150,7 +150,7 @@ impl LocalReplicas {
         Ok(())
     }
 
-    /// Whether data is left of groups without a replica here.
+    /// Whether data is left of groups without a replica on this node.
     pub(crate) async fn has_leftover_data(&self) -> bool {
         let (held, table) = (self.log_owners.lock().await.owners.clone(), self.ctx.routing_table());
         for (group, held) in held {

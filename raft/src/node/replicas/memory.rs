@@ -19,7 +19,7 @@ use crate::transport::frame::PeerRequestKind;
 /// Tells a shard's leader by how many bytes the shard may grow at this node, or must shrink.
 pub(crate) const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
 
-/// The fraction, as a divisor, by which a node may exceed its limit while remote leaders evict.
+/// The fraction, as a divisor, by which a node may exceed its memory limit while remote leaders evict.
 const OVERSHOOT_DIVISOR: u64 = 8;
 /// The excess that is always allowed: the largest entry, or one of a copy.
 const OVERSHOOT_BYTES: u64 = 2 * limits::ENTRY_BYTES_MAX as u64;
@@ -43,8 +43,8 @@ impl LocalReplicas {
         }
     }
 
-    /// Keeps the budgets up with the writes, between two calls of [`LocalReplicas::request_evictions`]. It never
-    /// returns.
+    /// Recomputes the shards' memory budgets as writes come in, between two calls of
+    /// [`LocalReplicas::request_evictions`]. Never returns.
     pub(crate) async fn update_budgets_on_pressure(&self) {
         loop {
             self.capacity.wait_for_pressure().await;
@@ -64,7 +64,7 @@ impl LocalReplicas {
         }
     }
 
-    /// Returns the replicas of data shards, each with its budget if the node is half full.
+    /// Returns the replicas of data shards, each with its budget for growth if the node's memory is half full.
     fn recompute_memory_budgets(&self) -> Vec<(Shard, Option<ReplicaGrowthBudget>)> {
         let mut shards = self.all();
         shards.retain(|shard| shard.group().shard != ShardId::META);
@@ -92,7 +92,7 @@ impl LocalReplicas {
         }
     }
 
-    /// Takes a peer's limit on the growth of a shard that is led here.
+    /// Takes a peer's limit on the growth of a shard that this node leads.
     pub(crate) fn handle_memory_budget(&self, node: NodeId, group: GroupId, growth: i64) {
         if let Some(shard) = self.get_by_group(group) {
             shard.record_node_memory_budget(node, growth);

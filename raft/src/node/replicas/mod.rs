@@ -48,7 +48,7 @@ pub(crate) use log_owners::LogOwnerReplicaByGroup;
 /// Time until peers are asked again for a snapshot.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The first pause before opening is retried after a disk error.
+/// The first pause before opening a replica is retried after a disk error.
 const REOPEN_BACKOFF_MIN: Duration = Duration::from_millis(500);
 const REOPEN_BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// How long disk errors may last, other than a lack of space or descriptors, before the node ends.
@@ -60,7 +60,8 @@ const REPAIR_PATIENCE: Duration = Duration::from_secs(15 * 60);
 pub(crate) enum OpenReplicaError {
     #[error(transparent)]
     Storage(#[from] ShardRecoveryError),
-    /// The log here is of a later replica of this node than the map has: a newer map will say so.
+    /// The local log is of a later replica than the cluster map lists for this node: a newer map will list that
+    /// replica.
     #[error("the map is older than the log")]
     StaleMap,
     #[error(
@@ -96,9 +97,9 @@ impl ReplicaAssignment {
 
 pub(crate) struct LocalReplicas {
     ctx: Arc<NodeContext>,
-    /// Every request reads it, so without a lock.
+    /// The open replicas. Every request reads them, so they have no lock.
     shards: ArcSwap<BTreeMap<ShardId, Shard>>,
-    /// Why replicas that should be here are not open.
+    /// Why replicas that should be on this node are not open.
     absent: Mutex<BTreeMap<ShardId, String>>,
     /// Locked while any log is erased.
     log_owners: tokio::sync::Mutex<LogOwnerReplicaByGroup>,
@@ -148,7 +149,7 @@ impl LocalReplicas {
         taken
     }
 
-    /// Returns the shards whose replicas should be here and are not open.
+    /// Returns the shards whose replicas should be on this node and are not open.
     pub(crate) fn unopened_shards(&self) -> Vec<ShardId> {
         self.absent.lock().keys().copied().collect()
     }
@@ -157,7 +158,7 @@ impl LocalReplicas {
         self.absent.lock().get(&shard).cloned()
     }
 
-    /// Says why this node has no map to route by.
+    /// Says why this node has no cluster map to route by.
     pub(crate) fn no_map_refusal(&self) -> RequestRefusal {
         let shard = ShardId::META;
         if self.ctx.tasks.is_stopping() {
@@ -170,7 +171,7 @@ impl LocalReplicas {
         }
     }
 
-    /// Returns the shards that hold keys, as far as the map is known.
+    /// Returns the shards that hold keys, or a refusal if the cluster map is not known.
     pub(crate) fn all_data_shard_ids_in_cluster(&self) -> Result<Vec<ShardId>, RequestRefusal> {
         let table = self.ctx.routing_table();
         if !table.has_cluster_map() {
@@ -214,7 +215,7 @@ impl LocalReplicas {
         }
     }
 
-    /// Stops all replicas. The meta shard goes first, and with it the task that opens the others.
+    /// Stops all replicas. The meta shard goes first, and with it the task that opens the other replicas.
     pub(crate) async fn stop_all(&self) {
         while let Some(shard) = self.all().into_iter().next() {
             self.set_replica(shard.group().shard, None);
@@ -235,8 +236,8 @@ impl LocalReplicas {
         self.ctx.tasks.signal_fatal_node_error(format!("the replica of shard {shard} {what}"));
     }
 
-    /// Opens a replica, with a peer's snapshot if necessary. Disk errors are retried for a while. `None`: the map no
-    /// longer lists it here, or it cannot be opened and the node ends.
+    /// Opens a replica, with a peer's snapshot if necessary. Disk errors are retried for a while. `None`: the cluster
+    /// map no longer lists the replica, or it cannot be opened and the node ends.
     pub(crate) async fn open_or_repair(&self, assignment: &ReplicaAssignment) -> Option<Shard> {
         let ReplicaAssignment { group, me, .. } = *assignment;
         let (mut pause, mut give_up_at) = (REOPEN_BACKOFF_MIN, None);
@@ -277,8 +278,8 @@ impl LocalReplicas {
         }
     }
 
-    /// Stops a replica. It stays listed until it has stopped, so that a cancelled call cannot let a
-    /// second one open on the same log.
+    /// Stops a replica. It stays among the open replicas until it has stopped, so that a cancelled call cannot let a
+    /// second replica open on the same log.
     pub(crate) async fn close(&self, shard: &Shard) {
         shard.stop().await;
         self.set_replica(shard.group().shard, None);

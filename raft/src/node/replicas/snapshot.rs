@@ -2,23 +2,23 @@
 
 use steadfast_codec::types::ShardId;
 
-/// Why no snapshot is known to have been taken. The earlier ones stand as they were.
+/// Why a requested snapshot is not known to have been taken. Earlier snapshots stand as they were.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotRequestError {
     #[error("this node has no replica of shard {shard}")]
     NoReplica { shard: ShardId },
     #[error("shard {shard} has applied nothing yet")]
     NothingApplied { shard: ShardId },
-    /// Too many are queued; this one was not started.
+    /// Too many snapshots are queued; the requested one was not started.
     #[error("snapshots of shard {shard} are requested faster than they are taken")]
     Overloaded { shard: ShardId },
     /// A disk error, or the snapshot failed verification.
     #[error("the snapshot of shard {shard} failed: {why}")]
     Failed { shard: ShardId, why: String },
-    /// It was not begun by the deadline. It will be.
+    /// The snapshot was not begun by the deadline. It will be.
     #[error("the snapshot of shard {shard} is queued behind other shards; it will be taken")]
     StillQueued { shard: ShardId },
-    /// It was not done by the deadline. It goes on.
+    /// The snapshot was not done by the deadline. It goes on.
     #[error("the snapshot of shard {shard} is still running")]
     StillRunning { shard: ShardId },
 }

@@ -56,9 +56,10 @@ use crate::wal::GroupLogStatus;
 
 /// Retry interval of the preferred candidate: the next voter in order after the leader.
 const PREFERRED_RETRY_MS: Range<u64> = 20..45;
-/// Retry interval of the other voters, and their delay after the leader's lease. Simultaneous candidates split the
-/// vote, leaving no leader for another [`RaftTimers::reply_timeout`](crate::replica::RaftTimers::reply_timeout), so the
-/// preferred candidate gets time to win, if it can, before another starts.
+/// Retry interval of voters other than the preferred candidate, and their delay after the leader's lease. Simultaneous
+/// candidates split the vote, leaving no leader for another
+/// [`RaftTimers::reply_timeout`](crate::replica::RaftTimers::reply_timeout), so the preferred candidate gets time to
+/// win, if it can, before another starts.
 const OTHERS_RETRY_MS: Range<u64> = 75..150;
 
 /// Campaigns, while the leader seems to be gone, until the shard stops.
@@ -74,9 +75,9 @@ impl Shard {
         self.inner.lost_leader.notify_one();
     }
 
-    /// Returns this replica's vote from openraft's task, which does not reply while it is saving a vote. An
-    /// attempt based on the metrics or the log would queue there during the disk write, and then undo the
-    /// election that had just begun. `None`: the shard has stopped.
+    /// Returns this replica's vote from openraft's task, which does not reply while it is saving a vote. A campaign
+    /// based on the metrics or the log would queue in that task during the disk write, and then undo the election that
+    /// had just begun. `None`: the shard has stopped.
     async fn current_vote(&self) -> Option<Vote> {
         self.raft().with_raft_state(|state| types::from_raft_vote(state.vote_ref())).await.ok()
     }
@@ -122,15 +123,16 @@ impl Shard {
     }
 }
 
-/// Returns a voter's retry interval after losing this leader. The order of candidates starts at the leader, so
-/// its shards do not all go to the same node.
+/// Returns a voter's retry interval after losing `leader`. The order of candidates starts at the leader, so its shards
+/// do not all go to the same node.
 fn campaign_interval_ms(voters: &[NodeId], leader: NodeId, me: NodeId) -> Range<u64> {
     let others = || voters.iter().copied().filter(|voter| *voter != leader);
     let next = others().filter(|voter| leader < *voter).min().or_else(|| others().min());
     if next == Some(me) { PREFERRED_RETRY_MS } else { OTHERS_RETRY_MS }
 }
 
-/// False only for a mutant, and in the test that shows why the guard is needed.
+/// Whether a restarted replica stays out of elections until its earlier leases expire. False only for a mutant, and in
+/// the test that shows why that guard is needed.
 pub(crate) fn honours_earlier_leases() -> bool {
     #[cfg(test)]
     if !knob::is_guard_enabled() {
@@ -146,7 +148,7 @@ pub(crate) struct RestartElectionGuard {
 }
 
 impl RestartElectionGuard {
-    /// Returns the guard of a replica that is being opened on a log in this state.
+    /// Returns the guard of a replica that is being opened on a log whose status is `log`.
     pub(crate) fn new(log: &GroupLogStatus, lease: Duration) -> Self {
         let is_pristine = log.vote.is_none() && log.last.is_none() && log.purged.is_none();
         Self { until: (!is_pristine && honours_earlier_leases()).then(|| Instant::now() + lease) }
@@ -166,7 +168,7 @@ impl RestartElectionGuard {
 }
 
 impl Shard {
-    /// Rejects election requests while the guard is active.
+    /// Rejects election requests while the replica's restart guard is active.
     pub(crate) fn check_restart_guard(&self) -> Result<(), PeerRequestRefusal> {
         if self.inner.restart_guard.is_active() {
             let text = format!("{} has just started; it stays out of elections for one lease", self.replica_id());

@@ -37,7 +37,7 @@ use crate::replica::types::{self, OpenraftTypeConfig, RaftLogId};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LeadershipView {
     pub state: ServerState,
-    /// Who leads, as far as it knows.
+    /// Who leads, as far as the replica knows.
     pub leader: Option<ReplicaId>,
     pub term: LeaderTerm,
 }
@@ -84,7 +84,7 @@ impl Shard {
         Some(u64::try_from(confirmed.into_inner().elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Returns whether the replica here leads, as far as it knows.
+    /// Returns whether the local replica leads, as far as it knows.
     pub(crate) fn is_leader(&self) -> bool {
         self.inner.metrics.borrow_watched().state == ServerState::Leader
     }
@@ -115,7 +115,8 @@ impl Shard {
         self.wait_leadership_change_from(&self.leadership()).await;
     }
 
-    /// Waits until it differs from `before`: for callers that acted on that, which another thread may have changed.
+    /// Waits until the replica's view of leadership differs from `before`: for callers that acted on that view, which
+    /// another thread may have changed.
     pub(crate) async fn wait_leadership_change_from(&self, before: &LeadershipView) {
         let mut changes = self.inner.leadership_changes.subscribe();
         while *before == self.leadership() {
@@ -153,16 +154,16 @@ pub(crate) fn voter_sets_from_metrics(metrics: &RaftMetrics<OpenraftTypeConfig>)
 pub(crate) struct FollowerProgress {
     pub replica: ReplicaId,
     pub is_voter: bool,
-    /// The index of its last entry, by its last reply.
+    /// The index of the follower's last entry, by its last reply.
     pub matched_index: Option<u64>,
-    /// How many entries it lags, by its last reply.
+    /// How many entries the follower lags, by its last reply.
     pub lag_entries: u64,
-    /// Age of the newest leader message that it acknowledged. `None`: none yet.
+    /// Age of the newest leader message that the follower acknowledged. `None`: none yet.
     pub last_ack_age: Option<Duration>,
 }
 
 impl FollowerProgress {
-    /// Whether it is nearly caught up.
+    /// Whether the follower lags by few enough entries for a leadership transfer.
     pub(crate) fn is_caught_up(&self) -> bool {
         self.lag_entries <= limits::TRANSFER_LAG_ENTRIES_MAX
     }
@@ -170,29 +171,29 @@ impl FollowerProgress {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LocalLeaderTransferError {
-    /// The replica here does not lead. Nothing was done.
+    /// The local replica does not lead. Nothing was done.
     #[error("the replica here does not lead")]
     NotLeader,
-    /// The members are being changed. Nothing was done.
+    /// The shard's members are being changed. Nothing was done.
     #[error("the voters are being changed")]
     JointConsensus,
-    /// The node has no replica that votes. Nothing was done.
+    /// The target node has no replica that votes. Nothing was done.
     #[error("{} has no vote in it; {} have", .node, format_node_list(.voters))]
     NotVoter {
         node: NodeId,
-        /// Those who vote.
+        /// The nodes whose replicas vote.
         voters: Vec<NodeId>,
     },
-    /// The replica has not responded for a while. Nothing was done.
+    /// The target node's replica has not responded for a while. Nothing was done.
     #[error("{node} has not answered lately")]
     Unreachable { node: NodeId },
-    /// The replica lags too far behind. Nothing was done.
+    /// The target node's replica lags too far behind. Nothing was done.
     #[error("{node} is {}", describe_lag(*.entries))]
     Lagging { node: NodeId, entries: u64 },
     #[error("{node} was asked to lead and does not; {}", describe_leader(*.leader))]
     TimedOut {
         node: NodeId,
-        /// Who leads, as far as is known here.
+        /// Who leads, as far as the local replica knows.
         leader: Option<NodeId>,
     },
     #[error("the replica here has stopped")]
@@ -217,7 +218,7 @@ fn describe_leader(leader: Option<NodeId>) -> String {
 }
 
 impl Shard {
-    /// Transfers leadership to `node` if it is caught up. Does nothing if it already leads.
+    /// Transfers leadership to `node` if its replica is caught up. Does nothing if `node` already leads.
     ///
     /// Proposals pause until the transfer succeeds or fails.
     pub(crate) async fn transfer_leadership(
@@ -253,7 +254,7 @@ impl Shard {
         Err(LocalLeaderTransferError::TimedOut { node, leader: leader.map(ReplicaId::node) })
     }
 
-    /// Returns the other replicas, if this one leads.
+    /// Returns the progress of the shard's other replicas, if the local replica leads.
     pub(crate) fn followers(&self) -> Option<Vec<FollowerProgress>> {
         let metrics = self.inner.metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;

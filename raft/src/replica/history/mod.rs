@@ -88,7 +88,7 @@ impl ShardEventHistory {
         self.grown.notify_waiters();
     }
 
-    /// Drops everything, because a snapshot as of `applied` has replaced the state.
+    /// Drops all events, because a snapshot as of `applied` has replaced the shard's state.
     pub(crate) fn reset(&self, applied: Option<LogPosition>) {
         self.append_page(&WatchEventPage::empty(WatchEventCursor::after_applied(applied)));
     }
@@ -102,7 +102,8 @@ impl ShardEventHistory {
         self.ring.lock().end
     }
 
-    /// Returns the next events of keys with this prefix, in any database. If those at `from` are gone, the page starts later.
+    /// Returns the events from `from` on of keys with `prefix`, in any database. If the first are gone, the page starts
+    /// later.
     pub(crate) fn read_page(&self, from: WatchEventCursor, prefix: &[u8]) -> WatchEventPage {
         let ring = self.ring.lock();
         let start = from.max(ring.start);

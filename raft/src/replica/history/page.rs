@@ -11,7 +11,7 @@ use steadfast_codec::types::{Database, Key, KeyHeader, LogPosition, Revision};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout, limits};
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 
-/// Bytes of a record besides its operation and its key.
+/// Bytes of an encoded event besides its operation and its key.
 const RECORD_HEAD_BYTES: usize = 22;
 
 /// All effects, by their number on the wire.
@@ -29,9 +29,9 @@ pub(super) const EFFECTS: [KeyEffect; 8] = [
 /// A position in a shard's events, the same on every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchEventCursor {
-    /// The log entry.
+    /// The index of the log entry that made the event.
     pub index: u64,
-    /// How many of its events come before.
+    /// How many events of that log entry come before the cursor.
     pub offset: u32,
 }
 
@@ -41,7 +41,7 @@ impl WatchEventCursor {
         Self { index: index + 1, offset: 0 }
     }
 
-    /// Returns the cursor after all that a state has applied.
+    /// Returns the cursor after all events of the entries up to `applied`.
     pub(crate) fn after_applied(applied: Option<LogPosition>) -> Self {
         applied.map_or_else(Self::default, |applied| Self::after_entry(applied.index))
     }
@@ -72,7 +72,7 @@ impl WatchEventPage {
         self.records.is_empty()
     }
 
-    /// Whether it ended because of its size, so that more is likely to follow.
+    /// Whether the page ended because of its size, so that more events are likely to follow.
     pub(crate) fn is_full(&self) -> bool {
         limits::HISTORY_PAGE_BYTES <= self.records.len()
     }
@@ -125,7 +125,7 @@ pub(super) struct EncodedEventRef<'a> {
     operation: &'a [u8],
     db: Database,
     pub(super) key: &'a [u8],
-    /// The whole record.
+    /// All bytes of the encoded event.
     pub(super) bytes: &'a [u8],
 }
 

@@ -44,7 +44,7 @@ use steadfast_codec::types::{LogTime, NodeId};
 
 #[cfg(test)]
 mod model;
-/// Older samples are ignored.
+/// Samples of peers' clocks that are older than this are ignored.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Log time may run slower or faster than time itself by one part in this many.
@@ -52,14 +52,14 @@ const SLEW_DIVISOR: u32 = 20;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerClockSamples {
-    /// At most one per node that reported in the last [`SAMPLE_AGE_MAX`].
+    /// At most one sample per node that reported in the last [`SAMPLE_AGE_MAX`].
     by_peer: BTreeMap<NodeId, PeerClockSample>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct PeerClockSample {
     wall_ms: u64,
-    /// This node's boottime at receipt.
+    /// This node's boottime when it received the sample.
     at: Duration,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct LogTimestampClock {
     /// The highest log time seen, as time since the Unix epoch. Finer than [`LogTime`]: a clock
     /// that is read more than once in a millisecond must not lose the rest each time.
     last: Duration,
-    /// The boottime at which it was seen.
+    /// The boottime at which `last` was seen.
     seen: Duration,
     /// Whether this process computed or received a log time since its start.
     has_time: bool,
@@ -125,8 +125,8 @@ impl LogTimestampClock {
         Self { last: Duration::ZERO, seen: boottime, has_time: false }
     }
 
-    /// Notes the stamp of an entry that was just applied, or the time of a state that was loaded.
-    /// Its age is unknown.
+    /// Notes the stamp of an entry that was just applied, or the time of a state that was loaded. How long ago that
+    /// time was is unknown.
     pub(crate) fn observe_applied(&mut self, stamp: LogTime, boottime: Duration) {
         self.advance_to(stamp, boottime);
     }
@@ -138,7 +138,8 @@ impl LogTimestampClock {
         self.has_time = true;
     }
 
-    /// Returns the log time to propose or to show, for a leader: `median` within the two lines.
+    /// Returns the log time for a leader to propose or to show: `median`, kept between `min_next_timestamp` and
+    /// `max_next_timestamp`.
     ///
     /// `None`: the process has no log time yet, and no majority of clocks to take it from. It must
     /// not propose; within a second it hears from a majority, or soon stops leading.
@@ -155,7 +156,7 @@ impl LogTimestampClock {
         Some(to_log_time(self.last))
     }
 
-    /// Returns the log time to report to peers, if this process has one: `last + e`.
+    /// Returns the log time to report to peers, if this process has one: `last` plus the time elapsed since `seen`.
     ///
     /// A reported time counts as computed. Otherwise this process could stamp below what it has
     /// reported, and peers would push it forward again, past deadlines it had just set.
@@ -168,7 +169,7 @@ impl LogTimestampClock {
         Some(to_log_time(self.last))
     }
 
-    /// Adopts a log time if it is above the lower line; one below it is stale.
+    /// Adopts a log time if it is above `min_next_timestamp`; a lower one is stale.
     fn advance_to(&mut self, log_time: LogTime, boottime: Duration) {
         let lower = self.min_next_timestamp(boottime);
         let heard = Duration::from_millis(log_time.0);
@@ -182,7 +183,8 @@ impl LogTimestampClock {
         boottime.saturating_sub(self.seen)
     }
 
-    /// Without log time, `e` only says how long ago a stamp was replayed, so it does not count.
+    /// Returns `last` plus the elapsed time at the slowest allowed rate. In a process without log time, the elapsed
+    /// time only says how long ago a stamp was replayed, so it does not count.
     fn min_next_timestamp(&self, boottime: Duration) -> Duration {
         let elapsed = if self.has_time { self.elapsed(boottime) } else { Duration::ZERO };
         self.last.saturating_add(elapsed - elapsed / SLEW_DIVISOR)

@@ -29,10 +29,10 @@ struct ClockSimVoter {
     drift_ppm: i64,
     wall_offset_ms: i64,
     is_partitioned: bool,
-    /// How many of the log's stamps it has applied.
+    /// How many of the log's stamps the voter has applied.
     applied: usize,
     next_report_at: Duration,
-    /// The timeline that its log time belongs to. 0: it has none.
+    /// The timeline that the voter's log time belongs to. 0: the voter has no log time.
     timeline: usize,
 }
 
@@ -49,7 +49,7 @@ struct ClockSimStats {
     restarts: usize,
     timelines: usize,
     expired: usize,
-    /// The greatest distances beyond the exact bound.
+    /// The most by which a key expired earlier, or later, than the exact bound on its lifetime allows.
     early_ms: f64,
     late_ms: f64,
     /// The greatest distance between log time and true time.
@@ -243,7 +243,7 @@ impl ClockSimulation {
         }
     }
 
-    /// Checks all keys' lifetimes against the bound, allowing for oscillator drift.
+    /// Checks that each key lives between ttl / 1.05 and ttl / 0.95, allowing for oscillator drift.
     fn check_key_lifetimes(&mut self, stamp: LogTime) {
         let drift = 2e-6 * DRIFT_PPM_MAX as f64;
         let Self { keys, now, stats, .. } = self;

@@ -30,7 +30,7 @@ use crate::replica::write::pacer::ProposalPacer;
 /// How many times slower than a spare follower a required one may answer.
 const SLOWDOWN_MAX: u32 = 2;
 
-/// Cheap to clone; clones share state.
+/// Decides which entries and commits a busy leader may send later. Cheap to clone; clones share state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicationDeferral(Arc<Mutex<Option<RequiredFollowers>>>);
 
@@ -57,7 +57,7 @@ impl ReplicationDeferral {
         self.0.lock().as_ref()?.pacer.period_end_if_busy(limits::SPARE_FOLLOWER_PERIOD)
     }
 
-    /// Returns until when `follower` needs no further entries, if it is spare.
+    /// Returns until when `follower` needs no further entries, if the leader has a majority without it.
     pub(super) fn defer_entries_until(
         &self,
         follower: ReplicaId,

@@ -65,7 +65,7 @@ pub(crate) struct ReplicaNetwork {
     highest_commit_index_sent: Arc<AtomicU64>,
     /// The first entry that the log retains for followers, even if one needs earlier ones.
     retained_from: watch::LatestValueSender<u64>,
-    /// A node that waits to learn that this index is committed.
+    /// A node, and the index whose commit it waits to learn of.
     awaited_commit: watch::LatestValueSender<(NodeId, u64)>,
 }
 
@@ -76,8 +76,8 @@ pub(crate) type FollowerLostLogCallback = Arc<dyn Fn(NodeId) + Send + Sync>;
 pub struct ReplicaLink {
     network: ReplicaNetwork,
     to: ReplicaId,
-    /// The index after the last entry that the other replica acknowledged. openraft makes a new route for each term
-    /// in which it leads, and within a term no follower may truncate its log.
+    /// The index after the last entry that the other replica acknowledged. openraft makes a new link for each term in
+    /// which this replica leads, and within a term no follower may truncate its log.
     acked_end: Arc<AtomicU64>,
 }
 
@@ -194,8 +194,8 @@ impl fmt::Debug for ReplicaLink {
 impl ReplicaLink {
     /// Tracks what the other replica has acknowledged, and detects if it has lost any of it.
     ///
-    /// Peers learn its last log index once a second, so a log that lost only newer entries passes the handshake.
-    /// That is detected here: the replica must not vote, and stops.
+    /// Peers learn a node's last log index once a second, so a log that lost only newer entries passes the handshake.
+    /// This function detects such a loss: the replica must not vote, and stops.
     fn track_ack_and_detect_log_loss(&self, response: AppendResult<OpenraftTypeConfig>) -> AppendEntriesStreamResult {
         match &response {
             Ok(last) => {
@@ -340,9 +340,9 @@ pub(crate) struct FollowerAckTimes {
 /// The newest message that a replica has acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct FollowerAck {
-    /// The vote that it carried.
+    /// The vote that the message carried.
     vote: Vote,
-    /// A moment before it was sent.
+    /// A moment before the message was sent.
     sent: SequenceNumberedInstant,
     /// A moving average of the time until an acknowledgement.
     latency: Duration,

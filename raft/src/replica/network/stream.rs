@@ -70,7 +70,7 @@ pub(super) fn reply_timeout(request: &AppendEntriesRequest<OpenraftTypeConfig>, 
 
 pub(super) struct AppendPipeline<'s, S> {
     route: &'s ReplicaLink,
-    /// `None` once it has ended.
+    /// openraft's stream of requests. `None` once it has ended.
     input: Option<S>,
     option: RPCOption,
     /// A request that found the connection's queue full, and its retry timer: other streams on this node share that
@@ -81,12 +81,12 @@ pub(super) struct AppendPipeline<'s, S> {
     hold_timer: Pin<Box<Sleep>>,
     /// The commit index of the last request that was sent.
     sent_commit: Option<RaftLogId>,
-    /// Until when requests with entries repeat it.
+    /// Until when requests with entries repeat the commit index `sent_commit`.
     commit_deferred_until: Option<Instant>,
     /// Whether entries are left in the log until `deferral_timer` expires.
     is_deferring_entries: bool,
     deferral_timer: Pin<Box<Sleep>>,
-    /// Oldest first.
+    /// The requests that await their responses, oldest first.
     sent: VecDeque<(InflightAppend, PendingPeerResponse)>,
     sent_bytes: usize,
     /// The limit on bytes in flight.
@@ -98,11 +98,11 @@ pub(super) struct AppendPipeline<'s, S> {
 struct InflightAppend {
     body: Bytes,
     vote: Vote,
-    /// A moment before it is sent.
+    /// A moment before the request is sent.
     created_at: SequenceNumberedInstant,
     range: AppendRange,
     reply_timeout: Duration,
-    /// Bytes in flight when it was sent, including its own.
+    /// Bytes in flight when the request was sent, including its own.
     inflight_bytes: usize,
 }
 
@@ -136,7 +136,7 @@ where
         }
     }
 
-    /// The responses come in order. The first that is not a success is the last.
+    /// Returns the follower's responses, in order. The first that is not a success is the last.
     pub(super) fn into_response_stream(self) -> BoxStream<'s, AppendEntriesStreamResult> {
         let network = &self.route.network;
         let news = (network.retained_from.subscribe(), network.awaited_commit.subscribe());
@@ -191,7 +191,7 @@ where
         }
     }
 
-    /// Sends what the input has and the limits allow.
+    /// Sends openraft's next requests, as far as the limits on requests and bytes in flight allow.
     fn fill_window(&mut self, cx: &mut Context<'_>) -> Result<(), RPCError<OpenraftTypeConfig>> {
         while self.sent.len() < APPENDS_INFLIGHT_MAX && self.sent_bytes < self.window_bytes {
             let Poll::Ready(Some(request)) = self.poll_next_request(cx) else { break };
@@ -247,7 +247,7 @@ where
         Poll::Ready(Some(self.encode(request)))
     }
 
-    /// Defers the commit index of a request and the entries after it, as far as they can be.
+    /// Defers the commit index of `request`, and the entries after that request, as far as a busy leader may.
     fn defer_if_busy(&mut self, request: &mut AppendEntriesRequest<OpenraftTypeConfig>) {
         // A follower that is catching up gets all at once.
         let Some(last) = request.entries.last().map(|it| it.log_id).filter(|it| request.leader_commit <= Some(*it))

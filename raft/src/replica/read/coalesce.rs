@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub(crate) struct CoalescingQueue<T> {
     state: Mutex<QueueState<T>>,
-    /// Tells the responder of a new round.
+    /// Tells the task that answers the requests of a new round.
     wake: Arc<Notify>,
 }
 
@@ -32,19 +32,19 @@ struct Round<T> {
     answered: Notify,
 }
 
-/// Requests that share one response. If it is dropped without one, they fail.
+/// Requests that share one response. If this batch is dropped without a response, they fail.
 #[derive(Debug)]
 pub(crate) struct CoalescedRequests<T>(Arc<Round<T>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CoalescingError {
     Overloaded,
-    /// The responder is gone.
+    /// The task that answers the requests is gone.
     Closed,
 }
 
 impl<T: Clone> CoalescingQueue<T> {
-    /// Returns an empty queue. A responder that serves several shares `wake` between them.
+    /// Returns an empty queue. A task that answers several queues shares `wake` between them.
     pub(crate) fn new(wake: Arc<Notify>) -> Self {
         Self { state: Mutex::new(QueueState { next: None, is_closed: false }), wake }
     }
@@ -91,7 +91,7 @@ impl<T: Clone> CoalescingQueue<T> {
         self.state.lock().next.take().filter(|batch| 0 < batch.count())
     }
 
-    /// Wakes the responder again, if requests wait that it has passed over.
+    /// Wakes the answering task again, if requests wait that it has passed over.
     pub(crate) fn wake_if_waiting(&self) {
         if self.state.lock().next.is_some() {
             self.wake.notify_one();
@@ -105,7 +105,7 @@ impl<T: Clone> CoalescingQueue<T> {
 }
 
 impl<T> CoalescedRequests<T> {
-    /// Returns how many still wait.
+    /// Returns how many of the requests still wait.
     pub(crate) fn count(&self) -> usize {
         Arc::strong_count(&self.0) - 1
     }

@@ -39,19 +39,19 @@ use crate::replica::{Shard, types};
 /// A leader's request that its voters confirm its vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QuorumCheck {
-    /// The vote that it leads with.
+    /// The vote that the leader leads with.
     pub vote: Vote,
-    /// Who must confirm it: a majority of each set.
+    /// Who must confirm the vote: a majority of each set.
     voters: SmallVec<[ReplicaIds; 2]>,
     /// The voters that have confirmed.
     confirmed_by: ReplicaIds,
 }
 
-/// Every round of reads makes several of these.
+/// A short list of replicas, kept inline because every round of reads makes several.
 type ReplicaIds = SmallVec<[ReplicaId; 3]>;
 
 impl Shard {
-    /// Returns the check to send to the peers. `None`: this replica cannot be confirmed this way.
+    /// Returns the quorum check to send to the peers. `None`: no such check can confirm this replica as leader now.
     pub(crate) fn new_quorum_check_if_leader(&self) -> Option<QuorumCheck> {
         if self.halt_reason().is_some() {
             return None;
@@ -69,7 +69,7 @@ impl Shard {
         Some(QuorumCheck { vote: stored, voters, confirmed_by: smallvec![self.replica_id()] })
     }
 
-    /// Returns whether this replica is its own majority, and so needs no round.
+    /// Returns whether this replica is its own majority, and so needs no round of confirmation.
     pub(crate) fn is_sole_voter(&self) -> bool {
         let metrics = self.inner.server_metrics.borrow_watched();
         let sets = metrics.membership_config.membership().get_joint_config();
@@ -90,7 +90,7 @@ impl Shard {
         quorum_check.is_confirmed()
     }
 
-    /// Returns whether the replica `to` is this one and has voted for nobody above `vote`.
+    /// Returns whether `to` is the local replica, and has voted for nobody above `vote`.
     pub(crate) fn has_seen_no_higher_vote(&self, to: ReplicaId, vote: Vote) -> bool {
         let stored = self.log().state().vote;
         to == self.replica_id() && self.halt_reason().is_none() && stored.is_some_and(|stored| stored <= vote)
@@ -105,7 +105,7 @@ impl QuorumCheck {
         others
     }
 
-    /// Returns whether this node's confirmation would complete the quorum.
+    /// Returns whether a confirmation by `node` would complete the quorum.
     pub(crate) fn would_reach_quorum_with(&self, node: NodeId) -> bool {
         let counts = |voter: &&ReplicaId| voter.node() == node || self.confirmed_by.contains(voter);
         self.voters.iter().all(|set| set.len() / 2 < set.iter().filter(counts).count())
@@ -115,7 +115,7 @@ impl QuorumCheck {
         self.confirmed_by.push(voter);
     }
 
-    /// Returns whether a majority of each set of voters has confirmed it.
+    /// Returns whether a majority of each set of voters has confirmed the leader's vote.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.voters.iter().all(|set| set.len() / 2 < set.iter().filter(|it| self.confirmed_by.contains(it)).count())
     }

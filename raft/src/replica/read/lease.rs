@@ -39,8 +39,8 @@ use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::sys::clock::Clock;
 
-/// Two clocks read in sequence give an inexact difference. A suspension this short is well within the
-/// remaining third of the lease.
+/// Two clocks read in sequence give an inexact difference. A suspension this short is well within the third of a lease
+/// that the leader leaves unused.
 const SUSPEND_TOLERANCE: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub struct SuspendDetector {
 struct SuspendMeasurement {
     /// Boottime less monotonic time: the time spent suspended.
     suspended: Duration,
-    /// When that was measured.
+    /// When `suspended` was measured.
     at: Instant,
 }
 
@@ -116,7 +116,7 @@ impl LeaderLeaseChecker {
         matches!(ready, Ok(Ok(_)))
     }
 
-    /// Returns the maximum age of the message that a majority acknowledged. `None`: a voter has not
+    /// Returns how old a message that a majority acknowledged may be for the lease to hold. `None`: a voter has not
     /// announced its lease duration.
     fn max_ack_age_for_valid_lease(&self, awake_since: Instant) -> Option<Duration> {
         let voters = self.shard.voter_sets().concat();

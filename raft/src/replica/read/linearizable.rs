@@ -18,7 +18,7 @@ use super::coalesce::{CoalescedRequests, CoalescingError, CoalescingQueue};
 use crate::mutant::Mutant;
 use crate::replica::Shard;
 
-/// Why a read was not confirmed. It may be tried again, here or elsewhere.
+/// Why a read was not confirmed. The read may be tried again, at this replica or another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadConfirmError {
     /// This replica does not lead, or no majority confirmed it in time.
@@ -27,19 +27,19 @@ pub(crate) enum ReadConfirmError {
     Halted,
 }
 
-/// The leader's time at the confirmation, if the round has read it: it is no older than any of its reads.
+/// The leader's time at a confirmation, if the round took it. That time is no older than any read of the round.
 pub(crate) type ReadConfirmResult = Result<Option<LogTime>, ReadConfirmError>;
 
 #[derive(Debug)]
 pub struct PendingReadQueue {
     queue: CoalescingQueue<ReadConfirmResult>,
-    /// Whether a round is running. Only one runs at a time, so reads that arrive meanwhile share
-    /// the next.
+    /// Whether a round of confirmation is running. Only one runs at a time, so reads that arrive meanwhile share the
+    /// next.
     in_round: AtomicBool,
 }
 
 impl PendingReadQueue {
-    /// Returns an empty queue. `wake` is notified when there is something to confirm.
+    /// Returns an empty queue. `wake` is notified when a read waits to be confirmed.
     pub(crate) fn new(wake: Arc<Notify>) -> Self {
         Self { queue: CoalescingQueue::new(wake), in_round: AtomicBool::new(false) }
     }
@@ -58,7 +58,7 @@ impl From<CoalescingError> for ReadConfirmError {
     }
 }
 
-/// A shard's reads for one round; later reads wait for the next.
+/// A shard's reads for one round of confirmation; later reads wait for the next.
 #[derive(Debug)]
 pub(crate) struct ReadBatch {
     shard: Shard,
@@ -85,7 +85,7 @@ impl Shard {
         self.read_applied_state().position.is_some_and(|position| index <= position.index)
     }
 
-    /// Takes the reads that wait, unless others are in a round.
+    /// Takes the reads that wait, unless a round of confirmation for other reads is running.
     pub(crate) fn take_pending_reads(&self) -> Option<ReadBatch> {
         let reads = &self.inner.reads;
         if reads.in_round.load(Ordering::Relaxed) {
@@ -134,7 +134,7 @@ impl ReadBatch {
         self.waiting.as_ref().map_or(0, CoalescedRequests::count)
     }
 
-    /// Reports that a majority has confirmed this replica.
+    /// Tells the batch's reads that a majority has confirmed this replica as leader.
     pub(crate) fn complete_confirmed(mut self) {
         self.respond(Ok(()));
         if Mutant::ReadJoinsRound.is_enabled()

@@ -18,7 +18,7 @@ use crate::sys::runtime;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PagedQuery {
     Call(RedisCall),
-    /// The keys that have one of these disjoint prefixes, and match the pattern.
+    /// The keys that have one of the disjoint `prefixes`, and match `pattern`.
     Keys {
         db: Database,
         prefixes: Vec<Bytes>,
@@ -86,8 +86,8 @@ impl ReadQuery for PagedRead {
     }
 }
 
-/// Copies the names: a view would keep the values alive too. The error is the deadline of a key that is present but
-/// expired by `now`.
+/// Lists the matching keys as copies: a view of the state would keep the values alive too. The error is the deadline of
+/// a key that is present but expired by `now`.
 fn list_keys(
     state: &ShardStateMachine,
     db: Database,

@@ -67,9 +67,9 @@ pub(crate) const READ_INDEX: RaftCall<(), ReadIndexResponse> = raft_call(PeerReq
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndexResponse {
-    /// The last entry that the replica must have applied.
+    /// The last entry that the reading replica must have applied.
     index: u64,
-    /// The count of mutations there.
+    /// The shard's revision at `index`.
     applied: Revision,
     /// The leader's time.
     stamp: LogTime,
@@ -96,7 +96,7 @@ pub(crate) async fn run_read_index_loop(shard: Shard) {
 }
 
 impl Shard {
-    /// Looks a key up, linearizably, at this replica, which need not lead.
+    /// Looks `query` up, linearizably, at this replica, which need not lead.
     pub(crate) async fn read_by_index<Q: ReadQuery>(
         &self,
         query: &Q,
@@ -131,8 +131,9 @@ impl Shard {
         Some(self.inner.indexes.request().await.ok()??.index)
     }
 
-    /// Returns an index by which every write that was acknowledged or read before the call is applied. The read index is
-    /// not one: a commit across shards takes effect when it is decided, and its part here may only be prepared.
+    /// Returns an index by which every write that was acknowledged or read before the call is applied. The read index
+    /// is not enough: a commit across shards takes effect when it is decided, and its part in this shard may only be
+    /// prepared.
     pub(crate) async fn settled_read_index(&self, deadline: Instant) -> Option<u64> {
         let index = self.inner.indexes.request().await.ok()??;
         self.wait_for_read_index(&index, deadline).await.ok()?;
@@ -154,7 +155,7 @@ impl Shard {
         }
     }
 
-    /// Asks the leader, giving up if the leader changes first.
+    /// Asks the leader for a read index, giving up if the leader changes first.
     pub(crate) async fn fetch_read_index(&self) -> Option<ReadIndexResponse> {
         let leader = self.leadership().leader?;
         let asked = async {

@@ -45,7 +45,7 @@ pub struct ShardScanPage {
     pub covered_up_to: Option<Bytes>,
     /// The shard's count of mutations as of the scan.
     pub applied: Revision,
-    /// The time from which its keys' TTLs count. Before release 0.4 it may be earlier.
+    /// The time from which the TTLs of the page's keys count. Before release 0.4, an earlier time may be reported.
     pub log_time: LogTime,
     /// The version of the slot map that the shard knows.
     pub epoch: SlotMapEpoch,
@@ -67,15 +67,15 @@ pub struct ListedKey {
 pub struct CollectionItemPage {
     /// The items: fields alternate with values, and members with scores.
     pub elements: Vec<Bytes>,
-    /// When each field expires, if some of the hash do. 0 is never.
+    /// When each field expires, if any field of the hash has a deadline. 0 is never.
     pub field_deadlines: Option<Vec<u64>>,
     /// The index of the next item. `None`: there are no more.
     pub next: Option<u64>,
 }
 
 impl CollectionItemPage {
-    /// Returns the items from index `start` on, without fields that have expired by `now`. So it
-    /// may be empty without being the last.
+    /// Returns the items from index `start` on, without fields that have expired by `now`. So a page may be empty
+    /// without being the last.
     pub fn from_collection(collection: &Collection, start: u64, now: LogTime) -> Self {
         let len = collection.len();
         let start = usize::try_from(start).unwrap_or(usize::MAX).min(len);

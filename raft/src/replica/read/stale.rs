@@ -37,14 +37,15 @@ use crate::sys::runtime::watch;
 
 /// Minimum interval between refreshes.
 const REFRESH_INTERVAL_ACTIVE: Duration = Duration::from_millis(50);
-/// The same when idle: a tenth of the cost of heartbeats.
+/// Minimum interval between the refreshes of a replica without stale reads: a tenth of the cost of heartbeats.
 const REFRESH_INTERVAL_IDLE: Duration = Duration::from_secs(1);
-/// How long the active rate lasts after the last stale read.
+/// How long a replica keeps refreshing at the active rate after its last stale read.
 const ACTIVE_PERIOD: Duration = Duration::from_secs(3);
-/// Several idle intervals, so that neither a lost refresh nor a burst of writes makes a replica lag. A time, because a
-/// count of entries says little: one holds between a few bytes and a megabyte.
+/// The most staleness of a replica that counts as caught up. It spans several idle intervals, so that neither a lost
+/// refresh nor a burst of writes makes a replica lag. It is a time, because a count of entries says little: an entry
+/// holds between a few bytes and a megabyte.
 const CAUGHT_UP_STALENESS_MAX: Duration = Duration::from_secs(5);
-/// A few refreshes at the active rate.
+/// The most staleness of a follower that counts as in step with its leader: a few refreshes at the active rate.
 const IN_STEP_STALENESS_MAX: Duration = Duration::from_millis(200);
 
 /// A replica's known bound on its own staleness.
@@ -68,7 +69,7 @@ struct StalenessState {
 }
 
 impl StalenessTracker {
-    /// Creates the state of a new replica, whose age is unknown.
+    /// Creates the tracker of a new replica, whose staleness is unknown.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
@@ -126,8 +127,8 @@ impl Shard {
         Ok(ShardResponse::new(header, FreshnessGuarantee::Stale { staleness }, body))
     }
 
-    /// Runs `look` on the local state if it is no staler than `max`, and returns the result and the maximum
-    /// age. Tries one refresh if needed.
+    /// Runs `look` on the local state if that state is no staler than `max`, and returns the result and a bound on its
+    /// staleness. Tries one refresh if needed.
     pub(crate) async fn read_within_staleness<T, F: Future<Output = Result<T, ShardReadError>>>(
         &self,
         look: impl Fn() -> F,
@@ -150,8 +151,8 @@ impl Shard {
         self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
     }
 
-    /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. It is refreshed more often for a while,
-    /// so that the next call can tell.
+    /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. A follower is then refreshed more often
+    /// for a while, so that the next call can tell.
     pub(crate) fn is_leader_or_barely_stale(&self) -> bool {
         if self.is_leader() {
             return true;
@@ -194,7 +195,7 @@ impl Shard {
         Ok(max.is_none_or(|max| age <= max).then_some((found, age)))
     }
 
-    /// Requests a read index once, and waits until it is applied here.
+    /// Requests a read index once, and waits until this replica has applied the log up to that index.
     async fn refresh_staleness(&self) {
         let freshness = &self.inner.freshness;
         let asked_at = freshness.clock.boottime();

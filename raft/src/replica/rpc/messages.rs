@@ -55,7 +55,7 @@ pub(crate) struct RaftRequest<Message> {
 #[derive(Debug)]
 pub(crate) struct RaftResponse<Answer>(pub(crate) Answer);
 
-/// A follower's answer to an append. It names no position, because the leader knows those of its request.
+/// A follower's answer to an append. It names no position, because the leader knows which entries it sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AppendResponse {
     Success,
@@ -77,9 +77,9 @@ impl From<AppendResult<OpenraftTypeConfig>> for AppendResponse {
 /// The part of the log that an append covers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AppendRange {
-    /// The entry before its first.
+    /// The entry before the append's first.
     pub previous: Option<RaftLogId>,
-    /// Its last entry, or `previous` if it has none.
+    /// The append's last entry, or `previous` if it has none.
     pub last: Option<RaftLogId>,
 }
 
@@ -107,7 +107,7 @@ impl AppendRange {
 pub struct SnapshotBeginRequest {
     /// Identifies the transfer within its sender and group.
     pub transfer: u64,
-    /// The vote of the leader that sends it.
+    /// The vote of the leader that sends the snapshot.
     pub vote: RaftVote,
     pub manifest: SnapshotManifest,
 }
@@ -115,12 +115,12 @@ pub struct SnapshotBeginRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotChunkPush {
     pub transfer: u64,
-    /// Its number, counting from 0. Chunks are sent, and so arrive, in order.
+    /// The chunk's number, counting from 0. Chunks are sent, and so arrive, in order.
     pub number: u64,
     pub bytes: Bytes,
 }
 
-/// The last message of a snapshot transfer: publish and install it. The reply is a [`SnapshotResponse`].
+/// The last message of a transfer, which has the snapshot published and installed. The reply is a [`SnapshotResponse`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotFinishRequest {
     pub transfer: u64,

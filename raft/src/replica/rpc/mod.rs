@@ -145,7 +145,7 @@ impl CustomFieldCodec<RaftMembership> for RaftWireFormat {
     }
 }
 
-/// The form in snapshots' manifests.
+/// The encoding of a membership in a snapshot's manifest.
 impl CustomFieldCodec<RaftStoredMembership> for RaftWireFormat {
     fn put(&self, stored: &RaftStoredMembership, out: &mut impl ByteSink) {
         OptionalValueCodec(Self).put(stored.log_id(), out);

@@ -68,12 +68,12 @@ pub(crate) struct SnapshotRequestWaiter {
 #[derive(Debug)]
 pub(crate) struct SnapshotRequestHandle {
     begun: oneshot::Receiver<()>,
-    /// The result; closed if the replica stopped.
+    /// Receives the snapshot's position, or the error. Closed if the replica stopped.
     pub saved: oneshot::Receiver<Result<LogPosition, SnapshotError>>,
 }
 
 impl SnapshotRequestHandle {
-    /// Whether it has started; until then it is queued.
+    /// Whether work on the requested snapshot has begun; until then the request is queued.
     pub(crate) fn has_begun(&mut self) -> bool {
         self.begun.try_recv().is_ok()
     }
@@ -130,7 +130,7 @@ pub(crate) async fn run_compaction(
     }
 }
 
-/// Drops the streams of followers that pin the log when it runs low on space, until it closes.
+/// Drops the streams of followers that pin the log whenever it runs low on space. Runs until the log is closed.
 pub(crate) async fn cut_off_laggards_if_log_full(
     shard: Shard,
     mut pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
@@ -145,7 +145,7 @@ pub(crate) async fn cut_off_laggards_if_log_full(
     }
 }
 
-/// Waits for the permit of `group`, with priority as soon as it is under log pressure. `None`: the log is closed.
+/// Waits for a snapshot permit, with priority as soon as `group` is under log pressure. `None`: the log is closed.
 pub(crate) async fn acquire_snapshot_permit(
     queue: &SnapshotQueue,
     pressure: &mut watch::LatestValueReceiver<GroupsDueForSnapshot>,
@@ -198,8 +198,8 @@ impl Shard {
         self.raft().trigger().purge_log(floor.index).await.is_ok()
     }
 
-    /// Ensures that a snapshot covers the applied state, then releases the permit: openraft may need its own to adopt
-    /// it.
+    /// Ensures that a snapshot covers the applied state, then releases the permit: openraft may need a permit of its
+    /// own to adopt the snapshot.
     async fn save_snapshot(&self, _permit: SnapshotPermit) -> Result<LogPosition, SnapshotError> {
         let content = self.read_applied_state().clone();
         match self.snapshots().newest_position().await? {
@@ -243,7 +243,7 @@ pub(crate) struct SnapshotQueue {
     request_gate: Arc<Mutex<()>>,
 }
 
-/// It is released when dropped.
+/// A turn to load or write a snapshot, which is released when dropped.
 #[derive(Debug)]
 pub(crate) struct SnapshotPermit {
     _held: OwnedSemaphorePermit,

@@ -30,7 +30,7 @@ pub(crate) const FETCH_CHUNK: RaftCall<FetchChunkRequest, RawBody> =
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FetchManifestRequest {
-    /// The minimum position that it must cover.
+    /// The minimum position that the snapshot must cover.
     pub at_least: Option<LogPosition>,
 }
 

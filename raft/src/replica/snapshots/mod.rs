@@ -64,17 +64,17 @@ pub(crate) struct ShardSnapshots {
     group: GroupId,
     store: Arc<dyn SnapshotStore>,
     log: GroupLog,
-    /// The manifest that was last written or read: most often the newest.
+    /// The manifest that was last written or read: most often that of the newest snapshot.
     cached_manifest: Arc<Mutex<Option<SnapshotManifest>>>,
     /// A snapshot that openraft is about to adopt.
     ready: Arc<Mutex<Option<LogPosition>>>,
-    /// The published snapshots verified since this start.
+    /// The published snapshots that were verified since the replica started.
     verified: Arc<Mutex<BTreeSet<LogPosition>>>,
-    /// The state before the last entry, where a mutant asks for it.
+    /// The state before the last entry, kept only for the mutant whose snapshots lack that entry.
     mutant_previous_state: Arc<Mutex<Option<ShardStateMachine>>>,
     /// Held while saving or removing snapshots, so that neither acts on an outdated view.
     write_lock: Arc<tokio::sync::Mutex<()>>,
-    /// When the last save failed, if it failed for lack of disk space.
+    /// When the last save of a snapshot failed, if it failed for lack of disk space.
     lacked_space_at: Arc<Mutex<Option<Instant>>>,
     pub(crate) metrics: Arc<SnapshotMetrics>,
 }
@@ -84,9 +84,9 @@ pub(crate) struct SnapshotMetrics {
     pub(crate) taken: Counter,
     pub(crate) failed: Counter,
     pub(crate) installed: Counter,
-    /// How long writing one took.
+    /// How long each snapshot took to write.
     pub(crate) seconds: Histogram,
-    /// The size of the last one verified.
+    /// The size of the snapshot that was verified last.
     pub(crate) bytes: Gauge,
 }
 
@@ -132,7 +132,7 @@ impl ShardSnapshots {
         saved
     }
 
-    /// Whether the last save failed for lack of disk space, at most `age_max` ago.
+    /// Whether the last save of a snapshot failed for lack of disk space, at most `age_max` ago.
     pub(crate) fn lacked_space_within(&self, age_max: Duration) -> bool {
         self.lacked_space_at.lock().is_some_and(|at| at.elapsed() < age_max)
     }
@@ -190,8 +190,7 @@ impl ShardSnapshots {
         Ok(())
     }
 
-    /// Drops the fallback after verifying the newest snapshot, so that the log below the newest can be
-    /// purged.
+    /// Verifies the newest snapshot and deletes the older ones, so that the log below the newest can be purged.
     pub(crate) async fn verify_newest_and_delete_older(&self, newest: LogPosition) -> Result<(), SnapshotError> {
         let _turn = self.write_lock.lock().await;
         let is_alone = self.list().await?.iter().all(|&at| newest <= at);
@@ -226,7 +225,7 @@ impl ShardSnapshots {
         Ok(damaged)
     }
 
-    /// For a replica that has stopped. It then opens from its log, or from a peer's snapshot.
+    /// Removes all snapshots of a stopped replica, which then opens from its log, or from a peer's snapshot.
     pub(crate) async fn remove_all(&self) -> io::Result<()> {
         let _turn = self.write_lock.lock().await;
         for position in self.list().await? {
@@ -341,7 +340,7 @@ impl ShardSnapshots {
         drop(self.run_blocking(dropped).await);
     }
 
-    /// Publishes what came from a peer, and opens it.
+    /// Publishes a snapshot that came from a peer, and opens it.
     pub(crate) async fn finish_receive(
         &self,
         writer: Box<dyn SnapshotWriter>,
@@ -354,8 +353,8 @@ impl ShardSnapshots {
         Ok(SnapshotData::new(published, Arc::clone(&self.store)))
     }
 
-    /// Reads a snapshot whole, after making sure that it is kept here: what a replica has applied
-    /// must outlive the log that it replaces.
+    /// Reads a snapshot whole, after making sure that this node's store has it: what a replica has applied must outlive
+    /// the log that the snapshot replaces.
     pub(crate) async fn install(&self, data: SnapshotData) -> Result<AppliedReplicaState, SnapshotError> {
         let _turn = self.write_lock.lock().await;
         let manifest = data.manifest().clone();
@@ -489,7 +488,7 @@ fn decode_membership(manifest: &SnapshotManifest) -> io::Result<AppliedMembershi
     RaftWireFormat.get(&mut manifest.membership.clone()).map_err(io::Error::other)
 }
 
-/// Writes and publishes the snapshot of `group` at `position`. Returns whether it was read back as well.
+/// Writes and publishes the snapshot of `group` at `position`. Returns its manifest, and whether it was verified too.
 fn write_and_report_if_verified(
     store: &dyn SnapshotStore,
     group: GroupId,

@@ -33,7 +33,7 @@ pub enum ShardRecoveryError {
     /// An I/O error, possibly transient.
     #[error("the snapshots of {group} cannot be read: {source}; nothing was changed; check the disk and start again")]
     Io { group: GroupId, source: io::Error },
-    /// The data is unusable by this process; retrying will not help.
+    /// The shard's stored data is unusable by this process; retrying will not help.
     #[error("the stored data of {group} cannot be used: {source}; nothing was changed; {advice}")]
     Unusable { group: GroupId, source: io::Error, advice: &'static str },
 }
@@ -130,12 +130,12 @@ pub struct OfflineReplica {
     pub content: AppliedReplicaState,
     /// The last entry that the replica knew to be committed.
     pub committed: Option<LogPosition>,
-    /// How many entries of its log come after that one. They may be on a majority or only on this replica;
+    /// How many entries of the replica's log come after `committed`. They may be on a majority or only on this replica;
     /// some may have been discarded since.
     pub uncommitted: u64,
     /// How many later entries are known to be lost, since damage to the log precedes them.
     pub lost: u64,
-    /// Snapshots that are newer and damaged.
+    /// The errors of the damaged snapshots that are newer than the one from which `content` was read, if any.
     pub damaged: Vec<String>,
 }
 
@@ -148,7 +148,7 @@ pub(crate) struct ReplicaExtent {
 }
 
 impl OfflineReplica {
-    /// Returns it without loading the replica.
+    /// Returns how far a stopped replica can be read, without loading it.
     pub(crate) fn extent(store: &dyn SnapshotStore, log: &ReadOnlyWal, group: GroupId) -> io::Result<ReplicaExtent> {
         let snapshot = store.list(group)?.first().copied();
         let status = log.after_snapshot(group, snapshot).unwrap_or_default().status;

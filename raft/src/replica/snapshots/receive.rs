@@ -21,10 +21,10 @@ use crate::snapshot::{SnapshotChunkHasher, SnapshotManifest, SnapshotWriter};
 use crate::sys::runtime;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
-/// The incoming transfer, if any. A new one replaces a stalled one.
+/// The snapshot transfer that a replica is receiving, if any. A new transfer replaces a stalled one.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingSnapshotSlot {
-    /// Fair, so chunks that arrive in order are written in order.
+    /// The lock is fair, so chunks that arrive in order are written in order.
     transfer: tokio::sync::Mutex<Option<IncomingSnapshotTransfer>>,
 }
 
@@ -33,7 +33,7 @@ struct IncomingSnapshotTransfer {
     vote: RaftVote,
     manifest: SnapshotManifest,
     tally: SnapshotChunkHasher,
-    /// `None` where the replica turned out to have applied as much already.
+    /// `None` if the replica had already applied all that the snapshot covers.
     writer: Option<Box<dyn SnapshotWriter>>,
 }
 
@@ -109,8 +109,8 @@ impl Shard {
         installed.await.map_err(|fatal| halted_refusal(&fatal))
     }
 
-    /// Gives openraft the heartbeat of this leader that commits `position`. Returns the reply for the leader, once
-    /// the vote and the log are synced; `None` if the log lacks that entry.
+    /// Gives openraft a heartbeat from the leader of `vote` that commits `position`. Returns the reply for the leader,
+    /// once the vote and the log are synced; `None` if the log lacks that entry.
     async fn try_commit_from_local_log(
         &self,
         vote: RaftVote,

@@ -16,7 +16,7 @@ pub struct SnapshotData {
     reader: Arc<LazySnapshotReader>,
 }
 
-/// What all clones read from.
+/// The reader that all clones of a `SnapshotData` share.
 struct LazySnapshotReader {
     /// Opened when the first chunk is asked for: opening may cost as much as reading everything.
     /// Reading moves a cursor, so one chunk is read at a time.
@@ -39,7 +39,7 @@ impl SnapshotData {
         self.with_reader(move |reader| reader.read_chunk(number)).await
     }
 
-    /// Runs `work` on the reader, off the runtime.
+    /// Runs `work` on the snapshot's reader, off the runtime.
     pub(crate) async fn with_reader<T, F>(&self, work: F) -> Result<T, SnapshotError>
     where
         F: FnOnce(&mut dyn SnapshotReader) -> Result<T, SnapshotError> + Send + 'static,

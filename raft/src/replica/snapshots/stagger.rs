@@ -18,10 +18,11 @@ use crate::wal::GroupsDueForSnapshot;
 
 /// How fast a snapshot is assumed to be built on a busy node.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
-/// A shorter snapshot is not worth waiting for.
+/// A snapshot that takes fewer seconds to build does not wait for its replica's turn.
 const TURN_SECONDS_MIN: u64 = 2;
 
-/// Returns the time until the next turn of the replica at `rank` among `replicas`. `None`: it need not wait for one.
+/// Returns the time until the next turn to snapshot of the replica at `rank` among `replicas`. `None`: it need not
+/// wait.
 pub(super) fn time_until_turn(wall_ms: u64, snapshot_bytes: u64, rank: u64, replicas: u64) -> Option<Duration> {
     let seconds = snapshot_bytes / SNAPSHOT_BYTES_PER_SECOND;
     if replicas < 2 || seconds < TURN_SECONDS_MIN {
@@ -34,7 +35,7 @@ pub(super) fn time_until_turn(wall_ms: u64, snapshot_bytes: u64, rank: u64, repl
     Some(Duration::from_millis(cycle_ms - since_turn_ms))
 }
 
-/// Waits until `group` should snapshot: at its turn, or as soon as that is urgent. `None`: the log is closed.
+/// Waits until `group` should snapshot: at its turn, or as soon as log pressure is urgent. `None`: the log is closed.
 pub(super) async fn wait_for_turn(
     pressure: &mut watch::LatestValueReceiver<GroupsDueForSnapshot>,
     group: GroupId,

@@ -11,12 +11,12 @@ use tokio::sync::Notify;
 
 /// A full node reclaims 1/N of its reserve with each budget.
 const RECLAIM_DIVISOR: u64 = 8;
-/// Warm replicas may exceed the limit by 1/N of it, and an entry, until cold ones have evicted.
+/// Warm replicas may exceed the node's memory limit by 1/N of it, plus one entry, until cold replicas have evicted.
 const OVERDRAFT_DIVISOR: u64 = 16;
 /// A replica is as cold as the coldest if its keys have been unused for 1/N as long. Idle times are rough estimates,
 /// and under an even load all shards should evict.
 const NEAR_COLDEST_DIVISOR: u64 = 2;
-/// With eviction on, one key may grow to 1/N of the limit, because it grows at the cost of other keys.
+/// With eviction on, one key may grow to 1/N of the node's memory limit, because it grows at the cost of other keys.
 const KEY_SIZE_DIVISOR: u64 = 4;
 
 /// The memory usage and limit of a node's replicas. Clones share state.
@@ -27,11 +27,11 @@ pub(crate) struct NodeMemoryCapacity(Arc<NodeMemoryCapacityInner>);
 struct NodeMemoryCapacityInner {
     bytes_max: Option<u64>,
     bytes: AtomicU64,
-    /// The number of the cluster's policy.
+    /// The cluster's eviction policy, as its number.
     policy: AtomicU8,
     /// What the cold replicas could evict, as of the last budgets.
     cold_bytes: AtomicU64,
-    /// Whether it was over the limit then, and a replica lagged.
+    /// Whether the node was over its limit while a replica lagged, as of the last budgets.
     is_lagging: AtomicBool,
     pressure: Notify,
 }
@@ -64,7 +64,7 @@ impl NodeMemoryCapacity {
         self.0.bytes_max.filter(|_| self.policy() != EvictionPolicy::NoEviction).map(|max| max / KEY_SIZE_DIVISOR)
     }
 
-    /// Returns the policy and the limit once the node is half full; below that, neither is enforced.
+    /// Returns the eviction policy and memory limit once the node is half full; below that, neither is enforced.
     pub(crate) fn eviction_limit_if_half_full(&self) -> Option<(EvictionPolicy, u64)> {
         let bytes_max = self.0.bytes_max.filter(|max| max / 2 < self.used_bytes())?;
         Some((self.policy(), bytes_max)).filter(|(policy, _)| *policy != EvictionPolicy::NoEviction)
@@ -95,14 +95,14 @@ impl NodeMemoryCapacity {
         }
     }
 
-    /// Judges whether an excess is real. While replicas catch up, one may have grown by writes for which another has
-    /// yet to apply the evictions: to evict that excess again would empty the cache.
+    /// Judges whether the node's excess over its memory limit is real. While replicas catch up, one may have grown by
+    /// writes for which another has yet to apply the evictions: to evict that excess again would empty the cache.
     pub(crate) fn update_lag_flag(&self, are_in_step: impl FnOnce() -> bool) {
         let is_over = self.eviction_limit_if_half_full().is_some_and(|(_, bytes_max)| bytes_max < self.used_bytes());
         self.0.is_lagging.store(is_over && !are_in_step(), Ordering::Relaxed);
     }
 
-    /// Whether the node is over its limit, but may only seem so.
+    /// Whether the node is over its memory limit, but may only seem so because a replica lags.
     pub(crate) fn is_over_limit_and_replicas_lag(&self) -> bool {
         self.0.is_lagging.load(Ordering::Relaxed)
     }
@@ -115,7 +115,7 @@ impl NodeMemoryCapacity {
         }
     }
 
-    /// Waits until an entry has evicted keys or exceeded the limit.
+    /// Waits until an entry has evicted keys or exceeded the node's memory limit.
     pub(crate) async fn wait_for_pressure(&self) {
         self.0.pressure.notified().await;
     }
@@ -152,26 +152,26 @@ impl NodeMemoryCapacity {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicaMemoryUsage {
-    /// Its accounted bytes.
+    /// The replica's accounted bytes.
     pub bytes: u64,
-    /// Those that the policy may evict.
+    /// The bytes that the eviction policy may evict.
     pub evictable_bytes: u64,
-    /// How long its colder keys have been unused. `None`: it has none to evict.
+    /// How long the replica's colder keys have been unused. `None`: it has no key to evict.
     pub idle_ms: Option<u64>,
 }
 
 /// What a replica may hold until the next budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaGrowthBudget {
-    /// By how much it may grow, or must shrink. It is a delta because a replica that is still catching up is small, and
-    /// the others must not shrink to its size.
+    /// By how many bytes the replica may grow, or must shrink. This is a delta because a replica that is still catching
+    /// up is small, and the others must not shrink to its size.
     pub growth: i64,
-    /// Whether other replicas have colder keys. It may then grow past the limit while those evict.
+    /// Whether other replicas have colder keys. This replica may then grow past the node's limit while those evict.
     pub is_warm: bool,
 }
 
-/// Returns the idle time from which a replica counts as cold, and the evictable bytes of those that do. They are the
-/// coldest, all that come near it, and as many more as it takes to free `needed` bytes.
+/// Returns the idle time from which a replica counts as cold, and the evictable bytes of the cold replicas. They are
+/// the coldest, all that come near it, and as many more as it takes to free `needed` bytes.
 fn cold_idle_cutoff_and_bytes(replicas: &[ReplicaMemoryUsage], needed: u64) -> (u64, u64) {
     let mut replicas: Vec<_> = replicas.iter().filter_map(|it| Some((it.idle_ms?, it.evictable_bytes))).collect();
     replicas.sort_unstable_by(|a, b| b.cmp(a));

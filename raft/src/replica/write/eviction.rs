@@ -50,18 +50,19 @@ pub(crate) struct EvictionTracker {
 struct EvictionReports {
     /// The shard's byte budget from each node, and when it was set.
     budgets: BTreeMap<NodeId, (u64, Instant)>,
-    /// The term in which they were set.
+    /// The term in which `budgets` were set.
     term: LeaderTerm,
     /// Hashes of the keys read.
     reads: Vec<u32>,
-    /// The same for namespaces, each with its index.
+    /// Hashes of the keys read in namespaces, each after its namespace's index.
     namespace_reads: Vec<(u8, u32)>,
     /// When an entry last recorded reads.
     reads_logged_at: Option<Instant>,
 }
 
 impl EvictionReports {
-    /// Forgets the budgets of earlier terms: the shard may have grown under another leader, and would lose all that.
+    /// Forgets the budgets of earlier terms: the shard may have grown under another leader, and would evict all that
+    /// growth.
     fn clear_budgets_if_new_term(&mut self, term: LeaderTerm) {
         if mem::replace(&mut self.term, term) != term {
             self.budgets.clear();
@@ -137,7 +138,7 @@ impl EvictionTracker {
             && self.replica.capacity.policy().needs_access_stats()
     }
 
-    /// Whether an entry is needed even without writes.
+    /// Whether eviction needs a log entry even without writes.
     fn needs_eviction_log_entry(&self) -> bool {
         let is_over_quota =
             self.replica.read_content().state.namespaces().evictable_over_quota_indexes().next().is_some();
@@ -149,7 +150,7 @@ impl EvictionTracker {
 }
 
 impl Shard {
-    /// Returns what the replica holds that `policy` may evict, and how cold that is.
+    /// Returns the replica's bytes, how many of them `policy` may evict, and how cold the evictable keys are.
     pub(crate) fn memory_usage(&self, policy: EvictionPolicy) -> ReplicaMemoryUsage {
         let now = self.time().current_log_time();
         let content = self.read_applied_state();
@@ -180,7 +181,7 @@ impl Shard {
         evicting.has_remote_budget.store(true, Ordering::Relaxed);
     }
 
-    /// Ensures that reads and the budget reach the log even without writes.
+    /// Ensures that recorded reads and the shard's memory budget reach the log even without writes.
     pub(crate) fn trigger_eviction_entry(&self) {
         if self.is_leader() && self.inner.eviction.needs_eviction_log_entry() {
             self.inner.proposer.request_entry_even_if_empty();

@@ -13,12 +13,12 @@ use steadfast_state::machine::ShardStateMachine;
 
 use crate::sys::memory::ProcessMemory;
 
-/// Writes are slowed once less than 1/N of the limit is left for them.
+/// Writes are slowed once less than 1/N of the process's memory limit is left for them.
 const SLOW_BELOW_DIVISOR: u64 = 4;
-/// The last 1/N of the limit is left to everything else.
+/// The last 1/N of the process's memory limit is left to everything but writes.
 const RESERVE_DIVISOR: u64 = 16;
 const FILL_TIME: Duration = Duration::from_secs(2);
-/// So that writes do not time out, and a follower that is elected can soon take over.
+/// The longest pause after an entry, so that writes do not time out, and a follower that is elected can soon take over.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// What a command may copy besides its own bytes: a leaf.
 const COPIED_BYTES_PER_COMMAND: usize = 2 << 10;
@@ -31,7 +31,7 @@ impl MemoryHeadroom {
         self.0.is_some()
     }
 
-    /// Whether `bytes` more fit.
+    /// Whether `bytes` more fit within the process's memory limit.
     pub(crate) fn has_room_for(self, bytes: u64) -> bool {
         self.0.is_none_or(|memory| bytes <= usable_bytes(memory))
     }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::replica::content::AppliedReplicaState;
 use crate::replica::types::OpenraftLeaderId;
 
-/// Closes once the outcome of the holder's entry is known.
+/// Closes once the outcome of the entry that ends a hold is known.
 type EntryInFlight = oneshot::Receiver<()>;
 
 /// Asks a leader's proposing loop to pause for at most `duration`, and to hand out the state at which it paused.
@@ -31,14 +31,14 @@ pub(super) struct HoldRequest {
 pub(crate) struct Hold {
     /// The last entry, which is of the leader's own term.
     pub(crate) position: LogPosition,
-    /// The stamp of the holder's entry.
+    /// The stamp of the entry that may be proposed under the hold.
     pub(crate) time: LogTime,
     pub(super) leader: OpenraftLeaderId,
     end: oneshot::Sender<EntryInFlight>,
 }
 
 impl HoldRequest {
-    /// Returns once the hold has ended.
+    /// Grants the hold, and returns once it has ended.
     pub(super) async fn grant(self, content: AppliedReplicaState, leader: OpenraftLeaderId, stamp: LogTime) {
         let Some(position) = content.position else { return };
         let (end, mut ended) = oneshot::channel();
@@ -64,7 +64,7 @@ impl Hold {
         !self.end.is_closed()
     }
 
-    /// Makes the hold last until the result is dropped. `None`: the hold has lapsed.
+    /// Makes the hold last until the returned sender is dropped. `None`: the hold has lapsed.
     pub(super) fn extend_for_entry(self) -> Option<oneshot::Sender<()>> {
         let (done, in_flight) = oneshot::channel();
         self.end.send(in_flight).ok().map(|()| done)

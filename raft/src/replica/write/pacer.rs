@@ -51,9 +51,10 @@ struct PacerState {
     wait_max: Duration,
     busy_requests_min: usize,
     created_at: Instant,
-    /// Commands queued at all shards. Not under the lock, which every write would then take.
+    /// Commands queued at all shards. Not under the lock of `round`, which every write would then take.
     queued: AtomicUsize,
-    /// The expected count once all clients replied to since the last round have returned. Changed under the lock.
+    /// What `queued` will be once all clients replied to since the last round have returned. Changed under `round`'s
+    /// lock.
     expected: AtomicUsize,
     round: Mutex<ProposalPacerRound>,
     /// Wakes waiters when the round is complete, is released, or gets a new deadline.
@@ -128,7 +129,7 @@ impl ProposalPacer {
         Some(now + period - Duration::from_nanos_u128(passed_ns))
     }
 
-    /// Waits until the round being collected is released. A shard calls it when it has a command and no entry
+    /// Waits until the round being collected is released. A shard calls this method when it has a command and no entry
     /// outstanding.
     pub(crate) async fn linger_for_expected_writes(&self) {
         let number = self.0.round.lock().number;

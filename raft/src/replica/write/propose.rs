@@ -67,7 +67,7 @@ const PARKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long pauses for a nearly full log may hold a queued write: half of a Redis write's deadline. Pauses for memory
 /// have no such bound, because nothing else enforces that limit.
 const LOG_PAUSES_TIME_MAX: Duration = Duration::from_secs(2);
-/// Holds that may wait: the coordinator's, a trial's, and a few whose senders have given up.
+/// How many requests for a hold may wait: the coordinator's, a trial's, and a few whose senders have given up.
 const HOLDS_QUEUED_MAX: usize = 8;
 
 /// Decides who owns a queued command: its client, who may still withdraw it, or the log.
@@ -111,11 +111,11 @@ struct ProposalWaiter {
 pub(crate) struct ProposalHandle {
     /// Withdraws the command, if taken before the log takes it.
     pub claim: ProposalWithdrawalFlag,
-    /// Its reply. Closed if the replica stopped.
+    /// Receives the command's reply. Closed if the replica stopped.
     pub reply: oneshot::Receiver<Result<AppliedProposal, ProposalError>>,
 }
 
-/// The commands that are queued or part of an entry whose outcome is unknown.
+/// The bytes of the commands that are queued or part of an entry whose outcome is unknown.
 #[derive(Debug, Default)]
 struct InflightProposalBytes {
     bytes: AtomicUsize,
@@ -123,7 +123,7 @@ struct InflightProposalBytes {
 }
 
 impl InflightProposalBytes {
-    /// Fails if `bytes` more would exceed the limit.
+    /// Counts `bytes` more as in flight. Returns false instead if they would exceed the limit on bytes in flight.
     fn try_acquire(&self, bytes: usize) -> bool {
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         if limits::PROPOSALS_INFLIGHT_BYTES_MAX < before + bytes {
@@ -151,7 +151,7 @@ impl InflightProposalBytes {
     }
 }
 
-/// The submitting end of the queue.
+/// The submitting end of a shard's queue of proposals.
 #[derive(Clone, Debug)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Proposal>,
@@ -161,7 +161,7 @@ pub(crate) struct Proposer {
     pacer: ProposalPacer,
 }
 
-/// The proposing end of the queue.
+/// The proposing end of a shard's queue of proposals.
 #[derive(Debug)]
 pub(crate) struct ProposeLoop {
     pub(crate) raft: Raft<OpenraftTypeConfig, StateMachineAdapter>,
@@ -177,7 +177,7 @@ pub(crate) struct ProposeLoop {
     /// A command that did not fit into the last entry.
     left_over: Option<Proposal>,
     parked: Vec<Proposal>,
-    /// Those that were parked, which go first.
+    /// Commands that were parked behind locked slots, and now go ahead of the queue.
     unparked: VecDeque<Proposal>,
     holds: mpsc::Receiver<HoldRequest>,
     next_hold: Option<HoldRequest>,
@@ -255,7 +255,7 @@ impl Proposer {
         Ok(ProposalHandle { claim, reply })
     }
 
-    /// Requests an entry that advances the state's time. Calls are coalesced until it is proposed.
+    /// Requests an entry that advances the state's time. Repeated requests are coalesced until the entry is proposed.
     pub(crate) fn request_entry_even_if_empty(&self) {
         self.tick.notify_one();
     }
@@ -327,8 +327,8 @@ impl ProposeLoop {
         is_prepared && self.raft.as_leader().is_ok()
     }
 
-    /// Drops the parked commands whose clients have gone, and lets all go on unless slots are still locked. Returns
-    /// whether they are.
+    /// Drops the parked commands whose clients have gone, and unparks the rest unless slots are still locked. Returns
+    /// whether slots are locked.
     fn update_parked(&mut self) -> bool {
         let gone = self.parked.extract_if(.., |it| it.waiting.reply.is_closed());
         gone.for_each(|it| self.inflight.release(it.waiting.bytes));
@@ -426,7 +426,7 @@ impl ProposeLoop {
         self.fail_batch_as_not_leader(batch.extract_if(.., is_invalid).map(|it| it.waiting));
     }
 
-    /// Hands one entry to openraft, as this leader if there is one, and waits until its outcome is known.
+    /// Hands one entry to openraft, as `leader` if that is given, and waits until the entry's outcome is known.
     async fn propose_entry_and_await_apply(
         &mut self,
         mut entry: TimestampedLogCommands,
@@ -491,7 +491,8 @@ impl ProposeLoop {
         }
     }
 
-    /// Returns how long to pause for a nearly full log. Large writes take an entry each, so the pauses ahead of one add up.
+    /// Returns how long to pause for a nearly full log. Large writes take an entry each, so a queued write's pauses add
+    /// up.
     fn log_pause(&self, room: &WalReservation) -> Option<Duration> {
         let pause = room.write_pause()?;
         let waited = self.left_over.as_ref().map_or(Duration::ZERO, |next| next.waiting.since.elapsed());
@@ -593,22 +594,22 @@ fn send_replies(
     }
 }
 
-/// Why a command has no reply. After the last three it may still take effect.
+/// Why a command has no reply. After `Unconfirmed`, `LeaderChanged` or `Halted` it may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProposalError {
-    /// It was never appended, because this replica does not lead or is about to stop leading. It may be rerouted.
+    /// The command was never appended: this replica does not lead, or is about to stop leading. It may be rerouted.
     NotLeader,
-    /// It was not queued: too many commands are in flight.
+    /// The command was not queued: too many commands are in flight.
     TooManyCommands,
-    /// It was not queued: too many bytes are.
+    /// The command was not queued: too many bytes are in flight.
     TooManyBytes,
-    /// The deadline passed while it was queued.
+    /// The deadline passed while the command was queued.
     ExpiredInQueue,
-    /// The deadline passed while its entry was in flight.
+    /// The deadline passed while the command's entry was in flight.
     Unconfirmed,
-    /// Its entry was discarded here, but may have survived elsewhere.
+    /// The command's entry was discarded by this replica, but may have survived on another.
     LeaderChanged,
-    /// The replica stopped while processing it.
+    /// The replica stopped while processing the command.
     Halted,
 }
 

@@ -45,7 +45,7 @@ const KEY_FULL_ERROR: Failure = Failure::from_static(
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ProposeLoop {
-    /// Waits until the state is the one that this leader's next entry is applied to.
+    /// Waits until the replica's state is the one that the next entry of `leader` is applied to.
     pub(super) async fn wait_until_current(&self, leader: &OpenraftLeaderId) -> Option<()> {
         let (term, mut progress) = (types::term_from_leader_id(leader), self.replica.watch_progress());
         let is_current = progress.wait_for(|it| it.position.is_some_and(|it| it.term == term));
@@ -90,8 +90,8 @@ impl ProposeLoop {
         effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
     }
 
-    /// Logs the pieces of a script's writes. Other writes wait, since they would change the state that it ran on.
-    /// `None`: this replica no longer leads, or its log is full.
+    /// Logs the pieces of a script's writes. Other writes wait, since they would change the state that the script ran
+    /// on. `None`: this replica no longer leads, or its log is full.
     pub(crate) async fn propose_pieces(
         &self,
         pieces: Vec<WriteRequest>,
@@ -114,8 +114,8 @@ impl ProposeLoop {
 }
 
 impl Shard {
-    /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the time to
-    /// propose it with. `None`: other trials took until the deadline.
+    /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the time limit to
+    /// propose the batch with. `None`: other trials took until the deadline.
     pub(crate) async fn dry_run_to_find_slow_scripts(
         &self,
         batch: &WriteRequest,
@@ -150,7 +150,8 @@ pub(crate) fn script_runner() -> Box<ScriptRunnerFn<'static>> {
     )
 }
 
-/// Returns a batch as it is tried. As a transaction it would have one reply, which does not say which script failed.
+/// Returns a copy of `batch` for a trial run. The copy is no transaction, whose one reply would not say which script
+/// failed.
 pub(crate) fn trial_of(batch: &WriteRequest) -> WriteRequest {
     let mut batch = batch.clone().with_script_time(ScriptTimeLimit::Full);
     if let Some(options) = batch.batch_options_mut() {
@@ -159,7 +160,7 @@ pub(crate) fn trial_of(batch: &WriteRequest) -> WriteRequest {
     batch
 }
 
-/// Returns the time to run a batch with, whose trial had these replies.
+/// Returns the time limit for the scripts of a batch whose trial run had these replies.
 pub(crate) fn time_after_trial<'a>(outputs: impl Iterator<Item = &'a RedisReply>) -> ScriptTimeLimit {
     let failed = outputs.enumerate().filter_map(|(at, output)| {
         let why = output.failure()?;

@@ -24,7 +24,7 @@ use crate::replica::content::AppliedReplicaState;
 use crate::replica::types::{EncodedEntry, OpenraftTypeConfig, ProposalCallback};
 use crate::wal::WalReservation;
 
-/// A step of a commit, then what must take effect with it.
+/// The entry that ends a hold: a step of a commit across shards, then the commands that must take effect with it.
 #[derive(Debug)]
 pub(crate) struct HeldEntry {
     pub commands: Vec<LogCommand>,
@@ -66,7 +66,8 @@ impl Shard {
         tokio::time::timeout_at(deadline, asked).await.ok()?
     }
 
-    /// Proposes the next entry after a hold, without removing any key. Returns whether the state has accepted its step.
+    /// Proposes the next entry after a hold, without removing any key. Returns whether the state accepted the entry's
+    /// step.
     pub(crate) async fn propose_held(
         &self,
         hold: Hold,
@@ -89,7 +90,8 @@ impl Shard {
         Ok(applied.data[0].result == LogCommandResult::TwoPhase { is_accepted: true })
     }
 
-    /// Returns what a command would add if it were applied now. It is tried on a copy, off the runtime if it is slow.
+    /// Returns the memory that a command would add if applied now. It is tried on a copy, off the runtime if it is
+    /// slow.
     pub(crate) async fn estimate_growth(&self, command: &LogCommand) -> MemoryGrowth {
         let state = self.read_applied_state().state.clone();
         if state.estimate_command_steps(command) <= limits::QUICK_STEPS_MAX {
@@ -104,7 +106,7 @@ impl Shard {
         trial.await.expect("a panic in a trial is one of its request")
     }
 
-    /// Waits until the outcome of every command proposed here is known.
+    /// Waits until the outcome of every command submitted to this replica is known.
     pub(crate) async fn wait_for_proposals(&self) {
         self.inner.proposer.wait_for_proposals().await;
     }

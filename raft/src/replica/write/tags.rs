@@ -20,13 +20,14 @@ pub(crate) struct TermTag {
 layout!(struct TermTag { term, tag });
 
 impl TermTag {
-    /// Whether a leader of `term` may propose it. If not, its sender may already have been told that it was not applied.
+    /// Whether a leader of `term` may propose the tagged write. If not, the write's sender may already have been told
+    /// that it was not applied.
     pub(crate) fn is_valid(self, term: Option<LeaderTerm>, outcomes: &WriteOutcomes) -> bool {
         Some(self.term) == term && !outcomes.is_fenced(self.tag.id)
     }
 }
 
-/// Returns the tags of an entry's commands. The results of scripts take up to `room_bytes`, which is reduced by that.
+/// Returns the tags of an entry's commands. Scripts' results take up to `room_bytes`, which is reduced by their size.
 pub(super) fn tag_commands(
     commands: &[LogCommand],
     tags: impl Iterator<Item = Option<TermTag>>,

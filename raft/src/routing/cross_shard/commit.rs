@@ -28,7 +28,7 @@ use crate::routing::request::ServeAttemptError;
 
 /// How long an entry of a commit may take before the commit is aborted, or left in doubt.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the coordinator waits for the parts to be applied. From then on, the parts' locks keep readers waiting.
+/// How long the coordinator waits for a commit's parts to be applied. From then on, their locks keep readers waiting.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest pause of a shard's writes that a request can ask for.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ struct Writer<'a> {
 enum CommitFailure {
     /// A hold has lapsed, a leader has changed, or a client has given up.
     Aborted,
-    /// A participant has no room for one of the requests, or for all together.
+    /// A participant has no room for one of the batch's requests, or for all together.
     Refused(RequestRefusal),
     /// The decision to commit was proposed, and may yet reach shard 0's log.
     InDoubt,
@@ -164,7 +164,8 @@ impl Coordinator<'_> {
         decided
     }
 
-    /// Has a shard log its part: the first piece under the hold, any others beside its other writes.
+    /// Has a shard log its part of a commit: the first piece under the hold `token`, any others beside its other
+    /// writes.
     async fn prepare(
         &self,
         shard: ShardId,

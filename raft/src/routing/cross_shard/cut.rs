@@ -34,7 +34,7 @@ impl Encode for CutRequest {
 }
 
 impl RequestRouter {
-    /// Has the leaders keep the state of all shards at one instant. All nodes must run 0.3.
+    /// Has every shard's leader keep its state of one and the same instant. All nodes must run release 0.3 or later.
     pub(crate) async fn cut_all_shards(&self, deadline: Instant) -> Result<Cut, RequestError> {
         self.route_and_serve_with_retries(&CutRequest, ForwardingMode::Proxy, deadline).await
     }

@@ -28,7 +28,7 @@ use crate::sys::job::{Job, JobCaller, JobEvent};
 
 /// How long a shard may take to grant a hold, or to validate one: about a failover.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for a release that nothing depends on. The hold lapses anyway.
+/// How long to wait for a hold's release that nothing depends on. The hold lapses anyway.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(100);
 /// A batch takes no more requests after this much CPU time.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(20);
@@ -49,7 +49,7 @@ pub(super) struct BatchExecutor<'a> {
 pub(super) struct ExecutedBatch {
     /// The results of the requests that the batch had room for: the first ones, and at least one.
     pub(super) results: Vec<ExecutedRequest>,
-    /// What the requests have read and written on each shard.
+    /// What the batch's requests have read and written on each shard.
     pub(super) shards: CrossShardKeyspace,
 }
 
@@ -89,7 +89,7 @@ enum WorkerReply {
 /// Reaches a batch's shards from the worker thread, by asking the runtime and blocking for its answer.
 struct WorkerClient {
     table: Arc<RoutingTable>,
-    /// The workspaces of the shards that the requests name, which were held in parallel before the batch began.
+    /// The workspaces of the shards that the batch's requests name, which were held in parallel before it began.
     opened: BTreeMap<ShardId, Result<WorkspaceHandle, Interruption>>,
     caller: JobCaller<WorkerRequest, WorkerReply, ExecutedBatch>,
 }

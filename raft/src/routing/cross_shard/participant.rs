@@ -41,7 +41,7 @@ pub(super) enum ParticipantStep {
         /// that keys which had expired in the workspace stay expired.
         validates: bool,
     },
-    /// Logs a step that needs no hold: more of a prepared part, or its finish.
+    /// Logs a step that needs no hold: a further piece of a prepared part, or the part's finish.
     Log(TwoPhaseStep),
     /// Succeeds once the shard could take part in a commit.
     Probe,
@@ -104,7 +104,8 @@ impl ShardRequest for ParticipantRequest {
         ShardDestination::Shard(self.shard)
     }
 
-    /// A workspace would run a write twice. Every other step is idempotent, or is refused the second time.
+    /// `Execute` is not safe to resend: a workspace would run a write twice. Every other step is idempotent, or is
+    /// refused the second time.
     fn is_safe_to_resend(&self) -> bool {
         !matches!(self.step, ParticipantStep::Execute { .. })
     }

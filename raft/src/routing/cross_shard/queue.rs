@@ -56,14 +56,14 @@ pub(super) struct QueuedRequest {
 pub(in crate::routing) struct RequestOrigin {
     /// The sender's tag, which becomes invalid once the sender has asked for the request's outcome.
     pub(in crate::routing) tag: TermTag,
-    /// The request is the flush that the cluster map schedules for this time. Its commit takes the flush off the map.
+    /// If set, the request is the flush that the cluster map schedules for this time. Its commit unschedules the flush.
     pub(in crate::routing) scheduled_flush: Option<LogTime>,
 }
 
 /// How the coordinator should run a request's next attempt, given why its earlier attempts were aborted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryPlan {
-    /// Whether the request gets a batch of its own, so that neither it nor others fail for each other.
+    /// Whether the request gets a batch of its own, so that it neither fails other requests nor fails because of them.
     pub(super) runs_alone: bool,
     /// How long the request needs its shards to pause their writes.
     pub(super) hold_time: Duration,

@@ -29,9 +29,9 @@ use crate::routing::RequestRouter;
 use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest};
 use crate::routing::write::overloaded_error;
 
-/// The time for which shards are held if nothing asks for more. A stalled participant delays others for so long.
+/// The shortest time limit of a hold on a request's shards. A stalled participant delays the others for so long.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(100);
-/// Each so many bytes of a request add a millisecond to the time for which its shards are held.
+/// For how many bytes of a request a millisecond is added to the time for which its shards are held.
 const BYTES_PER_HOLD_MS: usize = 4 << 10;
 
 /// A request across shards on its way to the coordinator, to which it travels as a tagged write.
@@ -80,7 +80,7 @@ impl ShardRequest for CrossShardWrite<'_> {
 }
 
 impl RequestRouter {
-    /// Runs a request on whichever shards it needs, exactly once. All nodes must run 0.3.
+    /// Runs a request on whichever shards it needs, exactly once. All nodes must run release 0.3 or later.
     pub(crate) async fn write_across_shards(
         &self,
         request: &WriteRequest,
@@ -163,7 +163,8 @@ impl RequestRouter {
         }
     }
 
-    /// Waits outside the batches until a shard can take part again, or fails as a read of that shard does.
+    /// Waits outside the coordinator's batches until a shard can take part in commits again, or fails with the error
+    /// that a read of the shard would get.
     async fn wait_for_participant(&self, shard: ShardId, deadline: Instant) -> AttemptResult<()> {
         self.probe_shard(shard, deadline).await.map_err(ServeAttemptError::Failed)?;
         self.coordinator.unavailable_shards().remove(&shard);

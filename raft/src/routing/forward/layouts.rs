@@ -100,7 +100,7 @@ impl Encode for ScanRequest {
     }
 }
 
-/// Also checks its limits.
+/// Decodes a scan request, and checks its limits on keys and bytes.
 pub(in crate::routing) fn decode_scan_request(input: &mut impl ByteSource) -> Result<ScanRequest, DecodeError> {
     let (from, prefix) = (KeyNameCodec.get(input)?, KeyNameCodec.get(input)?);
     let (keys_max, bytes_max, flags): (_, _, u8) = input.read()?;

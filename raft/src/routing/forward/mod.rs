@@ -53,7 +53,7 @@ use super::request::{AttemptResult, ServeAttemptError, ShardRequest};
 use crate::node::api::RequestError;
 
 const VERSION: u8 = 1;
-/// The only hop there is: a request that came in a frame is never sent on.
+/// The hop count of every forwarded request: a request that came from a peer is never sent on.
 const HOP: u8 = 1;
 
 pub(super) mod request_tag {
@@ -98,7 +98,7 @@ pub(crate) fn encode_request(request: &impl ShardRequest, left: Duration) -> Byt
     TimedRequest(request, left).to_bytes()
 }
 
-/// Reads what precedes a request, and returns the time that it has left.
+/// Reads the header of a forwarded request, and returns the time that the request has left.
 pub(super) fn decode_request_header(input: &mut Bytes) -> Result<Duration, DecodeError> {
     input.expect_version(VERSION, "a forwarded request")?;
     if input.read::<u8>()? != HOP {
@@ -111,7 +111,7 @@ pub(super) fn encode_response<R: ShardRequest>(request: &R, verdict: &AttemptRes
     response_encoder(request, verdict).to_bytes()
 }
 
-/// Returns `None` if it takes more than `bytes_max`.
+/// Encodes the response to a forwarded request. `None`: the response takes more than `bytes_max`.
 pub(super) fn encode_response_within<R: ShardRequest>(
     request: &R,
     verdict: &AttemptResult<R::Response>,

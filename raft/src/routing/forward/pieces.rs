@@ -38,21 +38,21 @@ pub(in crate::routing) fn split_request(id: u64, body: Bytes) -> impl Iterator<I
     })
 }
 
-/// The requests that are arriving.
+/// Joins the pieces of the large requests that are arriving from peers.
 #[derive(Debug)]
 pub(in crate::routing) struct RequestJoiner {
     bytes_max: usize,
-    /// Each with its full length, and when its last piece came.
+    /// The bytes so far of each request, by its id, with its full length and when its last piece came.
     arriving: Mutex<BTreeMap<u64, (BytesMut, usize, Instant)>>,
 }
 
 impl RequestJoiner {
-    /// It has room for two of the largest requests, with the values that they may copy.
+    /// Returns a joiner with room for two of the largest requests, and the values that they may copy.
     pub(in crate::routing) fn new(limits: RequestLimits) -> Self {
         Self { bytes_max: 2 * (limits.request_bytes_max + limits.value_bytes_max), arriving: Mutex::default() }
     }
 
-    /// Takes a frame, and returns a request if the frame is one or completes one.
+    /// Takes a frame, and returns a request if the frame is a whole request or completes one.
     pub(in crate::routing) fn add(&self, frame: Bytes) -> Result<Option<Bytes>, PeerRequestRefusal> {
         if frame.first() != Some(&VERSION) {
             return Ok(Some(frame));

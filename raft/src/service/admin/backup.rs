@@ -21,9 +21,9 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct BackupStream {
     encoder: BackupEncoder,
-    /// Blocks that come before any more content.
+    /// Blocks to emit before the next page of a shard's content.
     due: VecDeque<BackupBlock>,
-    /// The views of the shards that are not complete yet. The first is being read.
+    /// The views of the shards that are not fully read yet. The first is being read.
     views: VecDeque<BackupView>,
     kept_alive_at: Instant,
 }

@@ -18,7 +18,7 @@ use crate::node::replicas::snapshot::SnapshotRequestError;
 pub mod backup;
 pub mod restore;
 
-/// Maximum replans of a request after concurrent map changes.
+/// How often a membership change is planned, at most, while the cluster map keeps changing under it.
 const REPLAN_ATTEMPTS_MAX: usize = 8;
 
 /// Does an operator's work: bootstrap, membership changes, leader transfers, snapshots, backups and restores.
@@ -35,7 +35,7 @@ impl Node {
 }
 
 impl Admin<'_> {
-    /// Creates a cluster of the listed nodes, which include this one, or resumes an earlier call.
+    /// Creates a cluster of the nodes in `request`, which include this node, or resumes an earlier call.
     pub async fn init_cluster(
         self,
         request: BootstrapRequest,
@@ -55,8 +55,8 @@ impl Admin<'_> {
         Ok(plan)
     }
 
-    /// Begins a change of membership if its plan is safe. `by`: who asks, and why. `planned`: the version of the map
-    /// whose plan the operator saw; on any other version nothing begins.
+    /// Begins a change of membership if its plan is safe. `by`: who asks, and why. `planned`: the version of the
+    /// cluster map whose plan the operator saw; on any other version nothing begins.
     pub async fn begin_membership_change(
         self,
         asked: &MembershipChangeRequest,
@@ -91,7 +91,7 @@ impl Admin<'_> {
         self.inner.membership.finish_upgrade(deadline).await
     }
 
-    /// Returns the recent operations, oldest first, as far as this node knows.
+    /// Returns the recent membership operations, oldest first, as far as this node knows.
     pub fn membership_operations(self) -> Vec<MembershipOperationProgress> {
         let inner = self.inner;
         let table = inner.ctx.routing_table();
@@ -104,7 +104,7 @@ impl Admin<'_> {
             .collect()
     }
 
-    /// Returns how far an operation has come, as far as this node knows.
+    /// Returns how far a membership operation has come, as far as this node knows.
     pub fn operation_progress(self, operation: MembershipOperationId) -> Option<MembershipOperationProgress> {
         self.inner.membership.operation_progress(self.inner.ctx.routing_table().cluster_map(), operation)
     }
@@ -118,8 +118,8 @@ impl Admin<'_> {
         .0
     }
 
-    /// Makes `to` the leader of `shard`. Balancing leaves it there for
-    /// [`limits::MANUAL_LEADER_HOLD`], or until that leader's term ends.
+    /// Makes `to` the leader of `shard`. Balancing leaves the leadership there for [`limits::MANUAL_LEADER_HOLD`], or
+    /// until that leader's term ends.
     pub async fn transfer_leader(
         self,
         shard: ShardId,

@@ -30,7 +30,7 @@ use crate::service::settings::send_to_data_shards;
 
 /// The record that an abandoned restore leaves: complete, and of no backup.
 const ABANDONED: RestoreRecord = RestoreRecord { backup: 0, is_complete: true };
-/// The holder of the fence while a restore is being abandoned.
+/// The holder of the restore fence while a restore is being abandoned.
 const ABANDONING_HOLDER: u64 = u64::MAX;
 const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
 
@@ -42,7 +42,7 @@ pub struct RestoreStart {
     /// The highest revision among the backup's shards.
     pub revision: Revision,
     pub holder: u64,
-    /// Whether this holder only wants a new attempt, to shut out its own requests whose outcome is unknown.
+    /// Whether `holder` only wants a new attempt, to shut out its own requests whose outcome is unknown.
     pub is_renewal: bool,
 }
 
@@ -91,7 +91,8 @@ pub enum RestoreError {
 }
 
 impl Admin<'_> {
-    /// Returns the attempt of a restore by release 0.3's command, if one holds the fence.
+    /// Returns the attempt number of a restore begun by release 0.3's command, if such a restore holds the restore
+    /// fence.
     pub fn unnamed_restore_attempt(self) -> Option<u64> {
         let fence = self.inner.ctx.with_cluster_map(ClusterMap::restore_fence);
         (fence.holder == Some(RestoreFence::UNNAMED_HOLDER)).then_some(fence.number)
@@ -105,7 +106,7 @@ impl Admin<'_> {
         self.check_empty(table.cluster_map(), backup, deadline).await
     }
 
-    /// Returns the `memory_max` of each node that has one. A node that has not reported counts with the lowest.
+    /// Returns the `memory_max` of each node that has one. A node that has not reported gets the lowest reported limit.
     pub fn memory_limits_of_nodes(self) -> Vec<(NodeId, u64)> {
         let (table, reports) = (self.inner.ctx.routing_table(), self.inner.monitor.health_of_nodes());
         let lowest = reports.values().filter_map(|it| it.memory_bytes_max).min();
@@ -113,7 +114,8 @@ impl Admin<'_> {
         table.cluster_map().nodes().keys().filter_map(limit).collect()
     }
 
-    /// Closes a cluster that is empty, or has only a part of this backup, to all but the attempt that it returns.
+    /// Closes a cluster that is empty, or has only a part of this backup, to all but a new attempt to restore it.
+    /// Returns that attempt's number.
     pub async fn start_restore(self, start: RestoreStart, deadline: Instant) -> Result<u64, RestoreError> {
         self.node.check_release_0_3(deadline).await?;
         let (before, fence) = loop {
@@ -145,7 +147,7 @@ impl Admin<'_> {
     }
 
     /// Starts a restore for release 0.3's command, which knows only the `bytes` of all keys together. Until all nodes
-    /// know fences, it has none.
+    /// know restore fences, the restore has no fence.
     pub async fn start_unnamed_restore(
         self,
         start: RestoreStart,
@@ -229,7 +231,8 @@ impl Admin<'_> {
         Ok(true)
     }
 
-    /// Returns whether shard 0 has taken this fence. Either way, all shards then have the fence of shard 0.
+    /// Offers `fence` to shard 0, and returns whether it was taken. Either way, all shards then have the fence of shard
+    /// 0.
     async fn replace_fence(self, fence: RestoreFence, deadline: Instant) -> Result<bool, RequestError> {
         let (_, is_taken) = self.inner.router.change_map(MetaCommand::RestoreFence(fence), deadline).await?;
         let current = if is_taken { fence } else { self.inner.ctx.with_cluster_map(ClusterMap::restore_fence) };
@@ -305,7 +308,7 @@ impl Admin<'_> {
         Ok(found.map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" })))
     }
 
-    /// Assumes that keys spread evenly over the shards.
+    /// Checks that `total_bytes` of keys fit into each node's memory, assuming that they spread evenly over the shards.
     fn check_fits(self, map: &ClusterMap, total_bytes: u64) -> Result<(), RestoreError> {
         let data_shards: Vec<_> = map.shards().values().filter(|record| record.group.shard != ShardId::META).collect();
         for (node, health) in self.inner.monitor.health_of_nodes() {

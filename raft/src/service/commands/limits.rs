@@ -15,18 +15,19 @@ impl Commands<'_> {
         }
     }
 
-    /// Whether a limit undoes a whole transaction, which it does once all nodes run 0.3.
+    /// Whether exceeding a limit undoes a whole transaction, which it does once all nodes run 0.3.
     pub fn exceeding_limit_aborts_txn(self) -> bool {
         ReleaseVersion::V0_3 <= self.node.cluster_release()
     }
 
-    /// Returns the limits in force: the settings, once all nodes run 0.3.
+    /// Returns the limits on requests that are in force: the configured ones once all nodes run 0.3, and else those of
+    /// 0.2.
     pub fn request_limits(self) -> RequestLimits {
         self.request_limits_at(self.node.cluster_release())
     }
 
-    /// Returns the limits for a value of `bytes`. If the value needs the settings, a new cluster gets time to record
-    /// its release.
+    /// Returns the limits for a value of `bytes`. If only the configured limits allow the value, a new cluster gets
+    /// time to record its release.
     pub async fn request_limits_for(self, bytes: usize, deadline: Instant) -> RequestLimits {
         if (limits::VALUE_BYTES_MAX + 1..=self.node.tuning().request_limits.import_line_bytes_max()).contains(&bytes)
             && self.node.cluster_id().is_some()
@@ -41,7 +42,7 @@ impl Commands<'_> {
         if release < ReleaseVersion::V0_3 { RequestLimits::V0_2 } else { self.node.tuning().request_limits }
     }
 
-    /// Returns what to add to the refusal of a large request, if the settings are not in force yet.
+    /// Returns what to add to the refusal of a large request, if the configured limits are not in force yet.
     pub fn request_limits_hint(self) -> &'static str {
         let is_upgrading = self.node.cluster_release() < ReleaseVersion::V0_3;
         if is_upgrading { "; the limits of release 0.2 hold until all nodes run 0.3" } else { "" }

@@ -17,7 +17,7 @@ pub(super) mod scripts;
 pub const CROSSSLOT: Failure =
     Failure::from_static(FailureKind::CrossSlot, "Keys in request don't hash to the same slot");
 
-/// Parses and checks Redis calls, tells which shards they need, and caches their scripts. None of this changes a key.
+/// Parses and checks Redis calls, tells which shards they need, and caches their scripts. No method changes a key.
 #[derive(Clone, Copy, Debug)]
 pub struct Commands<'a> {
     node: &'a Node,
@@ -93,7 +93,7 @@ impl Commands<'_> {
             .into())
     }
 
-    /// Returns the version of Redis that clients are told.
+    /// Returns the version of Redis that this node reports to clients.
     pub fn redis_version(self) -> &'static str {
         commands::redis_version(self.node.cluster_release())
     }

@@ -23,11 +23,11 @@ const CROSSING_SCRIPTS_MAX: usize = 10_000;
 pub enum CallPlacement {
     /// The call needs this shard alone. `None`: the slot map is not known yet.
     Shard(Option<ShardId>),
-    /// The call's keys span shards, or the call is a script that has needed other shards than that of its keys.
+    /// The call's keys span shards, or the call is a script that has needed shards besides the shard of its keys.
     SeveralShards,
 }
 
-/// The scripts that have ever needed other shards, by a hash of their source. The set is only a hint for routing.
+/// The scripts that have ever needed several shards, by a hash of their source. The set is only a hint for routing.
 #[derive(Debug, Default)]
 pub(crate) struct CrossingScripts(Mutex<BTreeSet<u64>>);
 
@@ -35,13 +35,13 @@ fn script_hash(call: &RedisCall) -> Option<u64> {
     call.as_script().map(|script| xxh3_64(script.text))
 }
 
-/// Returns which shard owns a key: shard 0 while the map is not known.
+/// Returns a function that says which shard owns a key: shard 0 while the slot map is not known.
 pub(crate) fn owners(table: Arc<RoutingTable>) -> impl Fn(&[u8]) -> ShardId {
     move |key| table.shard_for_slot(Slot::for_key_bytes(key)).unwrap_or(ShardId::META)
 }
 
 impl Commands<'_> {
-    /// Returns which shard should own each slot, as of now. None does while the map is not known.
+    /// Returns a function that says which shard should own a slot, as of now: none while the slot map is not known.
     pub fn slot_to_shard_fn(self) -> impl Fn(Slot) -> Option<ShardId> + use<> {
         let table = self.inner.ctx.routing_table();
         move |slot| table.shard_for_slot(slot)
@@ -95,7 +95,7 @@ impl Commands<'_> {
         shards.into_iter().zip(probes).filter(|(_, probe)| probe.is_err()).map(|(shard, _)| shard).collect()
     }
 
-    /// Whether these keys are on several shards, or the patterns of these calls may name keys that are.
+    /// Whether `keys` are on several shards, or the patterns of `calls` may name keys on several shards.
     pub fn spans_shards<'a>(
         self,
         mut keys: impl Iterator<Item = &'a [u8]>,

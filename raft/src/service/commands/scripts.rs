@@ -34,9 +34,9 @@ use crate::transport::frame::PeerRequestKind;
 pub(crate) const SCRIPT_CACHE: PeerCall<ScriptRequest, Repeated<CachedScript>> =
     PeerCall::new(PeerRequestKind::ScriptCache).since(ReleaseVersion::V0_3).request_version(1).timeout(PEER_TIMEOUT);
 
-/// How long a command waits for peers that do not answer.
+/// How long a command on the script cache waits for peers that do not answer.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longer scripts stay on their node: they would delay Raft's messages.
+/// The longest script that is shared with peers. Longer ones would delay Raft's messages.
 const SHARED_BYTES_MAX: usize = 1 << 20;
 /// The accounted size of a cached script, besides its text.
 const ENTRY_OVERHEAD_BYTES: usize = 100;
@@ -87,7 +87,7 @@ impl ScriptTable {
         Some(script.clone())
     }
 
-    /// Returns whether the script is new, or was not loaded before.
+    /// Caches a script, and returns whether it is new, or has `is_loaded` set for the first time.
     fn insert(&mut self, hash: Bytes, script: &CachedScript) -> bool {
         if self.get(&hash).is_some_and(|known| known.is_loaded || !script.is_loaded) {
             return false;
@@ -115,7 +115,7 @@ impl ScriptTable {
 }
 
 impl ScriptCache {
-    /// Returns the script's hash, and whether the cache has changed.
+    /// Caches a script, and returns its hash and whether the cache has changed.
     fn insert(&self, script: &CachedScript) -> (Bytes, bool) {
         let hash = Bytes::from(steadfast_lua::sha1_hex(&script.text));
         (hash.clone(), self.0.lock().insert(hash, script))
@@ -151,7 +151,7 @@ impl Commands<'_> {
         Ok(hash)
     }
 
-    /// Empties the cache on all reachable nodes.
+    /// Empties the script cache on all reachable nodes.
     pub async fn flush_scripts(self) {
         self.send_to_peers(&ScriptRequest::Flush).count().await;
         // Last, since it may have fetched from a peer meanwhile.
@@ -163,7 +163,7 @@ impl Commands<'_> {
         hash.len() == SHA1_HEX_BYTES && self.inner.scripts.0.lock().get(hash).is_some()
     }
 
-    /// Copies from the peers each of these scripts that this node lacks. Call this before parsing an `EVALSHA`.
+    /// Copies from the peers each script in `hashes` that this node lacks. Call this before parsing an `EVALSHA`.
     pub async fn fetch_scripts(self, hashes: &[Bytes]) {
         let deadline = Instant::now() + PEER_TIMEOUT;
         for hash in hashes.iter().filter(|hash| hash.len() == SHA1_HEX_BYTES) {

@@ -24,24 +24,24 @@ use crate::sys::runtime;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeletePrefixResult {
     pub deleted: u64,
-    /// Whether every shard had none left. If not, repeating the request continues.
+    /// Whether no shard has a key with the prefix left. If one has, repeating the request continues the deletion.
     pub complete: bool,
 }
 
 /// Why a deletion by prefix failed, and whether some keys may be gone nevertheless.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeletePrefixError {
-    /// No step was applied.
+    /// No step of the deletion was applied.
     #[error("{0}")]
     NotApplied(RequestError),
-    /// A step was applied, or may have been, whatever the error says about the last one (decision 3).
+    /// A step of the deletion was applied, or may have been, whatever the error says about the last step (decision 3).
     #[error("{0}")]
     Interrupted(RequestError),
 }
 
 impl Keys<'_> {
-    /// Deletes the keys with `prefix` of one database, or else of all, in one commit. While a node still runs 0.2,
-    /// commits follow each other until no key is left or the deadline is near.
+    /// Deletes the keys with `prefix` in `db`, or in all databases if `db` is `None`, in one commit. While a node still
+    /// runs 0.2, commits follow each other until no key is left or the deadline is near.
     pub async fn delete_prefix(
         self,
         db: Option<Database>,
@@ -178,7 +178,7 @@ impl Keys<'_> {
         Ok(if 1 < shards.len() && self.node.commands().allows_cross_slot() { vec![ShardId::META] } else { shards })
     }
 
-    /// Runs keyless calls atomically on one shard, or through shard 0 on all. Permissions are not checked.
+    /// Runs keyless calls atomically on `shard`, or on all shards if that is shard 0. Permissions are not checked.
     async fn run_on_shard(
         self,
         shard: ShardId,

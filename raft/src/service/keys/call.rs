@@ -13,7 +13,7 @@ use crate::routing::read::ReadRequest;
 
 impl Keys<'_> {
     /// Runs parsed calls atomically, leaving `calls` unchanged. If all are reads, `consistency` applies, and only the
-    /// first may run, at least one: as many as fit into one response and could be read at one instant.
+    /// leading calls may run, at least one: as many as fit into one response and could be read at one instant.
     pub async fn run_calls(
         self,
         calls: &mut Vec<RedisCall>,
@@ -78,8 +78,8 @@ impl Keys<'_> {
         Ok(self.write(transaction_of(watched, calls), deadline).await?.body)
     }
 
-    /// Runs calls atomically, and undoes them if their replies exceed the ordinary limit: the caller can then send them
-    /// one by one.
+    /// Runs calls atomically, and undoes them if their replies exceed the ordinary limit on a reply's size: the caller
+    /// can then send the calls one by one.
     pub async fn run_calls_or_undo(
         self,
         calls: Vec<RedisCall>,

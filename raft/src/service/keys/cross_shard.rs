@@ -35,13 +35,13 @@ use crate::routing::read::ReadRequest;
 use crate::service::commands::placement::owners;
 use crate::sys::runtime;
 
-/// How often a read is tried with the leaders' values, after one attempt with the local replicas' values.
+/// How often a read across shards is tried with the leaders' values, after one attempt with the local replicas' values.
 pub(super) const READ_ATTEMPTS_MAX: usize = 2;
 /// How long a read waits for a local replica's values: a replica that lags may have locks that are long gone.
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_millis(20);
-/// How long eviction may take to learn of reads.
+/// The timeout of the read that tells eviction which keys a request across shards has read.
 const USE_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Each so many bytes of a request extend its deadline by its original timeout.
+/// For how many bytes of a request across shards its deadline is extended by its original timeout.
 const BYTES_PER_TIMEOUT: usize = 4 << 20;
 
 /// Read-only calls with keys of several shards, split into the calls that each shard answers.
@@ -100,8 +100,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Runs some of the read-only `calls` at one instant: the first, and as many more as it can. `None`: the coordinator
-    /// must run the first call.
+    /// Runs some of the read-only `calls` at one instant: the first, and as many more as possible. `None`: the
+    /// coordinator must run the first call.
     pub(super) async fn read_across_shards(
         self,
         calls: &[RedisCall],
@@ -173,7 +173,7 @@ impl Keys<'_> {
         Ok(None)
     }
 
-    /// Asks each shard for the version of its keys.
+    /// Runs each call of `versions`, which asks one shard for the version of its keys.
     pub(super) async fn read_versions(
         self,
         versions: &[RedisCall],
@@ -262,7 +262,8 @@ impl SplitReads {
         self.shards.retain(|(_, calls)| 1 < calls.len());
     }
 
-    /// Returns the replies of the calls, merged from the shards' replies. The header names shard 0, as a write's does.
+    /// Returns the replies of the split calls, merged from the shards' replies. The header names shard 0, and no
+    /// leader.
     fn merge(self, found: Vec<ShardResponse<Vec<RedisReply>>>) -> ShardResponse<Vec<RedisReply>> {
         let weakest = found.iter().map(|response| response.guarantee).max_by_key(|guarantee| match guarantee {
             FreshnessGuarantee::Linearizable => (0, Duration::ZERO),

@@ -26,11 +26,11 @@ use crate::replica::Shard;
 use crate::service::{Node, NodeInner};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Longest sleep before the time is read again: log time may run faster than this clock.
+/// Longest sleep before a scheduled flush reads the log time again: log time may run faster than this node's clock.
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 impl Keys<'_> {
-    /// Returns the log time of shard 0 or, until this node has learnt that, the wall clock.
+    /// Returns the log time of shard 0 or, until this node has learnt that time, the wall clock.
     pub fn cluster_time(self) -> LogTime {
         let meta = self.inner.replicas.get(ShardId::META);
         meta.and_then(|meta| meta.time().estimate()).unwrap_or_else(|| LogTime(self.node.wall_ms()))

@@ -33,7 +33,7 @@ use crate::replica::read::paged::PagedQuery;
 
 /// Most writes of a node that run at the same time with a raised limit on their replies.
 const LARGE_WRITES_MAX: usize = 2;
-/// Pause between checks whether clients have read enough.
+/// Pause between checks whether clients have read enough of their large replies for another to be built.
 const UNREAD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Bounds the memory of a node's oversized replies, by making the requests that have them take turns.
@@ -50,7 +50,7 @@ pub(crate) struct LargeReplyTurns {
 pub struct ReplyStream {
     views: Vec<ReplyView>,
     steps: VecDeque<ReplyStep>,
-    /// How many replies have begun within the current step.
+    /// How many nested replies have begun and not ended within the current step.
     depth: usize,
 }
 
@@ -58,7 +58,7 @@ pub struct ReplyStream {
 #[derive(Debug)]
 enum ReplyStep {
     Part(ReplyPart),
-    /// The next replies of the view with this index.
+    /// The next `count` replies of the view with the index `view`.
     Copy {
         view: usize,
         count: u64,
@@ -80,8 +80,8 @@ impl Default for LargeReplyTurns {
 }
 
 impl<'a> Keys<'a> {
-    /// Returns where the protocols count the bytes of unread replies that exceed their budgets. While that count is
-    /// high, writes with large replies wait.
+    /// Returns the counter to which the protocols add the bytes of unread replies that exceed their budgets. While that
+    /// count is high, writes with large replies wait.
     pub fn unread_reply_bytes(self) -> Arc<AtomicUsize> {
         Arc::clone(&self.inner.large_replies.unread_bytes)
     }
@@ -200,8 +200,8 @@ impl<'a> Keys<'a> {
         Ok(ReplyStream::new(views, steps))
     }
 
-    /// Lists the keys that match a pattern, each shard as of one instant. Without forwarding, only shards led here are
-    /// listed.
+    /// Lists the keys that match a pattern, each shard as of one instant. Without forwarding, only the shards that this
+    /// node leads are listed.
     pub async fn stream_keys(self, db: Database, pattern: Bytes, deadline: Instant) -> Result<ReplyStream, Failure> {
         let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, literal_prefix(&pattern));
         let prefixes = prefixes.map_err(|denied| Failure::new(FailureKind::NoPermission, denied.to_string()))?;
@@ -247,7 +247,7 @@ impl ReplyStream {
         Self { views, steps: steps.into_iter().collect(), depth: 0 }
     }
 
-    /// Returns the next parts; none at the end. After an error the reply cannot be completed.
+    /// Returns the next parts of the reply; none at its end. After an error the reply cannot be completed.
     pub async fn next_page(&mut self) -> Result<Vec<ReplyPart>, ViewError> {
         // A view on this node never waits.
         tokio::task::yield_now().await;

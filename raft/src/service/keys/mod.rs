@@ -38,7 +38,7 @@ mod upload;
 pub mod views;
 pub mod walk;
 
-/// The least time for a write's second attempt: the first may have used it all, if the request had to be uploaded.
+/// The least time for a write's second attempt: the first may have taken until the deadline to upload the request.
 const SECOND_ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// What becomes of a batch whose replies exceed [`limits::REPLY_BYTES_MAX`].
@@ -46,7 +46,7 @@ const SECOND_ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);
 enum LargeReply {
     /// The batch runs again with a higher limit.
     Allowed,
-    /// The batch stays undone, because the caller can send smaller ones.
+    /// The batch stays undone, because the caller can send smaller batches.
     Refused,
 }
 
@@ -81,8 +81,8 @@ impl Keys<'_> {
             .await
     }
 
-    /// Runs a request, which may be lent, on the shards of its keys. Of a batch's options, the caller sets only
-    /// `is_transaction`: the others are filled in here.
+    /// Runs a request, owned or borrowed, on the shards of its keys. Of a batch's options, the caller sets only
+    /// `is_transaction`: this method fills in the others.
     ///
     /// # Panics
     ///
@@ -242,7 +242,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Returns the shards for a request about all keys: all shards, or without forwarding the shards led here.
+    /// Returns the shards for a request about all keys: all data shards, or without forwarding those that this node
+    /// leads.
     fn all_or_locally_led_shards(self) -> Result<Vec<ShardId>, RequestRefusal> {
         let mut shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
         if self.node.forwarding != ForwardingMode::Proxy {

@@ -25,9 +25,9 @@ use crate::replica::read::scan::{ListedKey, ScanRequest, ShardScanPage};
 use crate::routing::read::ShardKeyScanRequest;
 
 impl Keys<'_> {
-    /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `bytes_max`. A stale page is no older than `seen`, the
-    /// previous page's source. A user's listing covers only the prefixes that the user may read, so that no cursor
-    /// reveals other keys.
+    /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `scan.bytes_max` bytes. A stale page is no older than
+    /// `seen`, the previous page's headers. A user's listing covers only the prefixes that the user may read, so that
+    /// no cursor reveals other keys.
     pub async fn list_keys(
         self,
         scan: ScanRequest,
@@ -168,7 +168,7 @@ impl Keys<'_> {
     }
 }
 
-/// Returns how many keys of a page a shard rarely exceeds: the mean and four standard deviations.
+/// Returns how many of a page's keys one shard rarely has more than: the mean plus four standard deviations.
 fn keys_per_shard_estimate(keys_max: u32, shards: usize) -> u32 {
     let mean = keys_max.div_ceil(u32::try_from(shards.max(1)).unwrap_or(u32::MAX));
     keys_max.min(mean + 4 * mean.isqrt())

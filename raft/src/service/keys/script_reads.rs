@@ -15,7 +15,7 @@ use crate::service::Node;
 /// Takes a script's call and the keys that the script has read. `None`: the keys are unknown.
 type ReportFn = dyn Fn(&RedisCall, Option<Vec<Bytes>>) + Send + Sync;
 
-/// Is told which keys each of a client's scripts has read, so that the client's cache can track them.
+/// A callback that is told which keys each of a client's scripts has read, so that the client's cache can track them.
 #[derive(Clone)]
 pub(crate) struct ScriptReadsListener(Arc<ReportFn>);
 
@@ -27,7 +27,7 @@ impl fmt::Debug for ScriptReadsListener {
 
 impl Node {
     /// Returns a node that calls `report` for each script that has not failed, before the script's reply is returned.
-    /// `None` in place of the keys: they are unknown.
+    /// `report` gets the call and the keys that the script has read, or `None` if they are unknown.
     pub fn reporting_script_reads(
         &self,
         report: impl Fn(&RedisCall, Option<Vec<Bytes>>) + Send + Sync + 'static,

@@ -12,12 +12,12 @@ use steadfast_codec::limits;
 pub struct SeenSequences<'a>(BTreeSet<(&'a [u8], &'a [u8])>);
 
 impl<'a> SeenSequences<'a> {
-    /// `None`: no key looks sequential, so none can have been skipped.
+    /// Collects those of `keys` that look sequential. `None`: no key does, so none can have been skipped.
     pub fn among(keys: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
         Some(Self(keys.into_iter().filter_map(split_number).collect())).filter(|seen| !seen.0.is_empty())
     }
 
-    /// Whether the listing lacks this key, although it has a later one of the same prefix.
+    /// Whether the listing lacks `key`, although it has a later sequential key of the same prefix.
     pub fn has_skipped(&self, key: &[u8]) -> bool {
         let seen: &BTreeSet<(&[u8], &[u8])> = &self.0;
         split_number(key).is_some_and(|(prefix, number)| {

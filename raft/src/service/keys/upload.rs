@@ -19,11 +19,11 @@ use super::Keys;
 use crate::node::api::{InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
 use crate::sys::runtime;
 
-/// A shard stages this many of the largest requests, so that one whose sender is gone does not hold up the next.
+/// A shard stages this many of the largest uploads, so that an upload whose sender is gone does not hold up the next.
 const STAGED_REQUESTS_MAX: usize = 2;
 /// Pause before asking a shard again for room for an upload.
 const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Time that a commit gets for each argument, besides the request's timeout: a million take seconds to apply.
+/// Time that an upload's commit gets for each argument, besides the request's timeout: a million take seconds to apply.
 const COMMIT_TIME_PER_ARG: Duration = Duration::from_micros(10);
 /// Longest wait for the discard of an upload. Pieces that are not discarded expire.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(200);
@@ -32,8 +32,8 @@ const NO_ROOM: RequestError =
     RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Uploads });
 
 impl<'a> Keys<'a> {
-    /// Runs a request that may exceed a limit, or an entry. Each step of an upload has as much time as `deadline` leaves
-    /// now.
+    /// Runs a request that may exceed a size limit, or not fit into one entry. Each step of an upload has as much time
+    /// as `deadline` leaves now.
     pub(super) async fn write_large(
         self,
         request: &mut WriteRequest,
@@ -65,7 +65,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Checks the limits for a request of `bytes`. If the request exceeds an entry, returns a permit for its bytes:
-    /// permits bound the copies at this node, and the pieces that it has other nodes keep.
+    /// permits bound the copies of requests at this node, and the pieces that this node has other nodes keep.
     pub(super) async fn admit_large_request(
         self,
         request: &WriteRequest,

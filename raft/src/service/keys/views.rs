@@ -52,7 +52,7 @@ use crate::transport::call::{PeerCall, PeerCallError, RawBody};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use crate::transport::link::PeerResponseError;
 
-/// The type of the response depends on the request.
+/// Opens, reads or closes a view at a peer. The type of the response depends on the request.
 pub(crate) const VIEW: PeerCall<ViewRequest, RawBody> =
     PeerCall::new(PeerRequestKind::View).since(ReleaseVersion::V0_3).request_version(1);
 
@@ -63,14 +63,14 @@ const VIEWS_MEMORY_DIVISOR: u64 = 4;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between checks for idle views.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a replica may take to catch up before the next one is asked.
+/// How long a replica may take to catch up for a view before the next replica is asked.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long a node may take to open a view before the next one is asked.
+/// How long a node may take to open a view before the next node is asked.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The pause between attempts to open a reply doubles up to this, since each attempt may build the reply.
+/// The longest pause between attempts to open a reply. The pause doubles, since each attempt may build the reply.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
-/// Most memory of a reply that must be built, however much or little the node has.
+/// The lower and upper bounds of the memory limit for a reply that must be built, however much memory the node has.
 const BUILT_BYTES_RANGE: (u64, u64) = (32 << 20, 1 << 30);
 
 /// Why a large collection, reply or backup cannot be read in pages.
@@ -78,10 +78,10 @@ const BUILT_BYTES_RANGE: (u64, u64) = (32 << 20, 1 << 30);
 pub enum ViewError {
     #[error(transparent)]
     Denied(#[from] AccessDenied),
-    /// No replica opened the view, and the cluster has nodes of a release that cannot.
+    /// No replica opened the view, and the cluster has nodes of a release without views.
     #[error("views need release {} on a node with a replica of the key", ReleaseVersion::V0_3)]
     OldRelease,
-    /// The replicas have too many views. Others will close.
+    /// The replicas have too many views, until some of those close.
     #[error("too many large values are being read")]
     Overloaded,
     /// No replica responded in time, or the view is gone.
@@ -149,7 +149,8 @@ pub(crate) enum ViewRequest {
     Close {
         view: u64,
     },
-    /// An extra view is admitted in any case: its reader has another here, and would wait for itself.
+    /// Opens a view of a reply. An extra view is always admitted: its reader has another at this node, and would wait
+    /// for itself.
     OpenReply {
         query: PagedQuery,
         consistency: ReadConsistency,
@@ -219,7 +220,7 @@ layout!(struct OpenedReply { header, guarantee, view, first });
 layout!(struct OpenedCollection { view, kind, expires_in_ms });
 layout!(struct CollectionItemPage { next, elements: LIST32, field_deadlines: OptionalValueCodec(LIST32) });
 
-/// The views that this node keeps for readers here and at its peers, bounded in number and memory.
+/// The views that this node keeps for its own readers and those of its peers, bounded in number and memory.
 pub(crate) struct ViewStore {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
@@ -254,7 +255,7 @@ enum ViewContent {
 /// Hands out the pages of a view in order, and repeats the last one in case its response was lost.
 struct PageCursor {
     source: PageSource,
-    /// The last page, encoded. Before the first, an empty one.
+    /// The page that was handed out last, encoded. Empty before the first page.
     page: Bytes,
     page_number: u64,
 }
@@ -324,7 +325,8 @@ impl Keys<'_> {
         Ok(BackupView { view: ViewHandle { node: self.node.clone(), holder, number }, summary, page_number: 0 })
     }
 
-    /// Asks the replicas of a shard in turn, and round after round, until one opens a view. `current` is up to date.
+    /// Asks a shard's replicas in turn, round after round, until one opens a view. Node `current` is known to be up to
+    /// date.
     async fn open_at_any_replica<T: Decode>(
         self,
         shard: ShardId,
@@ -357,8 +359,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Returns the nodes that may keep a view of a shard: this one first, then `current`, which is
-    /// known to be up to date.
+    /// Returns the nodes that may keep a view of a shard: this node first, then `current`, which is known to be up to
+    /// date.
     fn view_host_candidates(self, shard: ShardId, current: NodeId) -> Vec<(NodeId, GroupId)> {
         let (ctx, table) = (&self.inner.ctx, self.inner.ctx.routing_table());
         let Some(record) = table.shard_record(shard) else { return Vec::new() };
@@ -369,7 +371,7 @@ impl Keys<'_> {
         here.into_iter().chain(nodes).map(|node| (node, record.group)).collect()
     }
 
-    /// Sends a request to a node, possibly this one. No response is [`PeerRefusalReason::NotNow`].
+    /// Sends a request about a view to a node, possibly this node. No response counts as [`PeerRefusalReason::NotNow`].
     async fn send_view_request<T: Decode>(
         self,
         (node, group): (NodeId, GroupId),
@@ -401,7 +403,7 @@ impl ViewError {
 }
 
 impl ViewHandle {
-    /// Asks the view's holder for a page, and again while the holder is busy or silent.
+    /// Asks the node that keeps the view for a page, and again while that node is busy or silent.
     async fn read<T: Decode>(&self, request: &ViewRequest, deadline: Instant) -> Result<T, ViewError> {
         loop {
             let refused = match self.node.keys().send_view_request(self.holder, request, deadline).await {
@@ -418,7 +420,7 @@ impl ViewHandle {
 }
 
 impl ReplyView {
-    /// Returns the next part, if it has arrived.
+    /// Returns the next part of the reply without taking it, if that part has arrived.
     pub(super) fn peek(&self) -> Option<&ReplyPart> {
         self.page.as_slice().first()
     }
@@ -513,8 +515,8 @@ impl ViewStore {
         }
     }
 
-    /// A shard's view is not counted: if it retains too much,
-    /// [writes slow down](crate::replica::write::headroom), as for a snapshot.
+    /// Opens a view of the state kept under `token` for a backup. The view's memory is not counted: if it retains too
+    /// much, [writes slow down](crate::replica::write::headroom), as for a snapshot.
     fn open_shard(&self, group: GroupId, token: u64) -> Result<(u64, BackedUpShard), PeerRequestRefusal> {
         let state = self.replicas.get_by_group(group).and_then(|shard| shard.take_kept_state(token));
         let state = state.ok_or_else(|| self.gone_refusal())?;

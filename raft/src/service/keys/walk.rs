@@ -31,7 +31,8 @@ pub struct KeyWalk {
 }
 
 impl Keys<'_> {
-    /// Starts to iterate over the keys with `prefix`. Without forwarding, only shards led here are covered.
+    /// Starts to iterate over the keys with `prefix`. Without forwarding, only the shards that this node leads are
+    /// covered.
     pub async fn iterate_keys(self, db: Database, prefix: &[u8]) -> Result<KeyWalk, RequestError> {
         let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, prefix)?;
         if self.node.forwarding != ForwardingMode::Proxy {
@@ -49,7 +50,8 @@ impl Keys<'_> {
         })
     }
 
-    /// Waits until each replica here knows its leader: during an election no node would list the shard.
+    /// Waits until each local replica of a data shard knows its leader: during an election no node would list the
+    /// shard.
     async fn wait_for_leaders(self) -> Result<(), RequestRefusal> {
         let started = Instant::now();
         for shard in self.inner.replicas.all_data_shard_ids_in_cluster()? {
@@ -75,7 +77,7 @@ impl KeyWalk {
         Some((*self.shards.get(self.shard_index)?, &self.from))
     }
 
-    /// Moves to a key of the shard with this index.
+    /// Moves the walk to the key `from` of the shard with this index.
     pub(crate) fn seek(&mut self, shard_index: usize, from: Bytes) {
         (self.shard_index, self.prefix_index, self.from) = (shard_index, 0, from);
     }

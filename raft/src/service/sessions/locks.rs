@@ -29,12 +29,12 @@ use crate::service::Node;
 use crate::service::waiter::{KeyWait, KeyWaiter, is_transient, wait_for_key};
 use crate::sys::runtime;
 
-/// A client that has closed its side of the connection may still read a prompt reply, as `nc -N` does. After this long
-/// the client is taken to have given up, and perhaps to have gone on at another node.
+/// How long after a lock command's start a client that has closed its side of the connection is taken to have given up,
+/// and perhaps to have gone on at another node. Until then it may still read the reply, as `nc -N` does.
 const HALF_CLOSE_PATIENCE: Duration = Duration::from_millis(500);
 /// How often a waiter for a lock asks the leader if this node has no replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a waiter asks the leader although this node has a replica, which may be cut off.
+/// How often a waiter for a lock asks the leader although this node has a replica, which may be cut off.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// How long a request about a lock may wait, and how long each of its commands may take.
@@ -57,7 +57,7 @@ pub struct LockRelease {
 /// Why a request stops waiting for a lock before its time is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitEnd {
-    /// The client is told where its session stands, and goes on at another node.
+    /// This node is stopping. The client is told where its session stands, and goes on at another node.
     NodeStops,
     ClientLeft,
 }
@@ -219,8 +219,8 @@ impl Sessions<'_> {
         replied.await.expect("the task replies, unless it has panicked")
     }
 
-    /// Abandons a claim, and retries through outages. An unknown outcome is not retried, since to abandon a claim twice
-    /// could take it from another request.
+    /// Sends the request that abandons a claim, and retries through outages. An unknown outcome is not retried, since
+    /// to abandon a claim twice could take it from another request.
     async fn run_through_outages(self, request: SessionRequest<ClaimState>) {
         while let Err(error) = self.send(request.clone(), Instant::now() + limits::TIMEOUT_MAX).await {
             if !is_transient(&error) || self.inner.ctx.tasks.is_stopping() {
@@ -231,7 +231,7 @@ impl Sessions<'_> {
     }
 }
 
-/// Returns the request that leaves a lock's queue. Release 0.3 has no steps, and so never gives up a grant.
+/// Returns the request that leaves a lock's queue. Release 0.3 knows no `ClaimStep`, and so never gives up a grant.
 fn leave_request(claim: ClaimId, step: ClaimStep, has_steps: bool) -> SessionRequest<ClaimState> {
     if has_steps { SessionRequest::step(claim, step) } else { SessionRequest::stop_waiting(claim.lock, claim.session) }
 }

@@ -89,7 +89,7 @@ impl Sessions<'_> {
 }
 
 impl NodeInner {
-    /// Returns the replica here of the shard that keeps the sessions.
+    /// Returns this node's replica of the shard that keeps the sessions.
     pub(super) fn sessions_replica(&self) -> Option<Shard> {
         self.router.resolve_target(ShardDestination::OwnerOf(Slot::for_key(session::routing_key()))).local_replica
     }

@@ -57,7 +57,7 @@ impl SessionRequest<ClaimState> {
         Self(SessionOperation::Claim { claim, step }, PhantomData)
     }
 
-    /// Leaves whichever place in the queue the session has, but never gives up a grant.
+    /// Leaves whichever place the session has in the lock's queue, but never gives up a grant.
     pub(super) fn stop_waiting(lock: LockName, session: SessionId) -> Self {
         Self(SessionOperation::StopWaiting { lock, session }, PhantomData)
     }
@@ -75,8 +75,9 @@ impl SessionRequest<()> {
 }
 
 impl Sessions<'_> {
-    /// Runs a request at the leader of the sessions' shard, wherever that is. A read is logged only while some node
-    /// runs release 0.3. No request waits for a flush that is due: sessions must be kept alive however long that takes.
+    /// Runs a request at the leader of the sessions' shard, on whichever node. A read is logged only while some node
+    /// runs release 0.3. No request waits for a flush that is due: sessions must be kept alive however long the flush
+    /// takes.
     pub(super) async fn send<R: SessionReply>(
         self,
         SessionRequest(operation, _): SessionRequest<R>,

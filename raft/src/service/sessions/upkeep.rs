@@ -23,9 +23,9 @@ const CONCURRENT_CLOSES_MAX: usize = 128;
 const CONCURRENT_PRUNES_MAX: usize = 8;
 const PRUNE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const PRUNE_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The pause after pruning is this many times as long as the pruning.
+/// The pause after pruning the sessions' lost keys is this many times as long as the pruning.
 const PRUNE_PAUSE_FACTOR: u32 = 50;
-/// A table that has grown by this much is pruned without waiting for the end of the pause.
+/// A table of sessions that has grown by this much is pruned without waiting for the end of the pause between prunings.
 const PRUNE_GROWTH_BYTES: u64 = limits::SESSION_TABLE_BYTES_MAX / 16;
 
 impl NodeInner {
@@ -37,7 +37,8 @@ impl NodeInner {
         }
     }
 
-    /// Waits for one interval at least, and until this node leads the sessions' shard and there are sessions.
+    /// Waits for one interval between session checks at least, and until this node leads the sessions' shard and there
+    /// are sessions.
     async fn next_check_as_leader(&self) -> (Shard, LeaderTerm) {
         loop {
             sleep(limits::SESSION_CHECK_INTERVAL).await;
@@ -55,7 +56,7 @@ impl NodeInner {
         self.next_check_as_leader().await.0.read_applied_state().state.sessions().clone()
     }
 
-    /// Whether a replica here says that the key is this session's.
+    /// Whether a local replica says that `session` owns `key`.
     fn is_owned_here(&self, key: &Key, session: SessionId) -> bool {
         let replica = self.router.resolve_target(ShardDestination::OwnerOf(Slot::for_key(key))).local_replica;
         replica.is_some_and(|it| {
@@ -102,7 +103,7 @@ impl Sessions<'_> {
         }
     }
 
-    /// Has sessions forget the keys that they have lost. A session is left alone if the replicas here vouch for its keys.
+    /// Has sessions forget the keys that they have lost. A session is left alone if local replicas vouch for its keys.
     pub(crate) async fn run_key_pruning(self) {
         let (mut due_at, mut due_bytes) = (Instant::now(), 0);
         loop {

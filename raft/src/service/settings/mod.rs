@@ -96,7 +96,7 @@ impl Settings<'_> {
         }
     }
 
-    /// Returns users and roles with every change that was acknowledged before.
+    /// Returns users and roles with every change that was acknowledged before the call.
     pub async fn users_linearizable(self, deadline: Instant) -> Result<Arc<UserDirectory>, RequestError> {
         Ok(Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().users()))
     }
@@ -118,7 +118,7 @@ impl Settings<'_> {
         Arc::clone(self.inner.ctx.routing_table().cluster_map().libraries())
     }
 
-    /// Reads a library, off the thread that serves.
+    /// Parses the code of a function library, off the thread that serves requests.
     pub async fn parse_library(self, code: Bytes) -> Result<(String, FunctionLibrary), Failure> {
         let read = self.inner.ctx.io.snapshots.io_thread_mode().run(move || Ok(library::load_library(&code))).await;
         read.unwrap_or_else(|error: std::io::Error| Err(error.to_string().into()))
@@ -147,7 +147,7 @@ impl Settings<'_> {
         }
     }
 
-    /// Returns a map that has every change of settings that was acknowledged before.
+    /// Returns a routing table whose cluster map has every change of settings that was acknowledged before the call.
     pub(super) async fn routing_table_linearizable(self, deadline: Instant) -> Result<Arc<RoutingTable>, RequestError> {
         let version = self
             .inner
@@ -179,7 +179,7 @@ impl Settings<'_> {
         Ok(changed)
     }
 
-    /// Waits briefly until all reachable nodes report a map as new as this node's.
+    /// Waits briefly until all reachable nodes report a cluster map as new as this node's.
     pub(super) async fn wait_for_map_propagation(self, deadline: Instant) {
         let deadline = deadline.min(Instant::now() + PROPAGATION_TIMEOUT);
         let meta = self.inner.replicas.all().into_iter().find(|it| it.group().shard == ShardId::META);
@@ -194,14 +194,15 @@ impl Settings<'_> {
         }
     }
 
-    /// Waits until a majority has confirmed that the local map has every change that was acknowledged before. A node that
-    /// was paused or cut off may have older settings, such as the code that an `FCALL` is parsed with.
+    /// Waits until a majority has confirmed that this node's cluster map has every change acknowledged before the call.
+    /// A node that was paused or cut off may have older settings, such as the code that an `FCALL` is parsed with.
     pub async fn confirm_latest(self, deadline: Instant) -> Result<(), RequestError> {
         self.routing_table_linearizable(deadline).await.map(drop)
     }
 }
 
-/// Frees memory where this node is nearly full, and brings lagging shards up to the map's namespaces and fence.
+/// Frees memory if this node is nearly full, and brings lagging shards up to the cluster map's namespaces and restore
+/// fence.
 pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
     let mut tables = inner.ctx.watch_routing_table();
     loop {
@@ -218,7 +219,7 @@ pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
     }
 }
 
-/// Copies the namespaces to the shards that are led here and lack the latest change.
+/// Copies the namespaces to the shards that this node leads and that lack the latest change.
 async fn push_namespaces_to_led_shards(inner: &NodeInner) {
     let namespaces = Arc::clone(inner.ctx.routing_table().cluster_map().namespaces());
     let mut behind = inner.replicas.all();
@@ -232,8 +233,8 @@ async fn push_namespaces_to_led_shards(inner: &NodeInner) {
     }
 }
 
-/// Copies the fence of restores to the shards led here that lack it, so that no shard stays closed behind a node that
-/// failed.
+/// Copies the restore fence to the shards that this node leads and that lack it, so that no shard stays closed behind a
+/// node that failed.
 async fn push_restore_fence_to_led_shards(inner: &NodeInner) {
     let fence = inner.ctx.with_cluster_map(ClusterMap::restore_fence);
     let mut behind = inner.replicas.all();

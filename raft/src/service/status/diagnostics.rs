@@ -29,7 +29,8 @@ pub struct NodeMeasurements {
 pub struct MeasuredRoundTrip {
     pub peer: NodeId,
     pub duration: Duration,
-    /// The heartbeat and the bounds of elections that this round trip needs, if the timers in effect are too short.
+    /// The heartbeat interval and the bounds of the election timeout that this round trip needs, if the timers in
+    /// effect are too short.
     pub timers_wanted_ms: Option<[u128; 3]>,
 }
 
@@ -64,7 +65,7 @@ fn timers_too_short_for(timers: RaftTimers, round_trip: Duration) -> bool {
     3 * timers.reply_timeout() < 5 * round_trip
 }
 
-/// Returns settings that are long enough, in milliseconds: the heartbeat, and the bounds of elections.
+/// Returns timers that suit `round_trip`, in milliseconds: the heartbeat interval, and the election timeout's bounds.
 fn suggested_timers_ms(round_trip: Duration) -> [u128; 3] {
     let ms = round_trip.as_millis() + 1;
     [ms, 5 * ms, 8 * ms]

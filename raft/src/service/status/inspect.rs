@@ -28,7 +28,7 @@ const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Answers a peer's question about this node. `None`: the question cannot be answered now.
 pub type InspectionHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
 
-/// The protocol whose state a peer asks about, and which answers.
+/// The protocol whose state a peer asks about, and whose handler answers the question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InspectionTopic {
     Http,
@@ -36,7 +36,7 @@ pub enum InspectionTopic {
 }
 
 impl Status<'_> {
-    /// Sets what answers the peers' questions on a topic. Only the first call for a topic counts.
+    /// Sets the handler that answers the peers' questions on a topic. Only the first call for a topic counts.
     pub fn set_inspection_handler(self, topic: InspectionTopic, handler: InspectionHandler) {
         self.inner.inspection_handlers[topic as usize].get_or_init(|| handler);
     }

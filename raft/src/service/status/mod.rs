@@ -104,7 +104,7 @@ impl Status<'_> {
         self.inner.monitor.conditions(probe_violation, self.node.idempotency_bytes_per_shard())
     }
 
-    /// Returns the latest changes of leader that the replicas here have seen, oldest first.
+    /// Returns the latest changes of leader that the local replicas have seen, oldest first.
     pub fn recent_elections(self) -> Vec<(Instant, ShardId, LeaderTerm)> {
         let of_shard = |shard: &Shard| {
             let id = shard.group().shard;
@@ -131,8 +131,8 @@ impl Status<'_> {
         self.inner.monitor.redis_nodes()
     }
 
-    /// Returns the route of the first shard that owns slots. Without a replica here, its leader is the one that
-    /// reports leading it.
+    /// Returns the route of the first shard that owns slots. If this node has no replica of that shard, its leader is
+    /// the node that reports leading it.
     pub fn first_shard_route(self) -> Option<ShardRoute> {
         let (table, monitor) = (self.inner.ctx.routing_table(), &self.inner.monitor);
         let record = table.cluster_map().shards().values().find(|record| !record.slots.is_empty())?;
@@ -163,8 +163,8 @@ impl Status<'_> {
         sum
     }
 
-    /// Returns the `count` top keys of the shards led here, highest first. Scans all keys, in
-    /// steps.
+    /// Returns the `count` top keys by `rank` of the shards that this node leads, highest first. Scans all their keys,
+    /// in steps.
     pub async fn top_keys(self, rank: TopKeysMetric, count: usize) -> Vec<RankedKey> {
         let mut top = BTreeSet::new();
         for shard in self.node.local_data_shards().into_iter().filter(Shard::is_leader) {
@@ -189,7 +189,7 @@ impl Status<'_> {
         top.into_iter().rev().collect()
     }
 
-    /// Returns how many keys the local replicas have evicted or expired since the start.
+    /// Returns how many keys the local replicas have evicted or expired since the node started.
     pub fn removed_key_counts(self) -> EvictedExpiredCounts {
         let mut sum = EvictedExpiredCounts::default();
         for counts in self.inner.replicas.all().iter().map(Shard::stats) {
@@ -199,7 +199,7 @@ impl Status<'_> {
         sum
     }
 
-    /// Returns for each local replica whether it leads, and how many keys it has evicted since the start.
+    /// Returns for each local replica whether it leads, and how many keys it has evicted since the node started.
     pub fn evictions_by_shard(self) -> BTreeMap<ShardId, (bool, u64)> {
         self.node
             .local_data_shards()
@@ -231,7 +231,7 @@ impl Status<'_> {
         sums
     }
 
-    /// Returns the totals of a database's keys here, whoever leads their shards.
+    /// Returns the totals of a database's keys in the local replicas, whoever leads their shards.
     pub fn local_db_totals(self, db: Database) -> KeyTotals {
         self.node
             .local_data_shards()

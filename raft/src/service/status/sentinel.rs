@@ -17,18 +17,18 @@ use crate::node::api::RequestError;
 use crate::service::{Node, NodeInner};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the master may be missed. By then a broken connection is made again, and a node that stops has answered its
-/// last commands.
+/// How long the Sentinel master may be missed before it is replaced. By then a broken connection is made again, and a
+/// node that stops has answered its last commands.
 const ABSENCE_MAX: Duration = Duration::from_millis(300);
 
 impl Status<'_> {
-    /// Returns the master in the local map. There is none until all nodes run 0.4.
+    /// Returns the Sentinel master in this node's cluster map. There is none until all nodes run 0.4.
     pub fn sentinel_master(self) -> Option<SentinelMaster> {
         self.inner.ctx.routing_table().cluster_map().sentinel_master()
     }
 
     /// Tells the peers whether this node has lost its majority. Peers may still hear this node, and must not send
-    /// clients here.
+    /// clients to it.
     pub fn set_cut_off(self, is_cut_off: bool) {
         if self.inner.monitor.is_cut_off.swap(is_cut_off, Relaxed) != is_cut_off {
             self.inner.ctx.transport().trigger_status_exchange();
@@ -70,7 +70,7 @@ impl Status<'_> {
     }
 }
 
-/// Keeps a serving node named, while shard 0 is led here.
+/// Keeps a serving node named as the Sentinel master, while this node leads shard 0.
 pub(crate) async fn run_master_choice(inner: Arc<NodeInner>) {
     let node = Node::new(inner);
     let mut missed_since = None;

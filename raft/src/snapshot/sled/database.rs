@@ -17,7 +17,7 @@ const LOOKUPS_PER_ROW: usize = 8;
 /// A sled database, with sled's panics turned into errors.
 pub(super) struct SledDatabase {
     path: PathBuf,
-    /// `None` once closed.
+    /// sled's handle. `None` once the database is closed.
     db: Option<sled::Db>,
 }
 
@@ -53,8 +53,8 @@ impl SledDatabase {
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// Hands everything to the operating system, and returns once sled is done with the files.
-    /// What they hold is not durable yet.
+    /// Hands all of the database's writes to the operating system, and returns once sled is done with the files. What
+    /// they hold is not durable yet.
     pub(super) fn close(mut self) -> io::Result<()> {
         catch_sled_panic(|| self.db().flush()).map_err(to_io_error)?;
         self.drop_db().map_err(to_io_error)?;
@@ -114,7 +114,7 @@ pub(super) fn catch_sled_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Res
     }
 }
 
-/// Classifies sled's errors. Only one of them indicates damage.
+/// Classifies sled's errors. Only `Corruption` indicates damage.
 pub(super) fn classify_sled_error(error: sled::Error) -> SnapshotReadFailure {
     match error {
         sled::Error::Corruption { .. } => SnapshotReadFailure::Damaged(error.to_string()),
@@ -125,7 +125,7 @@ pub(super) fn classify_sled_error(error: sled::Error) -> SnapshotReadFailure {
     }
 }
 
-/// Converts the failure of a call that reads nothing back.
+/// Converts the failure of a sled call that reads nothing back into an I/O error.
 fn to_io_error(failure: SnapshotReadFailure) -> io::Error {
     match failure {
         SnapshotReadFailure::Damaged(what) => io::Error::other(what),

@@ -78,7 +78,7 @@ use crate::sys::disk::{Disk, RealDisk, WriteProtectedDisk};
 /// The key of the manifest. It sorts after all chunks.
 const MANIFEST_KEY: &[u8] = b"manifest";
 
-/// How many keys follow a row before its bytes do: more than sled keeps in a page.
+/// How many later keys are inserted before a row's value is: more than sled keeps in a page.
 const ROWS_BEHIND: usize = 17;
 
 /// Returns the key of a row of a chunk. Rows sort by chunk, then by number.
@@ -93,19 +93,19 @@ fn row_key(chunk: u64, row: u32) -> Vec<u8> {
 #[derive(Debug)]
 pub struct SledSnapshotStore {
     directory: SnapshotDirectory,
-    /// Where copies are made, if not beside the originals.
+    /// Where snapshots are copied for reading, if not beside the originals.
     scratch: Option<PathBuf>,
-    /// Numbers the copies, so that readers do not share them.
+    /// Numbers the copies of snapshots, so that readers do not share them.
     copies: AtomicU64,
     /// Held for reading while a snapshot is copied, and for writing while one is removed: a copy must not mistake a
     /// truncated original for a damaged one.
     copying: RwLock<()>,
-    /// Held while a copy is written: two at once could both pass the space check when only one fits.
+    /// Held while a snapshot's copy is written: two at once could both pass the space check when only one fits.
     one_copy: Mutex<()>,
 }
 
 impl SledSnapshotStore {
-    /// Opens the snapshots below `root`, creating it if need be.
+    /// Opens the snapshots below `root`, creating that directory if need be.
     pub fn open(root: &Path) -> io::Result<Self> {
         let directory = SnapshotDirectory::open(Arc::new(RealDisk), root)?;
         let (copies, copying) = (AtomicU64::new(0), RwLock::default());
@@ -207,7 +207,7 @@ struct SledSnapshotWriter {
 }
 
 impl SledSnapshotWriter {
-    /// Inserts the oldest rows, until this many are left.
+    /// Inserts the oldest queued rows, until at most `left` remain queued.
     fn insert_queued_rows_leaving(&mut self, left: usize) -> io::Result<()> {
         while left < self.rows.len()
             && let Some((key, bytes)) = self.rows.pop_front()

@@ -26,7 +26,8 @@ const VERSION: u16 = 1;
 const ENVELOPE: FileEnvelope = FileEnvelope { name: "seal", magic: *b"sfsnseal", version: VERSION };
 const SEAL_FILE_BYTES: usize = 30;
 
-/// Seals the closed database in `directory`, and makes all of it durable. Returns the hash.
+/// Writes the checksum file (the seal) of the closed database in `directory`, and makes all its files durable. Returns
+/// their hash.
 pub(super) fn write_checksum_file_and_sync(disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
     let found = SledFileList::scan_dir(disk, directory)?;
     let hash = found.hash(disk, directory)?;
@@ -70,7 +71,7 @@ pub(super) fn mutant_copy_unsynced(disk: &dyn Disk, from: &Path, to: &Path) -> i
     disk.create(&to.join(SEAL_FILE))?.write_at(&encode_seal(hash), 0)
 }
 
-/// Refuses a copy that would fill the disk: the log needs the space more than a reader does.
+/// Refuses a snapshot's copy that would fill the disk: the log needs the space more than a reader does.
 fn check_free_space(disk: &dyn Disk, directory: &Path, needed_bytes: u64) -> io::Result<()> {
     let free_bytes = disk.disk_space(directory)?.free_bytes;
     if free_bytes < needed_bytes {
@@ -144,12 +145,12 @@ impl SledFileList {
         self.files.iter().map(|path| disk.open(path)?.len_bytes()).sum()
     }
 
-    /// Returns the hash of what they hold now.
+    /// Returns the hash of what the listed files hold now.
     pub(super) fn hash(&self, disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
         hash_and_copy_files(disk, directory, &self.files, None)
     }
 
-    /// Removes files added since: sled saves its page locations to speed up the next open.
+    /// Removes files added since this list was made: sled saves its page locations to speed up the next open.
     pub(super) fn remove_unlisted(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
         let now = Self::scan_dir(disk, directory)?.files.into_iter();
         now.filter(|path| !self.files.contains(path)).try_for_each(|path| disk.remove_file(&path))

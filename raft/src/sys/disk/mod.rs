@@ -30,7 +30,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// Returns how long a sync of the log takes now, in simulations. `None` on a real disk: its
     /// calls take their time themselves, so the log's writer belongs on a thread of its own.
     fn simulated_sync_latency(&self) -> Option<Duration>;
-    /// Returns the thread for all other calls, each of which may block on the device.
+    /// Returns the thread for all disk calls but those of the log's writer, each of which may block on the device.
     fn io_thread_mode(&self) -> DiskIoThreadMode {
         if self.simulated_sync_latency().is_none() { DiskIoThreadMode::Blocking } else { DiskIoThreadMode::Runtime }
     }
@@ -66,7 +66,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`, extending the file if need be.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Makes the bytes durable, and the length where reading them back needs it.
+    /// Makes the file's written bytes durable, and the length where reading them back needs it.
     fn sync_data(&self) -> io::Result<()>;
     fn sync_all(&self) -> io::Result<()>;
     fn len_bytes(&self) -> io::Result<u64>;
@@ -89,8 +89,8 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
-/// Returns whether a call may be retried after this error. A sync never may: after one fails, the disk's contents are
-/// unknown.
+/// Returns whether a disk call may be retried after this error. A sync never may: after one fails, the disk's contents
+/// are unknown.
 pub(crate) fn is_disk_full_or_out_of_fds(error: &io::Error) -> bool {
     is_disk_full(error) || is_out_of_descriptors(error)
 }
@@ -100,7 +100,7 @@ pub(crate) fn is_disk_full_or_out_of_fds(error: &io::Error) -> bool {
 pub enum DiskIoThreadMode {
     /// A thread outside the runtime: a sync can block indefinitely.
     Blocking,
-    /// The runtime's own: in simulations, which must be deterministic.
+    /// The runtime's own thread: in simulations, which must be deterministic.
     Runtime,
 }
 
@@ -120,8 +120,8 @@ impl DiskIoThreadMode {
         }
     }
 
-    /// Drops `value` there, without waiting. For values that are slow to drop: a state has an allocation per key, and
-    /// an open snapshot has files to remove.
+    /// Drops `value` on this mode's thread, without waiting. For values that are slow to drop: a state has an
+    /// allocation per key, and an open snapshot has files to remove.
     pub(crate) fn drop_in_background<T: Send + 'static>(self, value: T) {
         match (self, Handle::try_current()) {
             (Self::Blocking, Ok(runtime)) => drop(runtime.spawn_blocking(|| drop(value))),

@@ -13,9 +13,9 @@ use steadfast_codec::limits::{self, FREED_BYTES_MAX};
 use super::{Disk, DiskFile, DiskSpace};
 use crate::mutant::Mutant;
 
-/// The unit assumed where the device reports none. No device in use has a larger one.
+/// The sector size assumed where the device reports none. No device in use has a larger one.
 const SECTOR_BYTES_UNKNOWN: usize = 4096;
-/// What every device writes without tearing, whatever it reports.
+/// How many bytes every device writes without tearing, whatever it reports.
 const SECTOR_BYTES_MIN: usize = 512;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -91,8 +91,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Counts as free what an unprivileged process may use, and nothing if inodes are nearly exhausted: the last ones are
-/// kept for the files that startup rewrites.
+/// Returns a disk's space. Counts as free what an unprivileged process may use, and nothing if inodes are nearly
+/// exhausted: the last ones are kept for the files that startup rewrites.
 pub(super) fn space_from_statvfs(stat: &StatVfs) -> DiskSpace {
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     // Some file systems do not count files.

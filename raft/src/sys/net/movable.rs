@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 
 use crate::sys::runtime::current_thread;
 
-/// Registers its socket with the runtime of the thread that polls it. Otherwise the accepting thread would still get
-/// each event, and have to wake the other.
+/// A stream that registers its socket with the runtime of the thread that polls it. Otherwise the accepting thread
+/// would still get each event, and have to wake the other.
 #[derive(Debug)]
 pub struct MovableStream<S> {
     stream: S,
@@ -20,7 +20,7 @@ pub struct MovableStream<S> {
 }
 
 impl<S: Unpin> MovableStream<S> {
-    /// `socket_of` may return `None` until the handshake has ended.
+    /// Wraps `stream`, whose socket `socket_of` finds. `socket_of` may return `None` until the handshake has ended.
     pub fn new(stream: S, socket_of: fn(&mut S) -> Option<&mut TcpStream>) -> Self {
         Self { stream, socket_of, thread: current_thread() }
     }

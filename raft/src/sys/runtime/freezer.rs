@@ -23,7 +23,7 @@ pub struct SimProcessFreezer(Arc<Mutex<SimProcessFreezerState>>);
 #[derive(Debug, Default)]
 struct SimProcessFreezerState {
     frozen: bool,
-    /// The tasks woken while frozen, in order.
+    /// The tasks woken while the process was frozen, in order.
     held: Vec<Waker>,
 }
 
@@ -33,7 +33,7 @@ impl SimProcessFreezer {
         FREEZER.try_with(Self::clone).ok()
     }
 
-    /// Runs `future` as part of the process.
+    /// Runs `future` as part of the simulated process that this freezer pauses.
     pub async fn run<F: Future>(self, future: F) -> F::Output {
         let freezer = self.clone();
         let mut future = pin!(future);
@@ -46,7 +46,7 @@ impl SimProcessFreezer {
         FREEZER.scope(self, running).await
     }
 
-    /// Stops the process, between two polls of its tasks.
+    /// Stops the simulated process, between two polls of its tasks.
     pub fn freeze(&self) {
         self.0.lock().frozen = true;
     }
@@ -64,7 +64,7 @@ impl SimProcessFreezer {
         self.0.lock().frozen
     }
 
-    /// Returns whether the task was parked. Thawing wakes it.
+    /// Parks the current task if the process is frozen, and returns whether it did. Thawing wakes the task.
     fn park_if_frozen(&self, cx: &Context<'_>) -> bool {
         let mut state = self.0.lock();
         if state.frozen && !state.held.iter().any(|held| held.will_wake(cx.waker())) {

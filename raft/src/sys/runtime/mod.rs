@@ -42,7 +42,7 @@ pub struct SeededRuntime(SeededTokio);
 /// A task spawned by [`spawn`]. Dropping it detaches the task; `abort` ends it.
 pub type Task<T> = tokio::task::JoinHandle<T>;
 
-/// A task that ends when this is dropped.
+/// A task that ends when this handle is dropped.
 #[derive(Debug)]
 pub(crate) struct AbortOnDrop<T>(pub(crate) Task<T>);
 
@@ -88,7 +88,7 @@ pub(crate) fn reap_tasks_returning_panic(tasks: &mut Vec<Task<()>>) -> Option<St
     panicked
 }
 
-/// Returns the current task's generator.  # Panics  Outside of a task that has a seed.
+/// Returns the current task's random number generator.  # Panics  Outside of a task that has a seed.
 pub(crate) fn task_rng() -> impl rand::Rng {
     SeededTokio::thread_rng()
 }

@@ -25,7 +25,8 @@ use tokio::sync::oneshot;
 
 use super::{AbortOnDrop, Task, spawn};
 
-/// As much as Linux gives the main thread: a request must not depend on which thread serves it.
+/// A thread's stack is as large as the one that Linux gives the main thread: a request must not depend on which thread
+/// serves it.
 const STACK_BYTES: usize = 8 << 20;
 
 thread_local!(static THREAD_NUMBER: Cell<usize> = const { Cell::new(0) });
@@ -38,12 +39,12 @@ pub(crate) fn current_thread() -> usize {
 /// Where tasks run. Cheap to clone. The default is the caller's runtime alone, as simulations need.
 #[derive(Clone, Debug, Default)]
 pub struct RuntimeHandlePool {
-    /// Empty if single-threaded.
+    /// The runtime of each thread. Empty if the pool is single-threaded.
     runtimes: Arc<[Handle]>,
     connections: Arc<AtomicUsize>,
 }
 
-/// On drop, stops all threads but the main one, and their tasks with them.
+/// On drop, stops all of a pool's threads but the main one, and their tasks with them.
 #[derive(Debug, Default)]
 pub struct RuntimeThreadsGuard {
     stops: Vec<oneshot::Sender<()>>,
@@ -81,7 +82,7 @@ impl RuntimeHandlePool {
         Ok((Self { runtimes: runtimes.into(), ..Self::default() }, others))
     }
 
-    /// Returns a pool whose threads are all the caller's.
+    /// Returns a pool of `count` simulated threads, which all use the caller's runtime.
     #[cfg(test)]
     pub(crate) fn simulated(count: usize) -> Self {
         Self { runtimes: vec![Handle::current(); count].into(), ..Self::default() }
@@ -120,7 +121,7 @@ impl RuntimeHandlePool {
         }
     }
 
-    /// Awaits `future` here, while the tasks that it spawns go to the thread of this `number`.
+    /// Awaits `future` on the caller's thread, while the tasks that it spawns go to the thread of this `number`.
     pub(crate) async fn poll_in_runtime_context<F: Future>(&self, number: usize, future: F) -> F::Output {
         let (runtime, mut future) = (self.runtime_handle(number), pin!(future));
         poll_fn(|context| {

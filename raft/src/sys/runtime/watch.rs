@@ -22,14 +22,14 @@ pub type WatchChannelReadGuard<'a, T> = RwLockReadGuard<'a, T>;
 #[derive(Clone, Copy, Debug)]
 pub struct LatestValueChannel;
 
-/// The end that sets the value. Clones share it; the channel closes with the last.
+/// The end of a watch channel that sets the value. Clones share the channel, which closes with the last of them.
 #[derive(Debug)]
 pub struct LatestValueSender<T>(Arc<LatestValueChannelState<T>>);
 
-/// The end that reads the value and waits for it to change. Each clone tracks what it has seen.
+/// The end of a watch channel that reads the value and waits for it to change. Each clone tracks what it has seen.
 pub struct LatestValueReceiver<T> {
     shared: Arc<LatestValueChannelState<T>>,
-    /// The version that was seen last.
+    /// The version of the value that this receiver saw last.
     seen: u64,
 }
 

@@ -27,10 +27,10 @@ pub struct RedisArgParser<'a> {
     target: CommandTarget<'a>,
 }
 
-/// The data that a call runs on.
+/// The keyspace, if any, that a call runs on.
 #[derive(Debug)]
 pub(super) enum CommandTarget<'a> {
-    /// It is only validated.
+    /// No keyspace: the call is only validated.
     Nothing,
     Read(&'a KeyspaceReadView<'a>),
     Write(KeyspaceWriteView<'a>),
@@ -63,7 +63,7 @@ pub struct CommandArity {
 }
 
 impl CommandArity {
-    /// Derives it from a synopsis such as `key value [NX|XX]`.
+    /// Derives a command's arity from a synopsis such as `key value [NX|XX]`.
     pub fn from_synopsis(synopsis: &str) -> Self {
         // Skip optional arguments in brackets, which may nest.
         let mut depth = 0;
@@ -110,7 +110,7 @@ impl ExpiryTime {
         })
     }
 
-    /// Returns its milliseconds, whatever they count from.
+    /// Returns the time's milliseconds, whatever they count from.
     pub(crate) fn ms(self) -> i64 {
         match self {
             Self::In(ms) | Self::At(ms) => ms,
@@ -129,7 +129,8 @@ impl<'a> RedisArgParser<'a> {
         Self { target, ..self }
     }
 
-    /// Runs a read. It must depend only on its inputs: replicas must agree (decision 2).
+    /// Runs a read, unless the call is only validated. `run` must depend only on its inputs: replicas must agree
+    /// (decision 2).
     pub(crate) fn read(
         &self,
         run: impl FnOnce(&KeyspaceReadView<'_>) -> Result<RedisReply, Failure>,
@@ -138,7 +139,7 @@ impl<'a> RedisArgParser<'a> {
         run(view).map(ReadReply)
     }
 
-    /// Runs a write, under the same rule.
+    /// Runs a write, unless the call is only validated. `run` must depend only on its inputs: replicas must agree.
     pub(crate) fn write(
         &mut self,
         run: impl FnOnce(&mut KeyspaceWriteView<'_>) -> Result<RedisReply, Failure>,
@@ -152,7 +153,7 @@ impl<'a> RedisArgParser<'a> {
         self.db
     }
 
-    /// Makes it refuse longer values.
+    /// Makes the parser refuse values longer than `value_bytes_max`.
     pub(crate) fn with_value_bytes_max(self, value_bytes_max: usize) -> Self {
         Self { value_bytes_max, ..self }
     }
@@ -161,7 +162,7 @@ impl<'a> RedisArgParser<'a> {
         self.value_bytes_max
     }
 
-    /// Declares that `release` introduced the last option.
+    /// Declares that `release` introduced the argument just parsed, so the call needs at least that release.
     pub(crate) fn raise_required_release(&mut self, release: ReleaseVersion) {
         self.release = self.release.max(release);
     }
@@ -198,7 +199,7 @@ impl<'a> RedisArgParser<'a> {
         Ok(keys)
     }
 
-    /// Takes at least one key, followed by the timeout.
+    /// Takes at least one key, followed by a blocking command's timeout.
     pub(crate) fn keys_before_timeout(&mut self) -> Result<Vec<Key>, Failure> {
         let mut keys = vec![self.next_key()?];
         while 1 < self.remaining() {
@@ -220,7 +221,7 @@ impl<'a> RedisArgParser<'a> {
         Ok(values)
     }
 
-    /// Parses the rest as value pairs, at least one.
+    /// Parses the remaining arguments as value pairs, at least one.
     pub(crate) fn remaining_pairs(&mut self) -> Result<Vec<(Value, Value)>, Failure> {
         let mut pairs = vec![(self.next_value()?, self.next_value()?)];
         while 0 < self.remaining() {
@@ -277,12 +278,12 @@ impl<'a> RedisArgParser<'a> {
         if self.remaining() < count { Err(SYNTAX_ERROR) } else { Ok(()) }
     }
 
-    /// Checks that at most so many optional arguments remain.
+    /// Checks that at most `count` optional arguments remain.
     pub(crate) fn expect_at_most(&self, count: usize) -> Result<(), Failure> {
         if count < self.remaining() { Err(SYNTAX_ERROR) } else { Ok(()) }
     }
 
-    /// Takes one of these subcommands, each given with its synopsis, and checks its arity.
+    /// Takes one of the `known` subcommands, each given with its synopsis, and checks its arity.
     pub(crate) fn next_subcommand(&mut self, known: &[(&'static str, &str)]) -> Result<&'static str, Failure> {
         let (name, arg) = (self.operation.name, self.next_bytes()?);
         let is = |what: &str| arg.eq_ignore_ascii_case(what.as_bytes());
@@ -349,7 +350,7 @@ pub(crate) const NOT_POSITIVE: Failure = Failure::invalid_argument("value is out
 
 /// Parses a blocking timeout in seconds. 0 means no timeout.
 pub(crate) fn parse_block_timeout(text: &[u8]) -> Result<Duration, Failure> {
-    /// From here on, the milliseconds overflow in Redis 7.0, which then finds them negative.
+    /// From this many seconds on, the milliseconds overflow in Redis 7.0, which then finds them negative.
     const TOO_MANY_SECONDS: f64 = i64::MAX as f64 / 1e3;
     let seconds =
         parse_long_double(text).or(Err(Failure::invalid_argument("timeout is not a float or out of range")))?;

@@ -25,7 +25,7 @@ const STRING_STEPS_MAX: u64 = limits::VALUE_BYTES_MAX as u64 / STRING_BYTES_PER_
 const SKETCH_STEPS: u64 = 32;
 /// Most arguments of a call that counts as constant in time.
 const FEW_ARGS_MAX: usize = 16;
-/// Steps for the largest table of `LCS`.
+/// Steps for filling the largest table of subsequence lengths in `LCS`.
 const LCS_STEPS: u64 = 1 << 14;
 
 /// What an operation declares of its work and its reply. [`CommandCost::KEYS`] is safe for most; a closer one is faster.
@@ -41,17 +41,17 @@ pub struct CommandCost {
 #[derive(Clone, Copy, Debug)]
 enum CommandWorkFormula {
     Fixed(u64),
-    /// The string of its key, and the length that it pads it to.
+    /// The string at the call's key, and the length to which the call pads it.
     Padded,
-    /// The strings of its keys.
+    /// The strings at the call's keys.
     Strings,
-    /// All that its keys hold.
+    /// All that the call's keys hold.
     Keys,
-    /// Nothing without a count, and else the same.
+    /// Nothing if the call has no count, and else all that its keys hold.
     Pop,
-    /// Nothing, unless an option makes it trim a stream entry by entry: then all that its key holds.
+    /// Nothing, unless an option makes the call trim a stream entry by entry: then all that its key holds.
     Trim,
-    /// The same as `Keys`, and a scan of strings.
+    /// All that the call's keys hold, and a scan of strings.
     Scan {
         steps: u64,
         steps_per_word: u64,
@@ -67,54 +67,54 @@ enum ReplySizeClass {
 }
 
 impl CommandCost {
-    /// It may visit all that its keys hold.
+    /// The command may visit all that its keys hold.
     pub(crate) const KEYS: Self = Self::of(CommandWorkFormula::Keys);
-    /// It visits about one item for each argument.
+    /// The command visits about one item for each argument.
     pub(crate) const ARGUMENTS: Self = Self::of(CommandWorkFormula::Fixed(0));
-    /// It takes one item, unless a count follows its key.
+    /// The command takes one item, unless a count follows its key.
     pub(crate) const POP: Self = Self::of(CommandWorkFormula::Pop);
-    /// It trims a stream.
+    /// The command trims a stream.
     pub(crate) const TRIM: Self = Self::of(CommandWorkFormula::Trim);
-    /// It stores a string again, but leaves a collection in place.
+    /// The command stores a string again, but leaves a collection in place.
     pub(crate) const STRINGS: Self = Self::of(CommandWorkFormula::Strings);
-    /// It stores a string again, and may pad it to any length.
+    /// The command stores a string again, and may pad it to any length.
     pub(crate) const LONGEST_STRING: Self = Self::of(CommandWorkFormula::Padded);
-    /// It changes one HyperLogLog.
+    /// The command changes one HyperLogLog.
     pub(crate) const SKETCH: Self = Self::of(CommandWorkFormula::Fixed(SKETCH_STEPS));
-    /// It merges one for each argument.
+    /// The command merges one HyperLogLog for each argument.
     pub(crate) const SKETCHES: Self = Self::of(CommandWorkFormula::Scan { steps: 0, steps_per_word: SKETCH_STEPS });
-    /// It scans the bits of a string.
+    /// The command scans the bits of a string.
     pub(crate) const BIT_SCAN: Self = Self::of(CommandWorkFormula::Scan { steps: STRING_STEPS_MAX, steps_per_word: 0 });
-    /// It fills the table of `LCS`.
+    /// The command fills a table of subsequence lengths, as `LCS` does.
     pub(crate) const LCS: Self = Self::of(CommandWorkFormula::Scan { steps: LCS_STEPS, steps_per_word: 0 });
-    /// Its work does not depend on the size of its keys alone.
+    /// The command's work does not depend on the size of its keys alone.
     pub(crate) const UNBOUNDED: Self = Self::of(CommandWorkFormula::Fixed(UNBOUNDED_STEPS));
 
     const fn of(work: CommandWorkFormula) -> Self {
         Self { work, reply: ReplySizeClass::Any, searches: false, reports_time: false }
     }
 
-    /// Its reply takes a few bytes.
+    /// Declares that the command's reply takes a few bytes.
     pub(crate) const fn short_reply(self) -> Self {
         Self { reply: ReplySizeClass::Short, ..self }
     }
 
-    /// Its reply is one value; for a pop, unless it has a count.
+    /// Declares that the command's reply is one value; for a pop, unless it has a count.
     pub(crate) const fn value_reply(self) -> Self {
         Self { reply: ReplySizeClass::Value, ..self }
     }
 
-    /// Its reply is one value with the option `GET`, and else short.
+    /// Declares that the command's reply is one value with the option `GET`, and else short.
     pub(crate) const fn value_reply_if_get_option(self) -> Self {
         Self { reply: ReplySizeClass::ValueWithGet, ..self }
     }
 
-    /// As a read, it may visit far more items than it returns.
+    /// Declares that the command, as a read, may visit far more items than it returns.
     pub(crate) const fn with_long_search_flag(self) -> Self {
         Self { searches: true, ..self }
     }
 
-    /// Its reply counts time from or until now, so it needs the leader's clock.
+    /// Declares that the command's reply counts time from or until now, so it needs the leader's clock.
     pub(crate) const fn timed_reply(self) -> Self {
         Self { reports_time: true, ..self }
     }
@@ -125,7 +125,7 @@ impl RedisCall {
         CommandSpec::by_number(self.operation).map_or(CommandCost::KEYS, |operation| operation.cost)
     }
 
-    /// Returns its steps in an entry.
+    /// Returns the estimated steps of work that the call takes when its log entry is applied.
     pub(crate) fn estimated_work_steps(&self, keyspace: &Keyspace) -> u64 {
         let string = |key| keyspace.string_bytes(self.db, key) / STRING_BYTES_PER_STEP;
         let collection = |key| keyspace.collection_bytes(self.db, key) / COLLECTION_BYTES_PER_STEP;
@@ -147,7 +147,7 @@ impl RedisCall {
         self.args.len() as u64 + data_steps + self.string_scan_work_estimate()
     }
 
-    /// Returns an upper bound on the length of a string that it may create besides its arguments.
+    /// Returns an upper bound on the length of a string that the call may create besides its arguments.
     pub(crate) fn padded_bytes_max(&self) -> u64 {
         let number = |word: &[u8]| parse_integer(word).map_or(0, i64::unsigned_abs);
         // A bit field has up to 8 bytes, and `#` counts in fields.
@@ -165,8 +165,8 @@ impl RedisCall {
         bytes.min(limits::LARGE_VALUE_BYTES_MAX as u64)
     }
 
-    /// Returns its steps of scanning strings, which its budget of items does not bound. A read with very many arguments
-    /// has enough to run in the background.
+    /// Returns the call's steps of scanning strings, which its budget of items does not bound. A read with very many
+    /// arguments has enough to run in the background.
     pub(super) fn string_scan_work_estimate(&self) -> u64 {
         let CommandWorkFormula::Scan { steps, steps_per_word } = self.cost().work else {
             return if limits::QUICK_VISITS_MAX < self.args.len() { limits::QUICK_VISITS_MAX as u64 + 1 } else { 0 };
@@ -174,7 +174,7 @@ impl RedisCall {
         steps + steps_per_word * self.args.len() as u64
     }
 
-    /// Returns about how large its reply can be; 0 if it takes a few bytes.
+    /// Returns about how large the call's reply can be; 0 if it takes a few bytes.
     pub fn reply_bytes_max(&self) -> usize {
         let CommandCost { work, reply, .. } = self.cost();
         let gets = || self.args.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET"));
@@ -187,18 +187,18 @@ impl RedisCall {
         }
     }
 
-    /// Whether it takes a few steps, whatever its keys hold.
+    /// Whether the call takes a few steps, whatever its keys hold.
     pub fn is_constant_time(&self) -> bool {
         matches!(self.cost().work, CommandWorkFormula::Fixed(0)) && self.args.len() <= FEW_ARGS_MAX
     }
 
-    /// Whether it is a read that may visit far more items than it returns. Readers run it in the background; in the log
-    /// it would block the shard.
+    /// Whether the call is a read that may visit far more items than it returns. Readers run it in the background; in
+    /// the log it would block the shard.
     pub fn may_search_long(&self) -> bool {
         self.cost().searches
     }
 
-    /// Whether its reply counts time from or until now, which a follower can only estimate.
+    /// Whether the call's reply counts time from or until now, which a follower can only estimate.
     pub fn reports_time(&self) -> bool {
         self.cost().reports_time
     }

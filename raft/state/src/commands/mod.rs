@@ -61,9 +61,9 @@ use script::ScriptScratchKeyspace;
 
 macro_rules! operations {
     ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {
-        /// All operations. The first has number 1.
+        /// All operations. An operation's number is its position in this list, from 1.
         pub const OPERATIONS: &[&CommandSpec] = &[$($(&$folder::$file$(::$name)*,)*)*];
-        /// The release that added each.
+        /// The release that added each of the `OPERATIONS`, in the same order.
         const OPERATION_RELEASES: &[ReleaseVersion] = &[$($((ReleaseVersion::$release, stringify!($file)).0,)*)*];
     };
 }
@@ -298,9 +298,9 @@ operations![V0_2: [
     &string::memcached::MC_CLAIM,
 ],];
 
-/// The latest release of Redis whose commands on the core types are all here. Clients choose their commands by it.
+/// The latest Redis release whose commands on the core types all exist in steadfast. Clients choose commands by it.
 pub const REDIS_VERSION: &str = "8.4.0";
-/// The same as a number, with a byte for each part.
+/// `REDIS_VERSION` as a number, with a byte for each part.
 pub const REDIS_VERSION_NUMBER: u32 = 0x0008_0400;
 
 /// Returns the version of Redis to report while all nodes run `release`, so that clients send nothing that is refused
@@ -319,28 +319,29 @@ pub struct CommandSpec {
     pub name: &'static str,
     pub synopsis: &'static str,
     pub summary: &'static str,
-    /// What `ACL CAT` lists it under.
+    /// What `ACL CAT` lists the command under.
     pub category: crate::permissions::AclCategory,
     pub keys: KeySpec,
-    /// How much it may do and return.
+    /// How much the command may do and return.
     pub cost: CommandCost,
     pub handler: CommandHandler,
 }
 
-/// Which arguments are keys.
+/// Which of a command's arguments are keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
-    /// The first, counted from 1. 0: there are none, and the operation is for one shard, or for all in turn.
+    /// The position of the first key, counted from 1. 0: no key has a fixed position. Without any keys, the operation
+    /// is for one shard, or for all in turn.
     pub first: u8,
-    /// The last, counted from the end if it is negative: with -1 they go on to the end.
+    /// The position of the last key, counted from the end if it is negative: with -1 the keys go on to the end.
     pub last: i8,
-    /// From one to the next.
+    /// The distance from one key to the next, in arguments.
     pub step: u8,
     /// The argument that gives the number of keys after it. 0: none.
     pub numkeys_at: u8,
     /// Whether `SORT` options may name more keys.
     pub has_sort_options: bool,
-    /// Whether they follow `STREAMS`, as half of the remaining arguments.
+    /// Whether the keys follow `STREAMS`, as half of the remaining arguments.
     pub after_streams: bool,
     /// How the operation may be split among the shards of its keys. `None`: it needs its keys together.
     pub split: Option<KeySplit>,
@@ -375,19 +376,19 @@ impl KeySpec {
     pub const ALL: Self = Self::range(1, -1, 1);
     pub(crate) const ALL_BUT_LAST: Self = Self::range(1, -2, 1);
     pub(crate) const ALL_FROM_SECOND: Self = Self::range(2, -1, 1);
-    /// Every other one, from the first.
+    /// Every other argument is a key, from the first on.
     pub(crate) const PAIRS: Self = Self::range(1, -1, 2);
-    /// As many as the first says.
+    /// The first argument says how many keys follow it.
     pub(crate) const COUNTED: Self = Self { numkeys_at: 1, ..Self::NONE };
-    /// As many as the first says, each before a value.
+    /// The first argument says how many keys follow it, each before a value.
     pub(crate) const COUNTED_PAIRS: Self = Self { step: 2, ..Self::COUNTED };
-    /// As many as the second says.
+    /// The second argument says how many keys follow it.
     pub(crate) const COUNTED_BY_SECOND: Self = Self { numkeys_at: 2, ..Self::NONE };
-    /// The first, and those of the options of `SORT`.
+    /// The first argument is a key, and the options of `SORT` may name more.
     pub(crate) const SORTED: Self = Self { has_sort_options: true, ..Self::FIRST };
-    /// The first, and as many more as the second says.
+    /// The first argument is a key, and the second says how many more follow it.
     pub(crate) const FIRST_AND_COUNTED: Self = Self { numkeys_at: 2, ..Self::FIRST };
-    /// Those after `STREAMS`.
+    /// The keys are the first half of the arguments after `STREAMS`.
     pub(crate) const AFTER_STREAMS: Self = Self { after_streams: true, ..Self::NONE };
 }
 
@@ -395,20 +396,20 @@ impl KeySpec {
 #[derive(Clone, Copy, Debug)]
 pub enum CommandHandler {
     Read(fn(&mut RedisArgParser<'_>) -> ReadCommandResult),
-    /// It may write, at most its arguments plus one value.
+    /// The operation may write, at most its arguments plus one value.
     Write(fn(&mut RedisArgParser<'_>) -> WriteCommandResult),
-    /// It may write far more than its arguments: other keys' data, packed payloads, or whole blocks.
+    /// The operation may write far more than its arguments: other keys' data, packed payloads, or whole blocks.
     Copy(fn(&mut RedisArgParser<'_>) -> WriteCommandResult),
-    /// It runs a script, of which only the effects are logged: see [`script`].
+    /// The operation runs a script, of which only the effects are logged: see [`script`].
     Script(fn(&mut RedisArgParser<'_>) -> Result<(), Failure>),
-    /// Its results may differ between machines, so it is executed like a script.
+    /// The operation's results may differ between machines, so it is executed like a script.
     Nondeterministic(fn(&mut RedisArgParser<'_>) -> Result<ScratchKeyspaceCommandFn, Failure>),
 }
 
 pub type ReadCommandResult = Result<ReadReply, Failure>;
 pub type WriteCommandResult = Result<WriteReply, Failure>;
 
-/// Writes through other operations, which are what is logged.
+/// The body of a nondeterministic operation. It writes through other operations, which are what is logged.
 pub type ScratchKeyspaceCommandFn = Box<dyn FnOnce(&mut ScriptScratchKeyspace) -> Result<RedisReply, Failure>>;
 
 impl From<Failure> for RedisReply {
@@ -506,8 +507,8 @@ pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'stat
     validate_call_within(call, release, limits::RequestLimits::V0_2)
 }
 
-/// Validates a client's call, so that nothing is logged that would fail there, or that is not in `release`, which all
-/// nodes run.
+/// Validates a client's call, so that nothing is logged that would fail validation when it is applied, or that is not
+/// in `release`, which all nodes run.
 pub fn validate_call_within(
     call: &RedisCall,
     release: ReleaseVersion,
@@ -589,7 +590,7 @@ fn run_read_call(call: &RedisCall, view: &KeyspaceReadView<'_>) -> RedisReply {
     run().unwrap_or_else(RedisReply::from)
 }
 
-/// Runs a call of an entry.
+/// Runs one call of a log entry.
 fn run_call(
     call: &RedisCall,
     keyspace: &mut Keyspace,
@@ -636,7 +637,7 @@ fn write_or_undo_if_reply_too_big(
     })
 }
 
-/// Returns a reply if it fits the budget. An error always fits.
+/// Returns a reply if it fits in `bytes_max`. An error always fits.
 pub(crate) fn check_reply_size(output: RedisReply, bytes_max: usize) -> Result<RedisReply, Failure> {
     let fits = output.approx_bytes() <= bytes_max || matches!(output, RedisReply::Failed(_) | RedisReply::Error(_));
     if fits { Ok(output) } else { Err(limit::REPLIES_TOO_LARGE) }
@@ -656,13 +657,13 @@ fn run_write_call(call: &RedisCall, mut edit: KeyspaceWriteView<'_>) -> RedisRep
 }
 
 impl RedisCall {
-    /// Returns a call of a listed operation.
+    /// Returns a call of `operation`, which must be listed in `OPERATIONS`.
     pub fn of(operation: &CommandSpec, db: Database, args: Vec<Bytes>) -> Self {
         let (operation, _) = CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
         Self { operation, db, args }
     }
 
-    /// Returns the name of its operation, or nothing if that is unknown.
+    /// Returns the name of the call's operation, or an empty string if the operation is unknown.
     pub fn name(&self) -> &'static str {
         CommandSpec::by_number(self.operation).map_or("", |it| it.name)
     }
@@ -672,12 +673,12 @@ impl RedisCall {
         CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys).select_keys(&self.args)
     }
 
-    /// Returns the names of its keys.
+    /// Returns the names of the call's keys.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.key_args().map(|key| &key[..])
     }
 
-    /// Returns all keys that it may change, in whichever database.
+    /// Returns all keys that the call may change, in whichever database.
     pub fn stored_keys(&self) -> impl Iterator<Item = Key> {
         let named = self.key_args().filter_map(|name| Key::new(self.db, name.clone()).ok());
         named.chain(key::rename::destination_key(self))
@@ -688,7 +689,7 @@ impl RedisCall {
         CommandSpec::by_number(self.operation).is_some_and(CommandSpec::is_write)
     }
 
-    /// Whether it may touch a key that a commit across shards has locked. Every call is put to this test, be it a
+    /// Whether the call may touch a key that a commit across shards has locked. Every call is put to this test, be it a
     /// read, a write or a script's.
     pub(crate) fn is_locked_in(&self, keyspace: &Keyspace) -> bool {
         keyspace.prepared_part().is_some_and(|part| {
@@ -698,7 +699,7 @@ impl RedisCall {
         })
     }
 
-    /// Whether it may write more than its arguments and a value.
+    /// Whether the call may write more than its arguments and a value.
     pub(crate) fn copies_stored_data(&self) -> bool {
         let operation = CommandSpec::by_number(self.operation);
         operation.is_some_and(|it| matches!(it.handler, CommandHandler::Copy(_)))

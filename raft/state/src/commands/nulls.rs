@@ -10,12 +10,12 @@ use crate::entry::call::{RedisCall, RedisReply};
 pub enum NullArrays {
     None,
     All,
-    /// Only the last item of its list.
+    /// Only the last item of the reply's list.
     Last,
 }
 
 impl NullArrays {
-    /// Replaces those nils by [`RedisReply::NilList`].
+    /// Replaces the nils of `reply` that stand for arrays by [`RedisReply::NilList`].
     #[inline]
     pub fn mark(self, reply: &mut RedisReply) {
         match (self, reply) {
@@ -37,7 +37,8 @@ fn mark_all(reply: &mut RedisReply) {
 }
 
 impl RedisCall {
-    /// Returns which nils of its reply are arrays, unless it waited: a wait that ends without data is always one.
+    /// Returns which nils of the call's reply are arrays, unless the call waited: a wait that ends without data always
+    /// gives a nil array.
     pub fn null_arrays(&self) -> NullArrays {
         match CommandSpec::by_number(self.operation).map_or("", |it| it.name) {
             "LPOP" | "RPOP" if 1 < self.args.len() => NullArrays::All,

@@ -13,7 +13,7 @@ pub(crate) fn add_decimals(a: &[u8], b: &[u8]) -> Result<String, Failure> {
     if sum.is_finite() { Ok(sum.to_string()) } else { Err("increment would produce NaN or Infinity".into()) }
 }
 
-/// Most digits after the point, and in all.
+/// Most digits after the point, and in all, of a decimal that is added exactly.
 const PLACES_MAX: usize = 17;
 const DIGITS_MAX: usize = 20;
 
@@ -61,7 +61,7 @@ pub fn parse_float(text: &[u8]) -> Result<f64, Failure> {
     number.ok_or(NOT_A_FLOAT)
 }
 
-/// Reads a number for which Redis uses a `long double`. It may round to zero or infinity if it fits one of those.
+/// Reads a number for which Redis uses a `long double`. It may round to zero or infinity if it fits a `long double`.
 pub(crate) fn parse_long_double(text: &[u8]) -> Result<f64, Failure> {
     let scaled = |by: i64| -> Option<f64> {
         let text = str::from_utf8(text).ok()?;
@@ -81,7 +81,7 @@ pub(crate) fn parse_nearest_f64(text: &[u8]) -> Option<f64> {
     number.filter(|number| !number.is_nan())
 }
 
-/// Whether the text is neither zero nor infinite, but rounds to this number, which is.
+/// Whether `text` is neither zero nor infinite, but has rounded to a `number` that is zero or infinite.
 fn is_over_or_underflow(text: &[u8], number: f64) -> bool {
     if number != 0.0 && number.is_finite() {
         return false;
@@ -92,7 +92,7 @@ fn is_over_or_underflow(text: &[u8], number: f64) -> bool {
     !text.contains(&b'i') && digits.any(|byte| byte.is_ascii_hexdigit() && *byte != b'0')
 }
 
-/// Reads C's notation, such as `0x1.8p3`, with up to 32 significant digits.
+/// Reads a float in C's hexadecimal notation, such as `0x1.8p3`, with up to 32 significant digits.
 fn parse_hex_float(text: &str) -> Option<f64> {
     let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
     let text = text.strip_prefix(['-', '+']).unwrap_or(text);

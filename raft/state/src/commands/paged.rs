@@ -74,14 +74,14 @@ layout!(enum ReplyShape, "shape of a reply" {
 pub struct PagedReply {
     /// The replies that have begun, the innermost last.
     open: Vec<Parts>,
-    /// The most memory that it keeps alive.
+    /// The most memory that this reply keeps alive.
     pub held_bytes: u64,
-    /// The key and its revision, if that memory is the key's value: all such replies share it.
+    /// The key and its revision, if the memory that this reply holds is the key's value: all such replies share it.
     pub shared_value: Option<(Bytes, Revision)>,
 }
 
 impl ReplyPart {
-    /// Returns about how much memory it takes.
+    /// Returns about how much memory this part takes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
@@ -93,7 +93,7 @@ impl ReplyPart {
 }
 
 impl PagedReply {
-    /// Runs a read. The error is that of [`super::ReadAttempt`].
+    /// Runs a read. The error is a deadline to which the state's time must advance first, as in [`super::ReadAttempt`].
     pub(crate) fn open(
         call: &RedisCall,
         keyspace: &Keyspace,
@@ -121,7 +121,7 @@ impl PagedReply {
         view.latest_overdue_deadline_seen().map_or(Ok(paged), Err)
     }
 
-    /// Returns a list of these strings, which it keeps packed.
+    /// Returns a reply that lists `strings`, and keeps them packed.
     pub fn from_strings<'a>(strings: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut list = List::default();
         strings.for_each(|string| list.push(string));
@@ -136,7 +136,7 @@ impl PagedReply {
         Self { open: vec![parts], held_bytes, shared_value: None }
     }
 
-    /// Leaves out the fields that have expired by `now`.
+    /// Returns a reply that lists the items of `range`, without the hash fields that have expired by `now`.
     fn from_range(range: ItemRange, shape: ReplyShape, now: LogTime) -> Self {
         let ItemRange { collection, mut indexes, is_reversed, form } = range;
         let expired = if let Collection::Hash(hash) = &collection { hash.count_expired(now) } else { 0 };

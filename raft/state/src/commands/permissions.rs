@@ -38,8 +38,8 @@ impl UserRights {
         self.in_db(key.db()).check_access(permission, [key.as_bytes()])
     }
 
-    /// Checks all that a request may do, whichever way a transaction goes. Only its conditions count as reads: that of
-    /// a single command is part of the write, and `WATCH` was checked when it read.
+    /// Checks all that a request may do, whichever way a transaction goes. Only a transaction's conditions count as
+    /// reads: the condition of a single command is part of the write, and `WATCH` was checked when it read.
     pub fn check_request(&self, request: &WriteRequest) -> Result<(), AccessDenied> {
         let check = |permission, key: &Key| self.check_key(&permission, key);
         if let Atomicity::Transaction { .. } = request.mode {
@@ -58,7 +58,8 @@ impl UserRights {
         })
     }
 
-    /// Names of locks are checked as keys are. Whose session it is, the state machine checks.
+    /// Checks the rights for a session operation. A lock's name needs the same rights as a key of that name. The state
+    /// machine checks whose session it is.
     pub fn check_session_operation(&self, operation: &SessionOperation) -> Result<(), AccessDenied> {
         let (permission, lock) = match operation {
             // Those who can write nothing could only fill the table.

@@ -11,7 +11,7 @@ use super::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::permissions::AclCategory;
 
-/// Their numbers in the log, the last that a call can hold. Since release 0.3.
+/// The numbers of the probe's two operations in the log: the highest that a call can hold. Since release 0.3.
 const READ_NUMBER: u16 = 0xffe;
 const INCREMENT_NUMBER: u16 = 0xfff;
 

@@ -29,18 +29,19 @@ impl WriteRequest {
         tested.chain(self.all_commands().flat_map(KeyCommand::keys)).chain(sessions).chain(record)
     }
 
-    /// Returns the key whose shard has its idempotency record. It is not a watched one, since a repeat may watch others.
+    /// Returns the key whose shard has the request's idempotency record. It is not a watched key, since a repeat may
+    /// watch others.
     pub(crate) fn record_key(&self) -> &[u8] {
         let tested = self.conditions.iter().filter(|_| self.batch_options().is_none()).map(|it| it.key.as_bytes());
         self.all_commands().flat_map(KeyCommand::keys).chain(tested).next().unwrap_or_default()
     }
 
-    /// Returns the keys that it names and may change.
+    /// Returns the keys that the request names and may change.
     pub fn written_keys(&self) -> impl Iterator<Item = Key> {
         self.all_commands().filter(|command| command.is_write()).flat_map(KeyCommand::stored_keys)
     }
 
-    /// Returns the slot that decides where it runs. `None`: it is for a shard as a whole.
+    /// Returns the slot that decides where the request runs. `None`: the request is for a shard as a whole.
     pub fn slot(&self) -> Option<Slot> {
         let slot = self.keys().next().map(Slot::for_key_bytes);
         slot.or_else(|| self.calls().find_map(RedisCall::slot)).or_else(|| Some(self.upload.as_ref()?.0.slot))
@@ -52,14 +53,14 @@ impl WriteRequest {
         tested.chain(self.all_commands().filter_map(KeyCommand::key)).any(Key::is_extended)
     }
 
-    /// Whether it is a transaction with keys of several slots, which needs release 0.3.
+    /// Whether the request is a transaction with keys of several slots, which needs release 0.3.
     pub fn is_transaction_across_slots(&self) -> bool {
         let mut slots = self.keys().map(Slot::for_key_bytes);
         matches!(self.mode, Atomicity::Transaction { .. })
             && slots.next().is_some_and(|first| slots.any(|slot| slot != first))
     }
 
-    /// Whether it contains scripts, and so must not be logged as it is.
+    /// Whether the request contains scripts, and so must not be logged as it is.
     pub fn has_scripts(&self) -> bool {
         self.calls().any(|call| call.as_script().is_some())
             || matches!(self.upload_step(), Some(UploadStep::Commit { has_scripts: true }))
@@ -75,7 +76,7 @@ impl WriteRequest {
 }
 
 impl BatchExecutionContext {
-    /// Returns the failure in `output` if it undoes the whole batch, which has so many calls.
+    /// Returns the failure in `output` if it undoes the whole batch, which has `calls` calls.
     pub(crate) fn undoing_failure<'a>(&self, output: &'a RedisReply, calls: usize) -> Option<&'a Failure> {
         limit::as_limit_failure(output).filter(|_| self.is_transaction || calls == 1 && output.is_too_large())
     }

@@ -48,9 +48,9 @@ type ScanCollectionLookupFn =
 
 #[derive(Clone, Copy, Debug)]
 pub enum ScannedCollection<'a> {
-    /// Of a set, or a sorted one.
+    /// The members of a set or a sorted set.
     Members(&'a FieldMap),
-    /// Of a hash, whose fields may have expired.
+    /// The fields of a hash, some of which may have expired.
     Fields(HashReadView<'a>),
 }
 
@@ -69,7 +69,7 @@ impl<'a> ScannedCollection<'a> {
         }
     }
 
-    /// Returns the live entries, if some stored ones have expired.
+    /// Returns a hash's unexpired fields, if some stored ones have expired.
     fn live_fields_if_any_expired(
         self,
         mut visits: ItemVisitBudget<'_>,

@@ -64,11 +64,11 @@ pub(crate) const EVALSHA_RO: CommandSpec =
 /// Calls a function. The receiving node replaces its name with a script.
 pub const FCALL: CommandSpec =
     script_command_spec("FCALL", FCALL_SYNOPSIS, "Calls a function loaded by FUNCTION LOAD.");
-/// Calls one that only reads.
+/// Calls a function that only reads.
 pub const FCALL_RO: CommandSpec =
     script_command_spec("FCALL_RO", FCALL_SYNOPSIS, "Calls a function with the no-writes flag.");
 
-/// Its error for a request to kill a script: each ends by itself, soon.
+/// Redis's error for a request to kill a script: each script ends by itself, soon.
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
 
 /// Most bytes of the keys that the scripts of a batch report as read, each counted with its place in a list.
@@ -129,15 +129,15 @@ fn check_script_args(args: &mut RedisArgParser<'_>) -> Result<(), Failure> {
 
 #[derive(Clone, Copy, Debug)]
 pub struct ScriptInvocation<'a> {
-    /// Its text, or the SHA-1 of that.
+    /// The script's source text, or the SHA-1 of that text.
     pub text: &'a Bytes,
-    /// Whether it is only the SHA-1: no node on its route had the source.
+    /// Whether `text` is only the SHA-1: no node on the call's route had the source.
     pub is_hash: bool,
     pub is_read_only: bool,
     pub db: Database,
     pub keys: &'a [Bytes],
     pub args: &'a [Bytes],
-    /// Set if this is an operation executed like a script, rather than Lua source.
+    /// Set if the call is an operation executed like a script, rather than Lua source.
     pub operation: Option<&'a RedisCall>,
 }
 
@@ -166,12 +166,12 @@ impl RedisCall {
         Some(ScriptInvocation { text, is_hash, is_read_only, db: self.db, keys, args, operation: None })
     }
 
-    /// Whether it runs a script or function, rather than an operation that is executed like one.
+    /// Whether the call runs a script or function, rather than an operation that is executed like one.
     pub fn is_lua(&self) -> bool {
         self.as_script().is_some_and(|script| script.operation.is_none())
     }
 
-    /// Returns the slot that decides where it runs. A script without keys can run anywhere.
+    /// Returns the slot that decides where the call runs. A script without keys can run anywhere.
     #[inline]
     pub fn slot(&self) -> Option<Slot> {
         let slot = self.keys().next().map(Slot::for_key_bytes);
@@ -182,21 +182,21 @@ impl RedisCall {
 /// Where the keys of a script must be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ScriptKeyScope {
-    /// It declared none, and there are other shards: no key is sure to be here.
+    /// The script declared no keys, and there are other shards: no key is sure to be on this shard.
     #[default]
     Nowhere,
-    /// In the slot of those that it named.
+    /// In the slot of the keys that the script declared.
     Slot(Slot),
-    /// In these slots, those of the shard. For others, it must run again across shards.
+    /// In these slots, those of the shard. For other slots, the script must run again across shards.
     Shard(Arc<[RangeInclusive<Slot>]>),
-    /// The shard has them all, or it runs across shards.
+    /// Anywhere: the shard has all slots, or the script runs across shards.
     Everywhere,
 }
 
-/// A copy of the data on which calls run before they are logged.
+/// A copy of a shard's keyspace on which calls run before they are logged.
 #[derive(Debug, Default)]
 pub struct ScriptScratchKeyspace {
-    /// With `shards`, it has only the keys of the running nondeterministic operation.
+    /// The copied keyspace. If `shards` is set, it has only the keys of the running nondeterministic operation.
     keyspace: Keyspace,
     /// Set if calls run across shards.
     shards: Option<Box<CrossShardKeyspace>>,
@@ -221,14 +221,15 @@ pub struct ScriptScratchKeyspace {
     db: Database,
     is_read_only: bool,
     is_brief: bool,
-    /// What scripts may do. `None`: everything.
+    /// The rights of the scripts' caller. `None`: everything.
     rights: Option<UserRights>,
-    /// `None`: no cursor outlasts its `SCAN`, so the next one searches for its key.
+    /// The `SCAN` cursors that are shared with the node. `None`: no cursor outlasts its `SCAN`, so the next one
+    /// searches for its key.
     cursors: Option<Arc<ShardScanCursors>>,
 }
 
 impl ScriptScratchKeyspace {
-    /// Stages the calls of `batch` on this keyspace.
+    /// Returns a scratch keyspace in which the calls of `batch` run on `keyspace`.
     pub fn new(keyspace: Keyspace, batch: &BatchExecutionContext) -> Self {
         let context = CommandContext::from_batch(batch);
         let unlogged_context = context.for_next_call(context.reply_bytes_max);
@@ -239,7 +240,8 @@ impl ScriptScratchKeyspace {
         Self { keyspace, context, unlogged_context, rights, is_brief, ..Self::default() }
     }
 
-    /// Stages them across shards. [`ScriptScratchKeyspace::into_shards`] gives those back.
+    /// Returns a scratch keyspace in which the calls of `batch` run on `shards`. [`ScriptScratchKeyspace::into_shards`]
+    /// gives `shards` back.
     pub(crate) fn across_shards(shards: CrossShardKeyspace, batch: &BatchExecutionContext) -> Self {
         let (keyspace, cursors) = (shards.empty_keyspace(), Some(Arc::clone(shards.cursors())));
         Self { shards: Some(shards.into()), cursors, ..Self::new(keyspace, batch) }
@@ -294,7 +296,7 @@ impl ScriptScratchKeyspace {
         self.unlogged_context.map_or(0, |context| context.seed)
     }
 
-    /// Returns the limit on the replies of its batch.
+    /// Returns the limit on the replies of the running batch.
     pub fn reply_bytes_max(&self) -> usize {
         self.unlogged_context.map_or(0, |context| context.reply_bytes_max)
     }
@@ -381,7 +383,8 @@ impl ScriptScratchKeyspace {
         }
     }
 
-    /// A failure stays as it is: others act on its kind, and no client keeps it.
+    /// Attaches the keys that the script has read to its reply. A failure stays as it is: others act on its kind, and
+    /// no client keeps it.
     fn attach_reads(&mut self, reply: RedisReply) -> RedisReply {
         match self.reads.take().filter(|_| reply.failure().is_none()) {
             Some(keys) => RedisReply::WithReads(Box::new(reply), Vec::from_iter(keys)),
@@ -406,13 +409,14 @@ impl ScriptScratchKeyspace {
         )))
     }
 
-    /// Notes that the script needs more than its scope. `why` is a limit, so that the script cannot catch it.
+    /// Notes that the script needs more than its scope. `why` is a failure of the kind `Limit`, so that the script
+    /// cannot catch it.
     fn out_of_scope(&mut self, why: Failure) -> Failure {
         self.unmet_need = matches!(self.key_scope, ScriptKeyScope::Shard(_)).then_some(NEEDS_OTHER_SHARDS);
         why
     }
 
-    /// Notes that the script needs locked keys, and returns a limit that ends it.
+    /// Notes that the script needs locked keys, and returns a failure of the kind `Limit`, which ends the script.
     fn locked_out(&mut self) -> Failure {
         self.unmet_need = Some(NEEDS_LOCKED_KEYS);
         Failure::limit_exceeded("the key is locked")
@@ -494,7 +498,7 @@ impl ScriptScratchKeyspace {
             .read_view(self.keyspace.now(), self.unlogged_context.expect("a stage begins with what calls are given"))
     }
 
-    /// Records a message. Its receivers are not known yet.
+    /// Queues a message that a script publishes. Its receivers are not known yet.
     fn queue_publish(&mut self, is_sharded: bool, args: &[Bytes; 2]) -> Result<RedisReply, Failure> {
         if self.is_read_only {
             return Err(READ_ONLY.into());
@@ -578,7 +582,7 @@ impl ScriptScratchKeyspace {
         output
     }
 
-    /// Returns the reply, and whether anything changed.
+    /// Runs a write on the local copy of the keyspace. Returns its reply, and whether anything changed.
     fn write_locally(&mut self, call: &RedisCall, context: CommandContext) -> (RedisReply, bool) {
         if let Some(undo) = &mut self.undo {
             call.stored_keys().for_each(|key| undo.save(&self.keyspace, &key));
@@ -672,7 +676,7 @@ impl ScriptScratchKeyspace {
     }
 }
 
-/// Runs a script's source, and hands back the stage.
+/// Runs a script's source, and hands back the scratch keyspace.
 pub type ScriptRunnerFn<'a> = dyn FnMut(&ScriptInvocation<'_>, ScriptScratchKeyspace) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace)
     + Send
     + 'a;

@@ -16,9 +16,9 @@ use crate::entry::call::RedisCall;
 /// What a client waits for, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockingSpec {
-    /// How long at most. `None`: for ever.
+    /// The longest time that the client waits. `None`: for ever.
     pub timeout: Option<Duration>,
-    /// The keys that it waits for; any one suffices.
+    /// The keys that the client waits for; any one suffices.
     pub keys: Vec<AwaitedKey>,
 }
 
@@ -104,8 +104,8 @@ impl RedisCall {
         Some(BlockingSpec { timeout, keys: awaited.collect() })
     }
 
-    /// Returns the positions of ids that mean the stream's last entry, each with the call that resolves it. A client
-    /// waiting for new entries must know after which id.
+    /// Returns the positions of the `$` ids of an `XREAD`, which mean a stream's last entry, each with the `XINFO` call
+    /// that resolves it. A client waiting for new entries must know after which id.
     pub fn xinfo_calls_for_dollar_ids(&self) -> Vec<(usize, Self)> {
         let is_read = CommandSpec::by_number(self.operation).is_some_and(|it| it.name == "XREAD");
         let keys = if is_read { XreadArgPositions::locate(&self.args).keys } else { 0..0 };

@@ -16,7 +16,8 @@ pub struct UserDirectory {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserRecord {
-    /// A random number that tells it from deleted users of the same name. `None`: it was created before release 0.4.
+    /// A random number that tells the user from deleted users of the same name. `None`: it was created before release
+    /// 0.4.
     pub id: Option<u64>,
     pub is_enabled: bool,
     pub roles: BTreeSet<String>,
@@ -32,11 +33,11 @@ pub struct UserRecord {
 /// A random secret that logs a user in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserToken {
-    /// What it is called in lists and in the audit log.
+    /// What the token is called in lists and in the audit log.
     pub name: String,
-    /// Its SHA-256.
+    /// The SHA-256 of the token.
     pub hash: SecretHash,
-    /// When it expires, in Unix milliseconds.
+    /// When the token expires, in Unix milliseconds.
     pub expires_at_ms: Option<u64>,
 }
 
@@ -46,7 +47,7 @@ pub struct SecretHash(pub [u8; 32]);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RolePermissions {
-    /// Everything, whatever the other fields say: a user manager could grant itself the rest.
+    /// Allows everything, whatever the other fields say: whoever manages users could grant itself the rest.
     pub is_admin: bool,
     /// Prefixes of keys that may be read.
     pub read: Vec<String>,
@@ -75,7 +76,7 @@ impl UserToken {
     }
 }
 
-/// Separates name and id in an identity. No name contains it.
+/// Separates the name from the id in a user's identity. No name contains this character.
 const ID_SEPARATOR: char = '#';
 
 /// Returns the name in a user's [identity](UserRecord::identity).
@@ -84,12 +85,12 @@ pub(crate) fn name_of_identity(identity: &str) -> &str {
 }
 
 impl UserRecord {
-    /// Returns what its sessions and idempotency records belong to: its name, with its id if it has one.
+    /// Returns what the user's sessions and idempotency records belong to: its name, with its id if it has one.
     pub fn identity(&self, name: &str) -> String {
         self.id.map_or_else(|| name.to_owned(), |id| format!("{name}{ID_SEPARATOR}{id:x}"))
     }
 
-    /// Whether the password or token of this hash logs it in.
+    /// Whether the password or token of this hash logs the user in.
     pub fn accepts_secret(&self, hash: &SecretHash, now_ms: u64) -> bool {
         let is_it = |token: &UserToken| token.hash == *hash && token.is_valid(now_ms);
         self.is_enabled && (self.passwords.contains(hash) || self.tokens.iter().any(is_it))
@@ -119,7 +120,7 @@ impl RolePermissions {
     }
 }
 
-/// Precedes the id of a user that has one. A user of 0.2 or 0.3 begins with a flag.
+/// Precedes the id in the encoding of a user that has one. A user encoded by 0.2 or 0.3 begins with a flag.
 const HAS_ID: u8 = 2;
 
 impl Encode for UserRecord {

@@ -27,7 +27,7 @@ use steadfast_codec::{
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RedisCall {
-    /// Its permanent number.
+    /// The permanent number of the command that is called.
     pub operation: u16,
     /// The database of its keys.
     pub db: Database,
@@ -36,10 +36,10 @@ pub struct RedisCall {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ScriptTimeLimit {
-    /// [`limits::SCRIPT_TIME_MAX`] each.
+    /// Each script may run for [`limits::SCRIPT_TIME_MAX`].
     #[default]
     Full,
-    /// [`limits::SCRIPT_BRIEF_TIME_MAX`] each. If one needs more, the whole batch has no effect.
+    /// Each script may run for [`limits::SCRIPT_BRIEF_TIME_MAX`]. If one needs more, the whole batch has no effect.
     Brief,
     /// The full time, except for the calls at these positions: they ran out of it in a trial, and get these errors.
     AfterTrial(Vec<(usize, Failure)>),
@@ -77,17 +77,18 @@ pub enum RedisReply {
     Number(String),
     /// RESP3's boolean. Only scripts make it, once all nodes run 0.3.
     Boolean(bool),
-    /// An integer of any size, as its text; likewise.
+    /// An integer of any size, as its text. Only scripts make it, once all nodes run 0.3.
     BigNumber(String),
-    /// Text to show as it is, after three bytes that name its format and a colon; likewise, and the Redis port itself.
+    /// Text to show as it is, after three bytes that name its format and a colon. The Redis port makes it, and so do
+    /// scripts once all nodes run 0.3.
     Verbatim(Bytes),
-    /// It was not executed.
+    /// The call was not executed.
     Failed(Failure),
     /// An error reply of a script. Its writes are kept.
     Error(String),
     /// A script's reply, with messages to publish. The receiver publishes them and passes the reply on.
     WithMessages(Box<Self>, Vec<ScriptPublishedMessage>),
-    /// A script's reply, with the names of all keys that it has read. Only the node that asked for those sees it.
+    /// A script's reply, with the names of all keys that the script read. Only the node that asked for them sees it.
     WithReads(Box<Self>, Vec<Bytes>),
 }
 
@@ -130,7 +131,8 @@ pub const VERBATIM_PREFIX_BYTES: usize = 4;
 /// Maximum nesting of lists: as deep as a script's reply may be.
 pub const DEPTH_MAX: u8 = 32;
 
-/// The bits of an operation's number. The database is above them, where releases before 0.3 have zeros.
+/// The number of bits in an operation's number. A call's database is encoded above them, where releases before 0.3 have
+/// zeros.
 const OPERATION_BITS: u32 = 12;
 
 impl RedisCall {
@@ -144,7 +146,7 @@ impl RedisCall {
     }
 }
 
-/// The calls of a forwarded query.
+/// Encodes the list of calls in a forwarded query.
 pub const CALLS: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
 
 impl Encode for RedisCall {

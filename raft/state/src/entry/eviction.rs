@@ -14,7 +14,7 @@ use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum EvictionPolicy {
-    /// None: writes that grow the data are refused.
+    /// Evicts nothing: writes that grow the stored data are refused.
     #[default]
     NoEviction = 0,
     AllKeysLfu = 1,
@@ -24,9 +24,9 @@ pub enum EvictionPolicy {
     VolatileLru = 5,
     AllKeysRandom = 6,
     VolatileRandom = 7,
-    /// Unused new keys first. Redis has no such policy.
+    /// Evicts unused new keys first. Redis has no such policy.
     AllKeysS3Fifo = 8,
-    /// The same, among keys with a TTL.
+    /// Evicts unused new keys first, among keys with a TTL.
     VolatileS3Fifo = 9,
 }
 
@@ -34,13 +34,13 @@ pub enum EvictionPolicy {
 pub enum EvictionAlgorithm {
     Lfu,
     Lru,
-    /// Whether they were used soon after they were created, and since.
+    /// Ranks keys by whether they were used soon after they were created, and since.
     S3Fifo,
     Random,
     Ttl,
 }
 
-/// Which keys a policy may evict. Each includes those before it.
+/// Which keys a policy may evict. Each class includes the classes before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EvictableKeyClass {
     Nothing,
@@ -63,7 +63,7 @@ impl EvictionPolicy {
         Self::VolatileTtl,
     ];
 
-    /// The short names of some.
+    /// The short names of some policies.
     pub const ALIASES: [(&str, Self); 4] = [
         ("lfu", Self::AllKeysLfu),
         ("lru", Self::AllKeysLru),
@@ -86,7 +86,7 @@ impl EvictionPolicy {
         }
     }
 
-    /// Returns its ranking. `None`: it evicts nothing.
+    /// Returns the algorithm by which the policy orders keys for eviction. `None`: the policy evicts nothing.
     pub fn order(self) -> Option<EvictionAlgorithm> {
         match self {
             Self::NoEviction => None,
@@ -98,7 +98,7 @@ impl EvictionPolicy {
         }
     }
 
-    /// Whether it also evicts keys without a TTL.
+    /// Whether the policy also evicts keys without a TTL.
     pub fn evicts_all_keys(self) -> bool {
         matches!(self, Self::AllKeysLfu | Self::AllKeysLru | Self::AllKeysRandom | Self::AllKeysS3Fifo)
     }
@@ -142,18 +142,18 @@ pub struct EvictionRequest {
     pub policy: EvictionPolicy,
     /// The shard's byte limit after the entry is applied.
     pub bytes_max: u64,
-    /// How many keys it removes at most. Replicas of different versions must agree on it.
+    /// How many keys the eviction removes at most. Replicas of different versions must agree on this limit.
     pub keys_max: u32,
     /// The hashes of keys that clients have read since the last report, from
     /// [`crate::keyspace::access_stats::key_hash`].
     pub reads: Vec<u32>,
-    /// The same for namespaces that count uses, each with the index of its namespace.
+    /// The hashes of keys read in namespaces that count uses, each with the index of its namespace.
     pub namespace_reads: Vec<(u8, u32)>,
 }
 
 /// Bytes of an [`EvictionRequest`] without reads.
 pub const EVICTION_BYTES: usize = 1 + 8 + 4 + 2;
-/// Bytes of a read of a namespace.
+/// Encoded bytes of one read of a key in a namespace: the namespace's index and the key's hash.
 pub const NAMESPACE_READ_BYTES: usize = 1 + 4;
 
 layout!(enum EvictionPolicy as u8, "policy", Self::ALL);
@@ -168,7 +168,7 @@ impl Encode for EvictionRequest {
 }
 
 impl EvictionRequest {
-    /// Reads one. The entry's version says whether it has reads of namespaces.
+    /// Decodes an eviction request. `has_namespaces`: whether the entry's version includes reads of namespaces.
     pub(super) fn get(input: &mut impl ByteSource, has_namespaces: bool) -> Result<Self, DecodeError> {
         let (policy, bytes_max, keys_max, reads) = input.read()?;
         let namespace_reads = if has_namespaces { input.read()? } else { Vec::new() };

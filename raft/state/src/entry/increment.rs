@@ -18,10 +18,10 @@ pub struct IncrementCommand {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IncrementTtlPolicy {
-    /// Nothing: a key that it creates has no TTL.
+    /// Leaves the TTL alone: a key that the increment creates gets none.
     #[default]
     Keep,
-    /// A key that it creates gets this TTL; an existing key keeps its deadline, or none.
+    /// A key that the increment creates gets this TTL; an existing key keeps its deadline, or none.
     OnCreate(TtlMs),
     /// The key gets this TTL from now, whatever it had before.
     Renew(TtlMs),

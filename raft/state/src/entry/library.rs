@@ -39,7 +39,7 @@ impl FunctionLibraries {
         })
     }
 
-    /// Adds a library. One of the same name is an error, unless it `replaces`.
+    /// Adds a library. An existing library of the same name is an error, unless `replaces` is set.
     pub fn add(&mut self, name: &str, library: &FunctionLibrary, replaces: bool) -> Result<(), Failure> {
         if self.by_name.remove(name).is_some() && !replaces {
             return Err(format!("Library '{name}' already exists").into());
@@ -56,7 +56,7 @@ impl FunctionLibraries {
         functions::encode_libraries(self.by_name.values().map(|library| library.code.as_bytes()))
     }
 
-    /// Returns the code of each library in such a payload.
+    /// Returns the code of each library in a payload of `FUNCTION DUMP`.
     pub fn codes_in_dump(payload: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
         functions::decode_libraries(payload, limits::LIBRARIES_BYTES_MAX).map_err(|error| error.to_string().into())
     }

@@ -10,17 +10,17 @@ use steadfast_codec::types::{MembershipOperationId, NodeId, ReplicaId, ShardId};
 pub enum MembershipRequest {
     Add {
         addresses: NodeAddresses,
-        /// The zone it is in. Empty: none.
+        /// The new node's zone. Empty: none.
         zone: String,
     },
     /// Adds a node that takes over the replicas of `node`, which is then removed.
     Replace {
         node: NodeId,
         addresses: NodeAddresses,
-        /// The zone it is in. Empty: none.
+        /// The new node's zone. Empty: none.
         zone: String,
     },
-    /// Moves the node's replicas elsewhere, then removes it from the map.
+    /// Moves the node's replicas elsewhere, then removes it from the cluster map.
     Remove {
         node: NodeId,
     },
@@ -39,7 +39,7 @@ pub enum MembershipRequest {
     },
 }
 
-/// A change of the map that is valid for only one version of it.
+/// A change of the cluster map that is valid for only one version of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipOperationStep {
     /// Begins an operation, numbered by the map version that this creates.
@@ -54,35 +54,35 @@ pub enum MembershipOperationStep {
     /// preference, which takes effect at once.
     Place {
         shard: ShardId,
-        /// Its nodes: at least one, and none twice.
+        /// The shard's nodes: at least one, and none twice.
         nodes: Vec<NodeId>,
     },
     /// Rolls back a shard's membership change, unless it has completed.
     RollBack { shard: ShardId },
-    /// Removes a node from the map that has no replicas left, or could not join.
+    /// Removes from the cluster map a node that has no replicas left, or could not join.
     RemoveNode { node: NodeId },
     End {
         operation: MembershipOperationId,
-        /// Why it failed, if it did.
+        /// Why the operation failed, if it did.
         failed: Option<String>,
     },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingShardReplicaChange {
-    /// The map version that began it, which identifies it.
+    /// The version of the cluster map that began the change, and so identifies it.
     pub number: u64,
     /// The target voters, preferred leader first.
     pub replicas: Vec<ReplicaId>,
-    /// Whether it is to be rolled back, if that is still possible.
+    /// Whether the change is to be rolled back, if that is still possible.
     pub is_rolling_back: bool,
 }
 
 /// Where a node is reached by its peers and by HTTP clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeAddresses {
-    /// By its peers: `host:port`.
+    /// The address for peers: `host:port`.
     pub peer: String,
-    /// By clients: a URL. Empty until the node has announced it.
+    /// The URL for HTTP clients. Empty until the node has announced it.
     pub http: String,
 }

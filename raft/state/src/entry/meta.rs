@@ -16,13 +16,13 @@ use super::namespace::NamespaceTable;
 /// A change of the cluster map. Each is idempotent: a duplicate changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetaCommand {
-    /// Writes the first map. Ignored if there is one.
+    /// Writes the first cluster map. Ignored if there is one.
     Bootstrap(InitialClusterMap),
     /// Records that a group has applied its first `OwnSlots`, and serves. Ignored unless this group is being created
     /// under this epoch.
     Activate {
         group: GroupId,
-        /// The epoch of its record.
+        /// The epoch in the group's shard record.
         epoch: SlotMapEpoch,
     },
     /// Records a node's current addresses. Ignored if the node is unknown.
@@ -33,7 +33,7 @@ pub enum MetaCommand {
     /// Records a node's zone. Ignored if the node is unknown.
     SetZone {
         node: NodeId,
-        /// Its name. Empty: none.
+        /// The zone's name. Empty: none.
         zone: String,
     },
     /// Records that a new node has joined. Ignored unless it is joining.
@@ -44,7 +44,7 @@ pub enum MetaCommand {
     /// is pending.
     MembershipChanged {
         shard: ShardId,
-        /// The change.
+        /// The number of the pending change: the version of the cluster map that began it.
         number: u64,
         /// Whether the new members vote now.
         completed: bool,
@@ -56,43 +56,45 @@ pub enum MetaCommand {
     SetEvictionPolicy(EvictionPolicy),
     /// Replaces users and roles. Ignored unless they are the next version. Only if every replica supports it.
     Users(Arc<UserDirectory>),
-    /// Replaces the libraries of functions, in the same way.
+    /// Replaces the libraries of functions. Ignored unless they are the next version. Only if every replica supports
+    /// it.
     Libraries(Arc<FunctionLibraries>),
     /// Replaces the namespaces. Ignored unless they are newer. Also sent to data shards.
     Namespaces(Arc<NamespaceTable>),
-    /// Applies a decision. Ignored unless the map is still the one it was based on.
+    /// Applies a step of a membership operation. Ignored unless the cluster map still has the version `at`.
     Decide {
-        /// The version of that map.
+        /// The version of the cluster map that the decision was based on.
         at: SlotMapEpoch,
         decision: Box<MembershipOperationStep>,
     },
-    /// Records that a backup of this instant was stored. Ignored unless it is the latest. Since 0.3, as are the next.
+    /// Records that a backup of this instant was stored. Ignored unless it is the latest. Since 0.3, as are `Restore`,
+    /// `RaiseRevision` and `CompareStates`.
     BackupStored(LogTime),
     Restore(RestoreRecord),
-    /// Makes a data shard's next revision greater than this one. It leaves the map unchanged.
+    /// Makes a data shard's next revision greater than this one. It leaves the cluster map unchanged.
     RaiseRevision(Revision),
     /// Has the replicas of any shard compare their states after this entry. It changes nothing.
     CompareStates,
     /// Names the node that Sentinel clients are sent to. Ignored unless it has the next epoch. Since 0.4.
     SetSentinelMaster(SentinelMaster),
-    /// Records when database 0 is to be emptied, in place of any other time. Since 0.4, as is the next.
+    /// Records when database 0 is to be emptied, in place of any other time. Since 0.4, as is `EndFlush`.
     ScheduleFlush(LogTime),
-    /// Records that the flush of this time has run, or is not to. Ignored unless that one is scheduled.
+    /// Records that the flush scheduled for this time has run, or is cancelled. Ignored unless that flush is scheduled.
     EndFlush(LogTime),
-    /// Replaces the fence of any shard. Ignored unless its number is higher. Since 0.4, as is the next.
+    /// Replaces the restore fence of any shard. Ignored unless its number is higher. Since 0.4, as is `ByRestore`.
     RestoreFence(RestoreFence),
-    /// Runs a command, which is not one of these itself, if that attempt holds the fence.
+    /// Runs `command`, which is not itself a `ByRestore`, if `attempt` holds the restore fence.
     ByRestore {
         attempt: u64,
         command: Box<Self>,
     },
 }
 
-/// Keeps all writes but those of one restore out of a shard. Shard 0 decides it, and the others copy it from there.
+/// Keeps all writes but those of one restore out of a shard. Shard 0 sets the fence, and the others copy it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestoreFence {
-    /// It counts the changes, so of two that were made from the same fence only one is applied. It is also the
-    /// *attempt* that the holder's writes name.
+    /// Counts the fence's changes, so of two changes made from the same fence only one is applied. The writes of the
+    /// restore that holds the fence name this number as their *attempt*.
     pub number: u64,
     /// A number that the restoring process has drawn. `None`: the fence is down.
     pub holder: Option<u64>,
@@ -111,7 +113,7 @@ pub enum RestoreRefusal {
 }
 
 impl RestoreFence {
-    /// The holder that stands for the command of release 0.3, whose requests name no attempt.
+    /// The fence's holder for a `steadfast restore` of release 0.3, whose requests name no attempt.
     pub const UNNAMED_HOLDER: u64 = 0;
 
     #[must_use]
@@ -123,7 +125,7 @@ impl RestoreFence {
         self.holder.is_some()
     }
 
-    /// Decides on a write by this attempt of a restore, or else by a client.
+    /// Admits or refuses a write by this `attempt` of a restore or, for `None`, by a client.
     pub fn admit(self, attempt: Option<u64>) -> Result<(), RestoreRefusal> {
         match attempt {
             _ if attempt == self.holder.map(|_| self.number) => Ok(()),
@@ -136,7 +138,7 @@ impl RestoreFence {
 /// The backup that was last restored into a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoreRecord {
-    /// The checksum of its file.
+    /// The checksum of the backup file.
     pub backup: u64,
     pub is_complete: bool,
 }
@@ -174,8 +176,8 @@ pub struct ShardRecord {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupCreationPhase {
-    /// It may or may not exist yet; it has not been seen to own its slots.
+    /// The shard's group may or may not exist yet; it has not been seen to own its slots.
     Creating,
-    /// It exists and owns its slots.
+    /// The shard's group exists and owns its slots.
     Active,
 }

@@ -62,7 +62,7 @@ pub enum LogCommand {
 }
 
 impl LogCommand {
-    /// Returns the request that it is, if it is one.
+    /// Returns the write request, if this command is one.
     pub fn as_write_request(&self) -> Option<&WriteRequest> {
         if let Self::Write(request) = self { Some(request) } else { None }
     }

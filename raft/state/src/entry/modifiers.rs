@@ -6,26 +6,27 @@ use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, layou
 
 use super::session::{Fence, SessionId};
 
-/// They are looked at in this order, and all before the request's conditions.
+/// What a request carries besides conditions and commands. The fields are checked in order, before the conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestModifiers {
     pub idempotency: Option<Idempotency>,
     /// Unless this holds, the request is aborted.
     pub fence: Option<Fence>,
-    /// The keys that it writes are deleted when this session ends. Only a coordinator runs such a request.
+    /// The keys that the request writes are deleted when this session ends. Only a coordinator runs such a request.
     pub owner: Option<KeyOwner>,
-    /// Its one command is a put, whose key gets a growing suffix. Only a coordinator runs such a request.
+    /// Whether the request's one command is a put whose key gets a growing suffix. Only a coordinator runs it.
     pub is_sequential: bool,
     /// Only in the writes that replace a script: the record of that script's request.
     pub record: Option<IdempotencyRecord>,
-    /// It is a write of a restore, and refused unless this attempt holds the [fence](super::meta::RestoreFence). Since 0.4.
+    /// Set in a write of a restore, which is refused unless this attempt holds the [fence](super::meta::RestoreFence).
+    /// Since 0.4.
     pub restore_attempt: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyOwner {
     pub session: SessionId,
-    /// The user whose session it must be. `None`: anyone's.
+    /// The user that the session must belong to. `None`: any user.
     pub restricted_to: Option<String>,
 }
 
@@ -34,13 +35,13 @@ pub struct KeyOwner {
 pub struct Idempotency {
     /// A hash of the user and the idempotency key.
     pub id: u128,
-    /// A request with a higher one may reuse the key.
+    /// A request with a higher sequence may reuse the idempotency key.
     pub sequence: u64,
     /// A hash of the request.
     pub fingerprint: u64,
-    /// How long its record is kept.
+    /// How long the request's record is kept.
     pub ttl: TtlMs,
-    /// It is refused if the shard's records already take this much.
+    /// The request is refused if the shard's idempotency records already take this many bytes.
     pub table_bytes_max: u64,
 }
 
@@ -54,7 +55,7 @@ pub struct IdempotencyRecord {
     /// The shard's revision and time after the request.
     pub(crate) revision: Revision,
     pub(crate) log_time: LogTime,
-    /// Its encoded result. Empty: that was too large.
+    /// The request's encoded result. Empty: the result was too large.
     pub(crate) result: Bytes,
 }
 
@@ -73,7 +74,7 @@ impl RequestModifiers {
     pub(crate) const NONE: Self =
         Self { idempotency: None, fence: None, owner: None, is_sequential: false, record: None, restore_attempt: None };
 
-    /// Returns them as a request holds them.
+    /// Returns the modifiers boxed, as a request holds them, or `None` if none is set.
     pub fn boxed(self) -> Option<Box<Self>> {
         (self != Self::NONE).then(|| self.into())
     }
@@ -87,7 +88,7 @@ impl RequestModifiers {
     }
 }
 
-/// A field that release 0.3 lacks: the [request](super::codec) has it in front of the others.
+/// Skips a field that release 0.3 lacks: the [request](super::codec) encodes it in front of the other modifiers.
 struct InFront;
 
 impl<T: Default> CustomFieldCodec<T> for InFront {

@@ -23,7 +23,7 @@ pub struct NamespaceConfig {
     /// Its name in metrics and errors.
     pub name: String,
     pub prefix: String,
-    /// Most accounted bytes of its keys. A data shard has its own share here.
+    /// Most accounted bytes of the namespace's keys. In a data shard's table, this is that shard's share.
     pub quota_bytes: Option<u64>,
     /// Which of its keys may be evicted. `None`: none at the quota, and on a full node as the cluster's policy says.
     pub policy: Option<EvictionPolicy>,
@@ -49,7 +49,7 @@ pub enum NamespaceError {
 }
 
 impl NamespaceConfig {
-    /// Returns the policy that applies at its quota.
+    /// Returns the policy that applies when the namespace is at its quota.
     pub(crate) fn eviction_policy_at_quota(&self) -> EvictionPolicy {
         self.quota_bytes.and(self.policy).unwrap_or(EvictionPolicy::NoEviction)
     }
@@ -66,7 +66,7 @@ impl NamespaceConfig {
 }
 
 impl NamespaceTable {
-    /// Returns them, ascending by prefix.
+    /// Returns the namespaces, ascending by prefix.
     pub fn list(&self) -> &[NamespaceConfig] {
         &self.list
     }

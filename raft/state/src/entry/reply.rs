@@ -26,18 +26,18 @@ pub struct LogCommandReply {
 pub enum LogCommandResult {
     /// A request was decided.
     Write(WriteResult),
-    /// The shard does not own the slot of one of its keys, so nothing changed.
+    /// The shard does not own the slot of one of the request's keys, so nothing changed.
     WrongShard {
         /// The version of the slot map that the shard knows. 0: it owns nothing yet.
         epoch: SlotMapEpoch,
     },
-    /// It would have exceeded a limit of a namespace, so nothing changed.
+    /// The request would have exceeded a limit of a namespace, so nothing changed.
     OverLimit(Box<NamespaceViolation>),
     /// The shard has no room for an upload, or has dropped it, so nothing changed.
     NoUpload,
-    /// A commit across shards has locked one of its slots, so nothing changed.
+    /// A commit across shards has locked one of the request's slots, so nothing changed.
     Locked,
-    /// The fence of a restore has refused it, so nothing changed.
+    /// The fence of a restore has refused the write, so nothing changed.
     Restore(RestoreRefusal),
     /// The shard has taken this step of a commit, or has refused it.
     TwoPhase { is_accepted: bool },
@@ -46,9 +46,9 @@ pub enum LogCommandResult {
         /// The version of the slot map in force.
         epoch: SlotMapEpoch,
     },
-    /// The cluster map has the requested change, or a state in which it is ignored.
+    /// The cluster map has the requested change, or is in a state in which the command is ignored.
     Meta {
-        /// The map's count of changes.
+        /// The cluster map's count of changes.
         version: SlotMapEpoch,
         /// Whether this command changed the map.
         changed: bool,
@@ -58,13 +58,13 @@ pub enum LogCommandResult {
 /// What came of a [request](super::request::WriteRequest).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteResult {
-    /// Its commands ran.
+    /// The request's commands ran.
     Executed {
         /// Whether all conditions held. If not, a transaction's other commands ran.
         succeeded: bool,
-        /// Whether it is a transaction that changed a key, and so has a revision.
+        /// Whether the request is a transaction that changed a key, and so has a revision.
         changed: bool,
-        /// One for each command.
+        /// One result for each command.
         results: SmallVec<[KeyCommandResult; 1]>,
     },
     /// A condition did not hold, so nothing ran.
@@ -76,9 +76,9 @@ pub enum WriteResult {
     Aborted {
         /// Whether all conditions held, which says what list the command is in.
         succeeded: bool,
-        /// Its index in that list.
+        /// The failed command's index in its list.
         index: u16,
-        /// Why it failed.
+        /// Why the command failed.
         reason: AbortReason,
     },
     /// A batch was undone as a whole, so nothing changed. This is the only result after which a request runs again, and
@@ -142,19 +142,19 @@ pub enum AbortReason {
 }
 
 impl LogCommandResult {
-    /// Whether the state has run the command. Only then does a result hold that was made before it was logged.
+    /// Whether the state machine ran the command. A result computed before the command was logged holds only then.
     pub fn is_accepted(&self) -> bool {
         matches!(self, Self::Write(WriteResult::Executed { .. }) | Self::TwoPhase { is_accepted: true })
     }
 }
 
 impl WriteResult {
-    /// Returns that of a request that its modifiers refuse.
+    /// Returns the result of a request that its modifiers refuse.
     pub(crate) fn refused(reason: impl Into<AbortReason>) -> Self {
         Self::Aborted { succeeded: false, index: 0, reason: reason.into() }
     }
 
-    /// Returns that of a single command or a batch that ran.
+    /// Returns the result of a single command or a batch that ran.
     pub fn executed(results: impl IntoIterator<Item = KeyCommandResult>) -> Self {
         Self::Executed { succeeded: true, changed: false, results: results.into_iter().collect() }
     }
@@ -163,12 +163,12 @@ impl WriteResult {
         matches!(self, Self::Undone(why) if why.kind() == kind)
     }
 
-    /// Returns the results of its commands: none unless they ran.
+    /// Returns the results of the request's commands: none unless they ran.
     pub fn results(&self) -> &[KeyCommandResult] {
         if let Self::Executed { results, .. } = self { results } else { &[] }
     }
 
-    /// Returns about how many bytes its results hold.
+    /// Returns about how many bytes the commands' results hold.
     pub fn approx_bytes(&self) -> usize {
         fn heap_bytes(result: &KeyCommandResult) -> usize {
             match result {
@@ -184,14 +184,15 @@ impl WriteResult {
         size_of_val(self.results()) + self.results().iter().map(heap_bytes).sum::<usize>()
     }
 
-    /// Returns the replies of its calls.
+    /// Returns the replies of the request's Redis calls.
     pub fn call_replies(&self) -> impl Iterator<Item = &RedisReply> {
         self.results()
             .iter()
             .filter_map(|result| if let KeyCommandResult::Output(output) = result { Some(output) } else { None })
     }
 
-    /// Does the same by value. A batch that was undone has its failure as the one reply. `None`: they did not run.
+    /// Returns the replies of the request's Redis calls. An undone batch has its failure as the one reply. `None`: the
+    /// calls did not run.
     pub fn into_call_replies(self) -> Option<Vec<RedisReply>> {
         if let Self::Undone(why) = self {
             return Some(vec![why.into()]);

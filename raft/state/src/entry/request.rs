@@ -25,11 +25,11 @@ use super::session::{self, SessionCommand};
 pub struct WriteRequest {
     /// Evaluated in apply, before any command.
     pub conditions: Vec<Condition>,
-    /// Each sees what those before it did. Most requests have one, which needs no allocation.
+    /// Each command sees what those before it did. Most requests have one command, which needs no allocation.
     pub commands: SmallVec<[KeyCommand; 1]>,
     /// What a failed condition or command means for the others.
     pub mode: Atomicity,
-    /// Set if it is a step of the upload of a larger request. It then has no conditions or commands.
+    /// Set if the request is a step of the upload of a larger request. It then has no conditions or commands.
     pub upload: Option<Box<(Upload, UploadStep)>>,
     pub modifiers: Option<Box<RequestModifiers>>,
 }
@@ -43,7 +43,7 @@ pub enum Atomicity {
     Transaction {
         /// What runs instead if a condition does not hold.
         otherwise: Vec<KeyCommand>,
-        /// Most bytes of values that it may read. It is in the entry because replicas must agree (decision 2).
+        /// Most bytes of values that the transaction may read. Logged, because replicas must agree (decision 2).
         read_bytes_max: u32,
     },
     /// As Redis: each call has its own revision and reply, and one that fails does not undo the others. Only if every
@@ -56,14 +56,15 @@ impl Atomicity {
     pub(super) const EMPTY_TRANSACTION: Self = Self::Transaction { otherwise: Vec::new(), read_bytes_max: 0 };
 }
 
-/// What the calls of a batch depend on besides the data. It is in the entry because replicas must agree (decision 2).
+/// What the calls of a batch depend on besides the keyspace. It is in the entry because replicas must agree (decision
+/// 2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub struct BatchExecutionContext {
     /// A release that all nodes run, as far as the sender knows. A shard applies this batch, and all later entries, by
-    /// the rules of that release at least. Before 0.3 it is not encoded, and neither is `is_transaction`.
+    /// the rules of that release at least. Before 0.3 this field is not encoded, and neither is `is_transaction`.
     pub release: ReleaseVersion,
-    /// Whether a [limit](crate::limit) that one call exceeds undoes them all.
+    /// Whether a [limit](crate::limit) that one call exceeds undoes all calls of the batch.
     pub is_transaction: bool,
     /// Most bytes of all replies together: a call that would exceed it is not executed.
     pub output_bytes_max: u32,
@@ -75,13 +76,13 @@ pub struct BatchExecutionContext {
     pub seed: u64,
     /// The permissions of scripts among the calls, for the leader that runs them. `None`: unrestricted.
     pub script_rights: Option<UserRights>,
-    /// Whether they may use keys of any slot. If one needs another shard, the batch has no effect here, and says so.
+    /// Whether scripts may use keys of any slot. If one needs another shard, the batch has no effect, and says so.
     pub may_cross_shards: bool,
-    /// Whether their replies come [with the keys that they read](super::call::RedisReply::WithReads). Since 0.4.
+    /// Whether scripts' replies come [with the keys that they read](super::call::RedisReply::WithReads). Since 0.4.
     pub reports_reads: bool,
-    /// How long they may run. The leader sets it for itself; it is never encoded.
+    /// How long scripts may run. The leader sets this limit for itself; it is never encoded.
     pub script_time: ScriptTimeLimit,
-    /// Whether one has met a lock, so that the batch waits until no slot is locked. It is never encoded either.
+    /// Whether a script has met a locked slot, so that the batch waits until no slot is locked. Never encoded.
     pub has_met_lock: bool,
 }
 
@@ -124,13 +125,13 @@ pub enum Predicate {
     Present,
     /// The key, or the lease on it, has this revision (`If-Match: "7"`).
     RevisionIs(Revision),
-    /// It holds this string.
+    /// The key holds this string.
     ValueIs(Value),
-    /// It is as a read saw it (`WATCH`).
+    /// The key is as a read saw it (`WATCH`).
     Unchanged {
-        /// Its revision then; 0 if it was missing.
+        /// The key's revision at the read; 0 if the key was missing.
         revision: Revision,
-        /// The shard's revision then, which reveals a key that came and went. Since 0.3.
+        /// The shard's revision at the read, which reveals a key that came and went. Since 0.3.
         since: Option<Revision>,
     },
 }
@@ -146,7 +147,7 @@ pub struct Upload {
 pub enum UploadStep {
     /// Stages the next bytes of the encoded request. Repeating it changes nothing.
     Piece(UploadPiece),
-    /// Applies the staged request, and drops it. One with scripts may have to run twice, so it stays until discarded.
+    /// Applies the staged request, and drops it. A request with scripts may run twice, so it stays until discarded.
     Commit { has_scripts: bool },
     /// Drops what is staged.
     Discard,
@@ -199,7 +200,7 @@ impl WriteRequest {
         self.modifiers.as_deref().unwrap_or(NONE)
     }
 
-    /// Returns its options, if it is a batch.
+    /// Returns the batch's options, if the request is a batch.
     pub fn batch_options(&self) -> Option<&BatchExecutionContext> {
         if let Atomicity::Batch(options) = &self.mode { Some(options) } else { None }
     }
@@ -208,17 +209,17 @@ impl WriteRequest {
         if let [KeyCommand::Session(command)] = &self.commands[..] { Some(command) } else { None }
     }
 
-    /// Returns the release that it names, whose rules its shard follows from then on.
+    /// Returns the release that the request names, whose rules its shard follows from then on.
     pub(crate) fn release(&self) -> Option<ReleaseVersion> {
         self.batch_options().map(|options| options.release).or_else(|| self.as_session_command()?.release)
     }
 
-    /// Returns the options of a batch for a change.
+    /// Returns the batch's options mutably, if the request is a batch.
     pub fn batch_options_mut(&mut self) -> Option<&mut BatchExecutionContext> {
         if let Atomicity::Batch(options) = &mut self.mode { Some(options) } else { None }
     }
 
-    /// Returns a batch whose scripts may run this long.
+    /// Returns the request with this time limit for its scripts, if it is a batch.
     pub fn with_script_time(mut self, script_time: ScriptTimeLimit) -> Self {
         if let Some(options) = self.batch_options_mut() {
             options.script_time = script_time;
@@ -235,12 +236,12 @@ impl WriteRequest {
         self.commands.iter().chain(otherwise)
     }
 
-    /// Returns the calls among its commands.
+    /// Returns the calls among the request's commands.
     pub fn calls(&self) -> impl Iterator<Item = &RedisCall> {
         self.commands.iter().filter_map(KeyCommand::as_call)
     }
 
-    /// Returns its size besides calls, which count by their arguments: a transaction's conditions and commands.
+    /// Counts a transaction's conditions and commands. A single command is 1, and a batch 0: calls count by arguments.
     pub fn transaction_item_count(&self) -> usize {
         match self.mode {
             Atomicity::Single => 1,
@@ -249,13 +250,13 @@ impl WriteRequest {
         }
     }
 
-    /// Returns the step of an upload that it is, if it is one.
+    /// Returns the upload step, if the request is one.
     pub fn upload_step(&self) -> Option<&UploadStep> {
         self.upload.as_deref().map(|(_, step)| step)
     }
 
-    /// Whether it changes no key, so that an unknown outcome is harmless: a read-only transaction, or a step of an
-    /// upload other than its commit.
+    /// Whether the request changes no key, so that an unknown outcome is harmless: a read-only transaction, or a step
+    /// of an upload other than its commit.
     pub fn is_read_only(&self) -> bool {
         if let Some(step) = self.upload_step() {
             return !matches!(step, UploadStep::Commit { .. });
@@ -280,7 +281,7 @@ impl From<KeyCommand> for WriteRequest {
 }
 
 impl KeyCommand {
-    /// Returns its key, unless it is a call, which may have any number.
+    /// Returns the command's key, unless it is a call, which may have any number of keys.
     pub fn key(&self) -> Option<&Key> {
         match self {
             Self::Get(key) | Self::Put { key, .. } | Self::Delete(key) => Some(key),
@@ -290,12 +291,12 @@ impl KeyCommand {
         }
     }
 
-    /// Returns the call that it is, if it is one.
+    /// Returns the Redis call, if this command is one.
     pub(crate) fn as_call(&self) -> Option<&RedisCall> {
         if let Self::Call(call) = self { Some(call) } else { None }
     }
 
-    /// Does the same by value.
+    /// Converts the command into its Redis call, if it is one.
     pub fn into_call(self) -> Option<RedisCall> {
         if let Self::Call(call) = self { Some(call) } else { None }
     }

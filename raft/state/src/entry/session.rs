@@ -50,9 +50,10 @@ pub struct Fence {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionCommand {
-    /// From 0.4 on, a release that all nodes run. The shard follows its rules from this command on, as after a batch.
+    /// Since 0.4: a release that all nodes run. The shard follows that release's rules from this command on.
     pub release: Option<ReleaseVersion>,
-    /// The [identity](super::access::UserRecord::identity) of the user whose sessions it may touch. `None`: anyone's.
+    /// The [identity](super::access::UserRecord::identity) of the user whose sessions the command may touch. `None`:
+    /// anyone's.
     pub restricted_to: Option<String>,
     pub operation: SessionOperation,
 }
@@ -70,7 +71,7 @@ pub enum SessionOperation {
     KeepAlive(SessionId),
     /// Ends a session, and releases its locks. If it has ephemeral keys, only a coordinator can run this.
     Close(SessionId),
-    /// The same, unless it was kept alive since a check found that its time is up.
+    /// Ends a session as `Close` does, unless it was kept alive since a check found that its time is up.
     CloseExpired(SessionId),
     /// Ends the sessions whose time is up, except those with ephemeral keys. Only the shard's leader sends it, with its term.
     Expire(LeaderTerm),
@@ -81,7 +82,7 @@ pub enum SessionOperation {
     /// Joins the queue of a lock. A session has one place in it, so a repeat changes nothing.
     Acquire {
         request: LockRequest,
-        /// If not, it joins only to be granted the lock at once.
+        /// If false, the session joins the queue only if it is granted the lock at once.
         may_wait: bool,
     },
     /// Gives up a lock, or the place in its queue.
@@ -99,7 +100,8 @@ pub enum SessionOperation {
         session: SessionId,
     },
     InspectLock(LockName),
-    /// Records a session's ephemeral keys. One with revision 0 is forgotten. This and the next two are a coordinator's.
+    /// Records a session's ephemeral keys, and forgets those given with revision 0. Only a coordinator sends this,
+    /// `ListKeys` and `NextNumber`.
     SetKeys {
         session: SessionId,
         keys: Vec<EphemeralKey>,
@@ -107,12 +109,13 @@ pub enum SessionOperation {
     ListKeys(SessionId),
     /// Takes a number for a sequential key.
     NextNumber,
-    /// Concerns one place in a queue, and no later one of its session. Since 0.4, as are the next.
+    /// Acts on one place in a lock's queue, and on no later place of the same session. Since 0.4, as are
+    /// `ExpireAfterTransfer` and `PruneKeys`.
     Claim {
         claim: ClaimId,
         step: ClaimStep,
     },
-    /// As `Expire`, from a leader to which the one before has handed over. That was no outage.
+    /// As `Expire`, from a leader to which the previous leader handed over, so that there was no outage.
     ExpireAfterTransfer(LeaderTerm),
     /// Forgets the keys that a session has lost. Only a coordinator can run this.
     PruneKeys(SessionId),
@@ -125,19 +128,19 @@ pub struct ClaimId {
     pub token: u64,
 }
 
-/// A claim counts the requests that have asked for it, since each of them may tell a client that it holds the lock.
+/// A change to a claim. A claim counts the requests that asked for it, since each may tell a client it holds the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimStep {
     Release,
     /// Leaves the queue, unless the lock was granted meanwhile.
     StopWaiting,
-    /// Counts one more request.
+    /// Counts one more request for the claim.
     Rejoin,
-    /// Counts one fewer, whose client has left. With the last, the claim ends, even if it was granted.
+    /// Counts one request fewer, whose client has left. With the last request, the claim ends, even if it was granted.
     Abandon,
 }
 
-/// A key that a session may own. One that names no owner, as in 0.3, is the session's while it has this revision.
+/// A key that a session may own. If the stored key names no owner, as in 0.3, the session owns it at this revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EphemeralKey {
     pub key: Key,
@@ -148,9 +151,9 @@ pub struct EphemeralKey {
 pub struct LockRequest {
     pub lock: LockName,
     pub session: SessionId,
-    /// How many sessions may hold it at once: 1 is exclusive. Only those that name the same number share it.
+    /// How many sessions may hold the lock at once: 1 is exclusive. Only sessions that name the same number share it.
     pub permits: u16,
-    /// What observers see of its holder, such as the address of a leader.
+    /// What observers see of the lock's holder, such as the address of a leader.
     pub value: String,
 }
 
@@ -171,9 +174,9 @@ pub struct SessionInfo {
     pub ttl: TtlMs,
     pub user: String,
     pub expires_in_ms: u64,
-    /// The first of the locks that it holds or waits for. Only [`SessionOperation::Inspect`] lists them.
+    /// The first of the locks that the session holds or waits for. Only [`SessionOperation::Inspect`] lists them.
     pub locks: Vec<LockName>,
-    /// The same for its ephemeral keys, with those that it has lost since they were last pruned.
+    /// The first of the session's ephemeral keys, with those lost since the last pruning. Only `Inspect` lists them.
     pub keys: Vec<Key>,
 }
 
@@ -189,7 +192,7 @@ pub enum ClaimState {
 pub struct LockInfo {
     pub holder_count: u64,
     pub waiter_count: u64,
-    /// The first of each, in order of arrival.
+    /// The first holders, in order of arrival. `waiters` lists the first waiters in the same order.
     pub holders: Vec<LockClaim>,
     pub waiters: Vec<LockClaim>,
 }
@@ -228,7 +231,7 @@ pub enum SessionError {
         limits::KEY_BYTES_MAX
     )]
     TooManyKeys,
-    /// Clients never see this and the next.
+    /// The session has ephemeral keys. Clients never see this error or `NotExpired`.
     #[error("the session has ephemeral keys")]
     HasKeys,
     #[error("the session was kept alive")]
@@ -242,7 +245,7 @@ impl From<SessionOperation> for SessionCommand {
 }
 
 impl SessionQuery {
-    /// Returns the command as the error, if it may change something.
+    /// Wraps a read-only command. A command that may change something is returned as the error.
     pub fn new(command: SessionCommand) -> Result<Self, SessionCommand> {
         if command.operation.is_read_only() { Ok(Self(command)) } else { Err(command) }
     }
@@ -253,7 +256,7 @@ impl SessionQuery {
 }
 
 impl SessionOperation {
-    /// Whether a late repeat of it could touch another claim than the one that it was meant for.
+    /// Whether a late repeat of the operation could touch another claim than the one that it was meant for.
     pub fn takes_idempotency_key(&self) -> bool {
         matches!(self, Self::Acquire { .. } | Self::Release { .. } | Self::Claim { step: ClaimStep::Release, .. })
     }
@@ -282,7 +285,7 @@ impl ClaimState {
 }
 
 impl LockInfo {
-    /// Returns the token of its first holder, or 0.
+    /// Returns the token of the lock's first holder, or 0.
     pub fn first_token(&self) -> u64 {
         self.holders.first().map_or(0, |holder| holder.token)
     }
@@ -328,7 +331,7 @@ impl Decode for LockName {
     }
 }
 
-/// Precedes the release of a command that names one. A command of 0.3 begins with the flag of an option.
+/// Precedes the release in an encoded session command that names one. A command of 0.3 begins with an option's flag.
 const NAMES_RELEASE: u8 = 2;
 
 impl Encode for SessionCommand {

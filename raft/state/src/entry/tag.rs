@@ -32,7 +32,7 @@ pub struct WriteId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteTag {
     pub id: WriteId,
-    /// How far back the oldest attempt is that the node still waits for. Results before that one are not needed.
+    /// How many attempts back the oldest one is that the node still waits for. Earlier results are not needed.
     pub older_pending: u32,
 }
 
@@ -51,7 +51,7 @@ pub enum TaggedResult {
     OfCommand,
     /// The command holds the writes of scripts, or commits requests across shards. Only the leader has seen those run.
     Precomputed(Box<WriteResult>),
-    /// The same, but the entry had no room for their result.
+    /// As `Precomputed`, but the entry had no room for the result.
     TooLarge,
 }
 

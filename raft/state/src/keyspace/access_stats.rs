@@ -26,7 +26,7 @@ use crate::values::sequence::ItemSequence;
 
 /// Counters for each key that is stored.
 const COUNTERS_PER_KEY: usize = 8;
-/// The same for S3-FIFO, which must distinguish one use from none.
+/// Counters for each stored key under S3-FIFO, which must distinguish one use from none.
 const FIFO_COUNTERS_PER_KEY: usize = 24;
 /// LFU: uses per stored key after which all counts are halved.
 const LFU_HALVING_USES: u64 = 16;
@@ -39,7 +39,7 @@ const GHOST_DECAYS: u8 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EvictionAccessStats {
-    /// Frequency or recency.
+    /// How frequently or how recently each key was used.
     pub counts: FrequencySketch,
     /// S3-FIFO: keys recently evicted from the small queue.
     pub ghosts: FrequencySketch,

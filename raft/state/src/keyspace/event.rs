@@ -18,7 +18,7 @@ use crate::keyspace::stored::StoredKeyValue;
 pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@";
 /// Begins an event's notification channel, `__keyevent@0__:event`, whose messages are keys.
 pub const KEYEVENT_PREFIX: &[u8] = b"__keyevent@";
-/// Follows the database in both.
+/// Follows the database number in the name of a keyspace or keyevent channel.
 pub const DB_SUFFIX: &[u8] = b"__:";
 
 /// The operation of events that the expiry of hash fields causes.
@@ -30,7 +30,7 @@ pub const SESSION_END: &str = "SESSIONEND";
 pub struct KeyEvent {
     pub key: Key,
     pub effect: KeyEffect,
-    /// The operation that caused it, in capitals. Empty for the expiry or eviction of a key.
+    /// The operation that caused the event, in capitals. Empty for the expiry or eviction of a key.
     pub operation: Cow<'static, str>,
     /// The shard's revision after the change. The expiry of a key does not increment it.
     pub revision: Revision,
@@ -38,22 +38,22 @@ pub struct KeyEvent {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyEffect {
-    /// Its content or its deadline was written.
+    /// The key's content or its deadline was written.
     Put {
-        /// Whether it did not exist before.
+        /// Whether the key did not exist before.
         created: bool,
-        /// Whether it has a deadline that it did not have before.
+        /// Whether the key has a deadline that it did not have before.
         new_deadline: bool,
     },
     Deleted,
-    /// It was deleted because its last item was removed.
+    /// The key was deleted because its last item was removed.
     Emptied,
     Expired,
     Evicted,
 }
 
 impl KeyEffect {
-    /// It changed in place.
+    /// The effect on a key that changed in place.
     pub(crate) const UPDATED: Self = Self::Put { created: false, new_deadline: false };
 }
 

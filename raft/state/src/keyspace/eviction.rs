@@ -103,7 +103,7 @@ impl Keyspace {
         (self.namespaces.access_stats_mut(index), keys)
     }
 
-    /// Returns by how much the shard may grow on a full node, because the cluster's `policy` can evict as much.
+    /// Returns how many bytes the cluster's `policy` can evict, and so by how much the shard may grow on a full node.
     pub(crate) fn evictable_bytes(&self, policy: EvictionPolicy) -> u64 {
         if self.namespaces.any_exempts_keys_from_policy(policy) {
             return self.namespaces.eviction_candidates(policy, None).iter().map(|it| it.usage.bytes).sum();
@@ -218,7 +218,7 @@ impl Keyspace {
         evicted
     }
 
-    /// Whether the policies of the goal and of the key's own namespace both allow its eviction. A namespace may have
+    /// Whether the policies of `goal` and of the key's own namespace both allow its eviction. A namespace may have
     /// changed its prefix since the key was queued.
     fn may_evict(&self, goal: &EvictionTarget, stored: &StoredKeyValue) -> bool {
         let settings = self.namespaces.settings();

@@ -15,7 +15,7 @@ impl Keyspace {
         string.try_overwrite(value, revision)
     }
 
-    /// Changes the deadline of a stored key, and returns the one before.
+    /// Changes the deadline of a stored key, and returns the previous deadline.
     fn replace_deadline(&mut self, key: &Key, deadline: Option<LogTime>, revision: Revision) -> Option<LogTime> {
         let stored = self.stored.get_mut(key.sort_key()).expect("the caller has seen it");
         let (replaced, before) = (stored.deadline(), KeyTotals::for_key(stored));
@@ -40,7 +40,7 @@ impl KeyspaceWriteView<'_> {
         self.change_deadline(key, deadline, false);
     }
 
-    /// Does the same, but the key keeps its revision: memcached's `touch` does not make a `cas` fail.
+    /// Sets or removes a key's deadline, and keeps its revision: memcached's `touch` does not make a `cas` fail.
     pub(crate) fn set_deadline_keeping_revision(&mut self, key: &Key, deadline: Option<LogTime>) {
         self.change_deadline(key, deadline, true);
     }

@@ -9,7 +9,7 @@ use super::Keyspace;
 use crate::entry::two_phase::PartHeader;
 
 impl Keyspace {
-    /// Returns the part that holds the locks, if there is one.
+    /// Returns the prepared part of a commit across shards, which holds the slot locks, if there is one.
     pub(crate) fn prepared_part(&self) -> Option<&Arc<PartHeader>> {
         self.prepared.as_ref()
     }
@@ -18,7 +18,7 @@ impl Keyspace {
         self.prepared.as_ref().is_some_and(|part| part.slots.contains_key(name))
     }
 
-    /// Locks a part's slots. Other writes skip its revisions, so it knows them before it is applied.
+    /// Locks the slots of a commit's part. Other writes skip the part's revisions, so those are known in advance.
     pub(crate) fn lock(&mut self, part: Arc<PartHeader>) {
         self.upgrade_release(part.release);
         self.applied = self.applied.max(part.revision_after);
@@ -29,8 +29,8 @@ impl Keyspace {
         self.prepared = None;
     }
 
-    /// Runs the writes of the prepared part at its time, with its revisions and by its release's rules. They have passed the limits of
-    /// namespaces, and must not fail now. Returns the revision that they end with.
+    /// Runs the writes of the prepared part at its time, with its revisions and by its release's rules. The writes have
+    /// passed the limits of namespaces, and must not fail now. Returns the revision that they end with.
     pub(crate) fn replay_prepared_part(&mut self, write: impl FnOnce(&mut Self)) -> Revision {
         let part = self.prepared.as_ref().expect("a part is prepared");
         let (now, applied, release) = (self.now, self.applied, std::mem::replace(&mut self.release, part.release));

@@ -72,17 +72,17 @@ const LAZY_FREE_ITEMS_MIN: usize = 1_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppliedKeyChanges {
-    /// The keys that it changed, possibly repeated. Keys that merely expired are not listed.
+    /// The keys that the entry changed, possibly repeated. Keys that merely expired are not listed.
     pub keys: Vec<Key>,
-    /// What it did to each key, in order, expiry included.
+    /// What the entry did to each key, in order, expiry included.
     pub events: Vec<KeyEvent>,
     /// Large removed collections that are still to be freed.
     pub to_free: Vec<StoredKeyValue>,
-    /// How many keys it removed because their deadline had passed.
+    /// How many keys the entry removed because their deadline had passed.
     pub expired: u64,
-    /// How many it evicted. They are among `keys`.
+    /// How many keys the entry evicted. They are among `keys`.
     pub evicted: u64,
-    /// Whether it removed keys that `keys` and `events` do not list.
+    /// Whether the entry removed keys that `keys` and `events` do not list.
     pub is_incomplete: bool,
     /// Keys that hold nothing, and whose waiters are to be woken: those of sessions and locks.
     pub wakeups: Vec<Key>,
@@ -107,7 +107,7 @@ impl AppliedKeyChanges {
 pub struct Keyspace {
     /// All keys, those past their deadline and not yet removed included.
     stored: KeyTree<KeyOrder>,
-    /// Those of them that have a deadline, earliest first.
+    /// The stored keys that have a deadline, earliest first.
     deadlines: KeyTree<DeadlineOrder>,
     /// Hashes with expiring fields, by earliest field deadline.
     field_deadlines: KeyTree<DeadlineOrder>,
@@ -119,14 +119,14 @@ pub struct Keyspace {
     namespaces: namespaces::ShardNamespaces,
     /// The latest release that a batch has named, from 0.3 on.
     release: ReleaseVersion,
-    /// Empty before that.
+    /// The revisions of removed keys. Empty before release 0.3.
     removals: RemovedKeyTable,
-    /// See [`locks`].
+    /// The prepared part of a commit across shards, which has locked slots. See [`locks`].
     prepared: Option<Arc<PartHeader>>,
     is_replaying: bool,
-    /// See [`owners`].
+    /// Whether the keys being written are a session's ephemeral keys. See [`owners`].
     is_writing_for_session: bool,
-    /// Empty except in one shard.
+    /// Empty except in the one shard that keeps all sessions.
     pub(crate) sessions: SessionTable,
     pub(crate) idempotency: IdempotencyTable,
     pub(crate) probe_counter: u64,
@@ -168,7 +168,7 @@ impl Keyspace {
         &self.removals
     }
 
-    /// Restores them from a snapshot.
+    /// Restores the table of removed keys from a snapshot.
     pub(crate) fn set_removals(&mut self, removals: RemovedKeyTable) {
         self.removals = removals;
     }
@@ -271,7 +271,7 @@ impl Keyspace {
         self.stored.iter()
     }
 
-    /// Returns the same from this sort key on.
+    /// Returns all that is stored from `sort_key` on, ascending, what has expired included.
     pub(crate) fn iter_from(&self, sort_key: &[u8]) -> KeyTreeIter<'_> {
         self.stored.iter_from(sort_key)
     }
@@ -373,7 +373,7 @@ impl Keyspace {
         }
     }
 
-    /// Stores it, and returns what was stored under its key before.
+    /// Stores `stored`, and returns what was under its key before.
     pub(crate) fn store(&mut self, stored: StoredKeyValue) -> Option<StoredKeyValue> {
         self.update_totals(stored.sort_key(), KeyTotals::default(), KeyTotals::for_key(&stored));
         let due = stored.deadline().is_some().then(|| stored.to_deadline_index_entry());
@@ -403,7 +403,7 @@ impl Keyspace {
         Some(removed)
     }
 
-    /// Updates an existing collection in place. If that changes it, it gets this revision and owner.
+    /// Updates an existing collection in place. If `update` changes it, it gets this revision and owner.
     fn update_collection_in_place<T: CollectionDowncast, R>(
         &mut self,
         key: &Key,
@@ -442,7 +442,7 @@ impl Keyspace {
         self.namespaces.update_usage(sort_key, |usage| usage + after - before);
     }
 
-    /// Drops a removed value from the index and the totals.
+    /// Drops a removed value from the deadline indexes and the keyspace's totals.
     fn drop_accounting_and_deadlines(&mut self, gone: &StoredKeyValue) {
         self.update_totals(gone.sort_key(), KeyTotals::for_key(gone), KeyTotals::default());
         if gone.deadline().is_some() {
@@ -485,7 +485,7 @@ pub struct KeyspaceWriteView<'a> {
 }
 
 impl KeyspaceWriteView<'_> {
-    /// Makes it part of a mutation that began when the shard had the revision `before`.
+    /// Makes this view's writes part of a mutation that began when the shard had the revision `before`.
     pub(crate) fn share_revision_if_advanced(self, before: Revision) -> Self {
         Self { changed: before < self.keyspace.applied, ..self }
     }

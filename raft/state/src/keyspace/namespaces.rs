@@ -28,7 +28,7 @@ const AGING_KEYS_MIN: u64 = 16;
 pub struct ShardNamespaces {
     pub(super) settings: Arc<NamespaceTable>,
     segments: Vec<KeyTotals>,
-    /// One for each namespace.
+    /// One state for each namespace.
     eviction_states: Vec<NamespaceEvictionState>,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct EvictableKeyRange {
 }
 
 impl ShardNamespaces {
-    /// Returns their settings, with this shard's share of the quotas.
+    /// Returns the namespaces' settings, with this shard's share of the quotas.
     pub fn settings(&self) -> &NamespaceTable {
         &self.settings
     }
@@ -68,12 +68,12 @@ impl ShardNamespaces {
         &self.eviction_states
     }
 
-    /// Whether any of them evicts at its quota.
+    /// Whether any namespace evicts at its quota.
     pub fn any_has_quota_eviction(&self) -> bool {
         self.settings.list().iter().any(|it| it.eviction_policy_at_quota() != EvictionPolicy::NoEviction)
     }
 
-    /// Returns the indexes of those that are over their quota and have keys to evict.
+    /// Returns the indexes of the namespaces that are over their quota and have keys to evict.
     pub fn evictable_over_quota_indexes(&self) -> impl Iterator<Item = usize> {
         (0..self.eviction_states.len()).filter(|index| {
             let (namespace, usage) = (&self.settings.list()[*index], self.usage(*index));
@@ -82,13 +82,13 @@ impl ShardNamespaces {
         })
     }
 
-    /// Returns by how many bytes they are over it in all.
+    /// Returns by how many bytes in all the namespaces that have keys to evict exceed their quotas.
     pub(crate) fn bytes_over_quota(&self) -> u64 {
         let quota = |index: usize| self.settings.list()[index].quota_bytes.unwrap_or_default();
         self.evictable_over_quota_indexes().map(|index| self.usage(index).bytes - quota(index)).sum()
     }
 
-    /// Whether the namespace at `index` tracks key usage: its policy needs them, and it is half full.
+    /// Whether the namespace at `index` needs access stats: its policy uses them, and it is over half full.
     pub fn needs_access_stats_now(&self, index: usize) -> bool {
         self.settings.list().get(index).is_some_and(|it| {
             it.eviction_policy_at_quota().needs_access_stats()
@@ -151,7 +151,7 @@ impl ShardNamespaces {
         }
     }
 
-    /// Whether any of them protects keys that the cluster's `policy` would evict.
+    /// Whether any namespace protects keys that the cluster's `policy` would evict.
     pub(super) fn any_exempts_keys_from_policy(&self, policy: EvictionPolicy) -> bool {
         self.settings.list().iter().filter_map(|it| it.policy).any(|own| own.scope() < policy.scope())
     }
@@ -182,7 +182,7 @@ impl Keyspace {
         &self.namespaces
     }
 
-    /// Replaces its namespaces. That takes two descents of the tree for each, however many keys they have.
+    /// Replaces the shard's namespaces. Each takes two descents of the key tree, however many keys it has.
     pub(crate) fn set_namespaces(&mut self, settings: Arc<NamespaceTable>) {
         let total = self.stored.root.usage();
         let (mut segments, mut eviction_states, mut before) = (Vec::new(), Vec::new(), KeyTotals::default());
@@ -204,7 +204,7 @@ impl Keyspace {
         self.namespaces = ShardNamespaces { settings, segments, eviction_states };
     }
 
-    /// Restores the activity of each namespace from a snapshot.
+    /// Restores the eviction state of each namespace from a snapshot.
     pub(crate) fn set_namespace_eviction_states(&mut self, activity: Vec<NamespaceEvictionState>) {
         assert_eq!(activity.len(), self.namespaces.eviction_states.len(), "one for each namespace");
         self.namespaces.eviction_states = activity;

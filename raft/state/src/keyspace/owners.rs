@@ -39,7 +39,7 @@ impl Keyspace {
         }
     }
 
-    /// Returns whether the key exists and had another owner, or none.
+    /// Makes `session` the owner of `key`. Returns whether the key exists and had another owner, or none.
     fn set_owner(&mut self, key: &Key, session: SessionId) -> bool {
         let stored = self.get(key).filter(|stored| stored.owner() != Some(session)).cloned();
         stored.and_then(|stored| self.store(stored.with_owner(Some(session)))).is_some()

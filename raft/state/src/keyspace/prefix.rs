@@ -28,8 +28,8 @@ impl Keyspace {
         self.stored.totals_of_keys_before(&range.end) - self.stored.totals_of_keys_before(&range.start)
     }
 
-    /// Returns how many were stored. The cost is the height of the tree, and one pass over the deadlines if some of
-    /// them go and others stay.
+    /// Removes the keys of `db` with `prefix`, and returns how many were stored. The cost is the height of the key
+    /// tree, and one pass over the deadline index if some of its keys go and others stay.
     fn remove_prefix(&mut self, db: Database, prefix: &[u8]) -> usize {
         let (before, range) = (self.stored.root.usage(), db.sort_key_range(prefix));
         self.stored.remove_range(&range.start, Some(&range.end));

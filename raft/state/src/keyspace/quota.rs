@@ -21,7 +21,7 @@ struct NamespaceDelta {
 }
 
 impl Keyspace {
-    /// Prepares for a write of these keys. `None`: no limit applies to them.
+    /// Returns a savepoint for a write of `keys`. `None`: no limit of a namespace applies to them.
     pub(crate) fn savepoint_for_limits(
         &self,
         keys: impl FnOnce() -> Vec<Key>,
@@ -40,7 +40,7 @@ impl Keyspace {
         })
     }
 
-    /// Undoes the write since `checkpoint` if it exceeds a limit.
+    /// Undoes the write since `checkpoint` if it exceeds a limit of a namespace.
     pub(crate) fn roll_back_if_over_limits(
         &mut self,
         checkpoint: Option<Savepoint>,

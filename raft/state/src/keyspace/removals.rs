@@ -16,7 +16,8 @@ use steadfast_codec::types::Revision;
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Pages are allocated on first use, and copied one by one while a view shares them.
+/// The number of pages in the table of removed keys. A page is allocated on first use, and copied alone when it changes
+/// while a view shares it.
 const PAGES: usize = 32;
 const PAGE_BUCKETS: usize = 32;
 const BUCKET_KEYS: usize = 8;

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-/// Bytes of a page. Each has two counters.
+/// Bytes of a page of the sketch. Each byte holds two counters.
 pub const PAGE_BYTES: usize = 4_096;
 pub(crate) const COUNT_MAX: u8 = 15;
 

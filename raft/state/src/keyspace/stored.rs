@@ -46,7 +46,7 @@ pub struct StoredCollection {
     pub(crate) revision: Revision,
     pub(crate) deadline: Option<LogTime>,
     pub(crate) collection: Collection,
-    /// Boxed, because few have one.
+    /// The session that owns the key. Boxed, because few collections have an owner.
     pub(super) owner: Option<Box<SessionId>>,
 }
 
@@ -131,8 +131,8 @@ impl StoredKeyValue {
         self.as_collection().is_some_and(Collection::is_empty)
     }
 
-    /// Returns its placeholder in the deadline index. The collection itself would then have two owners, and be
-    /// copied on each change.
+    /// Returns this key's entry for the deadline index. A collection gets a placeholder: otherwise the index would
+    /// share it, and each change would copy it.
     pub(crate) fn to_deadline_index_entry(&self) -> Self {
         match self {
             Self::String(_) => self.clone(),
@@ -159,7 +159,7 @@ impl StoredKeyValue {
         self.as_collection().and_then(Collection::first_field_deadline)
     }
 
-    /// Returns the name of its key.
+    /// Returns the key's name, without its database.
     pub fn key(&self) -> &[u8] {
         Key::split_sort_key(self.sort_key()).1
     }
@@ -241,7 +241,7 @@ impl StoredKeyValue {
         }
     }
 
-    /// Returns the session that it ends with. Release 0.3 named none: only the table of sessions knows its keys.
+    /// Returns the session that the key ends with. Release 0.3 named none: only the table of sessions knows its keys.
     pub fn owner(&self) -> Option<SessionId> {
         match self {
             Self::String(plain) => plain.owner(),
@@ -258,8 +258,8 @@ impl StoredKeyValue {
         self
     }
 
-    /// Changes its deadline; with a new revision it loses its owner. A string is copied if it is shared, or gains or
-    /// loses a field.
+    /// Changes the key's deadline; with a new revision the key loses its owner. A string is copied if it is shared, or
+    /// gains or loses a field of its layout.
     pub(super) fn set_deadline(&mut self, deadline: Option<LogTime>, revision: Revision) {
         let owner = self.owner().filter(|_| revision == self.revision());
         match self {
@@ -279,7 +279,7 @@ impl StoredKeyValue {
         }
     }
 
-    /// Returns when it ceases to exist: its deadline, or when a hash's last field expires.
+    /// Returns when the key ceases to exist: its deadline, or when a hash's last field expires.
     pub fn effective_deadline(&self) -> Option<LogTime> {
         let last = self.as_collection().and_then(Collection::last_field_deadline);
         self.deadline().into_iter().chain(last).min()
@@ -294,16 +294,16 @@ impl StoredKeyValue {
     }
 }
 
-/// In the head: the key has a deadline.
+/// A flag in a stored string's head: the key has a deadline.
 const HAS_DEADLINE: u16 = 1 << 15;
-/// In the head: the value has metadata other than the default.
+/// A flag in a stored string's head: the value has metadata other than the default.
 const HAS_METADATA: u16 = 1 << 14;
-/// In the head: the key belongs to a session.
+/// A flag in a stored string's head: the key belongs to a session.
 const HAS_OWNER: u16 = 1 << 13;
-/// In the head, in place of a length that does not fit: a `u64` in front of the key has it.
+/// In a stored string's head, in place of a key length that does not fit: a `u64` in front of the key has the length.
 const LONG_KEY: u16 = HAS_OWNER - 1;
 const REVISION_AT: usize = 2;
-/// Bytes in front of the deadline or the key.
+/// Bytes of a stored string's head and revision, which precede its deadline or its key.
 const FIXED_BYTES: usize = 10;
 const DEADLINE_BYTES: usize = 8;
 const METADATA_BYTES: usize = 6;
@@ -359,8 +359,8 @@ impl StoredString {
         Self::new(self.sort_key(), self.value_bytes(), self.metadata(), revision, Lifetime { deadline, owner })
     }
 
-    /// Replaces its value with one of the same length and metadata, unless it has a deadline or an owner, or is shared.
-    /// Returns whether it did.
+    /// Replaces the string's value with one of the same length and metadata, unless the string has a deadline or an
+    /// owner, or is shared. Returns whether the value was replaced.
     pub(super) fn try_overwrite(&mut self, value: &Value, revision: Revision) -> bool {
         let (start, metadata, value) = (self.key_range().end, value.metadata(), value.as_bytes());
         let fits = !self.has_deadline()

@@ -29,7 +29,7 @@ impl Keyspace {
 }
 
 impl KeyspaceWriteView<'_> {
-    /// This one is no mutation: clients would see it in revisions.
+    /// Increments and returns the probe counter. That counts as no mutation, since clients would see it in revisions.
     pub(crate) fn increment_probe_counter(&mut self) -> u64 {
         self.keyspace.probe_counter += 1;
         self.keyspace.probe_counter

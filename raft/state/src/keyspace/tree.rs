@@ -55,7 +55,7 @@ pub(crate) trait TreeOrder {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyOrder;
 
-/// By deadline, then by key. For those that have a deadline.
+/// Orders keys by deadline, then by key. Only for keys that have a deadline.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeadlineOrder;
 
@@ -118,7 +118,7 @@ pub(crate) struct KeyTreeChild {
     /// The next bytes of `from`, which decide most comparisons without a pointer dereference.
     head: SortKeyPrefix,
     pub(crate) node: Arc<KeyTreeNode>,
-    /// The totals of what is stored below it.
+    /// The totals of what is stored below this child.
     pub(crate) usage: KeyTotals,
 }
 
@@ -201,7 +201,7 @@ impl<O: TreeOrder> KeyTree<O> {
         }
     }
 
-    /// Returns the totals of all that is below `place`.
+    /// Returns the totals of the keys that sort before `place`.
     pub(crate) fn totals_of_keys_before(&self, place: &[u8]) -> KeyTotals {
         let (mut usage, mut node) = (KeyTotals::default(), &self.root);
         loop {
@@ -262,7 +262,7 @@ impl<O: TreeOrder> KeyTree<O> {
         iter
     }
 
-    /// Returns those at `place` and above, ascending.
+    /// Returns the items from the sort key `place` on, ascending.
     pub(crate) fn iter_from(&self, place: &[u8]) -> KeyTreeIter<'_> {
         let (mut path, mut node) = (Vec::new(), &self.root);
         loop {
@@ -279,8 +279,8 @@ impl<O: TreeOrder> KeyTree<O> {
         }
     }
 
-    /// Returns all but the first `skipped`, ascending. Unlike [`KeyTree::pick_random`] it depends on what is stored
-    /// alone, not on the tree's history.
+    /// Returns all items but the first `skipped`, ascending. Unlike that of [`KeyTree::pick_random`], the result
+    /// depends only on what is stored, not on the tree's history.
     pub(crate) fn iter_skipping(&self, skipped: usize) -> KeyTreeIter<'_> {
         self.iter_from_nth(None, skipped)
     }
@@ -311,7 +311,7 @@ impl<O: TreeOrder> KeyTree<O> {
         }
     }
 
-    /// Returns the item that it replaces.
+    /// Inserts `stored`, and returns the item that it replaces.
     pub(crate) fn insert(&mut self, stored: StoredKeyValue) -> Option<StoredKeyValue> {
         // The place borrows from a clone, which is cheaper than a copy of the key.
         let (root, clone) = (Arc::make_mut(&mut self.root), stored.clone());
@@ -329,7 +329,7 @@ impl<O: TreeOrder> KeyTree<O> {
         Some(self.remove_present(place))
     }
 
-    /// Does the same in one descent.
+    /// Removes and returns the item at `place`, in one descent of the tree.
     ///
     /// # Panics
     ///
@@ -341,7 +341,7 @@ impl<O: TreeOrder> KeyTree<O> {
         removed
     }
 
-    /// Removes all from `from` up to, but without, `to`. It visits the nodes at the two ends, whatever lies between.
+    /// Removes all items from `from` up to, but without, `to`. Only the nodes at the two ends are visited.
     pub(crate) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>) {
         Arc::make_mut(&mut self.root).remove_range::<O>(from, to);
         self.len = self.root.usage().keys;
@@ -354,7 +354,7 @@ impl<O: TreeOrder> KeyTree<O> {
         self.collapse_root();
     }
 
-    /// Restores invariant 2 at the root.
+    /// Replaces a root branch that has fewer than two children, which restores invariant 2.
     fn collapse_root(&mut self) {
         while let KeyTreeNode::Branch(children) = &*self.root {
             match &children[..] {
@@ -557,7 +557,7 @@ fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
     }
 }
 
-/// Restores invariant 6 after a branch got children.
+/// Recomputes `skip` and `head` of a branch's children after it got new ones, which restores invariant 6.
 fn recompute_separator_prefixes(children: &mut [KeyTreeChild]) {
     let Some(children) = children.get_mut(1..).filter(|it| !it.is_empty()) else { return };
     let (low, high) = (&children[0].from, &children[children.len() - 1].from);
@@ -617,8 +617,7 @@ fn remove_from_children(
     }
 }
 
-/// Drops the child that lost a member if it is empty, and joins it with a neighbour if both are
-/// small.
+/// Drops the child at `at` if it is empty, or merges it with a neighbour if both are small.
 fn merge_if_small(children: &mut Vec<KeyTreeChild>, at: usize) {
     let len = children[at].node.len();
     if len == 0 {

@@ -26,7 +26,7 @@ pub struct UndoLog {
 
 #[derive(Debug)]
 pub struct Savepoint {
-    /// What the keys that were written since held before.
+    /// What each key that was written since the savepoint held before.
     pub undo: UndoLog,
     changed_keys: usize,
     events: usize,
@@ -41,7 +41,7 @@ impl UndoLog {
         }
     }
 
-    /// Saves what the shard keeps beside its keys.
+    /// Saves the shard's tables of sessions and of idempotency records.
     pub(crate) fn save_tables(&mut self, keyspace: &Keyspace) {
         if self.unflushed.is_none() {
             self.tables.get_or_insert_with(|| (keyspace.sessions.clone(), keyspace.idempotency.clone()).into());
@@ -53,7 +53,7 @@ impl UndoLog {
         self.unflushed.get_or_insert_with(|| keyspace.clone().into());
     }
 
-    /// Also undoes what `later` does.
+    /// Extends this undo log, so that it also undoes what `later` undoes.
     pub(crate) fn extend(&mut self, later: Self) {
         if self.unflushed.is_some() {
             return;

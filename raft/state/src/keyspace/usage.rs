@@ -10,16 +10,16 @@ use crate::entry::eviction::EvictableKeyClass;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyTotals {
     pub keys: usize,
-    /// Their accounted bytes.
+    /// The keys' accounted bytes.
     pub bytes: u64,
-    /// How many of them are collections, whatever the scope.
+    /// How many keys hold collections, whatever the scope.
     pub collections: usize,
-    /// How many have a deadline.
+    /// How many keys have a deadline.
     pub expiring_keys: usize,
-    /// How many have a deadline and are not ephemeral.
+    /// How many keys have a deadline and are not ephemeral.
     volatile_keys: usize,
     volatile_bytes: u64,
-    /// How many belong to a session.
+    /// How many keys belong to a session.
     pub ephemeral_keys: usize,
     ephemeral_bytes: u64,
 }
@@ -63,7 +63,7 @@ impl KeyTotals {
 }
 
 impl StoredKeyValue {
-    /// Whether a policy of this scope may evict it. No policy may evict an ephemeral key.
+    /// Whether a policy of this scope may evict this key. No policy may evict an ephemeral key.
     pub fn is_in_scope(&self, scope: EvictableKeyClass) -> bool {
         (scope == EvictableKeyClass::All || scope == EvictableKeyClass::Expiring && self.deadline().is_some())
             && self.owner().is_none()

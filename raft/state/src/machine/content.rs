@@ -64,25 +64,25 @@ use crate::values::collection::{Collection, StoredType, ValueType};
 use crate::values::sequence;
 
 const CONTENT_VERSION: u8 = 10;
-/// The last version of release 0.3.
+/// The last snapshot version of release 0.3.
 const CONTENT_VERSION_SESSIONS: u8 = 9;
-/// The version before sessions.
+/// The snapshot version before sessions.
 const CONTENT_VERSION_TWO_PHASE: u8 = 8;
-/// The last version of release 0.2.
+/// The last snapshot version of release 0.2.
 const CONTENT_VERSION_QUEUES: u8 = 7;
-/// The version before S3-FIFO.
+/// The snapshot version before S3-FIFO.
 const CONTENT_VERSION_SETTINGS: u8 = 6;
-/// The version before users.
+/// The snapshot version before users.
 const CONTENT_VERSION_EVICTING: u8 = 5;
-/// The version before eviction.
+/// The snapshot version before eviction.
 const CONTENT_VERSION_TYPED: u8 = 4;
-/// The version that the first release reads.
+/// The snapshot version that the first release reads.
 const CONTENT_VERSION_FIRST: u8 = 3;
-/// The version before the cluster's map.
+/// The snapshot version before the cluster's map.
 const CONTENT_VERSION_MAPLESS: u8 = 1;
 
 impl ShardStateMachine {
-    /// Returns the content stream, in chunks of [`CHUNK_BYTES`]; the last may be shorter.
+    /// Returns the state as a snapshot's stream of bytes, in chunks of [`CHUNK_BYTES`]; the last may be shorter.
     pub fn snapshot_chunks(&self) -> impl Iterator<Item = Bytes> {
         let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES);
         let is_first = self.meta.release() == ReleaseVersion::FIRST && !self.keyspace.has_collections();
@@ -148,7 +148,7 @@ impl ShardStateMachine {
         }
     }
 
-    /// Returns xxh3-128 of the content stream.
+    /// Returns xxh3-128 of the state's snapshot bytes.
     pub fn content_hash(&self) -> u128 {
         let mut hash = Xxh3::new();
         self.snapshot_chunks().for_each(|chunk| hash.update(&chunk));
@@ -169,7 +169,7 @@ struct SnapshotChunkEncoder<'a, U> {
     uses: U,
 }
 
-/// A part of the usage data, which follows the keys.
+/// A part of the access stats, which follow the keys in a snapshot.
 enum AccessStatsPart<'a> {
     Page(&'a SketchPage),
     Queued(&'a [u8]),
@@ -251,15 +251,15 @@ pub struct SnapshotStateLoader {
     partial: Option<PartialCollection>,
     /// How many keys are still to come. `None` before the header.
     keys_left: Option<u64>,
-    /// How many pieces of uploads come before them.
+    /// How many pieces of uploads come before the keys.
     pieces_left: u32,
-    /// The same for the prepared part.
+    /// How many pieces of the prepared part come before the keys.
     prepared_pieces_left: u32,
     session_records_left: u32,
     idempotency_records_left: u32,
-    /// The key usage data read so far, and what remains.
+    /// The shard's access stats read so far, and how much of them remains.
     uses: (EvictionAccessStats, AccessStatsLeftToLoad),
-    /// The same for each namespace.
+    /// Each namespace's eviction state read so far, and how much of its access stats remains.
     activity: Vec<(NamespaceEvictionState, AccessStatsLeftToLoad)>,
 }
 
@@ -316,7 +316,7 @@ pub enum StateLoadError {
     #[error("a key of the content has revision {found}, yet only {applied} mutations were applied")]
     FutureRevision {
         found: Revision,
-        /// The revision in the header.
+        /// The revision in the snapshot's header.
         applied: Revision,
     },
 }
@@ -471,7 +471,7 @@ impl ShardStateMachine {
     }
 }
 
-/// Takes the header off the front of `input`: the version, the state without its keys, and their number.
+/// Takes a snapshot's header off the front of `input`: the version, the state without its keys, and their number.
 fn decode_snapshot_header(input: &mut &[u8]) -> Result<(u8, ShardStateMachine, u64), DecodeError> {
     let version = input.read()?;
     if !(CONTENT_VERSION_MAPLESS..=CONTENT_VERSION).contains(&version) {
@@ -491,7 +491,7 @@ fn decode_snapshot_header(input: &mut &[u8]) -> Result<(u8, ShardStateMachine, u
     Ok((version, state, input.read()?))
 }
 
-/// Decodes the end of the header from `input`.
+/// Decodes the release and the table of removed keys from a snapshot's header into `keyspace`.
 fn decode_release_and_removals(input: &mut &[u8], keyspace: &mut Keyspace) -> Result<(), DecodeError> {
     let (release, removals): (ReleaseVersion, RemovedKeyTable) = input.read()?;
     if ReleaseVersion::LATEST < release {
@@ -516,7 +516,7 @@ fn encode_sketch_header(out: &mut BytesMut, sketch: &FrequencySketch) {
     out.put_len32(sketch.pages().len());
 }
 
-/// Decodes a namespace's header from `input`.
+/// Decodes a namespace's eviction state from a snapshot's header, with how much of its access stats is still to load.
 fn decode_namespace_evict_state(
     input: &mut &[u8],
     version: u8,
@@ -575,7 +575,7 @@ impl SnapshotKeyHeader {
     }
 }
 
-/// The record is whole, so more input would not help.
+/// Reports a malformed record as invalid, never as truncated: the record is whole, so more input would not help.
 fn invalid_record(error: &DecodeError) -> DecodeError {
     DecodeError::invalid(format!("a record of a session or an idempotency key: {error}"))
 }

@@ -16,7 +16,7 @@ const STRING_KEY_BYTES_MAX: u64 = (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_M
 const ITEM_STEPS: u64 = 2;
 /// Steps for joining or applying an upload: enough to do it off the runtime.
 const UPLOAD_STEPS: u64 = limits::QUICK_STEPS_MAX + 1;
-/// Steps for staging one of its other pieces.
+/// Steps for staging a piece of an upload other than the last.
 const PIECE_STEPS: u64 = 256;
 /// Bytes of a prepared part that take one step to decode.
 const PART_BYTES_PER_STEP: u64 = 64;
@@ -74,7 +74,7 @@ impl ShardStateMachine {
         }
     }
 
-    /// Returns an upper bound on a command's growth in any state, if there is one. Cheaper.
+    /// Returns an upper bound on the bytes that a command adds in any state, or `u64::MAX`. Cheaper than a dry run.
     pub fn growth_max(command: &LogCommand) -> u64 {
         let Some(request) = command.as_write_request() else { return 0 };
         // Some calls write more than their arguments: a bit set far past the end.
@@ -101,8 +101,8 @@ impl ShardStateMachine {
     }
 }
 
-/// Returns the most that storing all of a request's arguments adds. Unbounded if a call copies other data, or
-/// if they are in an upload.
+/// Returns the most that storing all of a request's arguments adds. Unbounded if a call copies other data, or if the
+/// arguments are in an upload.
 fn stored_bytes_max(request: &WriteRequest) -> u64 {
     if request.upload.is_some() {
         return if request.is_read_only() { 0 } else { u64::MAX };

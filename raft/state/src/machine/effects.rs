@@ -75,7 +75,7 @@ impl ScriptOutcome {
 }
 
 impl LogCommand {
-    /// Whether it contains scripts, and so must not be logged as it is.
+    /// Whether the command contains scripts, and so must not be logged as it is.
     pub fn has_scripts(&self) -> bool {
         self.as_write_request().is_some_and(WriteRequest::has_scripts)
     }
@@ -198,7 +198,8 @@ impl ShardStateMachine {
     }
 }
 
-/// Returns the writes of `batch` as they go into an entry. If they are too large for one, that is a commit of `pieces`.
+/// Returns the `writes` of `batch` as they go into an entry. Writes that are too large for an entry are added to
+/// `pieces` as an upload, and its commit is returned.
 fn upload_if_large(writes: WriteRequest, batch: &WriteRequest, pieces: &mut Vec<WriteRequest>) -> WriteRequest {
     if writes.encoded_len() <= limits::COMMAND_BYTES_MAX {
         return writes;

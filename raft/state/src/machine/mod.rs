@@ -69,7 +69,7 @@ pub struct ShardStateMachine {
     /// Ascending, non-empty, non-adjacent ranges.
     slots: Arc<[RangeInclusive<Slot>]>,
     epoch: SlotMapEpoch,
-    /// Outside the meta shard it has only namespaces.
+    /// The cluster map. Outside the meta shard it has only namespaces and the restore fence.
     meta: Arc<ClusterMap>,
     uploads: StagedUploads,
     two_phase: TwoPhaseState,
@@ -77,7 +77,7 @@ pub struct ShardStateMachine {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApplyOutcome {
-    /// The replies to its commands, in order.
+    /// The replies to the entry's commands, in order.
     pub replies: Vec<LogCommandReply>,
     pub changes: AppliedKeyChanges,
 }
@@ -87,7 +87,7 @@ pub struct ApplyOutcome {
 pub struct MemoryGrowth {
     /// By how much [`ShardStateMachine::bytes`] would grow.
     pub bytes: u64,
-    /// The accounted size of the largest key that it would write, if larger than any of them now; else 0.
+    /// The accounted size of the largest key that the command would write, if none of its keys is as large now; else 0.
     pub key_bytes: u64,
 }
 
@@ -104,7 +104,7 @@ pub enum SlotUnavailable {
 }
 
 impl ShardStateMachine {
-    /// Returns it with another keyspace, to test what snapshots hold of one.
+    /// Returns the state with another keyspace, to test what snapshots hold of a keyspace.
     pub fn with_keyspace(self, keyspace: Keyspace) -> Self {
         Self { keyspace, ..self }
     }
@@ -113,7 +113,7 @@ impl ShardStateMachine {
         &self.keyspace
     }
 
-    /// Whether a clone of it is alive, which keeps what writes replace in memory.
+    /// Whether a clone of the state is alive, which keeps what writes replace in memory.
     pub fn has_views(&self) -> bool {
         1 < Arc::strong_count(&self.slots)
     }
@@ -192,7 +192,7 @@ impl ShardStateMachine {
         self.prepared_part().map_or(Ok(()), |_| Err(SlotUnavailable::Locked))
     }
 
-    /// Returns a copy of the data as of `time`, on which requests across shards run.
+    /// Returns a copy of the keyspace as of `time`, on which requests across shards run.
     pub fn workspace(&self, time: LogTime, release: ReleaseVersion) -> Workspace {
         Workspace::new(self.keyspace.clone(), time, release)
     }
@@ -246,7 +246,7 @@ impl ShardStateMachine {
         self.epoch
     }
 
-    /// Returns the cluster's map. Outside the meta shard it has only namespaces.
+    /// Returns the cluster's map. Outside the meta shard it has only namespaces and the restore fence.
     pub fn cluster_map(&self) -> &Arc<ClusterMap> {
         &self.meta
     }
@@ -270,7 +270,7 @@ impl ShardStateMachine {
         self.keyspace.bytes()
     }
 
-    /// Returns by how much the shard may grow on a full node, because the cluster's `policy` can evict as much.
+    /// Returns how many bytes the cluster's `policy` can evict, and so by how much the shard may grow on a full node.
     pub fn evictable_bytes(&self, policy: EvictionPolicy) -> u64 {
         self.keyspace.evictable_bytes(policy)
     }

@@ -11,7 +11,8 @@ use crate::keyspace::AppliedKeyChanges;
 
 /// More mutations than a shard can have applied after a copy of it was made: a million a second, for twelve days.
 const LOST_REVISIONS_MAX: u64 = 1 << 40;
-/// More than a shard can apply. At this rate since 1970, revisions stay below 2^53 for two more centuries.
+/// More mutations than a shard can apply in a millisecond. At this rate since 1970, revisions stay below 2^53 for two
+/// more centuries.
 const REVISIONS_PER_MS_MAX: u64 = 1 << 10;
 
 /// Returns a revision above any that a cluster can have given by `now`, whose copy has reached `last_known`. The time
@@ -28,8 +29,8 @@ impl ShardStateMachine {
         state
     }
 
-    /// Drops what was in progress, and its sessions. `ephemeral` names the keys that release 0.3 has stored for those, on
-    /// any shard.
+    /// Drops the shard's sessions with their keys, and its unfinished commits and uploads. `ephemeral` names the keys
+    /// that release 0.3 has stored for sessions, on any shard.
     pub fn end_sessions_and_commits(&mut self, ephemeral: &[EphemeralKey]) {
         self.finish_prepared_part(false, &mut AppliedKeyChanges::default());
         (self.two_phase, self.uploads) = Default::default();
@@ -46,7 +47,7 @@ impl ShardStateMachine {
         self.keyspace.raise_revision(revision_floor(self.revision(), now));
     }
 
-    /// Makes the map that of a new cluster with one node. `None`: it has no such node.
+    /// Makes the cluster map that of a new cluster with only `node`. `None`: the cluster map has no such node.
     pub fn keep_only_node(&mut self, cluster: ClusterId, node: NodeId) -> Option<()> {
         self.meta = Arc::new(self.meta.for_sole_survivor(cluster, node)?);
         Some(())

@@ -11,16 +11,16 @@ use crate::entry::two_phase::TwoPhaseStep;
 /// A command is of a later release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandTooNewError {
-    /// It names that release.
+    /// The command names this release, which this build does not know.
     #[error("it needs release {0}, and this is {latest}: upgrade this node", latest = ReleaseVersion::LATEST)]
     Release(ReleaseVersion),
-    /// It calls an operation with this number.
+    /// The command calls an operation with this number, which this build does not know.
     #[error("operation {0} is unknown; if a later release wrote it, upgrade this node")]
     Operation(u16),
 }
 
 impl LogCommand {
-    /// Checks that this build knows all of it.
+    /// Checks that this build knows the release and all operations that the command names.
     pub fn check_supported(&self) -> Result<(), CommandTooNewError> {
         let release = if let Self::Meta(MetaCommand::Release(release)) = self {
             *release

@@ -25,7 +25,7 @@ impl ShardStateMachine {
         }
     }
 
-    /// Returns the command to apply.
+    /// Returns the command to apply, which for `ByRestore` is the inner one, unless the restore fence refuses it.
     pub(super) fn admit_meta_command<'a>(&self, command: &'a MetaCommand) -> Result<&'a MetaCommand, RestoreRefusal> {
         if let MetaCommand::ByRestore { attempt, command } = command {
             return self.restore_fence().admit(Some(*attempt)).map(|()| &**command);

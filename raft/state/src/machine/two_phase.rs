@@ -24,15 +24,16 @@ use crate::keyspace::AppliedKeyChanges;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TwoPhaseState {
-    /// The greatest id that was prepared here or, in shard 0, decided.
+    /// The greatest commit id that this shard has prepared or, in shard 0, decided.
     last_id: CommitId,
-    /// In shard 0: the last commit of each participant. Its earlier ones are finished, or it had not prepared this one.
+    /// In shard 0: the last commit of each participant. A participant prepares one only once its earlier ones are
+    /// finished.
     committed: Arc<BTreeMap<ShardId, CommitId>>,
     /// The encoded writes of the prepared part, as they were logged.
     pub(super) writes: Arc<Vec<Bytes>>,
 }
 
-/// What a snapshot's header holds of it.
+/// What a snapshot's header holds of a shard's two-phase commits.
 #[derive(Debug)]
 pub(super) struct TwoPhaseSnapshot {
     last_id: CommitId,
@@ -51,7 +52,7 @@ impl TwoPhaseState {
         self.writes.iter().map(Bytes::len).sum()
     }
 
-    /// A slice would pin the buffer that its entry came in.
+    /// Appends a copy of `writes` to the prepared part. A slice would pin the buffer that their log entry came in.
     pub(super) fn append(&mut self, writes: &[u8]) {
         Arc::make_mut(&mut self.writes).push(Bytes::copy_from_slice(writes));
     }
@@ -68,8 +69,8 @@ impl ShardStateMachine {
         self.prepared_part().filter(|part| entry.commands.contains(&finish(part)))
     }
 
-    /// Returns whether `shard` must apply the part that it has prepared. This is a state of shard 0, whose last entry
-    /// is of `term`. `None`: it is not decided yet.
+    /// Returns whether `shard` must apply the part that it has prepared. `self` is a state of shard 0, whose last entry
+    /// is of `term`. `None`: the commit is not decided yet.
     pub fn decision_for(&self, shard: ShardId, id: CommitId, term: LeaderTerm) -> Option<bool> {
         let is_committed = self.two_phase.committed.get(&shard) == Some(&id);
         (is_committed || id <= self.two_phase.last_id || id.term < term).then_some(is_committed)
@@ -110,7 +111,7 @@ impl ShardStateMachine {
         }
     }
 
-    /// Returns whether the shard has taken the step, now or before.
+    /// Applies a step of a two-phase commit. Returns whether the shard has taken the step, now or before.
     pub(super) fn apply_two_phase_step(&mut self, step: &TwoPhaseStep, changes: &mut AppliedKeyChanges) -> bool {
         let prepared = self.prepared_part().map(|part| part.id);
         match step {

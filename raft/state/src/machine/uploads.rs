@@ -17,7 +17,7 @@ use steadfast_codec::{Decode, layout, limits};
 use crate::entry::LogCommand;
 use crate::entry::request::{UploadPiece, WriteRequest};
 
-/// A clone takes constant time.
+/// The uploads that a shard has staged, by id. A clone takes constant time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StagedUploads(Arc<BTreeMap<u64, StagedUpload>>);
 
@@ -27,7 +27,7 @@ struct StagedUpload {
     deadline: LogTime,
     /// The pieces so far, in a buffer with room for all: joining them at the end would stall the shard.
     received: Bytes,
-    /// What they decode to. Its values are slices of them.
+    /// The request that the pieces decode to, once all have come. Its values are slices of `received`.
     request: Option<Arc<WriteRequest>>,
 }
 
@@ -65,7 +65,7 @@ impl StagedUploads {
         true
     }
 
-    /// Adds the next piece. The last one decodes them, which leaves less to do for the commit.
+    /// Adds the next piece of an upload. With the last piece the request is decoded, which leaves less for the commit.
     pub(super) fn append(&mut self, StagedPiece { id, total_bytes, deadline, bytes }: StagedPiece) {
         let upload = Arc::make_mut(&mut self.0).entry(id).or_default();
         (upload.total_bytes, upload.deadline) = (total_bytes, deadline);

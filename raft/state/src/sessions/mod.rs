@@ -111,7 +111,7 @@ impl SessionTable {
         self.clone().run(query.command(), now, ReleaseVersion::LATEST, &mut Vec::new())
     }
 
-    /// Runs a command, and adds to `wakeups` the keys of those who may wait for it. If it fails, nothing has changed.
+    /// Runs a command, and adds to `wakeups` the keys on which clients may wait for it. A failure changes nothing.
     pub(crate) fn run(
         &mut self,
         command: &SessionCommand,
@@ -193,7 +193,7 @@ impl SessionTable {
         SessionResult::Session(self.describe(session, now))
     }
 
-    /// Returns when its TTL began to count.
+    /// Returns when the session's TTL began to count.
     fn alive_at(&self, session: &Session) -> LogTime {
         session.renewed_at.max(self.header.available_since)
     }
@@ -236,7 +236,7 @@ impl SessionTable {
         Ok(SessionResult::Done)
     }
 
-    /// Whether its time was up at the last check, and it has not been kept alive since.
+    /// Whether the session's time was up at the last check for expiry, and it has not been kept alive since.
     fn is_expired(&self, session: &Session) -> bool {
         let silent_ms = self.header.checked_at.0.saturating_sub(self.alive_at(session).0);
         session.ttl.0 + session.ttl.0 / CLOCK_MARGIN_DIVISOR < silent_ms
@@ -263,7 +263,7 @@ impl SessionTable {
         SessionResult::Done
     }
 
-    /// Grants their locks only once all have left, so that none of them gets one.
+    /// Ends sessions. Their locks are granted only once all have left the queues, so that none of them gets a lock.
     fn end_sessions(&mut self, ids: &[SessionId], wakeups: &mut Vec<Key>) {
         let mut left = Vec::new();
         for id in ids {
@@ -345,7 +345,7 @@ impl SessionTable {
         wakeups.push(if claim.is_granted { lock_wakeup_key(lock) } else { session_wakeup_key(claim.session) });
     }
 
-    /// Restores invariant 3 after a claim was removed.
+    /// Grants the lock to the next waiters that can share it, after a claim was removed (invariant 3).
     fn grant_next(&mut self, lock: &LockName, wakeups: &mut Vec<Key>) {
         let (mut holders, waiters) = self.holders_and_waiters(lock);
         while let Some(next) = self.first_claim(holders.end..waiters.end)
@@ -365,7 +365,7 @@ impl SessionTable {
         self.records.claims_at(positions).next()
     }
 
-    /// Returns their positions among the records.
+    /// Returns the positions of a lock's holders, and of its waiters, among the session records.
     fn holders_and_waiters(&self, lock: &LockName) -> (Range<usize>, Range<usize>) {
         let queue = self.records.queue_of(lock);
         let (mut low, mut high) = (queue.start, queue.end);

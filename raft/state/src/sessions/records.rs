@@ -70,7 +70,7 @@ impl SessionRecords {
         self.put((SESSION, session), (SESSION, session.id).encoded_len());
     }
 
-    /// Its claims and keys must be gone.
+    /// Removes a session, whose claims and keys must already be gone.
     pub(super) fn remove_session(&mut self, id: SessionId) {
         self.remove((SESSION, id));
     }
@@ -135,7 +135,7 @@ impl SessionRecords {
         self.decode_range(indexes).map(|(_, _, key): (u8, SessionId, _)| key)
     }
 
-    /// Removes it if its revision is 0.
+    /// Records an ephemeral key of a session, or removes the record if the key's revision is 0.
     pub(super) fn put_key(&mut self, id: SessionId, key: &EphemeralKey) {
         let prefix = (KEY_OF_SESSION, id, &key.key);
         if key.revision != Revision(0) {

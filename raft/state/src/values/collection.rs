@@ -63,7 +63,7 @@ impl ValueType {
     const ALL: [Self; 7] =
         [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream, Self::Bloom];
 
-    /// Returns its name, as Redis has it.
+    /// Returns the type's name, as Redis has it.
     pub fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -99,7 +99,7 @@ pub struct StoredType {
 }
 
 impl StoredType {
-    /// Returns the form of a type whose items do not expire, or are not written.
+    /// Returns the stored form of a type whose fields have no TTLs, or whose items are not written.
     pub fn without_field_ttls(kind: ValueType) -> Self {
         Self { kind, has_field_ttls: false }
     }
@@ -167,7 +167,7 @@ impl Collection {
         self.as_hash()?.first_deadline()
     }
 
-    /// Returns when its last field expires, if all of them do.
+    /// Returns when a hash's last field expires, if all of them do.
     pub(crate) fn last_field_deadline(&self) -> Option<LogTime> {
         self.as_hash()?.last_deadline_if_all_expire()
     }
@@ -184,7 +184,7 @@ impl Collection {
         self
     }
 
-    /// Replaces every log time that it holds. `shift` must keep their order.
+    /// Replaces every log time that the collection holds. `shift` must keep their order.
     pub(crate) fn shift_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
         match self {
             Self::Hash(hash) => hash.shift_deadlines(shift),
@@ -196,7 +196,7 @@ impl Collection {
         }
     }
 
-    /// Returns its items in storage order: a sorted set's by score, and all records of a stream.
+    /// Returns the collection's items in storage order: a sorted set's by score, and all records of a stream.
     pub fn entries(&self) -> &ItemSequence {
         match self {
             Self::Hash(hash) => hash.fields().entries(),
@@ -216,7 +216,7 @@ impl Collection {
         self.len() == 0
     }
 
-    /// Returns its accounted size, which depends only on its items, so replicas agree.
+    /// Returns the collection's accounted size, which depends only on its items, so replicas agree.
     pub fn accounted_bytes(&self) -> u64 {
         let counted = |entries: &ItemSequence| entries.bytes() + ITEM_OVERHEAD_BYTES * entries.len() as u64;
         let by_name = |set: &SortedSet| counted(set.by_name().entries());
@@ -230,7 +230,7 @@ impl Collection {
         OVERHEAD_BYTES + more + counted(self.entries())
     }
 
-    /// Returns and clears the changed flag.
+    /// Returns and clears the dirty flag, which says whether the collection has changed.
     pub(crate) fn take_dirty_flag(&mut self) -> bool {
         match self {
             Self::Hash(hash) => hash.take_changed(),
@@ -248,7 +248,7 @@ impl Collection {
         self.entries().iter().for_each(|entry| self.encode_item(out, entry));
     }
 
-    /// Appends one of its items.
+    /// Appends one of the collection's items.
     ///
     /// ```text
     ///   hash  option end u64, if one of its fields has any | field | value

@@ -110,7 +110,7 @@ impl FieldMap {
         self.entries.remove(at..at + 1);
     }
 
-    /// Returns how many come before a name, in the order of hashes.
+    /// Returns how many entries come before a name, in the order of hashes.
     pub(crate) fn index_of(&self, name: &[u8]) -> usize {
         self.entries.search(&encode_hash_and_name(name, 0)).0
     }
@@ -120,7 +120,7 @@ impl FieldMap {
         self.entries.get(at).map(FieldPair::decode)
     }
 
-    /// Returns all: few in the order of their names, many in that of their hashes.
+    /// Returns all pairs: in the order of their names if they are few, and otherwise of their hashes.
     pub(crate) fn iter(&self) -> impl Iterator<Item = FieldPair<'_>> {
         let (few, many) = if self.len() <= ORDERED_NAMES_MAX { (self.len(), 0) } else { (0, self.len()) };
         let mut few: Vec<_> = decode_pairs(self.entries.range(0..few)).collect();

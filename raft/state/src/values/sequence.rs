@@ -115,7 +115,7 @@ impl ItemSequence {
         std::mem::take(&mut self.changed)
     }
 
-    /// Marks it as changed, because associated data has changed.
+    /// Marks the sequence as changed, because associated data has changed.
     pub(crate) fn mark_changed(&mut self) {
         self.changed = true;
     }
@@ -143,7 +143,7 @@ impl ItemSequence {
         }
     }
 
-    /// Like [`Self::search`], without the cost of counting.
+    /// Returns the entry with the prefix `place`, like [`Self::search`] but without the cost of counting.
     pub(crate) fn find(&self, place: &[u8]) -> Option<SequenceItemRef<'_>> {
         let mut node = &self.root;
         loop {
@@ -183,7 +183,7 @@ impl ItemSequence {
         self.range(0..self.len)
     }
 
-    /// Returns all with their indexes, the last first.
+    /// Returns all entries with their indexes, the last first.
     pub(crate) fn iter_rev(&self) -> impl Iterator<Item = (usize, SequenceItemRef<'_>)> {
         // A stretch at a time: leaves are read forwards.
         let stretches = (0..self.len.div_ceil(REVERSE_BATCH_LEN)).rev();
@@ -217,7 +217,7 @@ impl ItemSequence {
         self.insert_or_replace(ItemSequenceLocator::Prefix(&entry[..place]), true, entry)
     }
 
-    /// Returns whether it replaced no entry.
+    /// Inserts `entry`, or replaces the entry at `position` if `may_replace`. Returns whether none was replaced.
     fn insert_or_replace(&mut self, position: ItemSequenceLocator<'_>, may_replace: bool, entry: &[u8]) -> bool {
         let (replaced_len, right) = self.root.insert_or_replace(position, may_replace, entry);
         if !right.is_empty() {
@@ -230,7 +230,7 @@ impl ItemSequence {
         replaced_len.is_none()
     }
 
-    /// Brings its root into the processor's cache.
+    /// Brings the sequence's root node into the processor's cache.
     pub(crate) fn prefetch(&self) {
         match &self.root {
             SequenceNode::Leaf(leaf) => prefetch_bytes(&leaf.0),
@@ -262,7 +262,7 @@ impl ItemSequence {
         self.collapse_root();
     }
 
-    /// Restores invariant 1 at the root.
+    /// Replaces a root branch that has fewer than two children, which restores invariant 1.
     fn collapse_root(&mut self) {
         while let SequenceNode::Branch(children) = &self.root
             && children.len() < 2
@@ -273,7 +273,7 @@ impl ItemSequence {
 }
 
 impl SequenceNode {
-    /// Returns the number of its entries, and their bytes.
+    /// Returns the number of the node's entries, and their bytes.
     pub(crate) fn totals(&self) -> (usize, u64) {
         match self {
             Self::Leaf(leaf) => (leaf.len(), (leaf.0.len() - OFFSET_BYTES * leaf.len()) as u64),
@@ -281,7 +281,7 @@ impl SequenceNode {
         }
     }
 
-    /// Returns the length of the entry that it replaced, and the nodes split off to the right.
+    /// Puts `entry` below this node. Returns the length of the entry it replaced, and the nodes split off to the right.
     fn insert_or_replace(
         &mut self,
         position: ItemSequenceLocator<'_>,
@@ -435,7 +435,7 @@ impl SequenceChild {
     }
 }
 
-/// Returns the child that holds the target, and the target within it. The first child's `from` is ignored.
+/// Returns the index of the child that holds `position`, and the position within it. The first `from` is ignored.
 fn find_child<'a>(children: &[SequenceChild], position: ItemSequenceLocator<'a>) -> (usize, ItemSequenceLocator<'a>) {
     match position {
         ItemSequenceLocator::Prefix(place) => {
@@ -456,7 +456,7 @@ fn find_child<'a>(children: &[SequenceChild], position: ItemSequenceLocator<'a>)
     }
 }
 
-/// Returns the first eight bytes, padded with zeros. Strings with different heads are in the order of those.
+/// Returns the first eight bytes, padded with zeros. Strings with different heads sort as their heads do.
 fn head_of(bytes: &[u8]) -> u64 {
     let padded = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
     u64::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(padded))
@@ -530,7 +530,7 @@ impl SequenceLeaf {
         (at, (at < self.len()).then(|| self.item(at)).filter(|item| item.bytes().starts_with(place)))
     }
 
-    /// Returns the index of the target entry, or of the first after it.
+    /// Returns the index of the entry at `position`, or of the first after it.
     fn index_of(&self, position: ItemSequenceLocator<'_>) -> usize {
         let place = match position {
             ItemSequenceLocator::Index(at) => return at,
@@ -550,7 +550,7 @@ impl SequenceLeaf {
         low
     }
 
-    /// Returns the length of the entry that it replaced, and the leaves split off to the right.
+    /// Puts `entry` in this leaf. Returns the length of the entry it replaced, and the leaves split off to the right.
     fn insert_or_replace(
         &mut self,
         position: ItemSequenceLocator<'_>,
@@ -576,7 +576,7 @@ impl SequenceLeaf {
         (replaced_len, parts.map(|part| SequenceChild::after_split(&mut last, part, position)).collect())
     }
 
-    /// Returns its entries with one inserted or replaced: as one leaf, or as several if they are too large.
+    /// Returns the leaf's entries with one inserted or replaced: as one leaf, or as several if they are too large.
     fn insert_splitting_if_full(&self, at: usize, replaces: bool, entry: &[u8]) -> [Option<Self>; 3] {
         let (count, is_full) = (self.len(), LEAF_BYTES < self.0.len() + OFFSET_BYTES + entry.len());
         if is_full && !replaces && 0 < count && (at == 0 || at == count) {
@@ -662,7 +662,7 @@ impl<'a> SequenceItemRef<'a> {
         Self { start, end, ..self }
     }
 
-    /// Returns its bytes for a reply.
+    /// Returns the entry's bytes for a reply.
     pub fn to_bytes(self) -> Bytes {
         if self.len() <= COPIED_BYTES_MAX {
             return Bytes::copy_from_slice(self.bytes());
@@ -677,7 +677,7 @@ pub struct SequenceIter<'a> {
     leaf: Option<&'a SequenceLeaf>,
     /// The next entry of the leaf.
     at: usize,
-    /// How many are still to come.
+    /// How many entries are still to come.
     left: usize,
 }
 

@@ -72,7 +72,7 @@ impl SortedSet {
         before
     }
 
-    /// Does the same for a caller that has looked up the previous score.
+    /// Sets a member's score, for a caller that has looked up the previous score, `before`.
     pub(crate) fn replace_score(&mut self, member: &[u8], before: Option<f64>, score: f64) {
         if before == Some(score) {
             return;
@@ -116,7 +116,7 @@ impl SortedSet {
         self.ranked.remove(ranks);
     }
 
-    /// Returns how many members come before one.
+    /// Returns how many members come before `member`.
     pub(crate) fn rank(&self, member: &[u8]) -> Option<usize> {
         let score = self.score(member)?;
         Some(self.ranked.search(&encode_entry(score, member)).0)
@@ -127,7 +127,7 @@ impl SortedSet {
         self.ranked.range(ranks).map(ScoredMember::decode)
     }
 
-    /// Returns how many members have a lower score, or that one, too.
+    /// Returns how many members have a score below `score` or, if `or_equal`, at most `score`.
     pub(crate) fn count_below_score(&self, score: f64, or_equal: bool) -> usize {
         let place = score_to_ordered_bits(score) + u64::from(or_equal);
         self.ranked.search(&place.to_be_bytes()).0

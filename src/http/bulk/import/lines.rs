@@ -63,7 +63,7 @@ impl ImportLineReader {
         }
     }
 
-    /// Makes it take the lines of large values too.
+    /// Makes the reader take lines as long as `limits` allow, so the lines of large values too.
     pub(super) fn within(self, limits: RequestLimits) -> Self {
         Self { line_bytes_max: limits.import_line_bytes_max(), ..self }
     }
@@ -79,8 +79,8 @@ impl ImportLineReader {
         }
     }
 
-    /// Returns the next line without its end. The last one needs none. Waiting for a permit extends
-    /// the deadline. Cancelling the call loses nothing.
+    /// Returns the next line without its line end, which the last line may lack. Waiting for a permit extends the
+    /// deadline. Cancelling the call loses nothing.
     pub(super) async fn next_line(&mut self, mut deadline: Instant) -> Result<Option<Bytes>, Box<Problem>> {
         loop {
             if SMALL_BYTES < self.held_bytes && self.permit.is_none() {
@@ -183,7 +183,7 @@ pub(super) enum ImportExpiry {
 }
 
 impl ImportExpiry {
-    /// Returns its time to live as of `now_ms`. The error is that it has passed.
+    /// Returns the time to live as of `now_ms`. Fails if the expiry has passed.
     pub(super) fn remaining_ttl(self, now_ms: u64) -> Result<Option<TtlMs>, ()> {
         match self {
             Self::Never => Ok(None),
@@ -301,7 +301,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 pub(super) struct ImportItems {
     kind: ValueType,
     args: PackedStrings,
-    /// When each expires, where some do: 0 is never.
+    /// When each item expires, if any does: 0 is never.
     deadlines_ms: Vec<u64>,
 }
 
@@ -342,7 +342,7 @@ impl ImportItems {
         self.args.iter().map(<[u8]>::len).max().unwrap_or(0)
     }
 
-    /// Returns the size of the request that adds its largest item.
+    /// Returns the size of the request that adds the largest of these items.
     fn request_bytes(&self, key: &Key) -> usize {
         // The key is also in a condition, and in the commands that delete it and set its TTL.
         let besides_item = 4 * key.as_bytes().len() + REQUEST_OVERHEAD_BYTES;
@@ -373,7 +373,7 @@ impl ImportItems {
         self.item(index).map(<[u8]>::len).sum()
     }
 
-    /// Returns the commands that add them to a key, whose shard's time is `lead_ms` ahead. They are not validated.
+    /// Returns the calls, not validated, that add these items to a key whose shard's time is `lead_ms` ahead.
     pub(super) fn add_calls(&self, key: &Key, lead_ms: i64) -> impl Iterator<Item = RedisCall> {
         let mut start = 0;
         std::iter::from_fn(move || {

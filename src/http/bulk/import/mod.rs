@@ -42,13 +42,13 @@ const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjso
 /// How long a window waits for more lines: a slow sender must not keep other imports waiting.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
 const GROUP_KEYS_MAX: usize = 256;
-/// Of a key and its value, so that a group fits into an entry.
+/// Most bytes of a key and its value that are written in a group, so that the group fits into a log entry.
 const GROUPED_KEY_BYTES_MAX: usize = 2 << 10;
 
 #[derive(Debug)]
 pub(super) struct ImportFailure {
     pub(super) problem: Box<Problem>,
-    /// All lines up to this one are processed.
+    /// All lines up to this line number are processed.
     pub(super) lines: u64,
 }
 
@@ -80,7 +80,7 @@ struct ImportJob<'a> {
     /// The number of the last line that was read.
     lines_read: u64,
     keys_read: u64,
-    /// Results so far, covering all lines up to its last.
+    /// The results so far, which cover the lines up to `done.lines`.
     done: ImportAnswer,
     /// The collection that the next line may continue.
     last: Option<OpenImportCollection>,
@@ -111,11 +111,11 @@ struct ImportWinningLineForKey {
     put: ImportRecord,
     first_line: u64,
     last_line: u64,
-    /// The result of the other lines.
+    /// The outcomes of the key's other lines in the window.
     others: Vec<ImportLineOutcome>,
-    /// Whether it continues a collection from the previous window.
+    /// Whether the line continues a collection from the previous window.
     more: bool,
-    /// Whether the next line may continue it: not if its own line was skipped.
+    /// Whether the next line may continue the collection: not if the collection's own line was skipped.
     open: bool,
 }
 
@@ -144,7 +144,7 @@ pub(super) async fn run_import(
     }
 }
 
-/// Returns the handle that writes the lines: that of a restore, if they are its.
+/// Returns the node handle that writes the imported lines: a restore's handle, if the import is part of a restore.
 fn handle_for(node: &Node, params: &ImportParams) -> Result<Node, Box<Problem>> {
     let is_admin = node.caller_rights_if_restricted().is_ok_and(|rights| rights.is_none());
     if params.restore_attempt.is_some() && !is_admin {

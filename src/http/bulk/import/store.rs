@@ -50,7 +50,7 @@ pub(super) type StoreResult = Result<ImportLineOutcome, ImportStoreError>;
 
 impl ImportWriter<'_> {
     /// Stores strings of one shard with one request. Either all have a deadline or none has, and with `if_absent` there
-    /// is one. `None`: they must be stored [one by one](Self::store_key), which tells who is at fault.
+    /// is one string. `None`: they must be stored [one by one](Self::store_key), which tells which is at fault.
     pub(super) async fn store_strings(self, records: &[&ImportRecord]) -> Option<Vec<StoreResult>> {
         if self.node.cluster_release() < ReleaseVersion::V0_3 {
             return None;
@@ -90,7 +90,7 @@ impl ImportWriter<'_> {
         )
     }
 
-    /// With `appends`, its items are added to those that the key has.
+    /// With `appends`, the record's items are added to the items that the key already has.
     pub(super) async fn store_key(self, record: &ImportRecord, appends: bool) -> StoreResult {
         let ImportRecord { key, content, expiry } = record;
         if key.is_extended() || matches!(content, ImportContent::Value(value) if !value.metadata().is_default()) {
@@ -197,7 +197,7 @@ fn batch(key: &Key, revision: Option<Revision>, calls: Vec<RedisCall>) -> WriteR
     WriteRequest::batch(Vec::from_iter(condition), calls, BatchExecutionContext::default())
 }
 
-/// Returns how many of the first calls are no larger together than one may be: at least one.
+/// Returns how many of the first calls are together no larger than a single command may be: at least one.
 fn count_for_one_request(calls: &VecDeque<RedisCall>) -> usize {
     let (mut args, mut bytes) = (0, 0);
     let fits = |call: &&RedisCall| {

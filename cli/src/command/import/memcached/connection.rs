@@ -64,9 +64,9 @@ impl MemcachedUrl {
 pub(super) struct MemcachedSourceConnection {
     pub(super) name: String,
     pub(super) socket: SourceSocket,
-    /// Whether it has the meta commands of memcached 1.6.
+    /// Whether the server has the meta commands of memcached 1.6.
     pub(super) has_meta_commands: bool,
-    /// Its clock in Unix seconds, and when that was.
+    /// The server's clock in Unix seconds, and when it was read.
     pub(super) clock: (u64, Instant),
 }
 

@@ -21,7 +21,7 @@ const BUSY_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) struct ListedMemcachedKey {
     pub(super) name: Vec<u8>,
-    /// In Unix seconds by the server's clock.
+    /// When the key expires, in Unix seconds by the server's clock.
     pub(super) expires_at_s: Option<u64>,
 }
 
@@ -35,12 +35,12 @@ impl ListedMemcachedKey {
     }
 }
 
-/// The file of keys, a line for each.
+/// A file that lists the keys of a memcached server, a line for each.
 pub(crate) struct MemcachedKeyList {
     path: PathBuf,
     lines: BufReader<File>,
     pub(crate) count: u64,
-    /// Whether it comes from a walk of the LRU lists, which misses items that move between them.
+    /// Whether the keys come from a walk of the LRU lists, which misses items that move between those lists.
     pub(crate) may_be_incomplete: bool,
 }
 
@@ -75,7 +75,7 @@ impl MemcachedKeyList {
     }
 }
 
-/// Returns whether the server could only walk its LRU lists.
+/// Writes the server's keys to `file`. Returns whether the server could only walk its LRU lists.
 fn dump_keys(connection: &mut MemcachedSourceConnection, mut file: impl Write, path: &Path) -> Result<bool, CliError> {
     let name = connection.name.clone();
     let failed = |error| server_io_error(&name, &error);
@@ -99,7 +99,7 @@ fn dump_keys(connection: &mut MemcachedSourceConnection, mut file: impl Write, p
     Ok(walks_lru_lists)
 }
 
-/// Returns the first line of the reply, after waiting a while for the crawler to be free.
+/// Starts a metadump, after waiting a while for the LRU crawler to be free. Returns the first line of the reply.
 #[expect(clippy::disallowed_methods, reason = "a source is read with blocking calls")]
 fn begin_dump(connection: &mut MemcachedSourceConnection, scope: &str) -> io::Result<Vec<u8>> {
     let began = Instant::now();
@@ -112,7 +112,7 @@ fn begin_dump(connection: &mut MemcachedSourceConnection, scope: &str) -> io::Re
     }
 }
 
-/// Whether the crawler has other work, or the hash table is growing.
+/// Whether a reply says that memcached's LRU crawler has other work, or that its hash table is growing.
 fn is_busy_reply(line: &[u8]) -> bool {
     line.starts_with(b"BUSY") || line.starts_with(b"ERROR locked")
 }

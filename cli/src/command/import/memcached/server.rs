@@ -22,17 +22,17 @@ use crate::command::import::limits::{TTL_MS_MAX, VALUE_BYTES_MAX};
 use crate::memcached_text::{MemcachedValueHeader, parse_number};
 use crate::output::skipped::SkippedImportKeys;
 
-/// Requests past which a batch gets no more. They fit into a socket's buffer, so sending never waits for a server that
-/// waits for its replies to be read.
+/// Bytes of requests past which a batch gets no more. They fit into a socket's buffer, so sending never waits for a
+/// server that waits for its replies to be read.
 const BATCH_BYTES_MAX: usize = 16 << 10;
 /// Longest key in a request, in base64 too.
 const KEY_BYTES_MAX: usize = 250;
 
-/// The keys that an import has left out. A resumed one reads some of them again.
+/// The keys that an import has left out. A resumed import reads some of them again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SkippedMemcachedKeys {
     pub(crate) keys: SkippedImportKeys,
-    /// The line of the last.
+    /// The line of the last key that was left out.
     last_line: u64,
 }
 
@@ -56,7 +56,7 @@ enum MemcachedLookup {
         ttl_ms: Option<u64>,
     },
     Gone,
-    /// The reason follows "left out keys".
+    /// The key cannot be imported. The string is the reason, worded to follow "left out keys" in a message.
     Unimportable(String),
 }
 
@@ -72,7 +72,7 @@ impl MemcachedServer {
         &self.0.name
     }
 
-    /// Lists the keys into a file, or with `resume` takes those that are there.
+    /// Lists the server's keys into the file `list`, or with `resume` takes the keys that the file has.
     pub(crate) fn into_reader(mut self, list: &Path, resume: bool) -> Result<MemcachedServerReader, CliError> {
         let list = if resume { MemcachedKeyList::open(list) } else { MemcachedKeyList::fetch(&mut self.0, list) }?;
         Ok(MemcachedServerReader {
@@ -169,7 +169,7 @@ impl MemcachedServerReader {
         Ok(if is_no_value { MemcachedLookup::Gone } else { found })
     }
 
-    /// A `get` does not tell the expiry, so that is the list's.
+    /// Reads the reply to a `get`. It does not tell the expiry, so the expiry comes from the list of keys.
     fn read_get_reply(&mut self, key: &ListedMemcachedKey) -> io::Result<MemcachedLookup> {
         let line = self.connection.read_line()?;
         let Some(header) = MemcachedValueHeader::parse(&line).filter(|header| header.key == key.name) else {
@@ -184,7 +184,7 @@ impl MemcachedServerReader {
         }
     }
 
-    /// `ttl_s` is what was left at the time `then`.
+    /// Reads an item's value. `ttl_s` is what was left of the item's TTL at the time `then`.
     fn read_value(&mut self, bytes: u64, flags: u32, ttl_s: Option<u64>, then: Instant) -> io::Result<MemcachedLookup> {
         let fits = bytes <= VALUE_BYTES_MAX as u64;
         let value = self.connection.socket.read_value(bytes, if fits { bytes } else { 0 })?.head;
@@ -195,7 +195,7 @@ impl MemcachedServerReader {
         Ok(MemcachedLookup::Found { value, flags, ttl_ms: ttl_s.map(|ttl_s| left_ms(ttl_s).min(TTL_MS_MAX)) })
     }
 
-    /// The first to read an invalidated item is told to recache it, and nobody after. Invalidating it again passes that
+    /// Only the first reader of an invalidated item is told to recache it. Invalidating it again passes that right
     /// on to the application, which would otherwise serve the old value until it expires.
     fn give_back_recache_rights(&mut self) -> io::Result<()> {
         let commands = std::mem::take(&mut self.give_back);

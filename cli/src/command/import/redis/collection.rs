@@ -41,16 +41,16 @@ pub(super) struct RdbCollectionConverter {
     /// The size of all lines, and the size at which a new line starts.
     bytes: u64,
     line_end: u64,
-    /// Why it cannot be imported. The rest is still read, to find the next key.
+    /// Why the collection cannot be imported. Its rest is still read, to find the next key.
     skip_reason: Option<String>,
     counters: Option<RdbStreamMetadata>,
     /// Groups and consumers are numbered together: the last number, and that of the last group.
     serial: u64,
     group: u64,
-    /// The number of that group's consumer with the empty name.
+    /// The number of the last group's consumer with the empty name.
     nameless_consumer: Option<u64>,
     has_producer_ids: bool,
-    /// That group's pending entries that no consumer has claimed yet.
+    /// The last group's pending entries that no consumer has claimed yet.
     unclaimed_pending: BTreeMap<RdbStreamId, RdbPendingEntry>,
 }
 
@@ -126,7 +126,7 @@ impl RdbCollectionConverter {
         self.serial
     }
 
-    /// Every record is numbers, then strings, then numbers.
+    /// Adds a record of a stream. Every record is numbers, then strings, then numbers.
     fn push_stream_record(&mut self, kind: u8, before: &[u64], strings: &[Vec<u8>], after: &[u64]) {
         let mut record = vec![kind];
         record.extend(before.iter().flat_map(|number| number.to_be_bytes()));

@@ -113,7 +113,7 @@ impl RedisSourceConnection {
         self.read_reply_part_truncating(STRING_BYTES_MAX)
     }
 
-    /// The same, keeping up to `bytes_max` of a string.
+    /// Returns the next reply, or the next part of one, keeping up to `bytes_max` of a string.
     pub(super) fn read_reply_part_truncating(&mut self, bytes_max: u64) -> io::Result<RedisReplyPart> {
         let line = self.socket.read_line()?;
         let text = String::from_utf8_lossy(line.strip_suffix(b"\r\n").ok_or_else(protocol_error)?);

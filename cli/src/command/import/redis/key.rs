@@ -17,12 +17,12 @@ pub(super) struct ImportedRedisEntry {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RedisValue {
     String(StringHead),
-    /// Its lines, still without their key.
+    /// The import lines of a collection, still without their key.
     Collection {
         lines: Vec<Line>,
         has_producer_ids: bool,
     },
-    /// It cannot be imported. The reason follows "left out keys".
+    /// The value cannot be imported. The string is the reason, worded to follow "left out keys" in a message.
     Unimportable(String),
 }
 

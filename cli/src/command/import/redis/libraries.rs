@@ -8,9 +8,9 @@ use crate::client::{Client, ClientError};
 use crate::output::escape::escape_line;
 use crate::output::skipped::SkippedImportKeys;
 
-/// What a cluster takes of all libraries together.
+/// How many bytes a cluster takes of all function libraries together.
 pub(super) const LIBRARIES_BYTES_MAX: usize = 1 << 20;
-/// Statuses that are about the library or the caller's rights, or of a release without the route.
+/// HTTP statuses that refuse a library: for its code, for the caller's rights, or from a release without the route.
 const REFUSALS: [u16; 4] = [400, 403, 404, 413];
 
 #[derive(Debug, Default)]

@@ -23,11 +23,11 @@ const LIMITS: RdbStringLimits =
 pub(crate) struct RdbImportSource {
     file: RdbFileReader<BufReader<Box<dyn Read>>>,
     has_ended: bool,
-    /// The slots that another node owned still.
+    /// The slots that the Redis node was importing, and that another node still owned.
     importing_slots: BTreeSet<u16>,
     pub(crate) libraries: SourceLibraries,
     pub(crate) skipped: SkippedImportKeys,
-    /// The error that ended it early, if any.
+    /// The error that ended the reading of the file early, if any.
     pub(crate) error: Option<String>,
 }
 

@@ -24,7 +24,7 @@ use crate::output::skipped::SkippedImportKeys;
 
 /// The variable that redis-cli reads a password from.
 const PASSWORD_ENV: &str = "REDISCLI_AUTH";
-/// Small enough not to block the server.
+/// The `COUNT` of each `SCAN`: small enough not to block the server.
 const SCAN_COUNT: &[u8] = b"1000";
 /// Bytes of values after which a fetch requests no more.
 const VALUES_BYTES_MAX: u64 = 4 << 20;
@@ -45,7 +45,7 @@ pub(crate) struct RedisServerScanner {
     /// The server's run id: scan order changes with a restart.
     run_id: String,
     pub(crate) estimated_keys: u64,
-    /// Whether it is a cluster node, and so has only some of the keys.
+    /// Whether the server is a cluster node, and so has only some of the keys.
     pub(crate) is_cluster_node: bool,
     /// The command for a key's expiry time, or its TTL on older servers.
     expiry_command: &'static [u8],
@@ -55,7 +55,7 @@ pub(crate) struct RedisServerScanner {
     cursor: String,
     /// Whether the URL names a database, which then becomes database 0.
     is_one_database: bool,
-    /// Where the keys of the page go.
+    /// The database that the keys of the current page go to.
     target_database: u64,
     /// Keys of the page that are not read yet, with the sizes of their values.
     unread_keys: VecDeque<(Vec<u8>, RedisImportFetchMethod, u64)>,
@@ -73,7 +73,7 @@ pub(crate) struct RedisScanPosition {
     #[serde(default)]
     database: u64,
     cursor: String,
-    /// What was left out before it.
+    /// What was left out before this position.
     left: SkippedImportKeys,
 }
 
@@ -329,7 +329,7 @@ impl RedisServerScanner {
         Ok(())
     }
 
-    /// Returns `None` if the key has been removed meanwhile.
+    /// Reads the replies with a key's value and expiry. Returns `None` if the key has been removed meanwhile.
     fn read_value_replies(&mut self, fetch: RedisImportFetchMethod) -> io::Result<Option<(RedisValue, RedisExpiry)>> {
         let mut why = None;
         for _ in 0..3 {

@@ -48,7 +48,7 @@ pub(crate) struct PubSubBroker {
     registry: Arc<SubscriptionRegistry>,
     relay: PubSubRelay,
     notifications: KeyspaceNotifications,
-    /// Held during a delivery, so that all local subscribers see one order.
+    /// Held during a delivery, so that all local subscribers get messages in the same order.
     order: Mutex<()>,
 }
 
@@ -67,7 +67,7 @@ impl ChannelNameTooLong {
 }
 
 impl Events<'_> {
-    /// Replaces the default budget of subscribers, before clients are served.
+    /// Replaces the default memory budget of pub/sub, before clients are served.
     ///
     /// # Panics
     ///
@@ -96,8 +96,8 @@ impl Events<'_> {
         Ok(self.inner.channels.publish(to, channel, payload, false).await.local)
     }
 
-    /// Sends a message to all subscribers of a channel, and has the other nodes count theirs too, unless clients ask
-    /// each node themselves. The next message need not wait for that count.
+    /// Sends a message to all subscribers of a channel, and has the other nodes count their subscribers too, unless
+    /// clients ask each node themselves. The next message need not wait for that count.
     pub async fn publish_and_count(
         self,
         to: SubscriptionKind,

@@ -16,16 +16,16 @@ use crate::transport::PeerTransport;
 use crate::transport::call::{PeerCall, RawBody, Repeated};
 use crate::transport::frame::PeerRequestKind;
 
-/// Carries a frame or a part. The response counts the subscribers of each of the frame's messages.
+/// Carries a frame of published messages, or a part of one. The response counts the subscribers of each message.
 pub(crate) const PUBLISH: PeerCall<RawBody, Repeated<u32>> =
     PeerCall::new(PeerRequestKind::Publish).since(ReleaseVersion::V0_2);
 
-/// In the place of a frame's version.
+/// The first byte of a part of a frame, where a whole frame has its version.
 const PART: u8 = 2;
-/// Largest frame that is sent whole: more than any of release 0.2.
+/// Largest frame of published messages that is sent whole: larger than any frame of release 0.2.
 const WHOLE_BYTES_MAX: usize = 2 * limits::ENTRY_BYTES_MAX;
 
-/// Sends a frame, and returns its answer. `None`: it is lost.
+/// Sends a frame of published messages, and returns the peer's answer. `None`: the frame or its answer is lost.
 pub(super) async fn send_frame(transport: &PeerTransport, to: NodeId, frame: Bytes) -> Option<Repeated<u32>> {
     let peer = transport.peer(to)?;
     let send = async |body| peer.call(PUBLISH, GroupId::default(), &RawBody(body)).await.ok();
@@ -44,12 +44,12 @@ pub(super) async fn send_frame(transport: &PeerTransport, to: NodeId, frame: Byt
     answer
 }
 
-/// The start of a frame from each node that is sending one in parts.
+/// The bytes received so far from each node that is sending a frame in parts.
 #[derive(Debug, Default)]
 pub(super) struct PartialFrames(Mutex<BTreeMap<NodeId, BytesMut>>);
 
 impl PartialFrames {
-    /// Takes a frame or a part, and returns the frame once it is whole.
+    /// Takes a whole frame or a part of one, and returns the frame once it is whole.
     pub(super) fn receive(&self, from: NodeId, mut body: Bytes) -> Result<Option<Bytes>, DecodeError> {
         let mut frames = self.0.lock();
         // Unless this continues it, its sender has given it up.

@@ -43,7 +43,7 @@ impl SubscriptionKind {
     pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
 }
 
-/// Why a subscription was refused. Existing ones are unchanged.
+/// Why a subscription was refused. Existing subscriptions are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscriptionLimitError {
     #[error(transparent)]
@@ -118,7 +118,7 @@ impl SubscriptionRegistry {
         &self.queued_bytes
     }
 
-    /// Returns the recipients of a message, each once per matching subscription, with the pattern.
+    /// Returns the recipients of a message, each once per matching subscription, with the pattern that matched, if any.
     pub(super) fn recipients(
         &self,
         to: SubscriptionKind,
@@ -196,7 +196,7 @@ impl Subscriber {
         Self { registry, backlog, names: Default::default(), bytes: 0, taken: Vec::new(), permitted_by: None }
     }
 
-    /// Checks that subscribing to all these names stays within the limits.
+    /// Checks that subscribing to all `names` stays within the subscriber's and the node's limits.
     pub fn check_limits<'a>(
         &self,
         interest: SubscriptionKind,
@@ -226,8 +226,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Checks that a user with `rights` could still make each of these subscriptions. `None` allows everything. Cheap
-    /// while the rights stay the same.
+    /// Checks that a user with `rights` could still make each of this subscriber's subscriptions. `None` allows
+    /// everything. Cheap while the rights stay the same.
     pub fn reauthorize(&mut self, rights: Option<&UserRights>) -> Result<(), AccessDenied> {
         let Some(rights) = rights.filter(|it| self.permitted_by.as_ref() != Some(it)) else {
             return Ok(());
@@ -322,7 +322,7 @@ impl SubscriptionTable {
     }
 }
 
-/// Overhead of a message, and of each queued delivery.
+/// The accounted bytes of a message besides its channel and payload, and of each queued delivery.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
 /// A published message, shared by all queues that hold it. It counts against the node's budget until dropped.
@@ -343,7 +343,7 @@ pub struct Delivery {
     pub pattern: Option<Bytes>,
 }
 
-/// Where messages wait for one subscriber, who is dropped if too many do.
+/// The messages that wait for one subscriber, who is dropped if too many wait.
 pub(super) struct SubscriberBacklog {
     number: u64,
     queue: Mutex<DeliveryQueue>,
@@ -428,7 +428,7 @@ impl SubscriberBacklog {
         }
     }
 
-    /// Discards the queued messages, and queues no more.
+    /// Gives the subscriber up: discards its queued messages, and queues no more.
     fn drop_subscriber(&self) {
         let mut waiting = self.queue.lock();
         let was_given_up = std::mem::replace(&mut waiting.is_dropped, true);

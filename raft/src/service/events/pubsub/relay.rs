@@ -34,13 +34,14 @@ const VERSION: u8 = 1;
 const FRAME_BYTES: usize = 256 << 10;
 /// How long publishers wait for a peer that takes nothing. After that, the peer loses messages.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long publishers wait for a peer's count of subscribers. While an answer is this late, they do not wait at all.
+/// How long publishers wait for a peer's count of subscribers. While an answer is this late, they skip that peer's
+/// count.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Passes a peer's count of a message's subscribers to the publisher, if the publisher wants it.
+/// Passes a peer's count of a message's subscribers to the publisher, if the publisher wants the count.
 type CountSender = Option<oneshot::Sender<u32>>;
 
-/// The subscribers that a message has reached here, and the counts that other nodes still owe.
+/// How many subscribers a message has reached at this node, and the counts that other nodes still owe.
 #[derive(Debug)]
 pub struct PendingSubscriberCount {
     pub(super) local: usize,
@@ -81,7 +82,7 @@ pub(super) struct PubSubRelay {
 struct RelayQueue {
     messages: VecDeque<(Arc<PubSubMessage>, CountSender)>,
     bytes: usize,
-    /// When the unanswered frame was sent, if there is one.
+    /// When the frame that the peer has yet to answer was sent, if there is one.
     sent_at: Option<Instant>,
     /// Where the peer's count goes, for each message of the unanswered frame.
     counts: Vec<CountSender>,
@@ -148,7 +149,7 @@ impl PubSubRelay {
         self.filled.notify_one();
     }
 
-    /// Returns the next frame for each node that has none on its way.
+    /// Returns the next frame for each peer that has no unanswered frame.
     fn next_frames(&self) -> Vec<(NodeId, Bytes)> {
         let mut frames = Vec::new();
         for (node, queue) in self.queues.lock().iter_mut() {
@@ -195,7 +196,7 @@ impl PubSubRelay {
     }
 }
 
-/// Sends what is published here to the other nodes, until the node stops.
+/// Sends the messages that are published at this node to the other nodes, until the node stops.
 pub(super) async fn run_relay(channels: &PubSubBroker) {
     let relay = &channels.relay;
     let mut under_way = FuturesUnordered::new();

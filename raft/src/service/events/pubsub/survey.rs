@@ -20,7 +20,7 @@ use crate::service::events::Events;
 use crate::transport::call::{PeerCall, RawBody, Repeated};
 use crate::transport::frame::PeerRequestKind;
 
-/// The response lists names or counts, as the query says.
+/// Asks a peer about its clients' subscriptions. The response lists names or counts, as the query says.
 pub(crate) const PUBSUB_QUERY: PeerCall<PubSubQuery, RawBody> = PeerCall::new(PeerRequestKind::PubSubQuery)
     .since(ReleaseVersion::V0_2)
     .request_version(1)
@@ -60,7 +60,8 @@ impl Events<'_> {
         counts
     }
 
-    /// Returns the list of each other node, unless clients ask those themselves. Nodes that fail are omitted.
+    /// Returns each other node's answer to `query`, unless clients ask each node themselves. Nodes that fail are
+    /// omitted.
     async fn query_peers<T: Decode>(self, query: &PubSubQuery) -> Vec<Vec<T>> {
         if self.node.forwarding == ForwardingMode::Redirect {
             return Vec::new();

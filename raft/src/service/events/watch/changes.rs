@@ -22,7 +22,7 @@ use crate::node::elapsed_ms;
 use crate::replica::history::WatchEventCursor;
 use crate::service::events::Events;
 
-/// Most bytes of keys in an answer, each counted with some overhead.
+/// Most bytes of keys in one `ConfirmedChanges`, each key counted with some overhead.
 const CHANGED_KEYS_BYTES_MAX: usize = 1 << 20;
 const KEY_OVERHEAD_BYTES: usize = 8;
 
@@ -35,8 +35,8 @@ pub struct ConfirmedChanges {
 }
 
 impl Events<'_> {
-    /// Returns the keys with this prefix that have changed after a position. Without a usable position, any key may
-    /// have.
+    /// Returns the keys with `prefix` that have changed after the position `after`. Without a usable position, the
+    /// answer is that any key may have changed.
     pub async fn changes_since(
         self,
         db: Database,

@@ -13,15 +13,16 @@ use super::remote::HistoryMirror;
 use super::{ChangeFeed, WatchStalledError};
 use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
 
-/// How long a follower waits at one history, before it checks whether another is the one to read.
+/// How long a `ShardFollower` waits at one history, before it checks whether to read another history instead.
 const HISTORY_RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The keys that a cache must drop.
 #[derive(Debug)]
 pub enum ChangedKeys {
-    /// A key for each event, so a key may repeat. `flushed` were removed by a flush or a deletion by prefix.
+    /// A key for each event, so a key may repeat. The keys in `flushed` were removed by a flush or a deletion by
+    /// prefix.
     Some { keys: Vec<Key>, flushed: Vec<Key> },
-    /// There was a gap, as after a large flush, or a shard is out of reach.
+    /// Any key may have changed: events are missing, as after a large flush, or a shard is out of reach.
     All,
 }
 
@@ -40,7 +41,7 @@ impl ShardFollower {
         Self { shard, cursor, mirror: None }
     }
 
-    /// Returns the history to read now, the local replica's or a mirror: replicas come, go and fall behind.
+    /// Returns the history to read now, the local replica's or a mirror's: replicas come, go and fall behind.
     pub(super) fn history(&mut self, feed: &Arc<ChangeFeed>) -> Result<Arc<ShardEventHistory>, WatchStalledError> {
         if let Some(history) = self.local_history(feed) {
             self.mirror = None;

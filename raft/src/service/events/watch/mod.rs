@@ -73,7 +73,7 @@ impl ChangeFeed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchItem {
     Event(ShardId, KeyEvent),
-    /// Events of this shard may be missing here: no reachable replica has them any more.
+    /// Events of this shard may be missing at this point of the watch: no reachable replica has them any more.
     Gap(ShardId),
 }
 
@@ -177,20 +177,21 @@ impl PrefixWatch {
         Some(())
     }
 
-    /// Fails once the client may watch none of these keys. The watch then yields nothing, and keeps its position.
+    /// Fails once the client may watch no key with the watch's prefix. The watch then yields nothing, and keeps its
+    /// position.
     pub fn authorize(&self) -> Result<(), AccessDenied> {
         self.client
             .as_ref()
             .map_or(Ok(()), |node| node.events().authorize_watch(self.db.unwrap_or_default(), &self.prefix))
     }
 
-    /// Returns the position right after the last item.
+    /// Returns the position right after the last item that the watch has yielded.
     pub fn resume_token(&self) -> String {
         format_resume_token(self.cluster, self.shards.iter().map(|watched| watched.follower.cursor))
     }
 
-    /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. The position
-    /// moves past other keys meanwhile. Cancelling the call loses nothing.
+    /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. Meanwhile the watch's
+    /// position moves past changes of keys that it does not watch. Cancelling the call loses nothing.
     pub async fn next(&mut self) -> Result<Option<WatchItem>, WatchStalledError> {
         let deadline = Instant::now() + limits::WATCH_PROGRESS_INTERVAL;
         loop {
@@ -227,7 +228,7 @@ impl PrefixWatch {
         event.map(|event| WatchItem::Event(*shard, event))
     }
 
-    /// Reads a page of the next shard that has one, or else waits until one has.
+    /// Reads a page of the next shard that has unread events, or else waits until a shard has some.
     async fn load_next_page_or_wait(&mut self, deadline: Instant) -> Result<(), WatchStalledError> {
         if self.next_round <= Instant::now() {
             self.schedule_next_poll_round();

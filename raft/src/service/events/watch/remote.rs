@@ -55,7 +55,7 @@ pub(crate) enum HistoryRequest {
 
 layout!(enum HistoryRequest, "request for events" { 0 => Head, 1 => Read { from, prefix }, 2 => SettledHead });
 
-/// Answers a request for the end of the log.
+/// Answers a request for the cursor at the end of a shard's log.
 async fn replica_head(replica: &Shard, request: &HistoryRequest) -> Option<WatchEventCursor> {
     let index = if *request != HistoryRequest::SettledHead {
         replica.confirmed_read_index().await
@@ -96,7 +96,7 @@ impl ChangeFeed {
         }
     }
 
-    /// Fetches events that are too old for this node, for one watch.
+    /// Fetches events that are older than this node's history from other replicas, for one watch.
     pub(super) async fn backfill(
         &self,
         shard: ShardId,
@@ -158,7 +158,7 @@ impl ChangeFeed {
         })
     }
 
-    /// Returns the page at `from`, or else the one with the smallest gap. `None`: no other replica responds.
+    /// Returns the page of events at `from`, or else the page with the smallest gap. `None`: no other replica responds.
     pub(super) async fn fetch_page_from_replicas(
         &self,
         shard: ShardId,

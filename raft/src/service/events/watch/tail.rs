@@ -29,7 +29,7 @@ use crate::sys::runtime::watch;
 
 /// How long a shard may stay unconfirmed, before all keys count as changed.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How often each shard is confirmed.
+/// How often a `ChangeTail` confirms that it has reported all that a shard has committed.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reports every key that changes from now on, in all shards, to caches that must never stay stale.
@@ -45,7 +45,7 @@ struct TailedShard {
     shard: ShardId,
     /// All events before this cursor have been reported.
     reported: watch::LatestValueSender<WatchEventCursor>,
-    /// All that was acknowledged before this time has been reported.
+    /// Every change that the shard acknowledged before this time has been reported.
     confirmed_at: Mutex<Instant>,
 }
 
@@ -70,7 +70,8 @@ impl ChangeTail {
         join(join_all(shards), self.report_silence(&report)).await;
     }
 
-    /// Waits until all that the chosen shards have acknowledged is reported. Returns false if that takes too long.
+    /// Waits until every change that the chosen shards have acknowledged is reported. Returns false if that takes too
+    /// long.
     pub async fn catch_up(&self, is_chosen: impl Fn(ShardId) -> bool) -> bool {
         let chosen = self.shards.iter().filter(|it| is_chosen(it.shard));
         join_all(chosen.map(|it| self.confirm(it))).await.into_iter().all(|is_confirmed| is_confirmed)
@@ -97,7 +98,7 @@ impl ChangeTail {
         }
     }
 
-    /// Reports again and again while a shard is unconfirmed, because reads may still succeed.
+    /// Keeps reporting that all keys may have changed while a shard is unconfirmed, because reads may still succeed.
     async fn report_silence(&self, report: &impl Fn(ChangedKeys)) {
         loop {
             let confirmed_at = |it: &TailedShard| *it.confirmed_at.lock();

@@ -40,7 +40,7 @@ pub struct BlockingCall {
     call: RedisCall,
     wait: BlockingSpec,
     deadline: Option<Instant>,
-    /// Whether the keys were seen empty since the call arrived, which makes nil a correct reply.
+    /// Whether the call's keys were seen empty since it arrived, which makes nil a correct reply.
     saw_nothing: bool,
     execution_time: Duration,
 }
@@ -50,7 +50,7 @@ pub struct BlockingCall {
 pub enum WakeReason {
     /// This key has an item for the client.
     Key(Bytes),
-    /// The time is up.
+    /// The call's timeout has passed.
     Timeout,
 }
 
@@ -60,7 +60,7 @@ impl BlockingCall {
         Self { queues, node, call, wait, deadline: None, saw_nothing: false, execution_time: Duration::ZERO }
     }
 
-    /// Returns the call that waits.
+    /// Returns the Redis call that waits.
     pub fn call(&self) -> &RedisCall {
         &self.call
     }
@@ -97,7 +97,7 @@ impl BlockingCall {
         }
     }
 
-    /// Uses a turn, and returns the reply. `None`: the call goes on waiting. Cancelling this may lose an item.
+    /// Uses a turn, and returns the reply. `None`: the call goes on waiting. Cancelling the future may lose an item.
     pub async fn retry_on_turn(
         &mut self,
         place: &QueuePlace,
@@ -118,7 +118,7 @@ impl BlockingCall {
         Ok(None)
     }
 
-    /// Resolves the ids after which a client waits for new stream entries.
+    /// Replaces each `$` of an `XREAD` by its stream's last id, after which the client waits for new entries.
     async fn resolve_xread_dollar_ids(&mut self) -> Result<(), RequestError> {
         let (places, mut calls): (Vec<_>, Vec<_>) = self.call.xinfo_calls_for_dollar_ids().into_iter().unzip();
         if calls.is_empty() {
@@ -173,7 +173,7 @@ impl BlockingCall {
         Ok(taken)
     }
 
-    /// Returns the first key that exists, and whether it has the right type.
+    /// Returns the first of the call's keys that exists, and whether it has the type that the call needs.
     async fn find_ready_key(
         &mut self,
         consistency: ReadConsistency,

@@ -45,15 +45,15 @@ use crate::service::Node;
 use crate::service::waiter::{KeyWait, KeyWaiter, wait_for_key};
 use crate::sys::runtime::{Task, spawn};
 
-/// Polling interval when no local replica sees changes, or a check fails.
+/// How often a queue's watcher checks its key when no local replica sees changes, or after a failed check.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which a queue's watcher checks its key anyway: the replica may have moved to another node.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How often a queue's watcher checks a key whose items may become available by time alone.
 const RIPENING_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Most concurrent checks by notified watches, and as many by the others.
+/// Most concurrent checks of keys by queue watchers that were asked to check. As many routine checks may run besides.
 const CONCURRENT_CHECKS_MAX: usize = 128;
-/// Most keys that a client joins or leaves without yielding.
+/// Most queues of keys that a client joins or leaves without yielding.
 const STEP_KEYS_MAX: usize = 64;
 
 /// The clients of one port that wait in `BLPOP` and similar calls, in a queue for each key.
@@ -67,7 +67,7 @@ pub struct BlockedClientQueues {
     state: Mutex<BlockedClientTable>,
     urgent_checks: Semaphore,
     routine_checks: Semaphore,
-    /// Taken for each step of a client with many keys.
+    /// Taken for each step in which a client with many keys joins or leaves queues.
     step: Semaphore,
 }
 
@@ -78,12 +78,13 @@ struct BlockedClientTable {
     last: u64,
     clients: usize,
     entries: usize,
-    /// How many turns there have been.
+    /// How many turns to pop have been given to clients.
     turns_given: usize,
     key_queues: BTreeMap<AwaitedKey, KeyQueue>,
     /// The clients that have a turn, and on which key.
     turns: BTreeMap<u64, AwaitedKey>,
-    /// Clients that are being sent output, or join or leave in steps. Other clients do not wait for those.
+    /// Clients that are being sent output, or join or leave queues in steps. Other clients do not wait for a busy
+    /// client.
     busy: BTreeSet<u64>,
 }
 
@@ -101,7 +102,7 @@ struct KeyQueue {
     watch: Task<()>,
 }
 
-/// A blocked client's place in the queues of all its keys. Dropping the place leaves them.
+/// A blocked client's place in the queues of all its keys. Dropping the place leaves those queues.
 #[derive(Debug)]
 pub struct QueuePlace {
     queues: Arc<BlockedClientQueues>,
@@ -186,7 +187,7 @@ impl BlockedClientTable {
         }
     }
 
-    /// Removes a client from these queues, and ends its turn.
+    /// Removes the client `number` from `queues`, and ends its turn.
     fn leave(&mut self, number: u64, queues: &[AwaitedKey]) {
         self.end_turn(number);
         for awaited in queues {
@@ -258,7 +259,7 @@ impl QueuePlace {
         }
     }
 
-    /// Leaves the queues in steps. Dropping the place leaves them at once.
+    /// Leaves the queues of the client's keys in steps. Dropping the place leaves them at once.
     pub async fn leave(mut self) {
         while STEP_KEYS_MAX < self.awaited.len() {
             self.run_without_blocking_others(self.queues.yield_if_many_keys(self.keys)).await;
@@ -267,7 +268,7 @@ impl QueuePlace {
         }
     }
 
-    /// Waits for a turn, and returns the key that has something.
+    /// Waits for the client's turn to pop, and returns the key that has an item for it.
     pub(super) async fn wait_for_turn(&self) -> Bytes {
         while !self.queues.state.lock().turns.contains_key(&self.number) {
             self.wakeup.notified().await;
@@ -344,7 +345,7 @@ struct QueueWatcher<'a> {
 impl KeyWaiter for QueueWatcher<'_> {
     type WaitOutcome = Infallible;
 
-    /// Registers anew before each check, since a queue may outlive the replica here, or be older.
+    /// Registers for the key anew before each check, since a queue may outlive the local replica, or be older than it.
     fn renew_registration(&self, registration: &mut Option<KeyWaitRegistration>) {
         let key = Key::new(self.awaited.probe.db, self.awaited.key.clone()).expect("it was checked to be a key");
         *registration = match self.queues.node.register_shared_key_wait(&key) {
@@ -384,7 +385,7 @@ impl KeyWaiter for QueueWatcher<'_> {
     }
 }
 
-/// Counts the available items. `None`: unknown.
+/// Counts the items that an awaited key has for blocked clients. `None`: the number is unknown.
 async fn count_available(node: &Node, awaited: &AwaitedKey) -> Option<usize> {
     let mut calls = vec![awaited.probe.clone()];
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;

@@ -38,7 +38,7 @@ use crate::service::waiter::{KeyWait, KeyWaiter, wait_for_key};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Limits polling reads to as many as may register at replicas.
 static POLLERS: Semaphore = Semaphore::const_new(limits::KEY_WAITS_MAX);
-/// Leases granted here for stale values: the key's revision and the deadline.
+/// The leases that this node has granted to refresh stale values: each key's revision, and when its lease ends.
 static REFRESH_LEASES: Mutex<BTreeMap<Key, (Revision, Instant)>> = Mutex::new(BTreeMap::new());
 
 /// A read of one key that may wait for the key to change.
@@ -54,7 +54,7 @@ pub struct LongPollRead<'a> {
 /// Why a [`LongPollRead`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LongPollReadError {
-    /// No replica is here, and the caller wants no forwarding.
+    /// This node has no replica of the key's shard, and the caller wants no forwarding.
     #[error("{0}")]
     NoReplica(Redirect),
     /// A read of the key, or the request for a lease, failed.
@@ -73,7 +73,7 @@ pub struct FillPolicy {
     pub stale_if_error: Duration,
 }
 
-/// What a client that can fetch the value itself has read, and whether it is the one to do so.
+/// What a client that can fetch a key's value itself has read, and whether that client is to fetch the value.
 #[derive(Debug)]
 pub struct FillRead {
     /// The current value, if any.
@@ -147,7 +147,7 @@ impl<'a, S: Future<Output = ()>> LongPoll<'a, S> {
         }
     }
 
-    /// Reads the key. Also returns whether the time was up before.
+    /// Reads the key. Also returns whether the wait had expired before the read began.
     async fn get_with_wait_expired_flag(&mut self) -> Result<(ShardResponse<Option<FoundKey>>, bool), RequestError> {
         let began = Instant::now();
         let (key, deadline) = (self.read.key.clone(), began + self.read.timeout);

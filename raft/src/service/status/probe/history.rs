@@ -50,14 +50,14 @@ layout!(struct ProbeReport { clock, operations: steadfast_codec::LIST32 });
 /// The recent operations of the probes of this node and its peers, against which each new one is checked.
 #[derive(Debug, Default)]
 pub(super) struct ProbeHistory {
-    /// With times on this node's clock, and the peer that made each, if any.
+    /// The operations, with times on this node's clock, each after the peer that made it. `None`: this node made it.
     operations: VecDeque<(Option<NodeId>, ProbeOperation)>,
-    /// Each peer's last report, and when it arrived.
+    /// The clock reading of each peer's last report, and when that report arrived.
     reports: BTreeMap<NodeId, (ClockReading, u64)>,
 }
 
 impl ProbeHistory {
-    /// Adds an operation of this node, and describes the violation that it reveals.
+    /// Adds an operation of this node, and describes the violation of linearizability that it reveals, if any.
     pub(super) fn add_own(&mut self, operation: ProbeOperation) -> Option<String> {
         self.add(None, operation)
     }

@@ -36,7 +36,7 @@ pub(crate) const PROBE_HISTORY: PeerCall<ClockReading, ProbeReport> = PeerCall::
 
 /// The pause between the probe's rounds, each of which uses one shard and asks one peer.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// An operation that takes longer has failed. A failover takes less.
+/// A probe operation that takes longer has failed. A failover takes less.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's running check that the cluster is linearizable: what it has seen, and its counts.

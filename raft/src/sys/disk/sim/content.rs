@@ -70,7 +70,7 @@ impl SimFileContent {
         }
     }
 
-    /// Makes everything dirty durable.
+    /// Makes the file's dirty sectors and length durable.
     pub(super) fn sync(&mut self) {
         for sector in std::mem::take(&mut self.dirty) {
             if let Some(states) = self.sectors.get_mut(&sector) {
@@ -108,7 +108,7 @@ impl SimFileContent {
         self.truncate(len);
     }
 
-    /// Turns some of the units that were being written into garbage, neighbours included.
+    /// Turns some of the device's write units that were being written into garbage, neighbours included.
     fn garble_dirty_units(&mut self, rng: &mut Xoshiro256PlusPlus, unit: u64) {
         let sectors_per_unit = unit / SECTOR_BYTES;
         let units: BTreeSet<u64> = self.dirty.iter().map(|sector| sector / sectors_per_unit).collect();
@@ -154,7 +154,7 @@ struct SectorSlice {
     sector: u64,
     /// Where the part starts in the sector.
     start: usize,
-    /// Where it starts and ends in the range.
+    /// Where the part starts and ends in the range.
     from: usize,
     to: usize,
 }

@@ -21,7 +21,7 @@ impl SimFile {
         Self { machine, file, process, locked }
     }
 
-    /// Locks the machine, if the process that opened the file is still the one that uses it.
+    /// Locks the disk's state, if the simulated process that opened this file is still alive.
     fn lock_disk_state(&self) -> io::Result<MutexGuard<'_, SimDiskState>> {
         let mut machine = self.machine.lock();
         machine.check_alive()?;

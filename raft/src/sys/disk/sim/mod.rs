@@ -67,10 +67,10 @@ const PAGE_BYTES: u64 = 4096;
 /// What becomes of a sector that was being written when the power went.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TornWriteMode {
-    /// It holds one of the states it had.
+    /// The sector holds one of the states it had.
     #[default]
     Sectors,
-    /// It, and the device's unit around it, may also hold garbage.
+    /// The sector, and the device's unit around it, may also hold garbage.
     Garbage,
 }
 
@@ -81,7 +81,7 @@ pub enum SimDiskFailureMode {
     Nothing,
     /// Creating files: no inodes or descriptors are left.
     FileCreation(i32),
-    /// Any change: it is mounted read-only, or is copy-on-write and full.
+    /// Any change: the disk is mounted read-only, or is copy-on-write and full.
     Changes(i32),
 }
 
@@ -89,7 +89,7 @@ pub enum SimDiskFailureMode {
 pub struct SimDiskStats {
     /// Calls that wrote to a file.
     pub writes: u64,
-    /// Bytes they wrote.
+    /// Bytes that were written to files.
     pub bytes: u64,
     /// Calls that synced a file or a directory.
     pub syncs: u64,
@@ -106,7 +106,7 @@ struct SimDiskState {
     rng: Xoshiro256PlusPlus,
     /// The number of the process that may use the disk. Handles of earlier ones are revoked.
     process: u64,
-    /// How many more changes that process makes before it dies.
+    /// How many more changes the simulated process makes to the disk before it dies.
     steps_left: u64,
     sector_bytes: usize,
     tearing: TornWriteMode,
@@ -114,7 +114,7 @@ struct SimDiskState {
     sync_latency: Duration,
     bytes_max: u64,
     refused: SimDiskFailureMode,
-    /// Whether its calls count as blocking.
+    /// Whether the disk's calls count as blocking.
     is_blocking: bool,
     /// The thread that must not use the disk, and the call sites where it did.
     forbidden_thread: Option<ThreadId>,
@@ -123,7 +123,7 @@ struct SimDiskState {
 }
 
 impl SimDiskState {
-    /// Ends the process; the next one may use the disk.
+    /// Ends the simulated process; the next one may use the disk.
     fn restart_process(&mut self) {
         self.process += 1;
         self.steps_left = u64::MAX;
@@ -139,7 +139,7 @@ impl SimDiskState {
         Ok(())
     }
 
-    /// Counts one change towards the death of the process.
+    /// Fails if the disk refuses all changes. Otherwise counts one change towards the death of the simulated process.
     fn check_injected_write_faults(&mut self) -> io::Result<()> {
         if let SimDiskFailureMode::Changes(error) = self.refused {
             return Err(io::Error::from_raw_os_error(error));
@@ -152,7 +152,7 @@ impl SimDiskState {
         self.check_alive()
     }
 
-    /// Takes a sync as the next change, and returns whether it is to fail.
+    /// Counts a sync as a change towards the simulated process's death, and returns whether the sync is to fail.
     fn count_sync_and_check_if_fails(&mut self) -> io::Result<bool> {
         self.count_toward_death()?;
         self.counts.syncs += 1;
@@ -209,19 +209,19 @@ impl SimDisk {
         Self { machine: Arc::new(Mutex::new(machine)) }
     }
 
-    /// Ends the process: nothing is lost, its handles fail and its locks are free.
+    /// Ends the simulated process: nothing is lost, its handles fail and its locks are free.
     pub fn kill_process(&self) {
         self.machine.lock().restart_process();
     }
 
-    /// Ends the process in the middle of the `changes`-th change that it makes to the disk from now: a creation, write,
-    /// sync, rename or removal. That call and all later ones fail, until [`SimDisk::kill_process`] or
+    /// Ends the simulated process in the middle of the `changes`-th change that it makes to the disk from now: a
+    /// creation, write, sync, rename or removal. That call and all later ones fail, until [`SimDisk::kill_process`] or
     /// [`SimDisk::power_cut`]. At 0 it is dead at once.
     pub fn die_after(&self, changes: u64) {
         self.machine.lock().steps_left = changes;
     }
 
-    /// Ends the process and takes away, at random, what was not synced.
+    /// Ends the simulated process and takes away, at random, what was not synced.
     pub fn power_cut(&self) {
         let machine = &mut *self.machine.lock();
         machine.restart_process();
@@ -233,7 +233,7 @@ impl SimDisk {
         self.machine.lock().fail_next_sync = true;
     }
 
-    /// Leaves `free_bytes`. Past them, writes that extend a file fail with
+    /// Leaves `free_bytes` free on the disk. Past them, writes that extend a file fail with
     /// [`io::ErrorKind::StorageFull`]; at 0, so do creations. Removals give bytes back.
     pub fn set_free_bytes(&self, free_bytes: u64) {
         let mut machine = self.machine.lock();
@@ -241,12 +241,13 @@ impl SimDisk {
         machine.bytes_max = used_bytes.saturating_add(free_bytes);
     }
 
-    /// Makes it refuse this from now on, whatever space is free.
+    /// Makes the disk refuse the calls that `refused` names from now on, whatever space is free.
     pub fn set_failure_mode(&self, refused: SimDiskFailureMode) {
         self.machine.lock().refused = refused;
     }
 
-    /// Makes it count as a real, blocking disk. Call it before a node starts: its log is then written by a thread.
+    /// Makes the disk count as a real, blocking one. Call this before a node starts: its log is then written by a
+    /// thread.
     pub fn require_blocking_io_thread(&self) {
         self.machine.lock().is_blocking = true;
     }
@@ -256,7 +257,7 @@ impl SimDisk {
         self.machine.lock().forbidden_thread = Some(std::thread::current().id());
     }
 
-    /// Returns the call sites where the forbidden thread used the disk.
+    /// Returns the call sites where the thread that called `flag_io_from_current_thread` used the disk.
     pub fn forbidden_io_backtraces(&self) -> Vec<String> {
         self.machine.lock().forbidden_calls.clone()
     }

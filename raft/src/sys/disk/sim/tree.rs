@@ -58,7 +58,7 @@ impl SimDirectoryChange {
 pub(super) struct SimDirectory {
     live: BTreeMap<OsString, SimDirEntry>,
     durable: BTreeMap<OsString, SimDirEntry>,
-    /// What leads from `durable` to `live`, oldest first.
+    /// The changes that lead from `durable` to `live`, oldest first.
     unsynced: Vec<SimDirectoryChange>,
 }
 
@@ -81,7 +81,7 @@ impl SimDirectory {
         self.durable = self.live.clone();
     }
 
-    /// Removes all names here and below.
+    /// Removes all names in and below this directory.
     pub(super) fn clear(&mut self) {
         for (name, node) in self.live.clone() {
             if let SimDirEntry::Directory(folder) = node {
@@ -91,7 +91,7 @@ impl SimDirectory {
         }
     }
 
-    /// Returns the bytes of all files here and below.
+    /// Returns the bytes of all files in and below this directory.
     pub(super) fn total_bytes(&self) -> u64 {
         let bytes = |node: &SimDirEntry| match node {
             SimDirEntry::File(file) => file.lock().len_bytes(),
@@ -100,7 +100,8 @@ impl SimDirectory {
         self.live.values().map(bytes).sum()
     }
 
-    /// Undoes some of the unsynced changes, here and below, and some of the unsynced bytes of the remaining files.
+    /// Undoes some of the unsynced changes, in and below this directory, and some of the unsynced bytes of the
+    /// remaining files.
     pub(super) fn power_cut(&mut self, rng: &mut Xoshiro256PlusPlus, tearing: TornWriteMode, unit: u64) {
         let odds = [0.0, 0.5, 0.9, 1.0][rng.random_range(0..4)];
         self.persist_some_changes(|| rng.random_bool(odds));
@@ -112,8 +113,8 @@ impl SimDirectory {
         }
     }
 
-    /// Keeps the changes that `keep` chooses, but none that builds on one that is lost: two
-    /// changes that share a name reach the disk in order.
+    /// Keeps the unsynced changes that `keep` chooses, but none that builds on one that is lost: two changes that share
+    /// a name reach the disk in order.
     fn persist_some_changes(&mut self, mut keep: impl FnMut() -> bool) {
         let changes = std::mem::take(&mut self.unsynced);
         let mut lost: BTreeSet<&OsStr> = BTreeSet::new();

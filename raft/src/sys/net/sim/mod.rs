@@ -31,7 +31,7 @@ mod pipe;
 
 use pipe::{SimPipe, SimPipeReader, SimPipeWriter};
 
-/// The whole network. Cheap to clone; clones share state.
+/// The whole simulated network. Cheap to clone; clones share state.
 #[derive(Clone)]
 pub struct SimNetwork(Arc<SimNetworkShared>);
 
@@ -65,7 +65,7 @@ fn find_link<'m, V>(links: impl IntoIterator<Item = (&'m (String, String), V)>, 
 /// A link that sends one segment after the other.
 struct SimLinkBandwidth {
     bytes_per_second: u32,
-    /// When the last of them has left.
+    /// When the last segment sent so far will have left the link.
     free_at: Instant,
 }
 
@@ -196,7 +196,7 @@ impl SimNetwork {
         state.random.random_range(min..=max) + delay
     }
 
-    /// Returns when a segment that is sent now has left.
+    /// Returns when a segment of `bytes` that is sent now will have left its sender.
     fn departure_time(&self, from: &str, to: &str, bytes: usize) -> Instant {
         let now = Instant::now();
         let mut state = self.0.state.lock();

@@ -19,16 +19,16 @@ use super::SimNetwork;
 pub(super) struct SimPipe {
     pub(super) from: String,
     pub(super) to: String,
-    /// Lock order: the network may lock pipes, but a pipe never locks the network while it holds this.
+    /// Lock order: the network may lock pipes, but a pipe never locks the network while it holds this lock.
     state: Mutex<SimPipeState>,
 }
 
 #[derive(Default)]
 struct SimPipeState {
-    /// In order of sending, and so of arrival.
+    /// The segments in flight, in order of sending, and so of arrival.
     segments: VecDeque<SimPipeSegment>,
     bytes: usize,
-    /// No more will be written.
+    /// Whether the writer has finished: no more bytes will be written.
     finished: bool,
     /// The connection broke: at once, at both ends.
     reset: bool,
@@ -65,7 +65,7 @@ impl SimPipe {
         self.state.lock().wake();
     }
 
-    /// Whether nothing will happen in it any more.
+    /// Whether nothing will happen in the pipe any more.
     pub(super) fn is_closed(&self) -> bool {
         let state = self.state.lock();
         state.reset || (state.finished && state.segments.is_empty())
@@ -190,5 +190,5 @@ impl Drop for SimPipeReader {
     }
 }
 
-/// How long bytes may be held by a cut before their connection breaks.
+/// How long bytes may be held by a cut link before their connection breaks.
 pub(super) const CUT_TIMEOUT: Duration = Duration::from_secs(15);

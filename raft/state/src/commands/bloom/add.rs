@@ -124,7 +124,8 @@ pub(crate) const BF_LOAD: CommandSpec = CommandSpec {
     ..BF_MADD
 };
 
-/// Adds items until the filter is full; the reply then ends with the error. `new` is for a missing filter.
+/// Adds items until the filter is full; the reply then ends with the error. A missing filter is created with the header
+/// `new`, if there is one.
 fn add_items(args: &mut RedisArgParser<'_>, key: &Key, new: Option<BloomHeader>) -> WriteCommandResult {
     let items = args.remaining_values()?;
     args.write(|edit| {

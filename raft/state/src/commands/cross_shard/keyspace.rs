@@ -117,7 +117,7 @@ pub struct CrossShardKeyspace {
     /// The latest time of the coordinator and of the workspaces.
     now: LogTime,
     participants: BTreeMap<ShardId, Participant>,
-    /// The number of the newest savepoint. Each write is recorded with the one that it follows.
+    /// The number of the newest savepoint. Each write is recorded with the savepoint that it follows.
     savepoint: u32,
     written_bytes: usize,
     round_trips: usize,
@@ -423,7 +423,8 @@ impl CrossShardKeyspace {
         keyspace
     }
 
-    /// Copies the existing ones of `keys` from their shards into a new keyspace, whose time is 0 so that nothing expires.
+    /// Copies those of `keys` that exist from their shards into a new keyspace, whose time is 0 so that nothing
+    /// expires.
     pub(crate) fn gather(&mut self, keys: impl IntoIterator<Item = Key>) -> Result<Keyspace, Failure> {
         let (mut gathered, mut left_bytes) = (self.empty_keyspace(), self.budget.copied_bytes);
         for (shard, mut keys) in self.group_by_shard(keys, Key::as_bytes) {

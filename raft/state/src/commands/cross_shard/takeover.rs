@@ -8,7 +8,7 @@ use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::reply::WriteResult;
 use crate::entry::request::WriteRequest;
 
-/// Returns the keys in which a request has stored something, by the calls that skip a write of what is already there.
+/// Returns the keys in which a request has stored something, through calls that skip a write of what is already there.
 pub(super) fn keys_stored_again(request: &WriteRequest, result: &WriteResult) -> impl Iterator<Item = Key> {
     let stored = request.calls().zip(result.call_replies()).filter(|(call, reply)| has_stored(call, reply));
     stored.filter_map(|(call, _)| call.stored_keys().next())

@@ -42,7 +42,7 @@ pub(crate) enum PartWrite {
         key: Key,
         /// `None`: the key is deleted.
         value: Option<ExpiringValue>,
-        /// The call's operation, which names the event.
+        /// The call's operation, which names the change's event.
         operation: u16,
     },
     /// Deletes a key of a session that ends, unless the key has another revision.
@@ -58,7 +58,7 @@ pub(crate) enum PartWrite {
 /// A key's revision, and the session that owns the key if it is ephemeral.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyOwnership {
-    /// The revision is 0 if the key does not exist.
+    /// The key's revision; 0 if the key does not exist.
     pub(super) revision: Revision,
     pub(super) owner: Option<SessionId>,
 }
@@ -154,7 +154,7 @@ pub(crate) struct KeyRange {
 /// The keys of one shard that a [`KeyRange`] selects.
 #[derive(Debug)]
 pub(crate) struct KeyPage {
-    /// The names in ascending order, with their types. A key without a type has expired.
+    /// The keys' names in ascending order, with their types. A key without a type has expired.
     pub(crate) keys: Vec<(Bytes, Option<ValueType>)>,
     /// The first key of the next page, if there is one.
     pub(crate) next: Option<Bytes>,

@@ -191,7 +191,7 @@ const NO_FIELD: i64 = -2;
 const NO_TTL: i64 = -1;
 const CONDITION_FAILED: i64 = 0;
 const DEADLINE_SET: i64 = 1;
-/// The deadline was in the past, so the field was deleted.
+/// The reply for a field whose new deadline was in the past, so the field was deleted.
 const FIELD_DELETED: i64 = 2;
 
 const TOO_LARGE_HINT: &str = "ask for fewer fields at once";
@@ -283,7 +283,7 @@ fn parse_trailing_fields(args: &mut RedisArgParser<'_>) -> Result<Vec<Value>, Fa
     args.remaining_values()
 }
 
-/// What follows the field count.
+/// What follows the field count in a hash command's arguments.
 #[derive(Clone, Copy, Debug)]
 enum HashFieldArgsKind {
     Names = 1,
@@ -346,7 +346,7 @@ impl FieldExpiry {
 #[derive(Debug)]
 struct FieldExpiryOptions {
     key_must_exist: Option<bool>,
-    /// Whether all fields must exist, or none.
+    /// `Some(true)`: all fields must exist (`FXX`). `Some(false)`: none may (`FNX`).
     must_exist: Option<bool>,
     expiry: Option<FieldExpiry>,
     /// Field names, or alternating names and values.

@@ -11,9 +11,9 @@ use steadfast_codec::types::{ClusterId, ShardId};
 use steadfast_codec::{ByteSink, Encode};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Cursors are at least this: release 0.2 counts its own from 1, and each refuses the other's.
+/// The least `SCAN` cursor: release 0.2 counts its cursors from 1, and it and later releases refuse each other's.
 const CURSOR_MIN: u64 = 1 << 40;
-/// Cursors are below this, so that a double holds them exactly.
+/// `SCAN` cursors are below this bound, so that a double holds them exactly.
 const CURSOR_END: u64 = 1 << 53;
 const CACHE_BYTES_MAX: usize = 8 << 20;
 /// The accounted size of a cached cursor, besides its key.
@@ -28,7 +28,7 @@ struct ScanCursorCache {
     entries: BTreeMap<u64, CachedScanCursor>,
     /// The cursors in the order of eviction: see [`CachedScanCursor::eviction_rank`].
     eviction_order: BTreeMap<(bool, u64), u64>,
-    /// Counts the changes of entries.
+    /// Counts the changes to `entries`, which orders them for eviction.
     clock: u64,
     bytes: usize,
 }
@@ -41,15 +41,16 @@ struct CachedScanCursor {
     changed_at: u64,
 }
 
-/// Computes the cursors of one walk.
+/// Computes the cursors of one `SCAN` over a set of shards.
 #[derive(Debug)]
 pub struct ScanCursorCodec {
     all_shards: Vec<ShardId>,
-    /// Differs for other clusters, and for walks over other shards, which would miss keys.
+    /// The seed of the cursors' hash. It differs for other clusters, and for scans over other shards, which would miss
+    /// keys.
     seed: u64,
 }
 
-/// The cursors of the shards that a script sees. If those are all, they are the same as outside.
+/// The cursors of the shards that a script sees. If it sees all shards, its cursors are the same as outside scripts.
 #[derive(Debug)]
 pub struct ShardScanCursors {
     pub(super) cache: Arc<ScanCursors>,
@@ -120,7 +121,7 @@ impl ScanCursorCache {
         }
     }
 
-    /// Returns the key of a cursor that a scan has sent back. It is kept, for the scan may retry.
+    /// Returns the key of a cursor that a scan has sent back. The cursor stays cached, for the scan may retry.
     fn redeem(&mut self, cursor: u64) -> Option<Bytes> {
         let CachedScanCursor { key, holders, .. } = self.remove(cursor)?;
         self.insert(cursor, key.clone(), holders.saturating_sub(1));

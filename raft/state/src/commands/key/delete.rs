@@ -59,5 +59,5 @@ pub(crate) const DEL: CommandSpec = CommandSpec {
     }),
 };
 
-/// An alias: deletion never blocks other commands here.
+/// An alias of `DEL`: in steadfast, deletion never blocks other commands.
 pub(crate) const UNLINK: CommandSpec = CommandSpec { name: "UNLINK", ..DEL };

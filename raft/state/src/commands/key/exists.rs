@@ -26,7 +26,7 @@ pub(crate) const EXISTS: CommandSpec = CommandSpec {
     }),
 };
 
-/// Reads across shards compare it before and after.
+/// Returns a number that changes whenever one of its keys does. Reads across shards compare it before and after.
 pub const KEYVERSION: CommandSpec = CommandSpec {
     name: "KEYVERSION",
     summary: "Returns a number that changes whenever one of the keys does, even if it comes and goes.",
@@ -71,7 +71,7 @@ pub const DBSIZE: CommandSpec = CommandSpec {
     }),
 };
 
-/// An alias.
+/// An alias of `EXISTS`.
 pub(crate) const TOUCH: CommandSpec = CommandSpec { name: "TOUCH", cost: CommandCost::KEYS, ..EXISTS };
 
 /// Returns a random key. The caller supplies the random number, because replicas must agree.

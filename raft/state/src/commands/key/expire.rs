@@ -50,10 +50,10 @@ pub(crate) const PEXPIREAT: CommandSpec = CommandSpec {
 
 const NX_CONFLICT: &str = "NX and XX, GT or LT options at the same time are not compatible";
 
-/// A condition on the current deadline. No deadline counts as infinitely late.
+/// A condition on a key's or field's current deadline. No deadline counts as infinitely late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExpireCondition {
-    /// Whether there must be one.
+    /// `Some(true)`: there must be a deadline (`XX`). `Some(false)`: there must be none (`NX`).
     has_deadline: Option<bool>,
     later: bool,
     earlier: bool,
@@ -95,7 +95,7 @@ impl ExpireCondition {
         Ok(only)
     }
 
-    /// Whether `after` may replace `before`.
+    /// Whether the deadline `after` may replace `before`.
     pub(crate) fn allows(self, before: Option<LogTime>, after: LogTime) -> bool {
         let is_later = before.is_some_and(|before| before < after);
         let is_earlier = before.is_none_or(|before| after < before);

@@ -76,7 +76,8 @@ impl KeyspaceCommand {
         CommandPermission::new(self.name(), category, access)
     }
 
-    /// Listings leave out what the caller may not see. The others need the right to all keys.
+    /// Checks that `rights` allow this command. `KEYS` and `SCAN` leave out what the caller may not see. The other
+    /// commands need the right to all keys.
     pub(crate) fn check_rights(self, rights: &UserRights) -> Result<(), AccessDenied> {
         let filters = matches!(self, Self::Keys | Self::Scan);
         rights.check_access(&self.permission(), (!filters).then_some(&b""[..]))
@@ -136,7 +137,7 @@ pub fn is_info_section_asked(args: &[Bytes], section: &str) -> bool {
     args.is_empty() || args.iter().any(|arg| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes())))
 }
 
-/// Where all keys are.
+/// Where a command about all keys finds them.
 #[derive(Debug)]
 pub(crate) enum AllKeys<'a> {
     /// On a cluster's only shard.
@@ -160,14 +161,14 @@ impl AllKeys<'_> {
     }
 }
 
-/// A command that reads, with as many arguments as it accepts.
+/// A read-only command about all keys, with as many arguments as it accepts.
 #[derive(Debug)]
 pub(crate) struct KeyspaceRequest<'a> {
     pub(crate) keys: AllKeys<'a>,
     pub(crate) cursors: &'a ShardScanCursors,
     pub(crate) context: CommandContext,
     pub(crate) db: Database,
-    /// `None`: all.
+    /// The caller's rights. `None`: the caller may see all keys.
     pub(crate) rights: Option<&'a UserRights>,
     pub(crate) args: &'a [Bytes],
 }
@@ -237,7 +238,8 @@ impl KeyspaceRequest<'_> {
         Ok(self.find_key(KeyspaceCommand::Scan, scan, (shard, Bytes::new()), is_meant)?.ok_or(UNKNOWN)?)
     }
 
-    /// Returns the keys that a scan selects among its count from `from` on, and the position of the next key.
+    /// Returns the keys that a scan selects among the next `scan.count` keys from `from` on, and the position of the
+    /// next key.
     fn page(
         &mut self,
         command: KeyspaceCommand,

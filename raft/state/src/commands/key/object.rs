@@ -12,7 +12,7 @@ use crate::values::map::{FieldMap, FieldPair};
 
 /// Longest value that Redis embeds in its object header.
 const EMBEDDED_BYTES_MAX: usize = 44;
-/// Most items of a collection that it packs, and most bytes of each.
+/// Most items of a collection that Redis packs, and most bytes of each.
 const PACKED_ITEMS_MAX: usize = 128;
 const PACKED_BYTES_MAX: usize = 64;
 const INTSET_MEMBERS_MAX: usize = 512;

@@ -84,7 +84,7 @@ pub(crate) fn destination_key(call: &RedisCall) -> Option<Key> {
     }
 }
 
-/// Returns the source, the destination, and whether to replace that.
+/// Returns the source, the destination, and whether to replace an existing destination.
 fn parse_copy(args: &mut RedisArgParser<'_>) -> Result<(Key, Key, bool), Failure> {
     let (from, mut to, mut replace) = (args.next_key()?, args.next_key()?, false);
     while let Some(option) = args.next_word_uppercased() {
@@ -117,7 +117,7 @@ fn rename_key(edit: &mut KeyspaceWriteView<'_>, from: &Key, to: &Key, replace: b
     Ok(true)
 }
 
-/// Copies a value with its deadline. Returns whether there was one.
+/// Copies a value with its deadline. Returns whether `from` had a value.
 fn copy_key(edit: &mut KeyspaceWriteView<'_>, from: &Key, to: &Key) -> bool {
     let Some(stored) = edit.get(from) else { return false };
     let (content, deadline) = (stored.content(), stored.deadline());

@@ -47,7 +47,7 @@ pub(crate) const SORT: CommandSpec = CommandSpec {
     }),
 };
 
-/// Sorts. A [`SORT`] that stores nothing becomes this.
+/// Sorts without storing. A [`SORT`] call that stores nothing is turned into this command.
 pub(crate) const SORT_RO: CommandSpec = CommandSpec {
     name: "SORT_RO",
     synopsis: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
@@ -60,7 +60,7 @@ pub(crate) const SORT_RO: CommandSpec = CommandSpec {
     ..SORT
 };
 
-/// In a pattern: the item.
+/// The `SORT` pattern that stands for the item itself.
 const SELF_PATTERN: &[u8] = b"#";
 
 fn by_get_store_options(args: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes)> {
@@ -77,13 +77,13 @@ fn by_get_store_options(args: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes
     })
 }
 
-/// Returns the keys that options name, and the patterns of keys.
+/// Returns the keys that the options of `SORT` name, and the patterns of keys.
 pub(crate) fn option_keys(args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     let is_key = |(option, arg): &(Vec<u8>, &Bytes)| option == b"STORE" || arg.contains(&b'*');
     by_get_store_options(args).filter(is_key).map(|(_, arg)| arg)
 }
 
-/// Turns a call that stores nothing into a read, which needs no log entry.
+/// Turns a `SORT` call that stores nothing into the read `SORT_RO`, which needs no log entry.
 pub fn to_sort_ro_unless_store(mut call: RedisCall) -> RedisCall {
     let is_sort = CommandSpec::by_number(call.operation).is_some_and(|it| it.name == SORT.name);
     if is_sort && by_get_store_options(&call.args).all(|(option, _)| option != b"STORE") {
@@ -92,7 +92,7 @@ pub fn to_sort_ro_unless_store(mut call: RedisCall) -> RedisCall {
     call
 }
 
-/// Checks that patterns name keys of this slot, with Redis Cluster's errors.
+/// Checks that the patterns of a `SORT` name only keys of `slot`, with Redis Cluster's errors.
 pub fn check_patterns_stay_in_slot(args: &[Bytes], slot: Slot) -> Result<(), Failure> {
     for (option, pattern) in by_get_store_options(args) {
         if option == b"STORE" || !pattern.contains(&b'*') {
@@ -110,14 +110,14 @@ pub fn check_patterns_stay_in_slot(args: &[Bytes], slot: Slot) -> Result<(), Fai
 }
 
 impl RedisCall {
-    /// Whether it is a `SORT` whose patterns may name keys outside the slot of its first.
+    /// Whether the call is a `SORT` whose patterns may name keys outside the slot of its first key.
     pub fn has_patterns_across_slots(&self) -> bool {
         CommandSpec::by_number(self.operation).is_some_and(|it| it.keys.has_sort_options)
             && self.slot().is_some_and(|slot| check_patterns_stay_in_slot(&self.args, slot).is_err())
     }
 }
 
-/// Returns the keys that a call's patterns name for the items of its first key. Other calls have none.
+/// Returns the keys that a `SORT` call's patterns name for the items of its first key. Other calls have none.
 pub(crate) fn pattern_keys(call: &RedisCall, view: &KeyspaceReadView<'_>) -> Result<Vec<Key>, Failure> {
     let Some(operation) = CommandSpec::by_number(call.operation).filter(|it| it.keys.has_sort_options) else {
         return Ok(Vec::new());

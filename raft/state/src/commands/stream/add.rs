@@ -142,7 +142,7 @@ pub(super) fn parse_ids(args: &mut RedisArgParser<'_>) -> Result<Vec<StreamEntry
 enum XaddIdSpec {
     /// Generated from the current time.
     Auto,
-    /// Generated within this millisecond.
+    /// Generated within the given millisecond.
     AutoSequence(u64),
     Explicit(StreamEntryId),
 }

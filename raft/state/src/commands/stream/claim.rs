@@ -82,9 +82,9 @@ pub(crate) const XNACK: CommandSpec = CommandSpec {
     ..XACK
 };
 
-/// Default count of `XAUTOCLAIM`. It scans up to `VISITS_EACH` entries for each.
+/// Default count of `XAUTOCLAIM`. It scans up to `VISITS_EACH` entries for each one that it may claim.
 const COUNT_DEFAULT: usize = 100;
-/// The largest count that Redis accepts.
+/// The largest count of `XAUTOCLAIM` that Redis accepts.
 const COUNT_MAX: usize = usize::MAX >> 5;
 const VISITS_EACH: usize = 10;
 

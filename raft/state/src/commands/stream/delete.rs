@@ -47,12 +47,12 @@ const STILL_REFERENCED: i64 = 2;
 /// What a deletion does about groups that have not acknowledged an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ReferencePolicy {
-    /// It stays in their pending lists.
+    /// The entry is deleted, but stays in the groups' pending lists.
     #[default]
     Keep,
-    /// It leaves those too.
+    /// The entry is deleted, and leaves the groups' pending lists too.
     Delete,
-    /// It is not deleted.
+    /// The entry is not deleted until all groups have read and acknowledged it.
     OnlyAcknowledged,
 }
 
@@ -69,7 +69,7 @@ impl ReferencePolicy {
         Some(policy)
     }
 
-    /// Returns the groups that it must look at.
+    /// Returns the groups that a deletion under this policy must look at.
     pub(super) fn groups(self, stream: &Stream) -> Vec<ConsumerGroup> {
         if self == Self::Keep { Vec::new() } else { stream.groups().into_iter().map(|(_, group)| group).collect() }
     }
@@ -86,7 +86,8 @@ impl ReferencePolicy {
     }
 }
 
-/// Parses what follows `IDS`. The errors are for a count that is not positive, and for too few ids.
+/// Parses what follows `IDS`. `none` and `too_few` are the errors for a count that is not positive, and for too few
+/// ids.
 pub(super) fn parse_counted_ids(
     args: &mut RedisArgParser<'_>,
     none: &'static str,
@@ -100,7 +101,7 @@ pub(super) fn parse_counted_ids(
     (0..count).map(|_| StreamEntryId::parse(args.next_bytes()?, 0)).collect()
 }
 
-/// Parses a deletion. With a group, it is of the entries that this group acknowledges by it.
+/// Parses a deletion of stream entries. With a `group`, only entries that the call acknowledges for it are deleted.
 fn parse_deletion(args: &mut RedisArgParser<'_>, key: &Key, group: Option<Bytes>) -> WriteCommandResult {
     let (mut policy, mut ids) = (None, None);
     while let Some(option) = args.next_word_uppercased() {

@@ -45,9 +45,8 @@ pub(crate) const XLOAD: CommandSpec = CommandSpec {
 const IS_ENTRY: u64 = 1 << 62;
 
 impl Stream {
-    /// Returns about `count` records or this many bytes, omitting derived records, and the next cursor. Cursor 0 is
-    /// both start and end. An entry that exists throughout the scan is returned, whatever is added or trimmed
-    /// meanwhile.
+    /// Returns about `count` records or `bytes` bytes, omitting derived records, and the next cursor. Cursor 0 is both
+    /// start and end. An entry that exists throughout the scan is returned, whatever is added or trimmed meanwhile.
     pub(crate) fn export_page(
         &self,
         place: u64,

@@ -57,12 +57,12 @@ pub(crate) const XCFGSET: CommandSpec = CommandSpec {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdempotencyOption {
     producer: u128,
-    /// `None`: the message is known by its content.
+    /// The hash of the message's id. `None`, for `IDMPAUTO`: the message is known by its content.
     message: Option<u128>,
 }
 
 impl IdempotencyOption {
-    /// Parses the arguments after `name`, which is one of the two.
+    /// Parses the arguments after `name`, which is `IDMP` or `IDMPAUTO`.
     pub(super) fn parse(option: &mut Option<Self>, name: &str, args: &mut RedisArgParser<'_>) -> Result<(), Failure> {
         if option.is_some() {
             return Err(Failure::invalid_argument("syntax error, IDMP/IDMPAUTO specified multiple times"));

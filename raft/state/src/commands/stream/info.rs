@@ -168,7 +168,7 @@ fn consumer_info(
     )
 }
 
-/// Returns the full reply, with up to `count` entries of each kind.
+/// Returns the reply of `XINFO STREAM FULL`, with up to `count` entries of each kind.
 fn full_stream_info(stream: &Stream, count: usize, view: &KeyspaceReadView<'_>) -> Result<RedisReply, Failure> {
     let mut room = view.reply_budget();
     let entries = Stream::entries_reply(stream.entries(stream.all_entry_positions()).take(count), &mut room)?;

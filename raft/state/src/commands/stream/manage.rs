@@ -91,7 +91,7 @@ fn destroy_group(args: &mut RedisArgParser<'_>, key: &Key, name: &Bytes) -> Writ
 /// The id after which a group reads.
 #[derive(Clone, Copy, Debug)]
 struct XgroupStartArgs {
-    /// `None`: the last one.
+    /// The id after which the group reads. `None`: the stream's last id.
     id: Option<StreamEntryId>,
     entries_read: Option<u64>,
     /// Whether to create the stream too.

@@ -116,11 +116,11 @@ const EVERY_ID: RangeInclusive<StreamEntryId> = StreamEntryId::ZERO..=StreamEntr
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct XreadArgPositions {
-    /// The blocking timeout.
+    /// The position of the blocking timeout among the arguments.
     pub wait_timeout: Option<usize>,
     pub group: Option<usize>,
     pub min_idle: Option<usize>,
-    /// The keys: the first half of what follows `STREAMS`. The ids follow them.
+    /// The positions of the keys: the first half of what follows `STREAMS`. The ids follow them.
     pub keys: Range<usize>,
 }
 
@@ -152,7 +152,7 @@ impl XreadArgPositions {
     }
 }
 
-/// Builds the reply: nil if there is nothing.
+/// Builds the reply of `XREAD` or `XREADGROUP`: nil if nothing was read.
 fn xread_reply(read: Vec<(RedisReply, RedisReply)>) -> RedisReply {
     if read.is_empty() { RedisReply::Nil } else { RedisReply::Named(read) }
 }
@@ -163,7 +163,7 @@ enum XreadStart {
     Id(StreamEntryId),
     /// The stream's last entry, so nothing is returned.
     Last,
-    /// The entry before that.
+    /// The entry before the stream's last, so the last is returned.
     BeforeLast,
     /// The group's last delivered entry.
     Undelivered,
@@ -248,7 +248,8 @@ pub(crate) fn parse_block_ms(text: &[u8]) -> Result<u64, Failure> {
     u64::try_from(ms).or(Err(Failure::invalid_argument("timeout is negative")))
 }
 
-/// The reply's size budget. Long entries shorten the page; the client continues after the last.
+/// The size budget of a reply that lists stream entries. Long entries shorten the page; the client continues after the
+/// last.
 #[derive(Debug)]
 struct XreadPageBudget {
     budget: ReplyBudget,
@@ -262,7 +263,7 @@ impl XreadPageBudget {
         Self { budget, left: budget.remaining_bytes() / 2, is_empty: true }
     }
 
-    /// Adds an entry. `None`: the page is full. Only the first can fail.
+    /// Adds an entry. `None`: the page is full. Only adding the first entry can fail.
     fn try_add(&mut self, entry: RedisReply) -> Result<Option<RedisReply>, Failure> {
         let bytes = entry.approx_bytes();
         if !self.is_empty && (self.left == 0 || self.budget.remaining_bytes() < bytes) {
@@ -376,7 +377,8 @@ impl ConsumerGroupReader {
         Ok(taken)
     }
 
-    /// With `CLAIM`, an entry comes with how long it was idle and how often it was delivered before.
+    /// Returns the reply for one entry. With `CLAIM`, the entry comes with how long it was idle and how often it was
+    /// delivered before.
     fn entry_reply(&self, entry: StreamEntry<'_>, idle_ms: u64, deliveries: u64) -> RedisReply {
         let mut reply = entry.to_reply();
         if let (Some(_), RedisReply::List(parts)) = (self.min_idle_ms, &mut reply) {
@@ -412,7 +414,7 @@ impl ConsumerGroupReader {
 }
 
 impl Stream {
-    /// Returns a group's pending entries that still exist and have been idle for so long.
+    /// Returns a group's pending entries that still exist and have been idle for at least `min_idle_ms`.
     fn idle_entries(
         &self,
         group: ConsumerGroup,

@@ -137,7 +137,7 @@ impl BitfieldSpec {
         self.offset + self.bits as usize
     }
 
-    /// Returns its bits, right-aligned. Bits past the end are zeros.
+    /// Returns the field's bits in `value`, right-aligned. Bits past the end of `value` are zeros.
     fn read(self, value: &[u8]) -> u64 {
         (self.offset..self.end_offset()).fold(0, |number, at| {
             let byte = value.get(at / 8).copied().unwrap_or(0);

@@ -186,7 +186,7 @@ fn parse_bit_offset(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     check_offset(args.next_integer().ok().and_then(|offset| usize::try_from(offset).ok()), args.value_bytes_max())
 }
 
-/// Checks the offset of a bit. `None`: it is no number.
+/// Checks the offset of a bit. `None`: the client's offset is no number, or is negative.
 pub(super) fn check_offset(offset: Option<usize>, value_bytes_max: usize) -> Result<usize, Failure> {
     let in_redis = offset.filter(|offset| u32::try_from(*offset).is_ok());
     let offset = in_redis.ok_or("bit offset is not an integer or out of range")?;

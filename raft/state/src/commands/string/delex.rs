@@ -82,7 +82,7 @@ impl ValueCondition {
         Some(Self { given: given.clone(), is_digest, wants_equal })
     }
 
-    /// A missing key equals nothing.
+    /// Whether the condition holds for `stored`. A missing key equals nothing.
     pub(super) fn holds(&self, stored: Option<&StoredString>) -> Result<bool, Failure> {
         let is_equal = match stored {
             None => false,

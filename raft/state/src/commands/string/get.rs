@@ -55,7 +55,7 @@ pub(crate) const GETRANGE: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(parse_getrange),
 };
 
-/// Its old name.
+/// The old name of `GETRANGE`.
 pub(crate) const SUBSTR: CommandSpec = CommandSpec { name: "SUBSTR", ..GETRANGE };
 
 fn parse_getrange(args: &mut RedisArgParser<'_>) -> ReadCommandResult {

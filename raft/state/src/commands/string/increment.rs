@@ -8,7 +8,7 @@ use crate::entry::increment::{IncrementCommand, IncrementError, IncrementResult,
 use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::{StoredKeyValue, StoredString};
 
-/// Longest decimal text of a sum: that of the minimum.
+/// Longest decimal text of a counter's sum: that of `i64::MIN`.
 pub(crate) const SUM_BYTES_MAX: u64 = 20;
 
 pub(crate) fn apply_increment(

@@ -111,7 +111,7 @@ enum BoundedIncrement {
         min: i64,
         max: i64,
     },
-    /// `by` stays text, so that decimals add up exactly.
+    /// An increment by a float. `by` stays text, so that decimals add up exactly.
     Float {
         by: Bytes,
         min: f64,

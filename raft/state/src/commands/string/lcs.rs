@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::keyspace::stored::StoredString;
 use crate::permissions::AclCategory;
 
-/// Most pairs of bytes that are compared: the shard does nothing else meanwhile.
+/// Most pairs of bytes that `LCS` compares: the shard does nothing else meanwhile.
 const PAIRS_MAX: usize = 1 << 22;
 
 pub(crate) const LCS: CommandSpec = CommandSpec {

@@ -124,16 +124,16 @@ pub const MC_CLAIM: CommandSpec = CommandSpec {
     ..MC_TOUCH
 };
 
-/// The reply of these operations.
+/// The reply of a memcached operation on an item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ItemOutcome {
     Found(Item),
     Stored(Revision),
     Deleted,
     NotFound,
-    /// It has another CAS value.
+    /// The item has another CAS value than the request gave.
     Exists,
-    /// It must exist and does not, or the reverse.
+    /// The item must exist and does not, or the reverse.
     NotStored,
     NotNumeric,
 }
@@ -142,9 +142,9 @@ pub enum ItemOutcome {
 pub struct Item {
     pub metadata: ValueMetadata,
     pub cas: Revision,
-    /// -1: it does not expire.
+    /// The seconds until the item expires. -1: it does not expire.
     pub ttl_s: i64,
-    /// `None`: there is only a lease.
+    /// The item's value. `None`: the key is missing, and has only a lease.
     pub value: Option<Bytes>,
 }
 
@@ -180,7 +180,7 @@ fn parse_write(args: &mut RedisArgParser<'_>, known: &[&str], write: ItemWrite) 
 }
 
 impl Options {
-    /// Parses those that are `known`, and a TTL.
+    /// Parses the options that `known` lists, and those that set or remove a TTL.
     fn parse(args: &mut RedisArgParser<'_>, known: &[&str]) -> Result<Self, Failure> {
         let mut options = Self { delta: 1, ..Self::default() };
         while 0 < args.remaining() {
@@ -205,7 +205,7 @@ impl Options {
         Ok(options)
     }
 
-    /// Returns the deadline that they ask for, or else `unchanged`.
+    /// Returns the deadline that these options ask for, or else `unchanged`.
     fn deadline(&self, now: LogTime, unchanged: Option<LogTime>) -> Option<LogTime> {
         match self.ttl {
             TtlChange::None => unchanged,
@@ -224,7 +224,8 @@ fn next_unsigned(args: &mut RedisArgParser<'_>) -> Result<u64, Failure> {
     parse_counter(args.next_bytes()?).ok_or(NOT_AN_INTEGER)
 }
 
-/// Memcached pads a number that has become shorter with spaces, and an import brings those along.
+/// Parses a counter, ignoring spaces around it. Memcached pads a number that has become shorter with spaces, and an
+/// import brings those along.
 fn parse_counter(text: &[u8]) -> Option<u64> {
     str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }
@@ -331,7 +332,7 @@ fn claim(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Resu
     Ok(ItemOutcome::Stored(cas))
 }
 
-/// Returns what is found of a missing key.
+/// Returns the outcome for a missing key: an item without a value if it has an unexpired `lease`, else not found.
 fn lease_outcome(lease: Option<&StoredKeyValue>, now: LogTime) -> ItemOutcome {
     lease.filter(|lease| lease.is_unexpired_at(now)).map_or(ItemOutcome::NotFound, |lease| {
         let metadata = ValueMetadata { is_claimed: true, ..ValueMetadata::default() };
@@ -344,7 +345,7 @@ fn ttl_s(deadline: Option<LogTime>, now: LogTime) -> i64 {
 }
 
 impl Item {
-    /// The bytes of a reply before the value.
+    /// The bytes of an item's reply before the value.
     pub const HEADER_BYTES: usize = 23;
 
     fn without_value(string: &StoredString, now: LogTime) -> Self {
@@ -358,7 +359,7 @@ impl Item {
         RedisReply::Bytes(reply.into())
     }
 
-    /// Reads a reply, or its start.
+    /// Decodes an item from its reply, or from the start of that reply.
     pub fn from_reply(mut reply: Bytes) -> Option<Self> {
         let (metadata, cas, ttl_s, has_value): (_, _, _, bool) = reply.read().ok()?;
         Some(Self { metadata, cas, ttl_s, value: has_value.then_some(reply) })

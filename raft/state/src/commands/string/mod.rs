@@ -35,7 +35,7 @@ fn replace_keep_ttl(edit: &mut KeyspaceWriteView<'_>, key: &Key, bytes: Vec<u8>)
     Ok(())
 }
 
-/// Stores a changed version of a string. Memcached's clients need its flags to read it.
+/// Stores a changed version of a string and keeps its flags, which memcached's clients need to read the value.
 fn put_keeping_flags(edit: &mut KeyspaceWriteView<'_>, key: &Key, value: Value, deadline: Option<LogTime>) {
     let before = edit.get(key).and_then(StoredKeyValue::as_string).map(StoredString::metadata).unwrap_or_default();
     edit.put_and_report_if_existed(key, &value.with_metadata(before.after_change()), deadline);

@@ -147,7 +147,7 @@ pub(crate) const MSETEX: CommandSpec = CommandSpec {
 
 #[derive(Debug, Default)]
 struct SetOptions {
-    /// Boxed because few commands have one.
+    /// Boxed because few commands have a condition.
     condition: Option<Box<ValueCondition>>,
     must_exist: Option<bool>,
     returns_old: bool,

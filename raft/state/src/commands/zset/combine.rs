@@ -106,7 +106,7 @@ enum SetOperator {
 #[derive(Debug)]
 struct ZsetCombineArgs {
     operator: SetOperator,
-    /// Each with its weight.
+    /// The input keys, each with its weight.
     keys: Vec<(Key, f64)>,
     aggregate: fn(f64, f64) -> f64,
     /// Whether every score counts as 1.

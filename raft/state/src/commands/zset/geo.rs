@@ -215,8 +215,8 @@ fn parse_georadiusbymember(args: &mut RedisArgParser<'_>) -> ReadCommandResult {
 }
 
 impl RedisCall {
-    /// Returns the arguments of the `GEOSEARCHSTORE` that must run in place of a valid call, if that is a `GEORADIUS`
-    /// or a `GEORADIUSBYMEMBER` that stores. Those are reads in released entries and in users' rights.
+    /// Returns the arguments of the `GEOSEARCHSTORE` that must replace this valid call, if it is a `GEORADIUS` or a
+    /// `GEORADIUSBYMEMBER` that stores. Those two commands are reads in released entries and in users' rights.
     pub fn geosearchstore_args(&self) -> Option<Vec<Bytes>> {
         let (from, centre_args) = match CommandSpec::by_number(self.operation)?.name {
             "GEORADIUS" => ("FROMLONLAT", 2),
@@ -350,7 +350,7 @@ fn parse_unit(args: &mut RedisArgParser<'_>) -> Result<f64, Failure> {
     }
 }
 
-/// Replies for each named member, with nil for missing ones.
+/// Parses `GEOPOS` or `GEOHASH`, which give one `reply` for each named member, and nil for a missing member.
 fn parse_geopos_or_geohash(args: &mut RedisArgParser<'_>, reply: fn(f64) -> RedisReply) -> ReadCommandResult {
     let key = args.next_key()?;
     let members = if args.remaining() == 0 { Vec::new() } else { args.remaining_values()? };
@@ -370,7 +370,7 @@ enum GeoSearchCentre {
     Member(Value),
 }
 
-/// What is searched, in metres.
+/// The area that a search covers, in metres.
 #[derive(Clone, Copy, Debug)]
 enum GeoShape {
     Circle { radius: f64 },
@@ -412,7 +412,7 @@ impl GeoShape {
         is_within.then_some(distance)
     }
 
-    /// Returns disjoint score ranges that cover the area. They may include places outside it.
+    /// Returns disjoint score ranges that cover this shape around `centre`. They may include places outside it.
     fn covering_score_ranges(self, centre: GeoPoint) -> Vec<Range<u64>> {
         let (across, along) = match self {
             Self::Circle { radius } => (radius, radius),
@@ -483,7 +483,7 @@ struct GeoReplyFields {
 }
 
 impl GeoSearchArgs {
-    /// Parses the remaining arguments. The older commands begin with the centre and the circle.
+    /// Parses the remaining arguments. The `GEORADIUS` commands pass the `centre` and `area` that they begin with.
     fn parse(
         args: &mut RedisArgParser<'_>,
         mut centre: Option<GeoSearchCentre>,
@@ -573,7 +573,7 @@ impl GeoSearchArgs {
         Ok(found)
     }
 
-    /// Returns the places that are in the area, with their distances.
+    /// Returns the members of `set` that are in the search's shape, with their distances from `centre`.
     fn matches_in_shape<'a>(
         &self,
         set: &'a SortedSet,

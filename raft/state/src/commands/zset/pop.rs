@@ -123,7 +123,7 @@ fn parse_blocking_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> WriteComm
     })
 }
 
-/// Pops up to this many members from an end of an existing sorted set, outermost first.
+/// Pops up to `count` members from an end of an existing sorted set, outermost first.
 fn pop_members(
     edit: &mut KeyspaceWriteView<'_>,
     key: &Key,

@@ -170,7 +170,7 @@ enum ZrangeBounds {
 struct ZrangeArgs {
     bounds: ZrangeBounds,
     reversed: bool,
-    /// Offset and count.
+    /// The offset and count of the `LIMIT` option.
     limit: Option<(i64, i64)>,
     with_scores: bool,
 }

@@ -37,7 +37,7 @@ const DRAINING: u8 = 2;
 const LEAVING: u8 = 3;
 
 impl ClusterMap {
-    /// Appends the map, for a stream of this version.
+    /// Appends the cluster map, for a snapshot of the version `content`.
     pub(crate) fn put(&self, out: &mut BytesMut, content: u8) {
         (self.version, self.cluster).put(out);
         out.put_list16(self.nodes.iter().map(|(node, it)| (node, it.counter, &it.addresses)));
@@ -68,7 +68,7 @@ impl ClusterMap {
         (self.replica_count, self.last_backup_at, self.restore) != (None, None, None)
     }
 
-    /// Decodes what [`ClusterMap::put`] appended in a stream of this version, which is at least 2.
+    /// Decodes what [`ClusterMap::put`] appended in a snapshot of the version `content`, which is at least 2.
     pub(crate) fn get(input: &mut &[u8], content: u8) -> Result<Self, DecodeError> {
         let (version, cluster) = input.read()?;
         let nodes = sorted_node_list_codec().get(input)?.into_iter().map(|(node, (counter, addresses))| {

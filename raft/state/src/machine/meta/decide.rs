@@ -146,7 +146,7 @@ impl ClusterMap {
         }
     }
 
-    /// Gives a new node its id.
+    /// Adds a new node to the cluster map as joining, and returns its id.
     fn add_joining_node(&mut self, addresses: &NodeAddresses, zone: &str) -> NodeId {
         self.last_node.0 += 1;
         let record =
@@ -189,7 +189,7 @@ impl ClusterMap {
         }
     }
 
-    /// Removes a node from the map. If it was to replace another, that one reverts to what it was.
+    /// Removes a node from the cluster map. If it was to replace another node, that node becomes active.
     fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(&node);
         for record in self.nodes.values_mut() {

@@ -61,7 +61,7 @@ pub struct ClusterMap {
     users: Arc<UserDirectory>,
     libraries: Arc<FunctionLibraries>,
     namespaces: Arc<NamespaceTable>,
-    /// `None`: as many as at bootstrap.
+    /// The number of replicas of each data shard. `None`: as many as at bootstrap.
     replica_count: Option<u16>,
     sentinel_master: Option<SentinelMaster>,
     scheduled_flush: Option<LogTime>,
@@ -73,23 +73,23 @@ pub struct ClusterMap {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
     pub addresses: NodeAddresses,
-    /// The zone it is in. Empty: none.
+    /// The node's zone. Empty: none.
     pub zone: String,
-    /// The highest counter that a replica there was given.
+    /// The highest counter that a replica on this node was given.
     pub counter: u32,
     pub phase: NodePhase,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NodePhase {
-    /// It was added, and has not been seen in the cluster yet.
+    /// The node was added, and has not been seen in the cluster yet.
     Joining,
-    /// It has replicas, and gets its share of new ones.
+    /// The node has replicas, and gets its share of new ones.
     #[default]
     Active,
-    /// It leads nothing and gets no more replicas.
+    /// The node leads nothing and gets no more replicas.
     Draining,
-    /// Its replicas are moving away; then it is removed.
+    /// The node's replicas are moving away; then the node is removed.
     Leaving { replacement: Option<NodeId> },
 }
 
@@ -99,12 +99,12 @@ pub struct MembershipOperationRecord {
     pub request: MembershipRequest,
     /// The node concerned (for a new one, its new id). `None`: all nodes.
     pub node: Option<NodeId>,
-    /// Requester, reason.
+    /// Who requested the operation and why: free text from the operator.
     pub requested_by: String,
     pub started_at: LogTime,
-    /// When it ended, and why it failed if it did.
+    /// When the operation ended, and why it failed if it did.
     pub ended: Option<(LogTime, Option<String>)>,
-    /// Membership changes made while it ran.
+    /// Membership changes made while the operation ran.
     pub changes_made: u32,
 }
 
@@ -150,8 +150,8 @@ impl ClusterMap {
         self.replica_count.map_or_else(at_bootstrap, usize::from)
     }
 
-    /// Returns when database 0 is to be emptied.
-    /// None is due behind the fence of a restore, which would refuse it while requests wait for it.
+    /// Returns when database 0 is to be emptied. `None` while the fence of a restore is up: the fence would refuse the
+    /// flush while requests wait for it.
     pub fn scheduled_flush(&self) -> Option<LogTime> {
         self.scheduled_flush.filter(|_| !self.restore_fence.is_up())
     }
@@ -173,7 +173,7 @@ impl ClusterMap {
         self.restore_fence
     }
 
-    /// Whether a restore has begun, and has neither ended nor been abandoned. One by release 0.3 has no fence.
+    /// Whether a restore has begun, and has neither ended nor been abandoned. Restores in release 0.3 have no fence.
     pub fn has_unfinished_restore(&self) -> bool {
         self.restore_fence.is_up() || self.restore.is_some_and(|record| !record.is_complete)
     }

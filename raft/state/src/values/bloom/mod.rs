@@ -58,11 +58,11 @@ pub struct Bloom(ItemSequence);
 /// A filter's parameters, and how full it is.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BloomHeader {
-    /// Of the first layer.
+    /// How many items the first layer holds.
     pub(crate) capacity: u64,
     /// By what factor each layer is larger than the one before. 0: there is only one.
     pub(crate) expansion: u16,
-    /// The error rate of the whole filter is 2 to the minus this.
+    /// The error rate of the whole filter is 2 to the minus this number.
     pub(crate) hashes: u8,
     pub(crate) items: u64,
 }
@@ -99,7 +99,7 @@ impl BloomHeader {
         record
     }
 
-    /// Returns the layers that its items need: at least one, and no more than it may have.
+    /// Returns the layers that the filter's items need: at least one, and no more than the filter may have.
     pub(crate) fn layers(self) -> impl Iterator<Item = BloomLayer> {
         // The error rates of a filter that scales are a half, a quarter and so on of the whole.
         let hashes = HASHES_MAX.min(self.hashes + u8::from(self.expansion != 0));
@@ -121,7 +121,7 @@ impl BloomHeader {
 }
 
 impl BloomLayer {
-    /// Returns the number of its blocks, and the bytes of each.
+    /// Returns the number of the layer's blocks, and the bytes of each.
     fn block_layout(self) -> (usize, usize) {
         // A plain filter needs 1.44 k bits an item. 1.5 k + k^2 / 128 makes up for blocks that fill unevenly.
         let hashes = u64::from(self.hashes);
@@ -145,7 +145,7 @@ impl BloomLayer {
 }
 
 impl Bloom {
-    /// Returns its header and its blocks.
+    /// Returns the filter's header and blocks.
     pub(crate) fn records(&self) -> &ItemSequence {
         &self.0
     }
@@ -177,7 +177,7 @@ impl Bloom {
         self.0.upsert_sorted(record, ADDRESS_BYTES);
     }
 
-    /// Gives it this header, unless it has one. Returns whether it is new.
+    /// Gives the filter this header, unless it has one. Returns whether the filter is new.
     pub(crate) fn init_if_new(&mut self, header: BloomHeader) -> bool {
         let is_new = self.0.is_empty();
         if is_new {

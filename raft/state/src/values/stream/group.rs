@@ -19,13 +19,13 @@ pub(crate) const NEVER: LogTime = LogTime(0);
 pub(crate) struct ConsumerGroup {
     pub(crate) number: u64,
     pub last_delivered: StreamEntryId,
-    /// How many entries it has read since the stream began, if that is known.
+    /// How many entries the group has read since the stream began, if that is known.
     pub entries_read: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamConsumer {
-    /// The number by which its pending entries refer to it.
+    /// The number by which the consumer's pending entries refer to it.
     pub number: u64,
     pub seen_at: LogTime,
 }
@@ -33,7 +33,7 @@ pub(crate) struct StreamConsumer {
 /// An entry that was delivered but not acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingEntry {
-    /// The number of that consumer.
+    /// The number of the consumer that the entry was delivered to.
     pub consumer: u64,
     pub delivered_at: LogTime,
     pub delivery_count: u64,
@@ -118,7 +118,7 @@ impl Stream {
         self.0.upsert_sorted(&record, place);
     }
 
-    /// Removes a group with all that it has.
+    /// Removes a group with its consumers and pending entries.
     pub(crate) fn remove_group(&mut self, name: &[u8], group: ConsumerGroup) {
         let consumers: Vec<_> = self.consumers(group).into_iter().map(|(_, it)| it).collect();
         for consumer in consumers {
@@ -143,7 +143,7 @@ impl Stream {
         all
     }
 
-    /// Returns those of them that are clients' consumers.
+    /// Returns the consumers of a group that clients have created: all but the holder of released entries.
     pub(crate) fn listed_consumers(&self, group: ConsumerGroup) -> Vec<(SequenceItemRef<'_>, StreamConsumer)> {
         let mut all = self.consumers(group);
         all.retain(|(name, consumer)| !name.bytes().is_empty() || consumer.seen_at != NEVER);
@@ -276,7 +276,7 @@ impl Stream {
         last_number
     }
 
-    /// Returns how many entries were ever added up to this one, unless deletions make that unknown.
+    /// Returns how many entries were ever added up to the entry `id`, unless deletions make that unknown.
     pub(crate) fn entries_added_up_to(&self, id: StreamEntryId) -> Option<u64> {
         let (head, len) = (self.metadata(), self.len() as u64);
         if head.entries_added == 0 {
@@ -296,7 +296,7 @@ impl Stream {
         }
     }
 
-    /// Whether entries after this one were deleted, other than the oldest.
+    /// Whether entries after the id `from` were deleted, other than the oldest.
     pub(crate) fn has_tombstones_after(&self, from: StreamEntryId) -> bool {
         let deleted = self.metadata().max_deleted_id;
         !self.is_empty() && deleted != StreamEntryId::ZERO && from <= deleted

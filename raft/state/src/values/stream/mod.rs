@@ -92,7 +92,7 @@ impl<'a> StreamEntry<'a> {
         Self { id: StreamEntryId::decode_leading_bytes(&record.bytes()[1..]), record }
     }
 
-    /// Returns its fields and values, alternating.
+    /// Returns the entry's fields and values, alternating.
     pub(crate) fn fields(self) -> impl Iterator<Item = SequenceItemRef<'a>> {
         let mut at = 1 + ID_BYTES;
         std::iter::from_fn(move || {
@@ -148,12 +148,12 @@ impl Stream {
         self.0.search(&[ENTRY]).0..self.0.len()
     }
 
-    /// Returns the positions of those with these ids.
+    /// Returns the positions of the entries with these ids.
     pub(crate) fn range_of_ids(&self, ids: &RangeInclusive<StreamEntryId>) -> Range<usize> {
         self.prefix_id_range(&[ENTRY], ids)
     }
 
-    /// Returns the positions of those after an id.
+    /// Returns the positions of the entries after an id.
     pub(crate) fn range_after(&self, id: StreamEntryId) -> Range<usize> {
         let end = self.0.len();
         id.successor().map_or(end..end, |next| self.range_of_ids(&(next..=StreamEntryId::MAX)))
@@ -233,7 +233,7 @@ fn encode_entry(id: StreamEntryId, fields: &[Bytes]) -> Vec<u8> {
 }
 
 pub(crate) fn is_valid_record(record: &[u8]) -> bool {
-    /// Whether they are strings followed by this many bytes.
+    /// Whether `bytes` holds `count` length-prefixed strings, then `behind` more bytes. `usize::MAX`: any count.
     fn has_valid_strings(mut bytes: &[u8], count: usize, behind: usize) -> bool {
         for _ in 0..count {
             let len = match bytes.first() {

@@ -29,7 +29,7 @@ const BY_PRODUCER: u8 = 2;
 const BY_AGE: u8 = 3;
 const SETTINGS_BYTES: usize = 24;
 const NOTE_BYTES: usize = 48 + ID_BYTES;
-/// Most expired notes that a new one removes. More than one, so that they cannot pile up.
+/// Most expired message notes that a new note removes. More than one, so that they cannot pile up.
 const EXPIRED_AT_ONCE: usize = 4;
 
 /// How long a stream remembers messages, and how many of each producer.
@@ -37,7 +37,7 @@ const EXPIRED_AT_ONCE: usize = 4;
 pub(crate) struct ProducerSettings {
     pub duration_s: u64,
     pub messages_max: u64,
-    /// How many it has ever noted.
+    /// How many messages the stream has ever noted.
     pub added: u64,
 }
 
@@ -108,12 +108,12 @@ pub(crate) fn is_producer_record(record: &[u8]) -> bool {
 }
 
 impl Stream {
-    /// Returns its settings, once it has been given some or has noted a message.
+    /// Returns the stream's producer settings, once it has been given some or has noted a message.
     pub(crate) fn producer_settings(&self) -> Option<ProducerSettings> {
         ProducerSettings::decode(self.0.find(&place(SETTINGS, &[]))?.bytes())
     }
 
-    /// Changes its settings. As in Redis, it then forgets all messages.
+    /// Replaces the stream's producer settings. As in Redis, the stream then forgets all noted messages.
     pub(crate) fn reset_producers(&mut self, settings: ProducerSettings) {
         for index in [BY_MESSAGE, BY_PRODUCER, BY_AGE] {
             self.0.remove(self.prefix_range(&place(index, &[])));
@@ -127,7 +127,7 @@ impl Stream {
         self.0.upsert_sorted(&record, record.len() - SETTINGS_BYTES);
     }
 
-    /// Returns how many messages it has notes of, some of which may have expired.
+    /// Returns how many messages the stream has notes of, some of which may have expired.
     pub(crate) fn noted_messages(&self) -> usize {
         self.prefix_range(&place(BY_AGE, &[])).len()
     }
@@ -153,7 +153,7 @@ impl Stream {
         self.set_producer_settings(ProducerSettings { added: settings.added.saturating_add(1), ..settings });
     }
 
-    /// Replaces the times at which its messages were added.
+    /// Replaces the times at which the stream's noted messages were added.
     pub(crate) fn shift_message_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
         let before = self.clone();
         let records = before.0.range(before.prefix_range(&place(BY_AGE, &[])));
@@ -162,12 +162,12 @@ impl Stream {
         }
     }
 
-    /// Returns the position after its last record of this kind.
+    /// Returns the position after the stream's last producer record.
     pub(crate) fn producer_records_end(&self) -> usize {
         self.prefix_range(&PREFIX).end
     }
 
-    /// Takes in an exported record of this kind. Any one of a note's three records restores all of them.
+    /// Imports an exported producer record. Any one of a message note's three records restores all of them.
     pub(crate) fn import_producer_record(&mut self, record: &[u8]) {
         let before = self.producer_settings().unwrap_or_default();
         let mut settings = before;

@@ -43,7 +43,7 @@ pub(super) struct KeyspaceNotifications {
 /// A value of `notify-keyspace-events` as nodes exchange it. The highest version wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NotifySetting {
-    /// At least the wall clock at which the setting was made. 0: the flags were never set.
+    /// At least the wall clock's milliseconds at which the setting was made. 0: the flags were never set.
     pub(crate) version: u64,
     pub(crate) flags: NotifyFlags,
 }
@@ -108,7 +108,7 @@ impl Events<'_> {
     }
 }
 
-/// Spreads the setting and publishes notifications, until the node stops.
+/// Spreads the `notify-keyspace-events` setting and publishes keyspace notifications, until the node stops.
 pub(super) async fn run_keyspace_notifier(channels: &PubSubBroker) {
     let notifications = &channels.notifications;
     let spread = async {
@@ -207,9 +207,9 @@ impl PubSubBroker {
     }
 }
 
-/// The letters by their bits, in the order in which Redis prints them.
+/// The letter of each bit of `NotifyFlags`, in the order in which Redis prints them.
 const FLAG_LETTERS: &[u8] = b"g$lshzxetdnKE";
-/// The bits that `A` stands for: all classes but `n`.
+/// The bits that `A` stands for in `notify-keyspace-events`: all classes of events but `n`.
 const ALL_CLASSES: u16 = (1 << 10) - 1;
 
 /// The letters of `notify-keyspace-events`, which say which changes of keys are published. By default none.
@@ -231,7 +231,7 @@ impl NotifyFlags {
         flag_bits(letter).is_some_and(|bits| self.0 & bits == bits)
     }
 
-    /// Whether anything is published: that takes a kind of channel and a class.
+    /// Whether any notification is published, which takes a kind of channel (`K` or `E`) and a class of events.
     fn is_enabled(self) -> bool {
         (self.has_flag(b'K') || self.has_flag(b'E')) && (self.0 & ALL_CLASSES != 0 || self.has_flag(b'n'))
     }

@@ -61,7 +61,7 @@ fn notification_for_command(operation: &str, new_deadline: bool) -> Option<Event
     Some((class, name.into()))
 }
 
-/// Redis begins the names of commands with the letter of their type.
+/// Returns the letter of the class of a command's events. Redis begins most commands with the letter of their type.
 fn event_class_of_command(operation: &str) -> u8 {
     match operation.as_bytes() {
         of_module if of_module.contains(&b'.') => b'd',

@@ -21,14 +21,14 @@ use crate::values::stream::group::{ConsumerGroup, PendingEntry};
 use crate::values::stream::id::StreamEntryId;
 use crate::values::stream::{Stream, entry_fits_value_size_limit};
 
-/// The latest version that release 0.2 takes: Redis 7.4's.
+/// The latest RDB version that release 0.2 takes: Redis 7.4's.
 const RDB_VERSION_MAX_V0_2: u16 = 12;
-/// The latest of Redis whose values are known to be the same: 8.8's.
+/// The latest RDB version of Redis that is known to encode values the same way: Redis 8.8's.
 const RDB_VERSION_MAX: u16 = 14;
-/// Valkey 9's.
+/// The RDB version that Valkey 9 writes.
 const VALKEY_RDB_VERSION: u16 = 80;
 
-/// Whether release 0.2 refuses a payload for its version.
+/// Whether release 0.2 refuses a `RESTORE` payload for its RDB version.
 pub(super) fn needs_v0_3(bytes: &[u8]) -> bool {
     // Not parsed, which would compute the checksum once more.
     let version = bytes.last_chunk::<10>().map(|[low, high, ..]| u16::from_le_bytes([*low, *high]));
@@ -91,7 +91,7 @@ fn read_collection(
     (!collection.is_empty()).then_some(collection)
 }
 
-/// Returns false if the item is invalid, oversized or a duplicate.
+/// Adds `item` to `collection`. Returns false if the item is invalid, oversized or a duplicate.
 fn add_item(collection: &mut Collection, item: RdbCollectionItem) -> bool {
     match (collection, item) {
         (Collection::List(list), RdbCollectionItem::Element(element)) => {
@@ -119,14 +119,14 @@ fn add_item(collection: &mut Collection, item: RdbCollectionItem) -> bool {
 struct RestoredStreamBuilder {
     stream: Stream,
     value_bytes_max: usize,
-    /// The last group, its pending entries in the order of their ids, and its last consumer.
+    /// The consumer group that was added last, its pending entries in the order of their ids, and its last consumer.
     group: Option<ConsumerGroup>,
     pending: Vec<RdbPendingEntry>,
     consumer: u64,
 }
 
 impl RestoredStreamBuilder {
-    /// Returns `None` if the item is invalid, oversized or out of order.
+    /// Adds `item` to the stream. Returns `None` if the item is invalid, oversized or out of order.
     fn add(&mut self, item: RdbCollectionItem) -> Option<()> {
         let stream = &mut self.stream;
         let id_of = |[ms, sequence]: RdbStreamId| StreamEntryId::new(ms, sequence);

@@ -15,7 +15,7 @@ use crate::permissions::AclCategory;
 mod deserialize;
 mod serialize;
 
-/// Returns a key as bytes.
+/// Returns a key's value as the bytes that `RESTORE` takes.
 pub(crate) const DUMP: CommandSpec = CommandSpec {
     name: "DUMP",
     synopsis: "key",
@@ -35,7 +35,7 @@ pub(crate) const DUMP: CommandSpec = CommandSpec {
     }),
 };
 
-/// Stores what was dumped.
+/// Stores the output of `DUMP` under a key.
 pub(crate) const RESTORE: CommandSpec = CommandSpec {
     name: "RESTORE",
     synopsis: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",

@@ -15,7 +15,7 @@ use crate::values::stream::group::ConsumerGroup;
 use crate::values::stream::id::StreamEntryId;
 use crate::values::zset::ScoredMember;
 
-/// What Redis 5 writes: every later one reads it.
+/// The RDB version that Redis 5 writes: every later Redis reads it.
 const RDB_VERSION: u16 = 9;
 const RDB_VERSION_WITH_FIELD_TTLS: u16 = 12;
 /// A Bloom filter, encoded as a list of its records. Redis has no such type, and refuses it.

@@ -13,7 +13,7 @@ use crate::permissions::AclCategory;
 
 mod sketch;
 
-/// Most sketches in a union: the shard does nothing else meanwhile.
+/// Most HyperLogLogs in a union: the shard does nothing else meanwhile.
 const UNION_KEYS_MAX: usize = 4_096;
 
 pub(crate) const PFADD: CommandSpec = CommandSpec {

@@ -29,9 +29,9 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const STALE_COUNT: u64 = 1 << 63;
 const DENSE_BYTES: usize = REGISTERS * RANK_BITS / 8;
-/// Longest sparse value that is written: Redis's default.
+/// Longest sparse HyperLogLog that is written: Redis's default.
 const SPARSE_BYTES_MAX: usize = 3_000;
-/// Highest rank that a run can hold, and the most registers in such a run.
+/// Highest rank that a run of the sparse form can hold, and the most registers in such a run.
 const SPARSE_RANK_MAX: u8 = 32;
 const SPARSE_RUN_MAX: usize = 4;
 
@@ -129,7 +129,8 @@ impl HyperLogLog {
     }
 }
 
-/// Four registers share three bytes. Returns where those are, their value, and the register's shift in it.
+/// Four registers share three bytes. Returns the offset of the three that hold register `index`, their value, and the
+/// register's shift in that value.
 fn locate_register(packed: &[u8], index: usize) -> (usize, u32, usize) {
     let at = index / 4 * 3;
     (at, u32::from_le_bytes([packed[at], packed[at + 1], packed[at + 2], 0]), index % 4 * RANK_BITS)
@@ -152,7 +153,7 @@ fn pack_dense(registers: &[(usize, u8)]) -> Vec<u8> {
     packed
 }
 
-/// Returns `None` unless the runs cover exactly all registers.
+/// Decodes the sparse form. Returns `None` unless the runs cover exactly all registers.
 fn decode_sparse(mut runs: &[u8]) -> Option<Vec<(usize, u8)>> {
     let (mut registers, mut next) = (Vec::new(), 0);
     while next < REGISTERS {
@@ -170,7 +171,7 @@ fn decode_sparse(mut runs: &[u8]) -> Option<Vec<(usize, u8)>> {
     (next == REGISTERS && runs.is_empty()).then_some(registers)
 }
 
-/// Returns `None` if the registers need the dense form.
+/// Encodes the sparse form. Returns `None` if the registers need the dense form.
 fn encode_sparse(registers: &[(usize, u8)]) -> Option<Vec<u8>> {
     let put_zeros = |out: &mut Vec<u8>, count| match u16::try_from(count).expect("14 bits") {
         0 => {}
@@ -192,7 +193,7 @@ fn encode_sparse(registers: &[(usize, u8)]) -> Option<Vec<u8>> {
     (HEADER_BYTES + out.len() <= SPARSE_BYTES_MAX).then_some(out)
 }
 
-/// Terms of the two series below. Later ones are too small to change a sum.
+/// How many terms of the sigma and tau corrections' series are summed. Later ones are too small to change a sum.
 const TERMS: usize = 64;
 
 /// Corrects for the fraction `x` of empty registers: `x + sum of x^(2^k) * 2^(k-1)`, for k from 1.
