@@ -307,7 +307,7 @@ impl RequestRouter {
         RequestRefusal::Halted { shard: shard.group().shard, node: self.ctx.node_id(), why }
     }
 
-    fn deadline_refusal(&self, target: &RequestRoute, started: Instant) -> RequestRefusal {
+    pub(super) fn deadline_refusal(&self, target: &RequestRoute, started: Instant) -> RequestRefusal {
         if self.ctx.tasks.is_stopping() {
             return RequestRefusal::Stopping { node: self.ctx.node_id() };
         }

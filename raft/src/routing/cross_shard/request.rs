@@ -166,7 +166,14 @@ impl RequestRouter {
     /// Waits outside the coordinator's batches until a shard can take part in commits again, or fails with the error
     /// that a read of the shard would get.
     async fn wait_for_participant(&self, shard: ShardId, deadline: Instant) -> AttemptResult<()> {
-        self.probe_shard(shard, deadline).await.map_err(ServeAttemptError::Failed)?;
+        let started = Instant::now();
+        // A forwarded probe waits beyond the deadline. The node that took the request would give up first, and could
+        // not tell its client that nothing was applied.
+        let probed = timeout_at(deadline, self.probe_shard(shard, deadline)).await.unwrap_or_else(|_elapsed| {
+            let route = self.resolve_target(ShardDestination::Shard(shard));
+            Err(RequestError::NotApplied(self.deadline_refusal(&route, started)))
+        });
+        probed.map_err(ServeAttemptError::Failed)?;
         self.coordinator.unavailable_shards().remove(&shard);
         Ok(())
     }
