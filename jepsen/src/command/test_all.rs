@@ -470,7 +470,8 @@ mod tests {
                 // These have profiles of their own.
                 let own = [JepsenSuiteProfile::Cache, JepsenSuiteProfile::Lists, JepsenSuiteProfile::Sessions];
                 let has_own = own.iter().flat_map(|it| it.scenarios()).any(|cell| cell.workload == *workload);
-                let is_elsewhere = profile == JepsenSuiteProfile::Ci && has_own && *workload != WorkloadKind::Txn
+                let is_in_both = [WorkloadKind::Txn, WorkloadKind::Lock, WorkloadKind::Ephemeral].contains(workload);
+                let is_elsewhere = profile == JepsenSuiteProfile::Ci && has_own && !is_in_both
                     // And this one must fail.
                     || *workload == WorkloadKind::UnfencedLock;
                 let is_here = cells.iter().any(|cell| cell.workload == *workload);

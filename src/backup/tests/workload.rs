@@ -132,11 +132,18 @@ pub(super) async fn run(node: &Node, seed: u64) {
     }
     assert!(missing.is_empty(), "these were never drawn with success; extend `draw_argument`: {missing:?}");
     for (number, (count, call)) in LARGE.iter().enumerate() {
-        let script = format!("local k = KEYS[1] for i = 1, {count} do redis.call({call}) end return 1");
         let key = format!("large{number}");
-        let mut calls = vec![drawing.call(&["EVAL", &script, "1", &key])];
-        calls.extend((number % 3 != 0).then(|| drawing.call(&["PEXPIREAT", &key, "9000000000001"])));
-        assert!(drawing.write(calls).await.iter().all(|reply| *reply == RedisReply::Integer(1)), "{call}");
+        // Short scripts, because their time limit runs on the real clock, also on a busy machine.
+        for first in (1..=*count).step_by(100) {
+            let last = (first + 99).min(*count);
+            let script = format!("local k = KEYS[1] for i = {first}, {last} do redis.call({call}) end return 1");
+            let replies = drawing.write(vec![drawing.call(&["EVAL", &script, "1", &key])]).await;
+            assert_eq!(replies, [RedisReply::Integer(1)], "{call}");
+        }
+        if number % 3 != 0 {
+            let replies = drawing.write(vec![drawing.call(&["PEXPIREAT", &key, "9000000000001"])]).await;
+            assert_eq!(replies, [RedisReply::Integer(1)], "{call}");
+        }
     }
 }
 
