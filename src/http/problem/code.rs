@@ -404,7 +404,8 @@ error_codes! {
         advice: "set that header";
     /// `/readyz`: the node is not ready for requests
     NotReady = "not-ready", 503, "This node is not ready",
-        advice: "`detail` says why; a node that is [catching up](monitoring.md#readiness) needs only time";
+        advice: "`detail` says why; a node that is [catching up](monitoring.md#readiness) needs only time",
+        hint: "use another node; `steadfast cluster status` shows what this one waits for";
     /// a node on an older release does not support this operation
     OldRelease = "old-release", 503, "A node runs an earlier release",
         advice: "upgrade all nodes; `steadfast node list` shows the version of each",
@@ -449,10 +450,12 @@ error_codes! {
         hint: "restore into an empty cluster that is large enough: see `steadfast cluster init --help`";
     /// another restore has begun since, or this one was abandoned
     RestoreSuperseded = "restore-superseded", 409, "This restore may no longer write",
-        advice: "leave the cluster to the other restore; `steadfast cluster status` shows whether it has ended";
+        advice: "leave the cluster to the other restore; `steadfast cluster status` shows whether it has ended",
+        hint: "leave the cluster to the other restore; `steadfast cluster status` shows whether it has ended";
     /// a restore has begun, and has neither ended nor been abandoned
     Restoring = "restoring", 503, "The cluster is being restored",
-        advice: "wait; if the restore was interrupted, [repeat or abandon it](backup.md#an-unfinished-restore)";
+        advice: "wait; if the restore was interrupted, [repeat or abandon it](backup.md#an-unfinished-restore)",
+        hint: "wait; if the restore was interrupted, repeat it, or run `steadfast restore --abandon`";
     /// the cluster has too many sessions and waiters, or the session too many locks or keys
     SessionsFull = "sessions-full", 507, "Sessions are at a limit",
         advice: "close sessions, release locks or delete ephemeral keys",
