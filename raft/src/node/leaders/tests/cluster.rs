@@ -181,7 +181,7 @@ fn key_of_shard(host: &SimHost) -> String {
 
 /// Transfers leadership under writes, none of which may fail. Returns the longest write around each transfer.
 async fn max_latency_during_transfers(hosts: &[SimHost]) -> Vec<Duration> {
-    let longest = Arc::new(parking_lot::Mutex::new(Duration::ZERO));
+    let longest = Arc::new(Mutex::new(Duration::ZERO));
     let (stop, key) = (Arc::new(AtomicBool::new(false)), key_of_shard(&hosts[0]));
     let writer = |number: usize| {
         let (node, stop) = (hosts[number % 3].node.clone(), Arc::clone(&stop));
