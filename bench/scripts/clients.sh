@@ -6,7 +6,7 @@
 #
 # Python's requests, httpx and aiohttp, fetch in Node.js and in a page, and Java's client. Needs nginx, haproxy,
 # chromium, node, java, curl, and a Python with these three libraries. The balancers have the settings of
-# docs/clients.md. WAYS and CLIENTS choose among the ways and the clients.
+# docs/use/connect.md. WAYS and CLIENTS choose among the ways and the clients.
 set -euo pipefail
 . "$(dirname "$0")/lib/nodes.sh"
 cd "$(dirname "$0")"
@@ -22,7 +22,7 @@ start_cluster
 
 # --- the balancers, each of which serves the page, too ----------------------------------------
 settings() { # of the manual, from this line to the end of its block
-    sed -n "/^$1/,/^\`\`\`/{ /^\`\`\`/!p }" ../../docs/clients.md |
+    sed -n "/^$1/,/^\`\`\`/{ /^\`\`\`/!p }" ../../docs/operate/load-balancers.md |
         sed "s/db1.example:7301/$(http 1)/; s/db2.example:7301/$(http 2)/; s/db3.example:7301/$(http 3)/"
 }
 { echo '<!doctype html><title>load</title><script>'; cat clients/load.js; echo '</script>'; } >"$work/page.html"

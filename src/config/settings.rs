@@ -131,7 +131,7 @@ settings! {
     #[arg(long, value_name = "ADDR")]
     redis: String => Option<SocketAddr> {
         unit: "address", default: "none", example: "127.0.0.1:3",
-        meaning: "listen address for [Redis clients](redis.md), usually 127.0.0.1:7501",
+        meaning: "listen address for [Redis clients](use/redis.md), usually 127.0.0.1:7501",
         check: |set, all| all.optional_port(&set, &[]),
     }
 
@@ -139,7 +139,7 @@ settings! {
     #[arg(long, value_name = "ADDR")]
     redis_cluster: String => Option<SocketAddr> {
         unit: "address", default: "none", example: "127.0.0.1:4",
-        meaning: "listen address for [Redis Cluster clients](redis.md#ports), usually 127.0.0.1:7601; use the same \
+        meaning: "listen address for [Redis Cluster clients](use/redis.md#ports), usually 127.0.0.1:7601; use the same \
                   port offset from `http` on all nodes",
         check: |set, all| all.optional_port(&set, &[all.redis()?]),
     }
@@ -148,7 +148,7 @@ settings! {
     #[arg(long, value_name = "ADDR")]
     memcached: String => Option<SocketAddr> {
         unit: "address", default: "none", example: "127.0.0.1:5",
-        meaning: "listen address for [memcached clients](reference/memcached.md), usually 127.0.0.1:7701",
+        meaning: "listen address for [memcached clients](use/memcached.md), usually 127.0.0.1:7701",
         check: |set, all| all.optional_port(&set, &[all.redis()?, all.redis_cluster()?]),
     }
 
@@ -175,7 +175,7 @@ settings! {
         unit: "host:port",
         default: "the host of `advertise_http` with the port of `redis`; `redis` if it has an IP address of its own",
         example: "b:3",
-        meaning: "address advertised to [Sentinel clients](reference/sentinel.md)",
+        meaning: "address advertised to [Sentinel clients](use/sentinel.md)",
         check: |set, all| {
             let Some(redis) = all.redis()? else { return Ok(None) };
             let shares_host = redis.ip() == all.http()?.ip() || redis.ip().to_canonical().is_unspecified();
@@ -226,7 +226,7 @@ settings! {
     #[serde(default, deserialize_with = "deserialize_list")]
     allowed_hosts: Vec<String> => Vec<String> {
         unit: "name, ...", default: "none", example: "*.example.com",
-        meaning: "further host names under which [web pages](security.md#web-pages) may use a node without a token; \
+        meaning: "further host names under which [web pages](operate/security.md#web-pages) may use a node without a token; \
                   `*.example.com` and `*` match many",
         check: |set, _| set.host_patterns(),
     }
@@ -235,7 +235,7 @@ settings! {
     #[arg(skip)]
     token_file: PathBuf => Option<TokenFile> {
         unit: "path", default: "none", example: "token",
-        meaning: "the [cluster token](security.md#cluster-token), required from clients and peers",
+        meaning: "the [cluster token](operate/security.md#cluster-token), required from clients and peers",
         check: |set, _| set.value.map(|path| Ok(TokenFile { token: read_token_file(&path)?, path })).transpose(),
     }
 
@@ -243,7 +243,7 @@ settings! {
     #[arg(long, value_name = "FILE")]
     audit_log: PathBuf => Option<PathBuf> {
         unit: "path", default: "standard error", example: "audit.jsonl",
-        meaning: "the [audit log](security.md#audit-log) file",
+        meaning: "the [audit log](operate/security.md#audit-log) file",
         check: |set, _| Ok(set.value),
     }
 
@@ -251,7 +251,7 @@ settings! {
     #[arg(long, value_name = "FILE")]
     tls_cert: PathBuf => Option<PathBuf> {
         unit: "path", default: "none", example: "c.pem",
-        meaning: "this node's PEM certificate; enables [TLS](security.md#tls) on all ports",
+        meaning: "this node's PEM certificate; enables [TLS](operate/security.md#tls) on all ports",
         check: |set, all| all.require_tls(set.key, set.path().is_some()).map(|()| set.path()),
     }
 
@@ -287,7 +287,7 @@ settings! {
     tls_optional: Switch => bool {
         unit: "true or false", default: "false", example: "true",
         meaning: "also accept plaintext clients and peers, [while migrating to \
-                  TLS](security.md#enable-tls-on-a-running-cluster)",
+                  TLS](operate/security.md#enable-tls-on-a-running-cluster)",
         check: |set, all| all.require_tls(set.key, set.is_on()).map(|()| set.is_on()),
     }
 
@@ -296,7 +296,7 @@ settings! {
     #[arg(long, value_name = "SIZE")]
     memory_limit: ByteSizeSetting => Option<u64> {
         unit: "bytes", default: "the container or service limit, which also caps it; else none", example: "4GiB",
-        meaning: "process memory limit, [shared](memory.md) by data, log and clients; at least 256MiB",
+        meaning: "process memory limit, [shared](operate/memory.md) by data, log and clients; at least 256MiB",
         check: |set, all| {
             let own = set.if_set().map(|it| it.at_least(256 * MIB, "256MiB; memory_max limits only the data").get());
             Ok(own.transpose()?.into_iter().chain(all.container_bytes).min())
@@ -309,7 +309,7 @@ settings! {
     memory_max: ByteSizeSetting => Option<u64> {
         unit: "bytes", default: "derived from `memory_limit`; else none", example: "1GiB",
         meaning: "data size limit for all shards on this node; at the limit, writes that grow the data are refused or \
-                  [keys are evicted](memory.md#eviction); at least 1MiB",
+                  [keys are evicted](operate/memory.md#eviction); at least 1MiB",
         check: |set, all| {
             let log_bytes = all.log_memory_bytes_max()?;
             let derived = all.memory_limit()?.map(|limit| default_memory_max(limit, log_bytes).max(MIB));
@@ -321,7 +321,7 @@ settings! {
     #[arg(long, value_name = "COUNT")]
     threads: IntegerSetting => NonZeroUsize {
         unit: "count", default: "one per core, at most 16", example: "17",
-        meaning: "[threads](operate.md#tuning) for shards and connections; 1 to 64",
+        meaning: "[threads](operate/linux.md#tuning) for shards and connections; 1 to 64",
         check: |set, _| set.thread_count(),
     }
 
@@ -338,7 +338,7 @@ settings! {
     #[arg(skip)]
     redis_close_on_timeout: Switch => bool {
         unit: "true or false", default: "false", example: "true",
-        meaning: "close a Redis connection [instead of replying](redis.md#failover) that a shard is unavailable or an \
+        meaning: "close a Redis connection [instead of replying](use/redis.md#failover) that a shard is unavailable or an \
                   outcome unknown",
         check: |set, _| Ok(set.is_on()),
     }
@@ -354,14 +354,14 @@ settings! {
     #[arg(skip)]
     redis_lease_reads: Switch => bool {
         unit: "true or false", default: "false", example: "true",
-        meaning: "Redis connections [read by lease](redis.md#consistency): faster, but it relies on clocks",
+        meaning: "Redis connections [read by lease](use/redis.md#consistency): faster, but it relies on clocks",
         check: |set, _| Ok(set.is_on()),
     }
 
     #[arg(skip)]
     order_per_shard: Switch => bool {
         unit: "true or false", default: "false", example: "true",
-        meaning: "[pipelined](redis.md#pipelines) Redis and memcached commands keep their order only within a shard: \
+        meaning: "[pipelined](use/redis.md#pipelines) Redis and memcached commands keep their order only within a shard: \
                   faster, but a later one may take effect first",
         check: |set, _| Ok(set.is_on()),
     }
@@ -397,7 +397,7 @@ settings! {
     #[arg(skip)]
     idempotency_ttl_ms: IntegerSetting => Duration {
         unit: "ms", default: "600000", example: "5000",
-        meaning: "how long the reply to a write with an [idempotency key](reference/idempotency.md) is kept; a second \
+        meaning: "how long the reply to a write with an [idempotency key](use/idempotency.md) is kept; a second \
                   to a week",
         check: |set, _| set.or_default().at_least(1_000, "a second").at_most(7 * 24 * 3_600_000, "a week").millis(),
     }
@@ -405,21 +405,21 @@ settings! {
     #[arg(skip)]
     correctness_probe: Switch => bool {
         unit: "true or false", default: "true", example: "false",
-        meaning: "this node runs the [correctness probe](reference/probe.md)",
+        meaning: "this node runs the [correctness probe](operate/probe.md)",
         check: |set, _| Ok(set.is_on()),
     }
 
     #[arg(skip)]
     scrub_interval_ms: IntegerSetting => Duration {
         unit: "ms", default: "3600000", example: "7000",
-        meaning: "how often each replica is [checked and repaired](reference/scrubbing.md); at least 100",
+        meaning: "how often each replica is [checked and repaired](operate/scrubbing.md); at least 100",
         check: |set, _| set.or_default().at_least(100, "100 ms").millis(),
     }
 
     #[arg(skip)]
     hold_upgrade: Switch => bool {
         unit: "boolean", default: "false", example: "true",
-        meaning: "keep a [rollback](membership.md#hold-an-upgrade-open) possible until `cluster finish-upgrade`",
+        meaning: "keep a [rollback](operate/upgrade.md#hold-an-upgrade-open) possible until `cluster finish-upgrade`",
         check: |set, _| Ok(set.is_on()),
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Body schemas are derived from the wire types, and operations from the table of
 //! [`routes`](super::routes). Tests compare the result with the copy in `docs/`, with
-//! `docs/http.md` and with a real node.
+//! `docs/use/http.md` and with a real node.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -624,10 +624,10 @@ mod tests {
         }
     }
 
-    /// The tables of `docs/http.md` name each route as `` `METHOD /path` ``.
+    /// The tables of `docs/use/http.md` name each route as `` `METHOD /path` ``.
     #[test]
     fn http_manual_and_route_table_list_the_same_routes() {
-        let text = include_str!("../../docs/http.md");
+        let text = include_str!("../../docs/use/http.md");
         let named = |method: &str, path: &str| ROUTES.iter().any(|route| route.path == path && route.method == method);
         for row in text.lines().filter_map(|line| line.strip_prefix("| `")) {
             let Some((method, path)) = row.split('`').next().and_then(|name| name.split_once(' ')) else {
@@ -640,7 +640,7 @@ mod tests {
         for route in ROUTES {
             let name = format!("{} {}", route.method, route.path);
             let head = route.method == "HEAD";
-            assert!(head || text.contains(&name), "docs/http.md lacks {name}");
+            assert!(head || text.contains(&name), "docs/use/http.md lacks {name}");
         }
     }
 }

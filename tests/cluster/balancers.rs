@@ -14,7 +14,7 @@ use crate::process::free_address;
 use crate::stops::STOP_MAX;
 use crate::{eventually, kill_rounds, test_seed};
 
-const MANUAL: &str = include_str!("../../docs/clients.md");
+const MANUAL: &str = include_str!("../../docs/operate/load-balancers.md");
 
 /// A balancer. It is killed when dropped.
 struct LoadBalancerProcess {

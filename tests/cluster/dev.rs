@@ -23,6 +23,23 @@ use crate::{eventually, eventually_within};
 const UP_MAX: Duration = Duration::from_secs(15);
 /// How long it may take to end, and all that belongs to it.
 const END_MAX: Duration = Duration::from_secs(10);
+/// The port of dev's console by default. The nodes' ports follow it.
+const USUAL_BASE_PORT: u16 = 7300;
+
+/// Replaces each number in a text that is a port of a cluster at `from` with the same port of a cluster at `to`.
+fn move_ports(text: &str, from: u16, to: u16) -> String {
+    let moved = |number: &str| {
+        let offset = number.parse::<u16>().ok()?.checked_sub(from)?;
+        (offset < 500 && offset % 100 < 10).then(|| (to + offset).to_string())
+    };
+    let words = text.split_inclusive(|c: char| !c.is_ascii_alphanumeric());
+    words
+        .map(|piece| {
+            let (word, end) = piece.split_at(piece.trim_end_matches(|c: char| !c.is_ascii_alphanumeric()).len());
+            moved(word).unwrap_or_else(|| word.to_owned()) + end
+        })
+        .collect()
+}
 
 /// A dev process, with its temporary directory and its output.
 pub(crate) struct DevProcess {
@@ -116,7 +133,7 @@ impl DevProcess {
     pub(crate) fn script_command(&self, script: &str) -> Command {
         let tens = self.base_port / 10;
         let endpoints: Vec<_> = (1..=3).map(|n| format!("http://127.0.0.1:{tens}{n}")).collect();
-        let script = script.replace("127.0.0.1:730", &format!("127.0.0.1:{tens}"));
+        let script = move_ports(script, USUAL_BASE_PORT, self.base_port);
         let mut command = Command::new("sh");
         command.args(["-e", "-c", &script]).current_dir(self.root.path());
         command.env("STEADFAST_ENDPOINTS", endpoints.join(","));
@@ -124,6 +141,11 @@ impl DevProcess {
         let folder = Path::new(PROGRAM).parent().expect("it is a file").display();
         command.env("PATH", format!("{folder}:{}", std::env::var("PATH").unwrap_or_default()));
         command
+    }
+
+    /// Returns output as a cluster at the usual ports would give it.
+    pub(crate) fn with_usual_ports(&self, printed: &str) -> String {
+        move_ports(printed, self.base_port, USUAL_BASE_PORT)
     }
 
     pub(crate) fn client(&self, node: u16) -> TestHttpClient {

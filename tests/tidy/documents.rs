@@ -77,6 +77,40 @@ fn document_links_and_test_names_resolve() {
     }));
 }
 
+/// The pages that messages, comments, scripts and alerts name exist, and so do their headings.
+fn find_missing_named_pages(file: &RepoFile, documents: &[RepoFile]) -> Vec<String> {
+    let words = file.text.split(|c: char| !c.is_ascii_alphanumeric() && !"/.-_#".contains(c));
+    let named = words.filter_map(|word| word.split_once("docs/").or(word.split_once("doc/steadfast/")));
+    let named = named.map(|(_, page)| page.trim_end_matches('.')).filter(|page| page.contains(".md"));
+    let is_missing = |named: &&str| {
+        let (page, heading) = named.split_once('#').unwrap_or((named, ""));
+        let document = documents.iter().find(|document| document.path.strip_prefix("docs/") == Some(page));
+        !document.is_some_and(|document| heading.is_empty() || has_heading(document, heading))
+    };
+    named.filter(is_missing).map(|named| format!("{}: docs/{named} is not there", file.path)).collect()
+}
+
+#[test]
+fn pages_that_are_named_exist() {
+    let documents = files_with_suffix(".md");
+    let files = [".rs", ".md", ".js", ".py", ".sh", ".toml", ".yaml", ".service"].map(files_with_suffix);
+    // This file names pages that are missing on purpose.
+    let files = files.iter().flatten().filter(|file| file.path != file!());
+    assert_no_violations(files.flat_map(|file| find_missing_named_pages(file, &documents)));
+}
+
+#[test]
+fn every_alert_names_its_runbook() {
+    let rules = read_repo_file(&repo_root().join("deploy/alerts.yaml")).text;
+    let alerts: Vec<_> = rules.split("- alert: ").skip(1).collect();
+    assert!(!alerts.is_empty(), "deploy/alerts.yaml has no alerts");
+    assert_no_violations(alerts.into_iter().filter_map(|alert| {
+        let name = alert.lines().next()?;
+        let runbook = format!("runbook: docs/operate/runbooks.md#{}\n", name.to_lowercase());
+        (!alert.contains(&runbook)).then(|| format!("the alert {name} lacks {runbook}"))
+    }));
+}
+
 #[test]
 fn every_document_is_in_the_book() {
     let summary = read_repo_file(&repo_root().join("docs/SUMMARY.md")).text;
@@ -89,7 +123,7 @@ fn every_document_is_in_the_book() {
 /// The image that `deploy/` and the manual name is of this release.
 #[test]
 fn docker_image_tags_match_this_release() {
-    let files = ["deploy/Dockerfile", "deploy/compose.yaml", "deploy/kubernetes.yaml", "docs/kubernetes.md"];
+    let files = ["deploy/Dockerfile", "deploy/compose.yaml", "deploy/kubernetes.yaml", "docs/operate/kubernetes.md"];
     assert_no_violations(files.iter().flat_map(|path| {
         let text = read_repo_file(&repo_root().join(path)).text;
         let named: Vec<_> = text.split("steadfast:").skip(1).map(str::to_owned).collect();
@@ -109,6 +143,9 @@ fn documentation_lint_catches_planted_violations() {
     assert_rule_catches(rule, "docs/formats.md", "[x](http.md#the-x)", good);
     assert_rule_catches(find_links_outside_book, "docs/formats.md", "[x](../README.md)", "[x](http.md), [y](#z)");
     assert_eq!(find_links_outside_book(&RepoFile::new("README.md", "[x](LICENSE)")), [""; 0]);
+    let rule = |file: &RepoFile| find_missing_named_pages(file, &http);
+    assert_rule_catches(rule, "src/lib.rs", "see docs/no.md.", "see docs/http.md, or `docs/http.md#h`.");
+    assert_rule_catches(rule, "src/lib.rs", "see docs/http.md#x", "see docs/openapi.json");
     let rule = |document: &RepoFile| find_missing_named_tests(document, |name| name == "layers_bite");
     assert_rule_catches(rule, "docs/formats.md", "test `none`", "test `bite::layers_bite`, `none`");
 }

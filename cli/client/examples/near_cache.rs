@@ -1,4 +1,4 @@
-//! A near cache. `docs/reference/near-cache.md` shows the same code, and a test compares the two.
+//! A near cache. `docs/use/caching.md` shows the same code, and a test compares the two.
 
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]
 

@@ -1,4 +1,4 @@
-//! A first example. `docs/rust-client.md` shows the same code, and a test compares the two.
+//! A first example. `docs/use/rust-client.md` shows the same code, and a test compares the two.
 
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]
 

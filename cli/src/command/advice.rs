@@ -17,7 +17,7 @@ const CLI_HINTS: &[(&str, &str)] = &[
     (
         "init-unfinished",
         "check that all nodes are running and can reach each other, then repeat the command to \
-         resume. If the list is wrong, see docs/operate.md",
+         resume. If the list is wrong, see docs/operate/linux.md",
     ),
     ("no-leader", "steadfast cluster status: a majority of the shard's nodes must be up and reach each other"),
     ("name-in-use", "steadfast user list shows each user's roles and tokens"),

@@ -269,7 +269,7 @@ struct WalBatchLocation {
 /// snapshot.
 ///
 /// ```text
-///   data/log/*                    segments; a batch begins at a multiple of 4096 bytes (docs/reference/formats.md)
+///   data/log/*                    segments; a batch begins at a multiple of 4096 bytes (docs/internals/formats.md)
 ///   data/snapshots/GROUP/ENTRY/   a database, its file `db` first of all
 /// ```
 ///

@@ -9,7 +9,7 @@
 //! | no answer in time, a connection that broke | info | fail |
 //! | no connection, so nothing was sent | fail | fail |
 //!
-//! The errors are those of `docs/redis.md`.
+//! The errors are those of `docs/use/redis.md`.
 
 #![expect(clippy::result_large_err, reason = "there are few, and each ends an operation")]
 

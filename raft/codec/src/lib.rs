@@ -2,7 +2,7 @@
 //!
 //! A type with a byte representation implements [`Encode`] and [`Decode`], usually through one
 //! [`layout!`] that lists its fields in order. A field is encoded as its type says, unless the layout
-//! names another [`CustomFieldCodec`] for it. `docs/reference/formats.md` has the table of encodings.
+//! names another [`CustomFieldCodec`] for it. `docs/internals/formats.md` has the table of encodings.
 //!
 //! # Invariants
 //!

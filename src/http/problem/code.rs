@@ -157,7 +157,7 @@ error_codes! {
             for the same shard";
     /// a name or setting is malformed, prefixes overlap, or there are too many
     BadNamespace = "bad-namespace", 400, "The namespace cannot be set",
-        advice: "`detail` says which; see [namespaces](namespaces.md)";
+        advice: "`detail` says which; see [namespaces](operate/namespaces.md)";
     /// a parameter has an invalid value
     BadParameter = "bad-parameter", 400, "Invalid parameter",
         advice: "`detail` names it";
@@ -180,8 +180,8 @@ error_codes! {
         advice: "`ttl=60s`, from 1 ms to a hundred years";
     /// a name, prefix, rule or password is invalid
     BadUser = "bad-user", 400, "Invalid user or role",
-        advice: "`detail` says why; see [roles](security.md#roles)",
-        hint: "see docs/security.md for users and roles";
+        advice: "`detail` says why; see [roles](operate/security.md#roles)",
+        hint: "see docs/operate/security.md for users and roles";
     /// a JSON value is missing, given twice, or not base64url
     BadValue = "bad-value", 400, "Invalid value",
         advice: "either `value` or `value64`";
@@ -275,9 +275,9 @@ error_codes! {
         advice: "fix the cause, and resume from that line with `first_line`";
     /// a listed node already belongs to a cluster
     InitConflict = "init-conflict", 409, "A node already belongs to a cluster",
-        advice: "see [bootstrapping](operate.md#bootstrap)",
+        advice: "see [bootstrapping](operate/linux.md#bootstrap)",
         hint: "see `steadfast cluster status`; a node can belong to only one cluster. If an \
-            earlier list was wrong, see docs/operate.md";
+            earlier list was wrong, see docs/operate/linux.md";
     /// a listed node is unreachable; nothing changed
     InitNotBegun = "init-not-begun", 503, "The cluster was not bootstrapped",
         advice: "start it or correct the list, then retry",
@@ -286,7 +286,7 @@ error_codes! {
     InitUnfinished = "init-unfinished", 504, "The bootstrap is incomplete",
         advice: "check that they run and reach each other, then retry",
         hint: "check that all nodes are running and can reach each other, then repeat the request \
-            to resume. If the list is wrong, see docs/operate.md";
+            to resume. If the list is wrong, see docs/operate/linux.md";
     /// a bug in the node
     Internal = "internal", 500, "Internal error",
         advice: "read back your write, and report the panic from its standard error",
@@ -295,7 +295,7 @@ error_codes! {
     JustStarted = "just-started", 409, "The node cannot lead the shard now",
         advice: "try again in a second",
         hint: "try again in a second";
-    /// one key would exceed a quarter of `memory_max` with [eviction](memory.md#eviction) on
+    /// one key would exceed a quarter of `memory_max` with [eviction](operate/memory.md#eviction) on
     KeyFull = "key-full", 507, "The key would use too much memory",
         advice: "split it over several keys, or remove elements",
         hint: "split it over several keys, or remove items; with eviction on, one key is limited \
@@ -341,7 +341,7 @@ error_codes! {
     /// the role is assigned to a user, or the token name exists
     NameInUse = "name-in-use", 409, "The name is in use",
         advice: "unassign the role first; give an overlap to rotate the token";
-    /// a namespace is at this shard's share of its [quota](namespaces.md), and cannot evict enough
+    /// a namespace is at this shard's share of its [quota](operate/namespaces.md), and cannot evict enough
     NamespaceFull = "namespace-full", 507, "The namespace is at its quota",
         advice: "delete keys, or change its quota or policy",
         hint: "delete keys, or change --quota or --policy with `steadfast namespace set`";
@@ -370,7 +370,7 @@ error_codes! {
             have reached every node yet";
     /// unknown path
     NoSuchRoute = "no-such-route", 404, "Unknown path",
-        advice: "see [HTTP](http.md)",
+        advice: "see [HTTP](use/http.md)",
         hint: "keys are at /v1/kv/KEY; see also /v1/cluster, /v1/operations, /v1/routing, \
             /v1/limits, /v1/version, /openapi.json, /livez, /readyz, /metrics";
     /// the session has ended, with its locks and ephemeral keys
@@ -404,7 +404,7 @@ error_codes! {
         advice: "set that header";
     /// `/readyz`: the node is not ready for requests
     NotReady = "not-ready", 503, "This node is not ready",
-        advice: "`detail` says why; a node that is [catching up](monitoring.md#readiness) needs only time",
+        advice: "`detail` says why; a node that is [catching up](operate/monitoring.md#readiness) needs only time",
         hint: "use another node; `steadfast cluster status` shows what this one waits for";
     /// a node on an older release does not support this operation
     OldRelease = "old-release", 503, "A node runs an earlier release",
@@ -412,7 +412,7 @@ error_codes! {
         hint: "upgrade it: `steadfast node list` shows the version of each; if the upgrade is held open, `steadfast cluster finish-upgrade`";
     /// the write may or may not have taken effect
     OutcomeUnknown = "outcome-unknown", 504 | 500, "The write may or may not have taken effect",
-        advice: "read the key back: see [outcomes](guarantees.md#outcomes-of-a-write)",
+        advice: "read the key back: see [outcomes](start/guarantees.md#outcomes-of-a-write)",
         hint: "read the key back before you write again: a blind retry could undo a later write";
     /// the result would overflow 64 bits
     Overflow = "overflow", 409, "The sum does not fit",
@@ -454,7 +454,7 @@ error_codes! {
         hint: "leave the cluster to the other restore; `steadfast cluster status` shows whether it has ended";
     /// a restore has begun, and has neither ended nor been abandoned
     Restoring = "restoring", 503, "The cluster is being restored",
-        advice: "wait; if the restore was interrupted, [repeat or abandon it](backup.md#an-unfinished-restore)",
+        advice: "wait; if the restore was interrupted, [repeat or abandon it](operate/backup.md#an-unfinished-restore)",
         hint: "wait; if the restore was interrupted, repeat it, or run `steadfast restore --abandon`";
     /// the cluster has too many sessions and waiters, or the session too many locks or keys
     SessionsFull = "sessions-full", 507, "Sessions are at a limit",
@@ -482,7 +482,7 @@ error_codes! {
         hint: "a key has at most 1024 bytes; send many keys in a body";
     /// the node accepts only HTTPS
     TlsRequired = "tls-required", 400, "TLS required",
-        advice: "`https://`, and `--ca FILE` for commands: see [security](security.md#clients)",
+        advice: "`https://`, and `--ca FILE` for commands: see [security](operate/security.md#clients)",
         hint: "use https://, and trust the nodes' CA: commands take --ca FILE or STEADFAST_CA, \
             and curl takes --cacert FILE";
     /// the body or a value is too large
@@ -507,7 +507,7 @@ error_codes! {
             leads";
     /// the token or password is missing, wrong or expired
     Unauthorized = "unauthorized", 401, "Authentication required",
-        advice: "use the [cluster token](security.md#cluster-token), or one listed by `steadfast user \
+        advice: "use the [cluster token](operate/security.md#cluster-token), or one listed by `steadfast user \
             list`",
         hint: "send the header `Authorization: Bearer TOKEN`, or a user name and password as with \
             `curl -u NAME`; commands take --token-file FILE or STEADFAST_TOKEN_FILE. Clients drop \

@@ -129,8 +129,8 @@ fn problem_response(status: &str, code: &str, outcome: &str) -> &'static str {
 fn client_program_in_the_docs_matches_the_compiled_example() {
     let example = include_str!("../../examples/put_get.rs");
     let (_, program) = example.split_once("it did\")]\n\n").expect("lints are set first");
-    let document = include_str!("../../../../docs/rust-client.md");
-    assert!(document.contains(&format!("```rust\n{program}```\n")), "docs/rust-client.md is old");
+    let document = include_str!("../../../../docs/use/rust-client.md");
+    assert!(document.contains(&format!("```rust\n{program}```\n")), "docs/use/rust-client.md is old");
 }
 
 #[tokio::test]

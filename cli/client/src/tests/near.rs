@@ -42,7 +42,7 @@ async fn read_until(near: &NearCache, is_done: impl Fn() -> bool) {
 #[test]
 fn near_cache_program_in_the_docs_matches_the_compiled_example() {
     let (_, program) = include_str!("../../examples/near_cache.rs").split_once("it did\")]\n\n").unwrap();
-    assert!(include_str!("../../../../docs/reference/near-cache.md").contains(&format!("```rust\n{program}```\n")));
+    assert!(include_str!("../../../../docs/use/caching.md").contains(&format!("```rust\n{program}```\n")));
 }
 
 #[tokio::test]

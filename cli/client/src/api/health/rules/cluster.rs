@@ -190,7 +190,7 @@ pub(super) const VERSIONS: Check = Check {
             code: "upgrade-held",
             scope: Scope::Warning,
             severity: Severity::Warning,
-            when: "a node [holds an upgrade open](membership.md#hold-an-upgrade-open)",
+            when: "a node [holds an upgrade open](operate/upgrade.md#hold-an-upgrade-open)",
             what: "an upgrade is held open by {nodes}, so the features of the new release are off",
             fix: "once all nodes run it and you will not go back: `steadfast cluster finish-upgrade`",
             examine: |facts| {
@@ -355,7 +355,7 @@ pub(super) const BACKUP: Check = Check {
             code: "no-backup",
             scope: Scope::Production,
             severity: Severity::Warning,
-            when: "there are keys, and no [backup](backup.md) was recorded",
+            when: "there are keys, and no [backup](operate/backup.md) was recorded",
             what: "there is no backup; replicas do not undo a deletion",
             fix: BACKUP_FIX,
             examine: |facts| {

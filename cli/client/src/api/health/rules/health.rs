@@ -78,7 +78,7 @@ pub(super) const HEALTH: Check = Check {
             code: "probe-violation",
             scope: Scope::Warning,
             severity: Severity::Serious,
-            when: "the [correctness probe](reference/probe.md) saw a stale read or a lost write",
+            when: "the [correctness probe](operate/probe.md) saw a stale read or a lost write",
             what: "the probe of {nodes} saw a stale read or a lost write: {violation}",
             fix: "check that the disks honour fsync with `steadfast doctor`, and report it with `--bundle`",
             examine: |facts| {
@@ -91,7 +91,7 @@ pub(super) const HEALTH: Check = Check {
             code: "restore-unfinished",
             scope: Scope::Warning,
             severity: Severity::Warning,
-            when: "a [restore](backup.md#an-unfinished-restore) is running, or was interrupted",
+            when: "a [restore](operate/backup.md#an-unfinished-restore) is running, or was interrupted",
             what: "a restore has not finished, so keys, users and settings may be missing",
             fix: "if it was interrupted, repeat `steadfast restore FILE`, or give it up with \
                   `steadfast restore --abandon`",
@@ -109,7 +109,7 @@ pub(super) const HEALTH: Check = Check {
             code: "sessions-full",
             scope: Scope::Warning,
             severity: Severity::Warning,
-            when: "[sessions](reference/sessions.md) and the queues of locks take 90 % of their limit, at which new \
+            when: "[sessions](use/locks.md) and the queues of locks take 90 % of their limit, at which new \
                    ones are refused",
             what: "the table of sessions has {used} of {limit}; when it is full, new sessions and locks are refused",
             fix: "end the sessions that clients leave open, or give them a shorter ttl: `steadfast session list` \
@@ -120,7 +120,7 @@ pub(super) const HEALTH: Check = Check {
             code: "idempotency-full",
             scope: Scope::Warning,
             severity: Severity::Warning,
-            when: "a shard's [idempotency records](reference/idempotency.md#memory) take 90 % of their limit, at which \
+            when: "a shard's [idempotency records](use/idempotency.md#memory) take 90 % of their limit, at which \
                    new keys are refused",
             what: "the idempotency records of s{shard} take {used} of {limit}; when that is full, writes with new \
                    idempotency keys are refused",
@@ -165,7 +165,7 @@ pub(super) const HEALTH: Check = Check {
             code: Warning::NO_MEMORY_LIMIT,
             scope: Scope::Warning,
             severity: Severity::Warning,
-            when: "an eviction policy is set, but nodes have no [memory limit](memory.md), so nothing is evicted",
+            when: "an eviction policy is set, but nodes have no [memory limit](operate/memory.md), so nothing is evicted",
             what: "no memory limit is set on {nodes}: {policy} evicts nothing, and the data grows until memory \
                    runs out",
             fix: "restart one node at a time with a limit, such as `--memory-limit 4GiB`",

@@ -190,7 +190,7 @@ pub(super) const DISK: Check = Check {
             code: "snapshot-no-room",
             scope: Scope::Warning,
             severity: Severity::Warning,
-            when: "a replica's last snapshot has failed for lack of [disk space](troubleshooting.md#full-disk), in the \
+            when: "a replica's last snapshot has failed for lack of [disk space](operate/troubleshooting.md#full-disk), in the \
                    last 10 minutes",
             what: "a snapshot does not fit on the disk of {nodes}, so the log grows until writes are refused",
             fix: FREE_SPACE,
@@ -219,7 +219,7 @@ pub(super) const DISK: Check = Check {
             code: "damage-found",
             scope: Scope::Doctor,
             severity: Severity::Warning,
-            when: "[scrubbing](reference/scrubbing.md) has found damage since the node started",
+            when: "[scrubbing](operate/scrubbing.md) has found damage since the node started",
             what: "scrubbing has found damaged data: a disk or memory is failing, or there is a bug",
             fix: "read the node's log and `dmesg`; if it recurs, start a new node, then run \
                   `steadfast node replace {node} --with PEER_HOST:PORT`",

@@ -36,7 +36,7 @@ pub(super) const SECURITY: Check = Check {
             code: "tokens-differ",
             scope: Scope::Warning,
             severity: Severity::Warning,
-            when: "a node uses a [cluster token](security.md#cluster-token) that a peer does not accept",
+            when: "a node uses a [cluster token](operate/security.md#cluster-token) that a peer does not accept",
             what: "the cluster tokens differ: peers do not accept that of {nodes}, and a restart or a broken \
                    connection will cut them apart",
             fix: "make the others' token the first line of the token file on {nodes}; a new token must first be the \
@@ -103,7 +103,7 @@ const TOKEN_EXPIRING: Rule = Rule {
     code: "token-expiring",
     scope: Scope::Warning,
     severity: Severity::Warning,
-    when: "a [token](security.md#users) of an enabled user expires within 7 days, and has no successor of its name; \
+    when: "a [token](operate/security.md#users) of an enabled user expires within 7 days, and has no successor of its name; \
            only doctor names it",
     what: "a user's token expires in {left}; its clients will then be refused",
     fix: "`steadfast doctor` names each token that is about to expire, and the command that rotates it",
