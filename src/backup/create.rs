@@ -31,7 +31,7 @@ Examples:
   steadfast backup > today.backup
   steadfast backup --data ./n1 --data ./n2 -f today.backup     from stopped nodes
 
-It takes an administrator. The file is compressed and checksummed, only its owner can read it, and it
+You must be an administrator. The file is compressed and checksummed, only its owner can read it, and it
 appears only once it is whole. `steadfast restore` reads it.
 
 With --data, each shard is as far as its most advanced replica in those directories, which the output

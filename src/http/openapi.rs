@@ -366,7 +366,7 @@ fn openapi_list_and_bulk_params() -> Value {
         },
         "restore": {
             "name": "restore", "in": "query",
-            "description": "The attempt of a restore that these lines belong to. It takes an administrator.",
+            "description": "The attempt of a restore that these lines belong to. Only an administrator may restore.",
             "schema": { "type": "integer", "minimum": 0 },
         },
         "only_absent": {

@@ -287,7 +287,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .responses(MULTI_KEY_RESPONSES)
         .error_statuses(&[400, 403, 408, 413, 415, 422, 503]),
     declare_route("POST", "/v1/delete-prefix", "delete_prefix", call!(prefix::handle_delete_prefix))
-        .summary("Deletes the keys that begin with a prefix, not atomically.")
+        .summary("Deletes the keys that begin with a prefix, atomically.")
         .with_metric_label_and_access("delete_prefix", RequiredAccess::Write)
         .parameters(&["db", "timeout"])
         .body(json_body::<DeletePrefixRequest>())

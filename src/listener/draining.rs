@@ -9,7 +9,7 @@
 
 use std::future::pending;
 
-use steadfast_raft::service::sessions::WaitEnd;
+use steadfast_raft::service::sessions::LockWaitAbort;
 use tokio::sync::watch;
 
 use super::socket::SharedSocketReadHalf;
@@ -53,7 +53,7 @@ impl DrainSignal {
     }
 
     /// Waits until the listener drains or the client half-closes, and says which happened.
-    pub(crate) async fn wait_for_end(&mut self) -> WaitEnd {
+    pub(crate) async fn wait_for_end(&mut self) -> LockWaitAbort {
         let client_ended = async {
             match &self.reader {
                 Some(reader) => reader.wait_for_eof().await,
@@ -62,8 +62,8 @@ impl DrainSignal {
         };
         tokio::select! {
             biased;
-            () = client_ended => WaitEnd::ClientLeft,
-            () = ShutdownPhase::Draining.wait_until_reached(&mut self.phase) => WaitEnd::NodeStops,
+            () = client_ended => LockWaitAbort::ClientLeft,
+            () = ShutdownPhase::Draining.wait_until_reached(&mut self.phase) => LockWaitAbort::NodeStops,
         }
     }
 }

@@ -9,9 +9,9 @@ use bytes::{Buf, BytesMut};
 use steadfast_state::failure::FailureKind;
 
 use super::request::{
-    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, StoreMode, parse_number,
+    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand, MemcachedRequest, RequestHead, StoreMode, parse_number,
 };
-use super::response::{MEMCACHED_VERSION, MemcachedError, MemcachedResponse as Response};
+use super::response::{MEMCACHED_VERSION, MemcachedError, MemcachedResponse};
 use crate::resp::ReplyBuffer;
 
 pub(super) const REQUEST_MAGIC: u8 = 0x80;
@@ -140,7 +140,7 @@ struct Packet<'a> {
 pub(super) fn render(
     request: &MemcachedRequest,
     (opcode, opaque): (u8, u32),
-    response: &Response,
+    response: &MemcachedResponse,
     out: &mut ReplyBuffer,
 ) -> bool {
     let mut put = |packet: Packet<'_>, value: &[u8]| {
@@ -150,39 +150,40 @@ pub(super) fn render(
     let key = if OPCODES_WITH_KEY.contains(&opcode) { &request.key[..] } else { b"" };
     let is_read = request.command == Command::Get;
     match (response, request.command) {
-        (Response::NotFound, _) if request.is_quiet && is_read => {}
-        (Response::Found { .. } | Response::Stored(_) | Response::Done, _) if request.is_quiet && !is_read => {}
-        (Response::Found { item, value_bytes, .. }, Command::Get | Command::Touch) => {
+        (MemcachedResponse::NotFound, _) if request.is_quiet && is_read => {}
+        (MemcachedResponse::Found { .. } | MemcachedResponse::Stored(_) | MemcachedResponse::Done, _)
+            if request.is_quiet && !is_read => {}
+        (MemcachedResponse::Found { item, value_bytes, .. }, Command::Get | Command::Touch) => {
             let extras = &item.metadata.flags.to_be_bytes();
             put(Packet { status: status::OK, cas: item.cas.0, extras, key, value_bytes: *value_bytes }, b"");
             return is_read;
         }
-        (Response::Found { item, .. }, _) => {
+        (MemcachedResponse::Found { item, .. }, _) => {
             let sum: u64 = item.value.as_deref().and_then(parse_number).expect("it has been counted");
             put(Packet { cas: item.cas.0, ..Packet::default() }, &sum.to_be_bytes());
         }
-        (Response::Stored(cas), _) => put(Packet { cas: cas.0, ..Packet::default() }, b""),
-        (Response::Stats(stats), _) => {
+        (MemcachedResponse::Stored(cas), _) => put(Packet { cas: cas.0, ..Packet::default() }, b""),
+        (MemcachedResponse::Stats(stats), _) => {
             for (name, value) in stats {
                 put(Packet { key: name.as_bytes(), ..Packet::default() }, value.as_bytes());
             }
             put(Packet::default(), b"");
         }
-        (Response::Done, Command::Version) => put(Packet::default(), MEMCACHED_VERSION.as_bytes()),
-        (Response::Done, Command::ListMechanisms) => put(Packet::default(), b"PLAIN"),
-        (Response::Done, Command::Authenticate) => put(Packet::default(), b"Authenticated"),
-        (Response::Done, _) => put(Packet::default(), b""),
-        (Response::NotFound, _) if !key.is_empty() => {
+        (MemcachedResponse::Done, Command::Version) => put(Packet::default(), MEMCACHED_VERSION.as_bytes()),
+        (MemcachedResponse::Done, Command::ListMechanisms) => put(Packet::default(), b"PLAIN"),
+        (MemcachedResponse::Done, Command::Authenticate) => put(Packet::default(), b"Authenticated"),
+        (MemcachedResponse::Done, _) => put(Packet::default(), b""),
+        (MemcachedResponse::NotFound, _) if !key.is_empty() => {
             put(Packet { status: status::NOT_FOUND, key, ..Packet::default() }, b"")
         }
-        (Response::NotFound, _) | (Response::NotStored, Command::Store(StoreMode::Replace)) => {
+        (MemcachedResponse::NotFound, _) | (MemcachedResponse::NotStored, Command::Store(StoreMode::Replace)) => {
             put(Packet::failed(status::NOT_FOUND), b"Not found");
         }
-        (Response::Exists, _) | (Response::NotStored, Command::Store(StoreMode::Add)) => {
+        (MemcachedResponse::Exists, _) | (MemcachedResponse::NotStored, Command::Store(StoreMode::Add)) => {
             put(Packet::failed(status::EXISTS), b"Data exists for key.");
         }
-        (Response::NotStored, _) => put(Packet::failed(status::NOT_STORED), b"Not stored."),
-        (Response::Error(error), _) => {
+        (MemcachedResponse::NotStored, _) => put(Packet::failed(status::NOT_STORED), b"Not stored."),
+        (MemcachedResponse::Error(error), _) => {
             let (status, message) = status_and_message(error);
             put(Packet::failed(status), message.as_bytes());
         }

@@ -16,8 +16,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::parser::MemcachedParser;
-use super::request::{Expiry, Format, MemcachedCommand as Command, MemcachedRequest, OperationCall, StoreMode};
-use super::response::{MemcachedError, MemcachedResponse as Response};
+use super::request::{Expiry, Format, MemcachedCommand, MemcachedRequest, OperationCall, StoreMode};
+use super::response::{MemcachedError, MemcachedResponse};
 use super::{binary, meta, stats, text};
 use crate::access::audit::AuditActor;
 use crate::access::{ClientLogin, LoginError, has_no_token_or_users};
@@ -42,7 +42,7 @@ struct MemcachedSession {
     login_deadline: Option<Instant>,
     pipeline: CommandPipeline,
     /// The requests still to be responded to. Those without a response get the next reply of the pipeline.
-    unanswered: VecDeque<(Box<MemcachedRequest>, Option<Response>)>,
+    unanswered: VecDeque<(Box<MemcachedRequest>, Option<MemcachedResponse>)>,
     /// The keys of unanswered requests that may recache in a second step. A write of such a key waits for both.
     recaching_keys: Vec<Bytes>,
     /// Whether an error has taken the place of the rest of a `get`.
@@ -125,20 +125,20 @@ impl MemcachedSession {
             self.is_get_failed = request.has_more;
             return Ok(());
         }
-        if matches!(request.command, Command::Store(_)) && self.exceeds_namespace_limit(&request) {
+        if matches!(request.command, MemcachedCommand::Store(_)) && self.exceeds_namespace_limit(&request) {
             request.refuse_value();
         }
-        if request.command != Command::Get && self.recaching_keys.contains(&request.key) {
+        if request.command != MemcachedCommand::Get && self.recaching_keys.contains(&request.key) {
             self.execute(wire).await?;
         }
         let response = if let Some(error) = request.error.take() {
-            Some(Response::Error(error))
-        } else if request.command == Command::Noop {
-            Some(Response::Done)
+            Some(MemcachedResponse::Error(error))
+        } else if request.command == MemcachedCommand::Noop {
+            Some(MemcachedResponse::Done)
         } else if self.login_deadline.is_none()
             && let Some(call) = request.take_call()
         {
-            self.check_call(call).map(|call| self.pipeline.push_call(call)).err().map(Response::from)
+            self.check_call(call).map(|call| self.pipeline.push_call(call)).err().map(MemcachedResponse::from)
         } else {
             self.execute(wire).await?;
             if self.must_close {
@@ -146,7 +146,7 @@ impl MemcachedSession {
             }
             let response = Box::pin(self.run_server_command(&request)).await;
             self.respond(&request, response, &mut wire.replies);
-            self.must_close |= request.command == Command::Quit;
+            self.must_close |= request.command == MemcachedCommand::Quit;
             return wire.send_if_large(0).await;
         };
         if request.may_recache() {
@@ -196,7 +196,7 @@ impl MemcachedSession {
 
     async fn respond_to_executed<S>(&mut self, wire: &mut Wire<S>) {
         while let Some((_, known)) = self.unanswered.front_mut().filter(|_| !self.must_close)
-            && let Some(mut response) = known.take().or_else(|| self.pipeline.next_reply().map(Response::from))
+            && let Some(mut response) = known.take().or_else(|| self.pipeline.next_reply().map(MemcachedResponse::from))
         {
             let (request, _) = self.unanswered.pop_front().expect("it was the first");
             if request.may_recache() {
@@ -206,7 +206,7 @@ impl MemcachedSession {
         }
     }
 
-    async fn after_recaching(&self, request: &MemcachedRequest, response: Response) -> Response {
+    async fn after_recaching(&self, request: &MemcachedRequest, response: MemcachedResponse) -> MemcachedResponse {
         match request.recache_call(&response, || self.port.node.wall_ms()) {
             Some(call) => Box::pin(self.ask_to_recache(request, call, response)).await,
             None => response,
@@ -215,7 +215,12 @@ impl MemcachedSession {
 
     /// Returns the response of a read once it is known who replaces the item. If that cannot be decided, as for a user
     /// who may only read, the read still holds.
-    async fn ask_to_recache(&self, request: &MemcachedRequest, call: OperationCall, read: Response) -> Response {
+    async fn ask_to_recache(
+        &self,
+        request: &MemcachedRequest,
+        call: OperationCall,
+        read: MemcachedResponse,
+    ) -> MemcachedResponse {
         let Ok(call) = self.check_call(call) else { return read };
         let asked = self
             .login
@@ -231,7 +236,7 @@ impl MemcachedSession {
                 return read;
             }
         };
-        let (item, value_bytes) = if let Response::Found { item, value_bytes, .. } = read {
+        let (item, value_bytes) = if let MemcachedResponse::Found { item, value_bytes, .. } = read {
             (item, value_bytes)
         } else {
             let lease_ms = request.expiry_on_miss.map_or(0, |expiry| expiry.lease_ms(self.port.node.wall_ms()));
@@ -239,10 +244,10 @@ impl MemcachedSession {
         };
         let metadata = ValueMetadata { is_claimed: won.is_none(), ..item.metadata };
         let item = Item { metadata, cas: won.unwrap_or(item.cas), ..item };
-        Response::Found { item, value_bytes, has_won: won.is_some() }
+        MemcachedResponse::Found { item, value_bytes, has_won: won.is_some() }
     }
 
-    fn respond(&mut self, request: &MemcachedRequest, response: Response, out: &mut ReplyBuffer) {
+    fn respond(&mut self, request: &MemcachedRequest, response: MemcachedResponse, out: &mut ReplyBuffer) {
         if let Some(end) = self.begin_response(request, response, out) {
             out.put_raw(end);
         }
@@ -252,7 +257,7 @@ impl MemcachedSession {
     fn begin_response(
         &mut self,
         request: &MemcachedRequest,
-        mut response: Response,
+        mut response: MemcachedResponse,
         out: &mut ReplyBuffer,
     ) -> Option<&'static [u8]> {
         if self.is_get_failed {
@@ -261,30 +266,34 @@ impl MemcachedSession {
         }
         match &response {
             // Only the meta protocol knows leases.
-            Response::Found { item: Item { value: None, .. }, .. }
+            MemcachedResponse::Found { item: Item { value: None, .. }, .. }
                 if !matches!(request.format, Format::Meta { .. }) =>
             {
-                response = Response::NotFound;
+                response = MemcachedResponse::NotFound;
             }
-            Response::Done | Response::NotFound | Response::Exists if request.command == Command::StoreTooLarge => {
-                response = Response::Error(MemcachedError::TooLarge);
+            MemcachedResponse::Done | MemcachedResponse::NotFound | MemcachedResponse::Exists
+                if request.command == MemcachedCommand::StoreTooLarge =>
+            {
+                response = MemcachedResponse::Error(MemcachedError::TooLarge);
             }
             // A client that does not wait for replies would go on to read the value that it believes replaced.
-            Response::Error(error) if request.is_quiet && request.format == Format::Text && error.is_refusal() => {
+            MemcachedResponse::Error(error)
+                if request.is_quiet && request.format == Format::Text && error.is_refusal() =>
+            {
                 out.put_raw(error.to_line().as_bytes());
                 self.must_close = true;
             }
-            Response::Error(_) => self.is_get_failed = request.has_more,
-            Response::Found { .. }
-            | Response::Stored(_)
-            | Response::Done
-            | Response::NotFound
-            | Response::Exists
-            | Response::NotStored
-            | Response::Stats(_) => {}
+            MemcachedResponse::Error(_) => self.is_get_failed = request.has_more,
+            MemcachedResponse::Found { .. }
+            | MemcachedResponse::Stored(_)
+            | MemcachedResponse::Done
+            | MemcachedResponse::NotFound
+            | MemcachedResponse::Exists
+            | MemcachedResponse::NotStored
+            | MemcachedResponse::Stats(_) => {}
         }
         let end = render(request, &response, out)?;
-        if let Response::Found { item: Item { value: Some(value), .. }, .. } = response {
+        if let MemcachedResponse::Found { item: Item { value: Some(value), .. }, .. } = response {
             out.put_value(value);
         }
         Some(end)
@@ -310,8 +319,11 @@ impl MemcachedSession {
                     ReplyPart::Piece(bytes) if value_end.is_some() => wire.replies.put_value(bytes),
                     ReplyPart::Piece(first) => {
                         let item = Item::from_reply(first).ok_or(Disconnected)?;
-                        let found =
-                            Response::Found { item, value_bytes: reply_bytes - Item::HEADER_BYTES, has_won: false };
+                        let found = MemcachedResponse::Found {
+                            item,
+                            value_bytes: reply_bytes - Item::HEADER_BYTES,
+                            has_won: false,
+                        };
                         let found = self.after_recaching(&request, found).await;
                         value_end = self.begin_response(&request, found, &mut wire.replies);
                         if value_end.is_none() {
@@ -326,56 +338,62 @@ impl MemcachedSession {
             }
             wire.send_replies(kept).await?;
         }
-        self.unanswered.push_front((request, stream.err().map(Response::from)));
+        self.unanswered.push_front((request, stream.err().map(MemcachedResponse::from)));
         Ok(())
     }
 
     /// Runs a request that is not about an item, or any request before login.
-    async fn run_server_command(&mut self, request: &MemcachedRequest) -> Response {
+    async fn run_server_command(&mut self, request: &MemcachedRequest) -> MemcachedResponse {
         let needs_login = self.login_deadline.is_some();
         match (request.command, &request.format) {
             // This tells clients that they need no login.
-            (Command::ListMechanisms | Command::Authenticate, _) if has_no_token_or_users(&self.port.node) => {
-                Response::Error(MemcachedError::UnknownCommand)
+            (MemcachedCommand::ListMechanisms | MemcachedCommand::Authenticate, _)
+                if has_no_token_or_users(&self.port.node) =>
+            {
+                MemcachedResponse::Error(MemcachedError::UnknownCommand)
             }
-            (Command::Quit | Command::Version | Command::ListMechanisms, _) => Response::Done,
-            (Command::Authenticate, _) => {
+            (MemcachedCommand::Quit | MemcachedCommand::Version | MemcachedCommand::ListMechanisms, _) => {
+                MemcachedResponse::Done
+            }
+            (MemcachedCommand::Authenticate, _) => {
                 let mut parts = request.value.splitn(3, |byte| *byte == 0).skip(1);
                 self.log_in(parts.next().zip(parts.next()).filter(|_| request.key == "PLAIN")).await
             }
-            (Command::Store(StoreMode::Set), Format::Text) => {
+            (MemcachedCommand::Store(StoreMode::Set), Format::Text) => {
                 let mut parts = request.value.splitn(2, |byte| *byte == b' ');
                 self.log_in(parts.next().zip(parts.next())).await
             }
             _ if needs_login => {
                 let stranger = AuditActor::unknown(self.client.address().ip());
                 self.port.authenticator.audit.record_denial(&stranger, "auth", "none");
-                Response::Error(MemcachedError::Unauthenticated)
+                MemcachedResponse::Error(MemcachedError::Unauthenticated)
             }
-            (Command::Flush, _) if self.pipeline.is_in_doubt() => BEHIND_UNKNOWN_WRITE.into(),
-            (Command::Flush, _) => {
+            (MemcachedCommand::Flush, _) if self.pipeline.is_in_doubt() => BEHIND_UNKNOWN_WRITE.into(),
+            (MemcachedCommand::Flush, _) => {
                 let flushed = self.flush(request.expiry).await;
                 self.pipeline.note_failure(flushed.as_ref().err(), &self.port);
-                flushed.map_or_else(Response::from, |()| Response::Done)
+                flushed.map_or_else(MemcachedResponse::from, |()| MemcachedResponse::Done)
             }
-            (Command::Stats, _) => {
+            (MemcachedCommand::Stats, _) => {
                 let permission = if request.key == "reset" { RESET_STATS } else { READ_STATS };
                 let allowed = self.login.node.authorize(|rights| rights.check_access(&permission, []));
                 allowed.map_or_else(|denied| Failure::from(denied).into(), |_| stats::stats(&self.port, &request.key))
             }
-            _ => Response::Done,
+            _ => MemcachedResponse::Done,
         }
     }
 
-    async fn log_in(&mut self, credentials: Option<(&[u8], &[u8])>) -> Response {
-        let Some((user, secret)) = credentials else { return Response::Error(MemcachedError::WrongCredentials) };
+    async fn log_in(&mut self, credentials: Option<(&[u8], &[u8])>) -> MemcachedResponse {
+        let Some((user, secret)) = credentials else {
+            return MemcachedResponse::Error(MemcachedError::WrongCredentials);
+        };
         match self.port.authenticator.log_in(&self.port.node, self.client.address().ip(), Some(user), secret).await {
             Ok(login) => {
                 self.client.lock_details().user.clone_from(&login.actor.user);
                 (self.login, self.login_deadline) = (login, None);
-                Response::Done
+                MemcachedResponse::Done
             }
-            Err(LoginError::WrongCredentials) => Response::Error(MemcachedError::WrongCredentials),
+            Err(LoginError::WrongCredentials) => MemcachedResponse::Error(MemcachedError::WrongCredentials),
             Err(error @ (LoginError::Throttled | LoginError::NotReady(_))) => {
                 Failure::new(FailureKind::TryAgain, error.to_string()).into()
             }
@@ -418,7 +436,7 @@ impl MemcachedSession {
 }
 
 /// Appends a response up to its value. Returns what follows the value, if the value is to be sent.
-fn render(request: &MemcachedRequest, response: &Response, out: &mut ReplyBuffer) -> Option<&'static [u8]> {
+fn render(request: &MemcachedRequest, response: &MemcachedResponse, out: &mut ReplyBuffer) -> Option<&'static [u8]> {
     match &request.format {
         Format::Text => text::render(request, response, out),
         Format::Meta { flags } => meta::render(request, flags, response, out).then_some(b"\r\n"),

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use steadfast_state::commands::string::memcached::Item;
 
 use super::request::{
-    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, StoreMode, parse_number,
-    take_word, words,
+    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand, MemcachedRequest, RequestHead, StoreMode, parse_number, take_word,
+    words,
 };
-use super::response::{BAD_FORMAT, MemcachedError, MemcachedResponse as Response};
+use super::response::{BAD_FORMAT, MemcachedError, MemcachedResponse};
 use crate::resp::ReplyBuffer;
 
 const OPAQUE_BYTES_MAX: usize = 32;
@@ -114,36 +114,48 @@ fn parse_mode(command: Command, mode: &[u8]) -> Result<Command, MemcachedError> 
 }
 
 /// Appends a response up to its value. Returns whether the value follows.
-pub(super) fn render(request: &MemcachedRequest, flags: &[u8], response: &Response, out: &mut ReplyBuffer) -> bool {
+pub(super) fn render(
+    request: &MemcachedRequest,
+    flags: &[u8],
+    response: &MemcachedResponse,
+    out: &mut ReplyBuffer,
+) -> bool {
     let is_read = matches!(request.command, Command::Get | Command::Describe);
     let has_flag = |flag: &[u8]| words(flags).any(|word| word == flag);
     let mut has_value = false;
     match response {
-        Response::Error(error) => {
+        MemcachedResponse::Error(error) => {
             out.put_raw(error.to_line().as_bytes());
             return false;
         }
-        Response::Found { item, value_bytes, .. } if request.command == Command::Describe => {
+        MemcachedResponse::Found { item, value_bytes, .. } if request.command == Command::Describe => {
             out.put_raw(b"ME ");
             put_key(&request.key, has_flag(b"b"), out);
             out.put_raw(format!(" exp={} cas={} size={value_bytes}\r\n", item.ttl_s, item.cas).as_bytes());
             return false;
         }
-        Response::Done if request.command == Command::Noop => {
+        MemcachedResponse::Done if request.command == Command::Noop => {
             out.put_raw(b"MN\r\n");
             return false;
         }
-        Response::NotFound if request.is_quiet && is_read => return false,
-        Response::Found { .. } | Response::Stored(_) | Response::Done if request.is_quiet && !is_read => return false,
-        Response::Found { value_bytes, .. } if has_flag(b"v") => {
+        MemcachedResponse::NotFound if request.is_quiet && is_read => return false,
+        MemcachedResponse::Found { .. } | MemcachedResponse::Stored(_) | MemcachedResponse::Done
+            if request.is_quiet && !is_read =>
+        {
+            return false;
+        }
+        MemcachedResponse::Found { value_bytes, .. } if has_flag(b"v") => {
             out.put_raw(b"VA ");
             out.put_decimal(*value_bytes as u64);
             has_value = true;
         }
-        Response::Found { .. } | Response::Stored(_) | Response::Done | Response::Stats(_) => out.put_raw(b"HD"),
-        Response::NotFound => out.put_raw(if is_read { b"EN" } else { b"NF" }),
-        Response::Exists => out.put_raw(b"EX"),
-        Response::NotStored => out.put_raw(b"NS"),
+        MemcachedResponse::Found { .. }
+        | MemcachedResponse::Stored(_)
+        | MemcachedResponse::Done
+        | MemcachedResponse::Stats(_) => out.put_raw(b"HD"),
+        MemcachedResponse::NotFound => out.put_raw(if is_read { b"EN" } else { b"NF" }),
+        MemcachedResponse::Exists => out.put_raw(b"EX"),
+        MemcachedResponse::NotStored => out.put_raw(b"NS"),
     }
     for word in words(flags) {
         match word[0] {
@@ -156,7 +168,7 @@ pub(super) fn render(request: &MemcachedRequest, flags: &[u8], response: &Respon
             flag => put_number(flag, returned_number(flag, request.command, response), out),
         }
     }
-    if let Response::Found { item: Item { metadata, .. }, has_won, .. } = response {
+    if let MemcachedResponse::Found { item: Item { metadata, .. }, has_won, .. } = response {
         for (is_set, flag) in [(metadata.is_claimed, b" Z"), (metadata.is_stale, b" X"), (*has_won, b" W")] {
             out.put_raw(if is_set { flag } else { b"" });
         }
@@ -166,14 +178,16 @@ pub(super) fn render(request: &MemcachedRequest, flags: &[u8], response: &Respon
 }
 
 /// Returns the number that a flag asks for, if the response has it.
-fn returned_number(flag: u8, command: Command, response: &Response) -> Option<i64> {
+fn returned_number(flag: u8, command: Command, response: &MemcachedResponse) -> Option<i64> {
     Some(match (flag, command, response) {
-        (b'c', _, Response::Found { item: Item { cas, .. }, .. } | Response::Stored(cas)) => cas.0.cast_signed(),
-        (b't', _, Response::Found { item, .. }) => item.ttl_s,
-        (b'f', Command::Get, Response::Found { item, .. }) => item.metadata.flags.into(),
-        (b's', Command::Get, Response::Found { value_bytes, .. }) => i64::try_from(*value_bytes).ok()?,
+        (b'c', _, MemcachedResponse::Found { item: Item { cas, .. }, .. } | MemcachedResponse::Stored(cas)) => {
+            cas.0.cast_signed()
+        }
+        (b't', _, MemcachedResponse::Found { item, .. }) => item.ttl_s,
+        (b'f', Command::Get, MemcachedResponse::Found { item, .. }) => item.metadata.flags.into(),
+        (b's', Command::Get, MemcachedResponse::Found { value_bytes, .. }) => i64::try_from(*value_bytes).ok()?,
         // A refused store has no CAS value. Reads leave no trace in an item, and some clients always ask for `h` and `l`.
-        (b'c', Command::Store(_), _) | (b'h' | b'l', Command::Get, Response::Found { .. }) => 0,
+        (b'c', Command::Store(_), _) | (b'h' | b'l', Command::Get, MemcachedResponse::Found { .. }) => 0,
         _ => return None,
     })
 }

@@ -139,39 +139,40 @@ impl MemcachedRequest {
 
     /// Returns the request's call, if the request is about an item, and moves the value into the call.
     pub(super) fn take_call(&mut self) -> Option<OperationCall> {
-        use MemcachedCommand as Command;
-        let mut args = CallArgs(Vec::with_capacity(if self.command == Command::Get { 1 } else { 6 }));
+        let mut args = CallArgs(Vec::with_capacity(if self.command == MemcachedCommand::Get { 1 } else { 6 }));
         args.0.push(self.key.clone());
         let (operation, expiry) = match self.command {
-            Command::Get if self.expiry.is_some() => (&MC_GAT, self.expiry),
-            Command::Get | Command::Describe => (&MC_GET, None),
-            Command::Touch => (&MC_TOUCH, self.expiry),
-            Command::Store(mode) => self.push_store_args(mode, &mut args),
-            Command::StoreTooLarge => (&MC_DEL, None),
-            Command::Delete => {
+            MemcachedCommand::Get if self.expiry.is_some() => (&MC_GAT, self.expiry),
+            MemcachedCommand::Get | MemcachedCommand::Describe => (&MC_GET, None),
+            MemcachedCommand::Touch => (&MC_TOUCH, self.expiry),
+            MemcachedCommand::Store(mode) => self.push_store_args(mode, &mut args),
+            MemcachedCommand::StoreTooLarge => (&MC_DEL, None),
+            MemcachedCommand::Delete => {
                 args.word_if(self.marks_stale, "STALE");
                 (&MC_DEL, self.expiry)
             }
-            Command::Increment | Command::Decrement => {
+            MemcachedCommand::Increment | MemcachedCommand::Decrement => {
                 args.number("BY", Some(self.delta).filter(|delta| *delta != 1));
-                args.word_if(self.command == Command::Decrement, "DOWN");
+                args.word_if(self.command == MemcachedCommand::Decrement, "DOWN");
                 args.word_if(self.expiry_on_miss.is_some(), "CREATE");
                 args.number("INITIAL", Some(self.initial).filter(|initial| *initial != 0));
                 args.word_if(self.expiry.is_some(), "RENEW");
                 (&MC_INCR, self.expiry.or(self.expiry_on_miss))
             }
-            Command::Flush
-            | Command::Stats
-            | Command::Version
-            | Command::Tune
-            | Command::ListMechanisms
-            | Command::Authenticate
-            | Command::Noop
-            | Command::Quit => return None,
+            MemcachedCommand::Flush
+            | MemcachedCommand::Stats
+            | MemcachedCommand::Version
+            | MemcachedCommand::Tune
+            | MemcachedCommand::ListMechanisms
+            | MemcachedCommand::Authenticate
+            | MemcachedCommand::Noop
+            | MemcachedCommand::Quit => return None,
         };
         args.number(
             "CAS",
-            self.cas.filter(|_| !matches!(self.command, Command::Get | Command::Touch | Command::Describe)),
+            self.cas.filter(|_| {
+                !matches!(self.command, MemcachedCommand::Get | MemcachedCommand::Touch | MemcachedCommand::Describe)
+            }),
         );
         match expiry {
             None => {}

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::request::{
-    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, StoreMode, parse_number,
-    take_word, words,
+    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand, MemcachedRequest, RequestHead, StoreMode, parse_number, take_word,
+    words,
 };
-use super::response::{BAD_FORMAT, MEMCACHED_VERSION, MemcachedError, MemcachedResponse as Response};
+use super::response::{BAD_FORMAT, MEMCACHED_VERSION, MemcachedError, MemcachedResponse};
 use crate::resp::ReplyBuffer;
 
 const BAD_EXPIRY: MemcachedError = MemcachedError::Invalid("invalid exptime argument");
@@ -114,11 +114,15 @@ fn parse_args(request: &mut MemcachedRequest, args: &[&[u8]]) -> Result<(), Memc
 }
 
 /// Appends a response up to its value. Returns what follows the value, if the value is to be sent.
-pub(super) fn render(request: &MemcachedRequest, response: &Response, out: &mut ReplyBuffer) -> Option<&'static [u8]> {
+pub(super) fn render(
+    request: &MemcachedRequest,
+    response: &MemcachedResponse,
+    out: &mut ReplyBuffer,
+) -> Option<&'static [u8]> {
     let line = match (response, request.command) {
         _ if request.is_quiet => return None,
-        (Response::Error(error), _) => &error.to_line(),
-        (Response::Found { item, value_bytes, .. }, Command::Get) => {
+        (MemcachedResponse::Error(error), _) => &error.to_line(),
+        (MemcachedResponse::Found { item, value_bytes, .. }, Command::Get) => {
             out.put_raw(b"VALUE ");
             out.put_raw(&request.key);
             let cas = request.returns_cas.then_some(item.cas.0);
@@ -129,23 +133,23 @@ pub(super) fn render(request: &MemcachedRequest, response: &Response, out: &mut 
             out.put_raw(b"\r\n");
             return Some(if request.has_more { b"\r\n" } else { b"\r\nEND\r\n" });
         }
-        (Response::Found { .. }, Command::Touch) => "TOUCHED\r\n",
-        (Response::Found { .. }, _) => return Some(b"\r\n"),
-        (Response::NotFound, Command::Get) if request.has_more => return None,
-        (Response::Done, Command::Quit) => return None,
-        (Response::NotFound, Command::Get) | (Response::Done, Command::Noop) => "END\r\n",
-        (Response::NotFound, _) => "NOT_FOUND\r\n",
-        (Response::Stored(_), _) | (Response::Done, Command::Store(_)) => "STORED\r\n",
-        (Response::Exists, _) => "EXISTS\r\n",
-        (Response::NotStored, _) => "NOT_STORED\r\n",
-        (Response::Stats(stats), _) => {
+        (MemcachedResponse::Found { .. }, Command::Touch) => "TOUCHED\r\n",
+        (MemcachedResponse::Found { .. }, _) => return Some(b"\r\n"),
+        (MemcachedResponse::NotFound, Command::Get) if request.has_more => return None,
+        (MemcachedResponse::Done, Command::Quit) => return None,
+        (MemcachedResponse::NotFound, Command::Get) | (MemcachedResponse::Done, Command::Noop) => "END\r\n",
+        (MemcachedResponse::NotFound, _) => "NOT_FOUND\r\n",
+        (MemcachedResponse::Stored(_), _) | (MemcachedResponse::Done, Command::Store(_)) => "STORED\r\n",
+        (MemcachedResponse::Exists, _) => "EXISTS\r\n",
+        (MemcachedResponse::NotStored, _) => "NOT_STORED\r\n",
+        (MemcachedResponse::Stats(stats), _) => {
             stats.iter().for_each(|(name, value)| out.put_raw(format!("STAT {name} {value}\r\n").as_bytes()));
             "END\r\n"
         }
-        (Response::Done, Command::Delete) => "DELETED\r\n",
-        (Response::Done, Command::Stats) => "RESET\r\n",
-        (Response::Done, Command::Version) => &format!("VERSION {MEMCACHED_VERSION}\r\n"),
-        (Response::Done, _) => "OK\r\n",
+        (MemcachedResponse::Done, Command::Delete) => "DELETED\r\n",
+        (MemcachedResponse::Done, Command::Stats) => "RESET\r\n",
+        (MemcachedResponse::Done, Command::Version) => &format!("VERSION {MEMCACHED_VERSION}\r\n"),
+        (MemcachedResponse::Done, _) => "OK\r\n",
     };
     out.put_raw(line.as_bytes());
     None

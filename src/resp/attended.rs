@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::sessions::WaitEnd;
+use steadfast_raft::service::sessions::LockWaitAbort;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -27,7 +27,7 @@ pub(super) struct AttendedCommand<'a> {
     pub(super) args: &'a [Bytes],
     /// How long each request to a shard may take.
     pub(super) timeout: Duration,
-    pub(super) stop: BoxFuture<'static, WaitEnd>,
+    pub(super) stop: BoxFuture<'static, LockWaitAbort>,
 }
 
 pub(super) async fn run_attended(
@@ -39,14 +39,14 @@ pub(super) async fn run_attended(
 ) -> Result<RedisReply, RedisClientDisconnected> {
     session.client.lock_details().command = name;
     let (sender, ended) = oneshot::channel();
-    let stop = ended.map(|end| end.unwrap_or(WaitEnd::ClientLeft)).boxed();
+    let stop = ended.map(|end| end.unwrap_or(LockWaitAbort::ClientLeft)).boxed();
     let (node, timeout) = (session.login.node.clone(), session.port.timeout.duration);
     let mut command = handler(AttendedCommand { node, args, timeout, stop });
     let end = loop {
         tokio::select! {
             biased;
-            _gone = wire.wait_for_disconnect() => break WaitEnd::ClientLeft,
-            () = session.client.wait_for_close() => break WaitEnd::NodeStops,
+            _gone = wire.wait_for_disconnect() => break LockWaitAbort::ClientLeft,
+            () = session.client.wait_for_close() => break LockWaitAbort::NodeStops,
             reply = &mut command => return Ok(reply.unwrap_or_else(RedisReply::from)),
             () = session.wait_for_pubsub_messages(false) => {}
         }

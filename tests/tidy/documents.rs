@@ -6,7 +6,8 @@ use super::*;
 /// The links of a document to others and to itself: path from the root, and heading.
 fn parse_links(document: &RepoFile) -> Vec<(String, &str)> {
     let folder = document.path.rsplit_once('/').map_or("", |(folder, _)| folder);
-    let targets = document.text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let prose = document.text.split("```").step_by(2);
+    let targets = prose.flat_map(|text| text.split("](").skip(1)).filter_map(|rest| rest.split(')').next());
     let targets = targets.filter(|target| !target.contains("://"));
     let found = targets.map(|target| match target.split_once('#').unwrap_or((target, "")) {
         ("", heading) => (document.path.clone(), heading),
@@ -123,7 +124,13 @@ fn every_document_is_in_the_book() {
 /// The image that `deploy/` and the manual name is of this release.
 #[test]
 fn docker_image_tags_match_this_release() {
-    let files = ["deploy/Dockerfile", "deploy/compose.yaml", "deploy/kubernetes.yaml", "docs/operate/kubernetes.md"];
+    let files = [
+        "deploy/Dockerfile",
+        "deploy/compose.yaml",
+        "deploy/kubernetes.yaml",
+        "docs/operate/kubernetes.md",
+        "docs/start/install.md",
+    ];
     assert_no_violations(files.iter().flat_map(|path| {
         let text = read_repo_file(&repo_root().join(path)).text;
         let named: Vec<_> = text.split("steadfast:").skip(1).map(str::to_owned).collect();

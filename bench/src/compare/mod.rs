@@ -35,8 +35,8 @@ Examples:
 
 Servers run on free loopback ports in a temporary directory, and stop afterwards. A three-node
 steadfast cluster always runs first. Name it to change its settings: shards, nodes (1, or 3 to 9),
-binary, tls (true), eviction (a policy), or any settings file key of `steadfast start`, such as
-steadfast:shards=3,threads=2.
+binary, tls (true), eviction (a policy), one_address (true: clients know only the first node), or any
+settings file key of `steadfast start`, such as steadfast:shards=3,threads=2.
 
   etcd       three members, over gRPC
   valkey     for writes, a primary and two replicas with appendfsync always, and WAIT 1 after each

@@ -14,6 +14,7 @@ use crate::wire::{LoadProtocol, LoadRequestOptions};
 pub(crate) struct BenchServerFleet {
     pub(crate) name: String,
     pub(crate) kind: BenchedSystemKind,
+    pub(super) has_one_address: bool,
     pub(super) servers: Vec<BenchServerProcess>,
     pub(super) listeners: Vec<FleetProtocolEndpoints>,
 }
@@ -34,6 +35,7 @@ impl BenchServerFleet {
         route: LoadRoutingMode,
         shape: &LoadRequestOptions,
     ) -> Result<(LoadTarget, LoadRequestOptions), BenchError> {
+        let route = if self.has_one_address { LoadRoutingMode::Any } else { route };
         let fits = |listener: &&FleetProtocolEndpoints| {
             protocols.contains(&listener.protocol) && listener.route.is_none_or(|only| only == route)
         };
@@ -47,7 +49,8 @@ impl BenchServerFleet {
         let route = if leads { LoadRoutingMode::Leader } else { LoadRoutingMode::Any };
         let replicas = u32::from(self.kind == BenchedSystemKind::Redis);
         let shape = LoadRequestOptions { protocol: listener.protocol, replicas, ..shape.clone() };
-        Ok((LoadTarget::with_routing(listener.endpoints.clone(), route, &shape)?, shape))
+        let known = if self.has_one_address { &listener.endpoints[..1] } else { &listener.endpoints[..] };
+        Ok((LoadTarget::with_routing(known.to_vec(), route, &shape)?, shape))
     }
 
     pub(crate) fn server_count(&self) -> usize {
@@ -102,5 +105,32 @@ impl BenchServerFleet {
             endpoint.http_request("/readyz", None, "").map(drop)
         })?;
         Ok(clock::now() - began)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compare::request_options;
+
+    #[test]
+    fn clients_with_one_address_use_the_first_nodes_plain_port() {
+        let listener = |route, ports: [u16; 2]| FleetProtocolEndpoints {
+            protocol: LoadProtocol::Redis,
+            route: Some(route),
+            endpoints: ports
+                .map(|port| ServerEndpoint::parse(&format!("127.0.0.1:{port}"), None).expect("valid"))
+                .into(),
+        };
+        let fleet = BenchServerFleet {
+            name: String::new(),
+            kind: BenchedSystemKind::Steadfast,
+            has_one_address: true,
+            servers: Vec::new(),
+            listeners: vec![listener(LoadRoutingMode::Leader, [3, 4]), listener(LoadRoutingMode::Any, [1, 2])],
+        };
+        let target = fleet.target_for(&[LoadProtocol::Redis], LoadRoutingMode::Leader, &request_options(1));
+        let (target, _) = target.expect("no server is asked");
+        assert_eq!(target.endpoints.iter().map(|server| server.address.port()).collect::<Vec<_>>(), [1]);
     }
 }

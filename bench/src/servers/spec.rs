@@ -27,6 +27,8 @@ pub(crate) struct BenchServerSpec {
     pub(crate) nodes: u16,
     /// Whether clients and nodes speak TLS.
     pub(crate) tls: bool,
+    /// Whether clients know only the first node's address, as most applications do, whatever the load would choose.
+    pub(crate) has_one_address: bool,
     /// Whether nodes open a memcached port, which older releases lack.
     pub(crate) has_memcached_port: bool,
     pub(crate) eviction: Option<String>,
@@ -54,6 +56,7 @@ impl FromStr for BenchServerSpec {
             shards: 6,
             nodes: 3,
             tls: false,
+            has_one_address: false,
             has_memcached_port: false,
             eviction: None,
             settings: Vec::new(),
@@ -68,6 +71,7 @@ impl FromStr for BenchServerSpec {
                 }
                 "shards" => spec.shards = value.parse().map_err(no_number)?,
                 "tls" => spec.tls = value.parse().or(Err("tls must be true or false"))?,
+                "one_address" => spec.has_one_address = value.parse().or(Err("one_address must be true or false"))?,
                 "eviction" => spec.eviction = Some(value.to_owned()),
                 "nodes" => spec.nodes = value.parse().map_err(no_number)?,
                 _ => spec.settings.push(settings_line(key, value)),

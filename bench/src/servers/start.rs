@@ -29,7 +29,13 @@ pub(crate) fn start_server_group(
         BenchedSystemKind::Memcached => start_memcached(spec, site),
         BenchedSystemKind::Bare => start_bare_server(spec, site),
     }?;
-    Ok(BenchServerFleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
+    Ok(BenchServerFleet {
+        name: spec.name.clone(),
+        kind: spec.kind,
+        has_one_address: spec.has_one_address,
+        servers,
+        listeners,
+    })
 }
 
 type StartServersResult = Result<(Vec<BenchServerProcess>, Vec<FleetProtocolEndpoints>), BenchError>;

@@ -11,8 +11,8 @@ use crate::api::problem::code;
 use crate::api::slot;
 
 impl Client {
-    /// Deletes keys that begin with `prefix`, which must not be empty, for as long as the timeout
-    /// allows. Repeat the call until the answer is `complete`. The deletion is not atomic.
+    /// Deletes keys that begin with `prefix`, which must not be empty, in one commit. While a node runs release 0.2,
+    /// the deletion takes several commits: repeat the call until the answer is `complete`.
     pub async fn delete_prefix(&self, prefix: &[u8]) -> Result<DeletePrefixAnswer, ClientError> {
         let (prefix, prefix64) = text_or_base64(prefix);
         let request = DeletePrefixRequest { prefix, prefix64 };

@@ -139,10 +139,10 @@ Examples:
   steadfast del cart/42
   steadfast del cart/42 cart/43          not atomic
   steadfast del cart/42 --if-etag 7      only if it is still version 7
-  steadfast del --prefix cart/           all keys that begin with cart/; not atomic
+  steadfast del --prefix cart/           all keys that begin with cart/, atomically
 
 Deleting a missing key is reported, but exits with 0. With --prefix, it prints the number of keys
-deleted, and exits with 7 if it fails partway: the same command then deletes the rest.";
+deleted, and exits with 7 if the outcome is unknown: it is then safe to repeat.";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct DelCliArgs {

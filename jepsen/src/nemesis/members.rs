@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use steadfast_cli::api::membership::{Kind, Operation, State};
 use steadfast_cli::client::Client;
 use steadfast_cli::client::membership::Begun;
-use steadfast_cli::client::membership::Change as Wish;
+use steadfast_cli::client::membership::Change;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -70,11 +70,11 @@ impl NemesisTestbed {
         let change = change.unwrap_or(Replace);
         let peer = spare.map(|id| self.node(id).config.advertise_peer.to_string());
         let (change, wish) = match (change, peer) {
-            (Drain, _) => (change, Wish::Drain { node }),
-            (Shrink, _) | (_, None) if NODES_MIN < members.len() => (Shrink, Wish::Remove { node }),
+            (Drain, _) => (change, Change::Drain { node }),
+            (Shrink, _) | (_, None) if NODES_MIN < members.len() => (Shrink, Change::Remove { node }),
             (_, None) => return None,
-            (Grow | Shrink, Some(peer)) => (Grow, Wish::Add { peer }),
-            (Replace | ReplaceDead, Some(peer)) => (change, Wish::Replace { node, peer }),
+            (Grow | Shrink, Some(peer)) => (Grow, Change::Add { peer }),
+            (Replace | ReplaceDead, Some(peer)) => (change, Change::Replace { node, peer }),
         };
         let killed_machine = (change == ReplaceDead).then_some(hit);
         self.kill_at_once(killed_machine.as_slice());
@@ -112,7 +112,7 @@ impl NemesisTestbed {
             return Err(format!("operation {id} goes on, {left} changes are left; it waits for {waits_for}"));
         }
         // Nothing is begun, and a plan has the version of the newest map.
-        let plan = client.plan(&Wish::Pause).await.map_err(|error| error.to_string())?;
+        let plan = client.plan(&Change::Pause).await.map_err(|error| error.to_string())?;
         Ok(plan.version)
     }
 }
@@ -120,7 +120,7 @@ impl NemesisTestbed {
 /// Requests a change and waits for it to finish.
 struct MembershipChangeRequester {
     machines: Vec<JepsenNodeEndpoints>,
-    change: Wish,
+    change: Change,
     /// A unique reason, which identifies the operation in the cluster's history.
     reason: String,
 }
@@ -128,10 +128,10 @@ struct MembershipChangeRequester {
 impl MembershipChangeRequester {
     async fn execute(mut self) -> Value {
         let came = self.start_and_wait(REQUEST_RETRY_TIMEOUT).await;
-        if let Wish::Drain { node } = self.change
+        if let Change::Drain { node } = self.change
             && came["operation"].is_u64()
         {
-            (self.change, self.reason) = (Wish::Undrain { node }, format!("{}, back", self.reason));
+            (self.change, self.reason) = (Change::Undrain { node }, format!("{}, back", self.reason));
             self.start_and_wait(SETTLE_TIMEOUT).await;
         }
         came

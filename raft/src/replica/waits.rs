@@ -93,7 +93,7 @@ impl Drop for KeyWaitRegistration {
 
 impl std::fmt::Debug for KeyWaitRegistration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KeyWait").field("key", &self.key).finish_non_exhaustive()
+        f.debug_struct("KeyWaitLocation").field("key", &self.key).finish_non_exhaustive()
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
-use super::cross_shard::cut::CutRequest;
+use super::cross_shard::cut::BackupCutRequest;
 use super::cross_shard::participant::ParticipantRequest;
 use super::forward::layouts::decode_scan_request;
 use super::forward::{self, request_tag};
@@ -163,7 +163,7 @@ impl RequestRouter {
             ForwardedRequest::Leader(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Participant(it) => Box::pin(self.serve_and_encode(group, it, deadline)).await,
             ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, deadline).await,
-            ForwardedRequest::Cut => Box::pin(self.serve_and_encode(group, &CutRequest, deadline)).await,
+            ForwardedRequest::Cut => Box::pin(self.serve_and_encode(group, &BackupCutRequest, deadline)).await,
         }
     }
 

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::commands::scripts::ScriptCache;
 use super::events::pubsub::PubSubBroker;
 use super::events::watch::ChangeFeed;
-use super::keys::large_replies::LargeReplyTurns;
+use super::keys::large_replies::LargeReplyLimiter;
 use super::keys::views::ViewStore;
 use super::{Node, NodeInner, dispatch, settings};
 use crate::cluster::bootstrap::ClusterBootstrapper;
@@ -191,7 +191,7 @@ impl NodeInner {
             scripts: ScriptCache::default(),
             crossing_scripts: Default::default(),
             views: ViewStore::new(ctx(), replicas()),
-            large_replies: LargeReplyTurns::default(),
+            large_replies: LargeReplyLimiter::default(),
             probe: Default::default(),
             sessions_transfer_term: Default::default(),
             inspection_handlers: Default::default(),

@@ -35,11 +35,11 @@ use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ShardId};
 use tokio::sync::Semaphore;
 
-use self::commands::placement::CrossingScripts;
+use self::commands::placement::CrossShardScripts;
 use self::commands::scripts::ScriptCache;
 use self::events::pubsub::PubSubBroker;
 use self::events::watch::ChangeFeed;
-use self::keys::large_replies::LargeReplyTurns;
+use self::keys::large_replies::LargeReplyLimiter;
 use self::keys::script_reads::ScriptReadsListener;
 use self::keys::views::ViewStore;
 use self::lifecycle::WalWriterHandle;
@@ -83,9 +83,9 @@ pub(crate) struct NodeInner {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) channels: PubSubBroker,
     pub(crate) scripts: ScriptCache,
-    pub(crate) crossing_scripts: CrossingScripts,
+    pub(crate) crossing_scripts: CrossShardScripts,
     pub(crate) views: ViewStore,
-    pub(crate) large_replies: LargeReplyTurns,
+    pub(crate) large_replies: LargeReplyLimiter,
     pub(crate) probe: Probe,
     /// The number of the term that follows the last transfer of leadership in the shard of the sessions.
     pub(crate) sessions_transfer_term: AtomicU64,

@@ -16,7 +16,7 @@ use crate::service::Node;
 
 /// Where a request can wait for a key to change: at this node's replica, or only at another node.
 #[derive(Debug)]
-pub(crate) enum KeyWait {
+pub(crate) enum KeyWaitLocation {
     Local(KeyWaitRegistration),
     /// This node has no running replica of the key's shard. Waits are not forwarded: they would tie up the peer
     /// connection.
@@ -66,16 +66,16 @@ pub(super) async fn wait_for_key<W: KeyWaiter>(
 impl Node {
     /// Queues one request for a change of `key`. Read the key linearizably afterwards: any later
     /// change but an expiry wakes the queue.
-    pub(crate) fn register_key_wait(&self, key: &Key) -> Result<KeyWait, RequestError> {
+    pub(crate) fn register_key_wait(&self, key: &Key) -> Result<KeyWaitLocation, RequestError> {
         self.enqueue_key_waiter(key, true)
     }
 
     /// Like [`Node::register_key_wait`], for many clients at once. The caller limits the number of keys.
-    pub(super) fn register_shared_key_wait(&self, key: &Key) -> Result<KeyWait, RequestError> {
+    pub(super) fn register_shared_key_wait(&self, key: &Key) -> Result<KeyWaitLocation, RequestError> {
         self.enqueue_key_waiter(key, false)
     }
 
-    fn enqueue_key_waiter(&self, key: &Key, is_requests: bool) -> Result<KeyWait, RequestError> {
+    fn enqueue_key_waiter(&self, key: &Key, is_requests: bool) -> Result<KeyWaitLocation, RequestError> {
         let target = self.inner.router.resolve_target(ShardDestination::OwnerOf(Slot::for_key(key)));
         let refuse = |refusal: RequestRefusal| RequestError::NotApplied(refusal);
         if let Some(here) = &target.local_replica {
@@ -86,12 +86,12 @@ impl Node {
             // In this order: a replica that halts wakes those in line once, and then nobody.
             let place = here.register_key_waiter(key.clone(), is_requests);
             if here.halt_reason().is_none() {
-                return Ok(KeyWait::Local(place));
+                return Ok(KeyWaitLocation::Local(place));
             }
         }
         self.inner.router.check_has_map_and_not_stopping(&target).map_err(refuse)?;
         let shard = target.shard.unwrap_or(ShardId::META);
-        let redirect = self.inner.router.redirect_target(&target).map(KeyWait::Redirect);
+        let redirect = self.inner.router.redirect_target(&target).map(KeyWaitLocation::Redirect);
         redirect.ok_or_else(|| refuse(RequestRefusal::NoLeader { shard, waited_ms: 0 }))
     }
 }

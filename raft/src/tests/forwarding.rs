@@ -14,7 +14,7 @@ use crate::replica::waits::KeyWaitRegistration;
 use crate::routing::forward;
 use crate::routing::read::ClusterMapVersionRequest;
 use crate::routing::write::ShardAdminCommandRequest;
-use crate::service::waiter::KeyWait;
+use crate::service::waiter::KeyWaitLocation;
 
 #[test]
 fn forwarded_writes_are_proposed_in_order() {
@@ -182,8 +182,8 @@ fn node_without_a_replica_redirects_to_one_that_has_it() {
                 let name = format!("key {number}");
                 let key = Key::try_from(Bytes::from(name.clone())).expect("the key is short");
                 match hosts[at].node.register_key_wait(&key).expect("it knows who has a replica") {
-                    KeyWait::Local(_place) => {}
-                    KeyWait::Redirect(there) => {
+                    KeyWaitLocation::Local(_place) => {}
+                    KeyWaitLocation::Redirect(there) => {
                         assert!(hosts[at].node.inner.replicas.get(there.shard).is_none());
                         let local = hosts[at].node.with_forwarding(ForwardingMode::Local);
                         let deadline = Instant::now() + PATIENCE;
@@ -381,7 +381,7 @@ fn a_killed_leader_is_replaced_on_slow_disks_too() {
 fn key_wait_wakes_at_any_replica_only_on_changes_of_its_key() {
     with_lease_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
         let place = |machine: &RestartableHost| match machine.node().register_key_wait(&test_key()) {
-            Ok(KeyWait::Local(place)) => place,
+            Ok(KeyWaitLocation::Local(place)) => place,
             other => panic!("it has a replica: {other:?}"),
         };
         let woken = async |place: &KeyWaitRegistration| {
@@ -422,7 +422,7 @@ fn key_waiter_limit_is_per_node_regardless_of_shard() {
             hosts[1].node.register_key_wait(&key)
         };
         let places: Vec<_> = (0..limits::KEY_WAITS_MAX).map(wait).collect();
-        assert!(places.iter().all(|place| matches!(place, Ok(KeyWait::Local(_)))));
+        assert!(places.iter().all(|place| matches!(place, Ok(KeyWaitLocation::Local(_)))));
         let bound = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits });
         for number in 0..20 {
             assert_eq!(wait(number).expect_err("the lines are full"), bound);
@@ -437,7 +437,7 @@ fn halted_replica_redirects_key_waiters_to_the_leader() {
     with_lease_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
         b.shard().stop().await;
         match b.node().register_key_wait(&test_key()) {
-            Ok(KeyWait::Redirect(there)) => assert_eq!(there.node, a.node().inner.ctx.node_id()),
+            Ok(KeyWaitLocation::Redirect(there)) => assert_eq!(there.node, a.node().inner.ctx.node_id()),
             other => panic!("nobody would be woken there: {other:?}"),
         }
     });

@@ -80,8 +80,7 @@ pub(crate) struct SimHost {
 /// The shard whose snapshots cannot be read, and what the disk says instead.
 type UnreadableShardSetting = Arc<Mutex<Option<(ShardId, io::ErrorKind)>>>;
 
-/// Snapshots that others can overtake, as they can on a real disk, and one shard's of which may
-/// be out of reach.
+/// A store whose writers can be counted, and in which one shard's snapshots may be out of reach.
 #[derive(Debug)]
 struct FaultySnapshotStore {
     plain: PlainSnapshotStore,
@@ -142,8 +141,9 @@ impl SnapshotWriter for CountedSnapshotWriter {
 }
 
 impl SnapshotStore for FaultySnapshotStore {
+    /// The OS schedules real threads, so a seed no longer fixes the run. Only writers that wait for each other get them.
     fn io_thread_mode(&self) -> DiskIoThreadMode {
-        DiskIoThreadMode::Blocking
+        if self.writers.patience.is_zero() { DiskIoThreadMode::Runtime } else { DiskIoThreadMode::Blocking }
     }
 
     fn remove_unpublished(&self) -> io::Result<()> {

@@ -11,7 +11,7 @@ use steadfast_state::failure::FailureKind;
 use super::*;
 use crate::node::api::ScanRequest;
 use crate::service::keys::cursors::ScanCursorError;
-use crate::service::keys::views::{CollectionView, ViewError};
+use crate::service::keys::views::{CollectionView, PagedReadError};
 
 fn test_deadline() -> Instant {
     Instant::now() + PATIENCE
@@ -179,7 +179,7 @@ async fn push_list_items(host: &SimHost) -> Vec<Bytes> {
     items
 }
 
-async fn open_view(host: &SimHost) -> Result<Option<CollectionView>, ViewError> {
+async fn open_view(host: &SimHost) -> Result<Option<CollectionView>, PagedReadError> {
     let key = Key::try_from(QUEUE).unwrap();
     let read = host.node.keys().get(key.clone(), ReadConsistency::Linearizable, test_deadline()).await.unwrap();
     host.node.keys().open_collection_view(key, &read.header, test_deadline()).await
@@ -224,7 +224,7 @@ fn collection_view_is_kept_while_read_and_expires_when_idle() {
         }
         sleep(Duration::from_secs(130)).await;
         assert_eq!(open_view_count(&hosts), 0);
-        assert!(matches!(open.next_page(test_deadline()).await, Err(ViewError::Unavailable(_))));
+        assert!(matches!(open.next_page(test_deadline()).await, Err(PagedReadError::Unavailable(_))));
     });
 }
 
@@ -236,7 +236,7 @@ fn open_collection_views_are_refused_beyond_a_memory_budget() {
         bootstrap_with_shards(&hosts, 1).await;
         push_list_items(&hosts[0]).await;
         let first = [open_view(&hosts[0]).await.unwrap(), open_view(&hosts[0]).await.unwrap()];
-        assert_eq!(open_view(&hosts[0]).await.unwrap_err(), ViewError::Overloaded);
+        assert_eq!(open_view(&hosts[0]).await.unwrap_err(), PagedReadError::Overloaded);
         drop(first);
         assert!(open_view(&hosts[0]).await.unwrap().is_some());
     });

@@ -18,7 +18,7 @@ use super::*;
 use crate::node::api::ScanRequest;
 use crate::service::modifiers::{IdempotencyKey, WriteModifiers};
 use crate::service::sessions::SessionTtl;
-use crate::service::sessions::{LockRelease, LockWait, WaitEnd};
+use crate::service::sessions::{LockRelease, LockWait, LockWaitAbort};
 
 const TTL: Duration = Duration::from_secs(2);
 
@@ -212,7 +212,7 @@ fn requests_that_a_client_gave_up_at_a_node_that_was_cut_off_leave_later_grants_
         for is_release in [true, false] {
             isolate(&fabric, 3, cut_off);
             sleep(3 * TTL).await;
-            let (node, left) = (&hosts[cut_off].node, ready(WaitEnd::ClientLeft));
+            let (node, left) = (&hosts[cut_off].node, ready(LockWaitAbort::ClientLeft));
             let late = async {
                 if is_release {
                     node.sessions()

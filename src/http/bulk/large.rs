@@ -15,7 +15,7 @@ use steadfast_raft::node::api::{
     CollectionItemPage, ListedKey, ReadConsistency, RequestError, ResponseHeader, ValueType,
 };
 use steadfast_raft::service::Node;
-use steadfast_raft::service::keys::views::{CollectionView, ViewError};
+use steadfast_raft::service::keys::views::{CollectionView, PagedReadError};
 use steadfast_state::entry::call::RedisReply;
 use tokio::time::Instant;
 
@@ -69,7 +69,7 @@ pub(super) enum ExportError {
     Read(#[from] RequestError),
     /// A view was not opened, or is lost.
     #[error(transparent)]
-    View(#[from] ViewError),
+    View(#[from] PagedReadError),
     /// A list changes faster than it can be read.
     #[error(
         "the list {} changed while it was being read; upgrade a node with a replica of it",
@@ -135,7 +135,7 @@ impl CollectionExport {
         node: &Node,
         seen: &ResponseHeader,
         deadline: Instant,
-    ) -> Result<CollectionExportStep, ViewError> {
+    ) -> Result<CollectionExportStep, PagedReadError> {
         let key = Key::new(self.db, self.listed.key.clone()).expect("it is stored");
         match node.keys().open_collection_view(key, seen, deadline).await {
             Ok(Some(view)) => {
@@ -145,13 +145,13 @@ impl CollectionExport {
                 self.source = CollectionExportReadMode::View(view);
             }
             Ok(None) => return Ok(CollectionExportStep::Reread),
-            Err(ViewError::OldRelease) => {
+            Err(PagedReadError::OldRelease) => {
                 let revision = self.listed.revision;
                 self.source =
                     CollectionExportReadMode::Items(CollectionExportCursor { cursor: 0, revision, attempts: 1 });
             }
-            Err(ViewError::Overloaded) => return Ok(CollectionExportStep::Wait),
-            Err(error @ (ViewError::Denied(_) | ViewError::Unavailable(_))) => return Err(error),
+            Err(PagedReadError::Overloaded) => return Ok(CollectionExportStep::Wait),
+            Err(error @ (PagedReadError::Denied(_) | PagedReadError::Unavailable(_))) => return Err(error),
         }
         Ok(CollectionExportStep::Continue)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use steadfast_client::api::cluster::InitRequest as Wire;
+use steadfast_client::api::cluster::InitRequest;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::BootstrapRequest;
@@ -48,7 +48,7 @@ pub(in crate::http) async fn bootstrap_cluster(
 }
 
 fn parse_init_request(bytes: &[u8]) -> Result<BootstrapRequest, Box<Problem>> {
-    let wire: Wire = body::parse_json_object(bytes, EXAMPLE)?;
+    let wire: InitRequest = body::parse_json_object(bytes, EXAMPLE)?;
     let refuse = |detail: String| ErrorCode::BadInit.with_hint(detail, NAME_EACH);
     if wire.nodes.is_empty() || limits::NODES_MAX < wire.nodes.len() {
         let detail =
@@ -62,7 +62,7 @@ fn parse_init_request(bytes: &[u8]) -> Result<BootstrapRequest, Box<Problem>> {
     if let Some(twice) = wire.nodes.iter().find(|node| !seen.insert(node.as_str())) {
         return Err(refuse(format!("{twice} is listed twice")));
     }
-    let Wire { nodes, shards, replicas } = wire;
+    let InitRequest { nodes, shards, replicas } = wire;
     Ok(BootstrapRequest { nodes: nodes.into_iter().map(PeerAddress).collect(), shards, replicas })
 }
 

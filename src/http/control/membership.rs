@@ -27,7 +27,7 @@ use steadfast_raft::cluster::membership::progress::MembershipOperationProgress;
 use steadfast_raft::cluster::placement::plan;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::net::PeerAddress;
-use steadfast_state::entry::membership::MembershipRequest as Requested;
+use steadfast_state::entry::membership::MembershipRequest;
 use tokio::time::Instant;
 
 use super::{init, setting};
@@ -302,14 +302,14 @@ fn blocked_to_wire(blocked: &plan::PlacementBlockingShard) -> Blocked {
 pub(super) fn operation_to_wire(progress: &MembershipOperationProgress) -> Operation {
     let MembershipOperationProgress { operation, record, changes_left, bytes_left, stall_reason, warnings } = progress;
     let (kind, replaces, peer) = match &record.request {
-        Requested::Add { addresses, .. } => (Kind::Add, None, Some(&addresses.peer)),
-        Requested::Replace { node, addresses, .. } => (Kind::Replace, Some(node.0), Some(&addresses.peer)),
-        Requested::Remove { .. } => (Kind::Remove, None, None),
-        Requested::Drain { .. } => (Kind::Drain, None, None),
-        Requested::Undrain { .. } => (Kind::Undrain, None, None),
-        Requested::Pause => (Kind::Pause, None, None),
-        Requested::Resume => (Kind::Resume, None, None),
-        Requested::SetReplicas { .. } => (Kind::Replicas, None, None),
+        MembershipRequest::Add { addresses, .. } => (Kind::Add, None, Some(&addresses.peer)),
+        MembershipRequest::Replace { node, addresses, .. } => (Kind::Replace, Some(node.0), Some(&addresses.peer)),
+        MembershipRequest::Remove { .. } => (Kind::Remove, None, None),
+        MembershipRequest::Drain { .. } => (Kind::Drain, None, None),
+        MembershipRequest::Undrain { .. } => (Kind::Undrain, None, None),
+        MembershipRequest::Pause => (Kind::Pause, None, None),
+        MembershipRequest::Resume => (Kind::Resume, None, None),
+        MembershipRequest::SetReplicas { .. } => (Kind::Replicas, None, None),
     };
     let (sender, reason) = record.requested_by.split_once(' ').unwrap_or((&record.requested_by, ""));
     let failed = record.ended.as_ref().and_then(|(_, failed)| failed.clone());
@@ -319,7 +319,7 @@ pub(super) fn operation_to_wire(progress: &MembershipOperationProgress) -> Opera
         node: record.node.map(|node| node.0),
         replaces,
         peer: peer.cloned(),
-        replicas: if let Requested::SetReplicas { count } = record.request { Some(count) } else { None },
+        replicas: if let MembershipRequest::SetReplicas { count } = record.request { Some(count) } else { None },
         by: sender.to_owned(),
         reason: Some(reason.to_owned()).filter(|reason| !reason.is_empty()),
         begun_ms: record.started_at.0,
@@ -563,7 +563,7 @@ mod tests {
     #[test]
     fn membership_history_json_shows_requester_and_reason() {
         let addresses = NodeAddresses { peer: "d:7401".to_owned(), http: String::new() };
-        let request = Requested::Replace { node: NodeId(2), addresses, zone: String::new() };
+        let request = MembershipRequest::Replace { node: NodeId(2), addresses, zone: String::new() };
         let mut progress = MembershipOperationProgress {
             operation: MembershipOperationId(41),
             record: MembershipOperationRecord {

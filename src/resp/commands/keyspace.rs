@@ -6,7 +6,7 @@ use steadfast_codec::types::{Database, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::keys::all_keys::DeletePrefixError;
 use steadfast_raft::service::keys::cursors::ScanCursorError;
-use steadfast_raft::service::keys::sequences::SeenSequences;
+use steadfast_raft::service::keys::sequences::ListedSequentialKeys;
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
 use steadfast_state::commands::key::keyspace::{KeyScanArgs, check_flush_args};
 use steadfast_state::entry::call::RedisReply;
@@ -82,7 +82,7 @@ pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> Resp
     }
     let mut skipped = Vec::new();
     if let Some(sequences) =
-        SeenSequences::among(keys.iter().map(|key| &key[..])).filter(|_| !node.commands().has_one_shard())
+        ListedSequentialKeys::among(keys.iter().map(|key| &key[..])).filter(|_| !node.commands().has_one_shard())
     {
         let second_look = for_each_key(node, it.session.db, literal_prefix(pattern), |key| {
             if sequences.has_skipped(key) && glob_matches(pattern, key) {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::events::watch::tail::ChangeTail;
+use steadfast_raft::service::events::watch::tail::InvalidationFeed;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::io::AsyncWrite;
@@ -63,7 +63,7 @@ pub(crate) struct ActiveTracking {
     port: Arc<RedisPortState>,
     client: Arc<RedisClientInfo>,
     id: TrackerId,
-    tail: Arc<ChangeTail>,
+    tail: Arc<InvalidationFeed>,
     /// The node handle that acts for the client's user, and reports what scripts read to the tracking table.
     pub(in crate::resp) node: Node,
     pub(in crate::resp) mode: TrackingMode,

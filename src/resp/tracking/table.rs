@@ -16,7 +16,7 @@ use steadfast_codec::types::Key;
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::events::watch::ChangedKeys;
-use steadfast_raft::service::events::watch::tail::ChangeTail;
+use steadfast_raft::service::events::watch::tail::InvalidationFeed;
 use steadfast_raft::sys::runtime::{Task, spawn};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::RedisCall;
@@ -60,7 +60,7 @@ pub(super) struct TrackedKeys {
     changes: RecentChanges,
     /// The version of the users that the trackers' rights are at least as new as.
     users_version: Option<u64>,
-    tail: Option<(Arc<ChangeTail>, Task<()>)>,
+    tail: Option<(Arc<InvalidationFeed>, Task<()>)>,
 }
 
 #[derive(Debug)]
@@ -118,7 +118,7 @@ impl TrackingTable {
         self: &Arc<Self>,
         client: &Arc<RedisClientInfo>,
         node: &Node,
-    ) -> Result<(TrackerId, Arc<ChangeTail>), RequestRefusal> {
+    ) -> Result<(TrackerId, Arc<InvalidationFeed>), RequestRefusal> {
         let mut keys = self.lock();
         let (tail, task) = match keys.tail.take() {
             Some(running) => running,
@@ -154,7 +154,7 @@ impl TrackingTable {
         node.reporting_script_reads(move |call, keys| table.lock().add_script_reads(id, call, keys.as_deref()))
     }
 
-    async fn follow(self: Arc<Self>, tail: Arc<ChangeTail>, node: Node) {
+    async fn follow(self: Arc<Self>, tail: Arc<InvalidationFeed>, node: Node) {
         let invalidate = |changed: ChangedKeys| {
             let mut table = self.lock();
             // An aborted task may still be running, and its events must not be counted twice.

@@ -102,7 +102,9 @@ fn commands_that_cannot_run_here_have_flags_that_exist() {
     let pages = pages_with(|page| page.iter().any(|example| example.kind == Kind::NoRun));
     for example in pages.iter().flatten().filter(|example| example.kind == Kind::NoRun) {
         let commands = example.steps.iter().map(|step| step.command.trim_start_matches("sudo "));
-        let commands: Vec<_> = commands.filter(|command| command.starts_with("steadfast ")).collect();
+        let ours = commands.filter(|command| command.starts_with("steadfast "));
+        // What follows `--` is another program's command line.
+        let commands: Vec<_> = ours.map(|command| command.split_once(" -- ").map_or(command, |(own, _)| own)).collect();
         let script = format!("steadfast() {{ {PROGRAM} \"$@\" --help >/dev/null; }}\n{}", commands.join("\n"));
         let folder = tempfile::tempdir().expect("a temporary directory");
         let output = Command::new("/bin/sh").args(["-e", "-c", &script]).env("PATH", "").current_dir(&folder).output();

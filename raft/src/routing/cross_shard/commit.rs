@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use steadfast_codec::types::ShardId;
 use steadfast_codec::{Encode, limits};
-use steadfast_state::commands::cross_shard::keyspace::{CrossShardKeyspace, RunError, ShardPart};
+use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, CrossShardKeyspace, ShardPart};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
 use steadfast_state::entry::tag::TaggedCommand;
@@ -45,7 +45,7 @@ struct Coordinator<'a> {
 }
 
 /// A request that has written in a batch, and whose sender must still be waiting when the batch is decided.
-struct Writer<'a> {
+struct UndecidedWrite<'a> {
     queued: &'a QueuedRequest,
     executed: &'a ExecutedRequest,
 }
@@ -110,7 +110,7 @@ impl Coordinator<'_> {
             drop(shards);
             executor.validate().await.then_some(()).ok_or(CommitFailure::Aborted)
         } else {
-            let writers = batch.iter().zip(&results).map(|(queued, executed)| Writer { queued, executed });
+            let writers = batch.iter().zip(&results).map(|(queued, executed)| UndecidedWrite { queued, executed });
             let writers: Vec<_> = writers.filter(|writer| writer.executed.has_written).collect();
             self.commit(&meta, executor, shards, &writers).await
         };
@@ -130,7 +130,7 @@ impl Coordinator<'_> {
         meta: &Shard,
         mut executor: BatchExecutor<'_>,
         shards: CrossShardKeyspace,
-        writers: &[Writer<'_>],
+        writers: &[UndecidedWrite<'_>],
     ) -> Result<(), CommitFailure> {
         self.sequence += 1;
         let id = CommitId { term: executor.options.coordinator, sequence: self.sequence };
@@ -201,11 +201,11 @@ impl Coordinator<'_> {
         meta: &Shard,
         id: CommitId,
         participants: Vec<ShardId>,
-        writers: &[Writer<'_>],
+        writers: &[UndecidedWrite<'_>],
     ) -> Result<(), CommitFailure> {
         let (step, deadline) = (TwoPhaseStep::Decide { id, participants }, Instant::now() + ENTRY_TIMEOUT);
         let mut room_bytes = limits::TRANSACTION_BYTES_MAX - step.encoded_len();
-        let tags = writers.iter().filter_map(|Writer { queued, executed }| {
+        let tags = writers.iter().filter_map(|UndecidedWrite { queued, executed }| {
             let result = precomputed_result(executed.result.as_ref().ok()?, &mut room_bytes);
             Some(TaggedCommand { position: 0, tag: queued.origin.tag.tag, result })
         });
@@ -271,9 +271,9 @@ fn attempt_outcome(
     was_alone: bool,
 ) -> AttemptOutcome {
     match (executed.result, failure) {
-        (Err(RunError::Interrupted(why)), _) => AttemptOutcome::Interrupted(why),
+        (Err(CrossShardError::Interrupted(why)), _) => AttemptOutcome::Interrupted(why),
         (Ok(result), None) => AttemptOutcome::Done(result),
-        (Err(RunError::OverLimit(violation)), None) => {
+        (Err(CrossShardError::OverLimit(violation)), None) => {
             AttemptOutcome::Failed(RequestRefusal::OverLimit(violation.into()).into())
         }
         (_, Some(CommitFailure::Refused(refusal))) if was_alone => AttemptOutcome::Failed(refusal.clone().into()),

@@ -27,16 +27,16 @@ pub(crate) type Cut = Vec<(ShardId, HoldGrant)>;
 
 /// Asks the coordinator to have every shard's leader keep its state of one and the same instant, for a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::routing) struct CutRequest;
+pub(in crate::routing) struct BackupCutRequest;
 
-impl Encode for CutRequest {
+impl Encode for BackupCutRequest {
     fn put(&self, _out: &mut impl ByteSink) {}
 }
 
 impl RequestRouter {
     /// Has every shard's leader keep its state of one and the same instant. All nodes must run release 0.3 or later.
     pub(crate) async fn cut_all_shards(&self, deadline: Instant) -> Result<Cut, RequestError> {
-        self.route_and_serve_with_retries(&CutRequest, ForwardingMode::Proxy, deadline).await
+        self.route_and_serve_with_retries(&BackupCutRequest, ForwardingMode::Proxy, deadline).await
     }
 
     async fn try_cut(&self, shards: &[ShardId], options: HoldOptions) -> Option<Cut> {
@@ -62,12 +62,12 @@ impl RequestRouter {
     }
 }
 
-impl ShardCall for CutRequest {
+impl ShardCall for BackupCutRequest {
     const TAG: u8 = request_tag::CUT;
     type Response = Cut;
 }
 
-impl ShardRequest for CutRequest {
+impl ShardRequest for BackupCutRequest {
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(ShardId::META)
     }

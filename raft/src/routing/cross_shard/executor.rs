@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime, ShardId, Slot};
 use steadfast_state::commands::cross_shard::keyspace::{
-    CrossShardKeyspace, Interruption, ParticipantClient, RunError, WorkspaceHandle,
+    CrossShardError, CrossShardKeyspace, Interruption, ParticipantClient, WorkspaceHandle,
 };
 use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::entry::reply::WriteResult;
@@ -55,13 +55,13 @@ pub(super) struct ExecutedBatch {
 
 /// A request that has run on workspaces. Its result counts only if its batch is committed.
 pub(super) struct ExecutedRequest {
-    pub(super) result: Result<WriteResult, RunError>,
+    pub(super) result: Result<WriteResult, CrossShardError>,
     pub(super) has_written: bool,
 }
 
 impl ExecutedRequest {
     pub(super) fn has_lost_workspace(&self) -> bool {
-        self.result == Err(RunError::Interrupted(Interruption::WorkspaceLost))
+        self.result == Err(CrossShardError::Interrupted(Interruption::WorkspaceLost))
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::types::{Revision, ShardId};
 use steadfast_codec::{ByteSink, DecodeError, Encode};
-use steadfast_state::commands::cross_shard::keyspace::{Interruption, RunError};
+use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, Interruption};
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
@@ -194,11 +194,11 @@ impl RequestRouter {
             let ran = run.execute(meta, vec![Arc::clone(&trial)]).await.and_then(|mut ran| ran.results.pop());
             run.release().await;
             match ran.map(|ran| ran.result) {
-                Some(Err(RunError::Interrupted(Interruption::Unavailable(shard)))) => {
+                Some(Err(CrossShardError::Interrupted(Interruption::Unavailable(shard)))) => {
                     self.wait_for_participant(shard, deadline).await?;
                 }
-                Some(Err(RunError::Interrupted(Interruption::WorkspaceLost | Interruption::SlowScript))) => {}
-                Some(result @ (Ok(_) | Err(RunError::OverLimit(_)))) => {
+                Some(Err(CrossShardError::Interrupted(Interruption::WorkspaceLost | Interruption::SlowScript))) => {}
+                Some(result @ (Ok(_) | Err(CrossShardError::OverLimit(_)))) => {
                     let script_time = time_after_trial(result.iter().flat_map(WriteResult::call_replies));
                     let have_all_failed = matches!(&script_time, ScriptTimeLimit::AfterTrial(failed) if failed.len() == request.commands.len());
                     let took = if have_all_failed { Duration::ZERO } else { started.elapsed() };

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Admin;
 use crate::backup::{BackupBlock, BackupEncoder, BackupHeader};
 use crate::node::api::RequestError;
-use crate::service::keys::views::{BackupView, ViewError};
+use crate::service::keys::views::{BackupView, PagedReadError};
 
 /// How often the views of shards that are not being read yet are kept alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -69,7 +69,7 @@ impl Admin<'_> {
 
 impl BackupStream {
     /// Returns the next bytes of the backup file. `None`: the file is complete.
-    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, ViewError> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, PagedReadError> {
         if KEEP_ALIVE_INTERVAL < self.kept_alive_at.elapsed() {
             try_join_all(self.views.iter().skip(1).map(BackupView::keep_alive)).await?;
             self.kept_alive_at = Instant::now();

@@ -29,7 +29,7 @@ pub enum CallPlacement {
 
 /// The scripts that have ever needed several shards, by a hash of their source. The set is only a hint for routing.
 #[derive(Debug, Default)]
-pub(crate) struct CrossingScripts(Mutex<BTreeSet<u64>>);
+pub(crate) struct CrossShardScripts(Mutex<BTreeSet<u64>>);
 
 fn script_hash(call: &RedisCall) -> Option<u64> {
     call.as_script().map(|script| xxh3_64(script.text))

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Keys;
 use super::cross_shard::READ_ATTEMPTS_MAX;
-use super::views::{ReplyView, ShardQuery, ViewError};
+use super::views::{PagedReadError, PagedShardQuery, ReplyView};
 use crate::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use crate::replica::read::paged::PagedQuery;
 
@@ -38,7 +38,7 @@ const UNREAD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Bounds the memory of a node's oversized replies, by making the requests that have them take turns.
 #[derive(Debug)]
-pub(crate) struct LargeReplyTurns {
+pub(crate) struct LargeReplyLimiter {
     writes: Semaphore,
     unread_bytes: Arc<AtomicUsize>,
     /// Held while a reply opens several views: only the reply's first view at each node waits for memory.
@@ -49,14 +49,14 @@ pub(crate) struct LargeReplyTurns {
 #[derive(Debug)]
 pub struct ReplyStream {
     views: Vec<ReplyView>,
-    steps: VecDeque<ReplyStep>,
+    steps: VecDeque<ReplyPartSource>,
     /// How many nested replies have begun and not ended within the current step.
     depth: usize,
 }
 
 /// Where the next parts of a [`ReplyStream`] come from.
 #[derive(Debug)]
-enum ReplyStep {
+enum ReplyPartSource {
     Part(ReplyPart),
     /// The next `count` replies of the view with the index `view`.
     Copy {
@@ -73,7 +73,7 @@ pub enum MgetItem {
     Unread(Bytes),
 }
 
-impl Default for LargeReplyTurns {
+impl Default for LargeReplyLimiter {
     fn default() -> Self {
         Self { writes: Semaphore::new(LARGE_WRITES_MAX), unread_bytes: Arc::default(), opening: Mutex::default() }
     }
@@ -118,18 +118,18 @@ impl<'a> Keys<'a> {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<ReplyStream>, Failure> {
-        self.node.authorize(|rights| rights.check_call(&call)).map_err(ViewError::from)?;
+        self.node.authorize(|rights| rights.check_call(&call)).map_err(PagedReadError::from)?;
         if self.node.commands().spans_shards(call.keys(), std::iter::once(&call)) {
             return Box::pin(self.stream_across_shards(call, consistency, deadline)).await;
         }
         let shard = self.shard_of_slot(call.slot().expect("a client's read concerns a key"))?;
         let opened = self
-            .open_reply_view(ShardQuery { shard, query: PagedQuery::Call(call) }, consistency, &[], deadline)
+            .open_reply_view(PagedShardQuery { shard, query: PagedQuery::Call(call) }, consistency, &[], deadline)
             .await?;
         if let Some(ReplyPart::Whole(RedisReply::Failed(why))) = opened.body.peek() {
             return Err(why.clone());
         }
-        Ok(opened.map(|view| ReplyStream::new(vec![view], [ReplyStep::Copy { view: 0, count: 1 }])))
+        Ok(opened.map(|view| ReplyStream::new(vec![view], [ReplyPartSource::Copy { view: 0, count: 1 }])))
     }
 
     /// Opens the values of an `MGET` between two equal [versions](super::cross_shard) of its keys.
@@ -148,7 +148,7 @@ impl<'a> Keys<'a> {
         let versions: Vec<_> = parts.into_iter().map(|(_, it)| RedisCall::of(&KEYVERSION, it.db, it.args)).collect();
         let read_versions = || async {
             let read = self.read_versions(&versions, consistency, deadline).await;
-            read.map_err(|error| ViewError::Unavailable(error.to_string()))
+            read.map_err(|error| PagedReadError::Unavailable(error.to_string()))
         };
         for _ in 0..=READ_ATTEMPTS_MAX {
             let (mut before, items) =
@@ -161,9 +161,9 @@ impl<'a> Keys<'a> {
         }
         let mut calls = vec![mget];
         let logged = self.log_calls(&mut calls, deadline).await;
-        let logged = logged.map_err(|error| ViewError::Unavailable(error.to_string()))?;
+        let logged = logged.map_err(|error| PagedReadError::Unavailable(error.to_string()))?;
         Ok(logged.map(|replies| {
-            ReplyStream::new(Vec::new(), replies.into_iter().map(|it| ReplyStep::Part(ReplyPart::Whole(it))))
+            ReplyStream::new(Vec::new(), replies.into_iter().map(|it| ReplyPartSource::Part(ReplyPart::Whole(it))))
         }))
     }
 
@@ -176,10 +176,11 @@ impl<'a> Keys<'a> {
         deadline: Instant,
     ) -> Result<ReplyStream, Failure> {
         let (mut indexes, mut calls) = (BTreeMap::new(), Vec::new());
-        let mut steps = vec![ReplyStep::Part(ReplyPart::Begin { shape: ReplyShape::List, len: items.len() as u64 })];
+        let mut steps =
+            vec![ReplyPartSource::Part(ReplyPart::Begin { shape: ReplyShape::List, len: items.len() as u64 })];
         for item in items {
             steps.push(match item {
-                MgetItem::Read(value) => ReplyStep::Part(ReplyPart::Whole(value)),
+                MgetItem::Read(value) => ReplyPartSource::Part(ReplyPart::Whole(value)),
                 MgetItem::Unread(key) => {
                     let shard = self.shard_of_slot(Slot::for_key_bytes(&key))?;
                     let view = *indexes.entry(shard).or_insert_with(|| {
@@ -187,15 +188,15 @@ impl<'a> Keys<'a> {
                         calls.len() - 1
                     });
                     calls[view].1.args.push(key);
-                    ReplyStep::Copy { view, count: 1 }
+                    ReplyPartSource::Copy { view, count: 1 }
                 }
             });
         }
-        steps.push(ReplyStep::Part(ReplyPart::End));
+        steps.push(ReplyPartSource::Part(ReplyPart::End));
         let allowed = self.node.authorize(|rights| calls.iter().try_for_each(|(_, call)| rights.check_call(call)));
-        allowed.map_err(ViewError::from)?;
+        allowed.map_err(PagedReadError::from)?;
         let queries =
-            calls.into_iter().map(|(shard, call)| ShardQuery { shard, query: PagedQuery::Call(call) }).collect();
+            calls.into_iter().map(|(shard, call)| PagedShardQuery { shard, query: PagedQuery::Call(call) }).collect();
         let (views, _) = self.open_lists(queries, consistency, deadline).await?;
         Ok(ReplyStream::new(views, steps))
     }
@@ -205,24 +206,24 @@ impl<'a> Keys<'a> {
     pub async fn stream_keys(self, db: Database, pattern: Bytes, deadline: Instant) -> Result<ReplyStream, Failure> {
         let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, literal_prefix(&pattern));
         let prefixes = prefixes.map_err(|denied| Failure::new(FailureKind::NoPermission, denied.to_string()))?;
-        let shards = self.all_or_locally_led_shards().map_err(|why| ViewError::Unavailable(why.to_string()))?;
+        let shards = self.all_or_locally_led_shards().map_err(|why| PagedReadError::Unavailable(why.to_string()))?;
         let query = PagedQuery::Keys { db, prefixes, pattern };
-        let queries = shards.into_iter().map(|shard| ShardQuery { shard, query: query.clone() }).collect();
+        let queries = shards.into_iter().map(|shard| PagedShardQuery { shard, query: query.clone() }).collect();
         let (views, lens) = self.open_lists(queries, ReadConsistency::Linearizable, deadline).await?;
-        let begin = ReplyStep::Part(ReplyPart::Begin { shape: ReplyShape::List, len: lens.iter().sum() });
-        let keys = lens.into_iter().enumerate().map(|(view, count)| ReplyStep::Copy { view, count });
-        Ok(ReplyStream::new(views, [begin].into_iter().chain(keys).chain([ReplyStep::Part(ReplyPart::End)])))
+        let begin = ReplyPartSource::Part(ReplyPart::Begin { shape: ReplyShape::List, len: lens.iter().sum() });
+        let keys = lens.into_iter().enumerate().map(|(view, count)| ReplyPartSource::Copy { view, count });
+        Ok(ReplyStream::new(views, [begin].into_iter().chain(keys).chain([ReplyPartSource::Part(ReplyPart::End)])))
     }
 
     /// Opens replies that are lists. Returns their views, each at its first item, and the lengths of the lists.
     async fn open_lists(
         self,
-        queries: Vec<ShardQuery>,
+        queries: Vec<PagedShardQuery>,
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<(Vec<ReplyView>, Vec<u64>), Failure> {
         let turn = timeout_at(deadline, self.inner.large_replies.opening.lock()).await;
-        let _turn = turn.or(Err(ViewError::Overloaded))?;
+        let _turn = turn.or(Err(PagedReadError::Overloaded))?;
         let (mut views, mut lens) = (Vec::new(), Vec::new());
         for query in queries {
             let mut view = self.open_reply_view(query, consistency, &views, deadline).await?.body;
@@ -236,19 +237,19 @@ impl<'a> Keys<'a> {
         Ok((views, lens))
     }
 
-    fn shard_of_slot(self, slot: Slot) -> Result<ShardId, ViewError> {
+    fn shard_of_slot(self, slot: Slot) -> Result<ShardId, PagedReadError> {
         let shard = self.inner.ctx.routing_table().shard_for_slot(slot);
-        shard.ok_or_else(|| ViewError::Unavailable(self.inner.replicas.no_map_refusal().to_string()))
+        shard.ok_or_else(|| PagedReadError::Unavailable(self.inner.replicas.no_map_refusal().to_string()))
     }
 }
 
 impl ReplyStream {
-    fn new(views: Vec<ReplyView>, steps: impl IntoIterator<Item = ReplyStep>) -> Self {
+    fn new(views: Vec<ReplyView>, steps: impl IntoIterator<Item = ReplyPartSource>) -> Self {
         Self { views, steps: steps.into_iter().collect(), depth: 0 }
     }
 
     /// Returns the next parts of the reply; none at its end. After an error the reply cannot be completed.
-    pub async fn next_page(&mut self) -> Result<Vec<ReplyPart>, ViewError> {
+    pub async fn next_page(&mut self) -> Result<Vec<ReplyPart>, PagedReadError> {
         // A view on this node never waits.
         tokio::task::yield_now().await;
         let (mut page, mut bytes) = (Vec::new(), 0);
@@ -256,13 +257,13 @@ impl ReplyStream {
             && let Some(step) = self.steps.pop_front()
         {
             let part = match step {
-                ReplyStep::Part(part) => part,
-                ReplyStep::Copy { count: 0, .. } => continue,
-                ReplyStep::Copy { view, count } => {
+                ReplyPartSource::Part(part) => part,
+                ReplyPartSource::Copy { count: 0, .. } => continue,
+                ReplyPartSource::Copy { view, count } => {
                     let part = self.views[view].next_part().await?;
                     self.depth += usize::from(matches!(part, ReplyPart::Begin { .. }));
                     self.depth -= usize::from(matches!(part, ReplyPart::End));
-                    self.steps.push_front(ReplyStep::Copy { view, count: count - u64::from(self.depth == 0) });
+                    self.steps.push_front(ReplyPartSource::Copy { view, count: count - u64::from(self.depth == 0) });
                     part
                 }
             };

@@ -19,7 +19,7 @@ use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
 
 use super::Keys;
-use super::sequences::SeenSequences;
+use super::sequences::ListedSequentialKeys;
 use crate::node::api::{FreshnessGuarantee, KeyListPage, ReadConsistency, RequestError, ResponseHeader, ShardResponse};
 use crate::replica::read::scan::{ListedKey, ScanRequest, ShardScanPage};
 use crate::routing::read::ShardKeyScanRequest;
@@ -114,7 +114,7 @@ impl Keys<'_> {
                 return Ok(page);
             }
             let passed = || page.keys.iter().map(|listed| &listed.key).chain(&page.covered_up_to);
-            let Some(sequences) = SeenSequences::among(passed().map(|key| &key[..])) else { return Ok(page) };
+            let Some(sequences) = ListedSequentialKeys::among(passed().map(|key| &key[..])) else { return Ok(page) };
             let keys_max = u32::try_from(page.keys.len().max(1)).expect("a page is short");
             let second_look = ScanRequest { keys_max, with_values: false, ..scan.clone() };
             let again = self.fetch_merged_page(second_look, consistency, seen, deadline).await?;

@@ -9,9 +9,9 @@ use steadfast_codec::limits;
 
 /// The keys of a listing that end as sequential keys do, each as its prefix and its number.
 #[derive(Debug)]
-pub struct SeenSequences<'a>(BTreeSet<(&'a [u8], &'a [u8])>);
+pub struct ListedSequentialKeys<'a>(BTreeSet<(&'a [u8], &'a [u8])>);
 
-impl<'a> SeenSequences<'a> {
+impl<'a> ListedSequentialKeys<'a> {
     /// Collects those of `keys` that look sequential. `None`: no key does, so none can have been skipped.
     pub fn among(keys: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
         Some(Self(keys.into_iter().filter_map(split_number).collect())).filter(|seen| !seen.0.is_empty())

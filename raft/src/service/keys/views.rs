@@ -75,7 +75,7 @@ const BUILT_BYTES_RANGE: (u64, u64) = (32 << 20, 1 << 30);
 
 /// Why a large collection, reply or backup cannot be read in pages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ViewError {
+pub enum PagedReadError {
     #[error(transparent)]
     Denied(#[from] AccessDenied),
     /// No replica opened the view, and the cluster has nodes of a release without views.
@@ -89,14 +89,14 @@ pub enum ViewError {
     Unavailable(String),
 }
 
-impl From<ViewError> for Failure {
-    fn from(error: ViewError) -> Self {
+impl From<PagedReadError> for Failure {
+    fn from(error: PagedReadError) -> Self {
         let kind = match error {
-            ViewError::Denied(_) => FailureKind::NoPermission,
-            ViewError::OldRelease => {
+            PagedReadError::Denied(_) => FailureKind::NoPermission,
+            PagedReadError::OldRelease => {
                 return Self::limit_exceeded(format!("the answer would be too large: {error}; finish the upgrade"));
             }
-            ViewError::Overloaded | ViewError::Unavailable(_) => FailureKind::TryAgain,
+            PagedReadError::Overloaded | PagedReadError::Unavailable(_) => FailureKind::TryAgain,
         };
         Self::new(kind, error.to_string())
     }
@@ -112,7 +112,7 @@ struct ViewHandle {
 }
 
 /// A read whose reply may be large, and the shard that answers it.
-pub(super) struct ShardQuery {
+pub(super) struct PagedShardQuery {
     pub(super) shard: ShardId,
     pub(super) query: PagedQuery,
 }
@@ -267,7 +267,7 @@ enum PageSource {
 }
 
 /// The answer of the replica that has agreed to keep a view.
-struct Opening<T> {
+struct OpenedView<T> {
     holder: (NodeId, GroupId),
     answer: T,
     round_trip: Duration,
@@ -281,10 +281,11 @@ impl Keys<'_> {
         key: Key,
         seen: &ResponseHeader,
         deadline: Instant,
-    ) -> Result<Option<CollectionView>, ViewError> {
+    ) -> Result<Option<CollectionView>, PagedReadError> {
         self.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &key))?;
         let request = |_| ViewRequest::Open { key: key.clone(), min_applied: seen.applied };
-        let Opening { holder, answer, .. } = self.open_at_any_replica(seen.shard, seen.node, request, deadline).await?;
+        let OpenedView { holder, answer, .. } =
+            self.open_at_any_replica(seen.shard, seen.node, request, deadline).await?;
         Ok(Option::map(answer, |opened: OpenedCollection| {
             let view = ViewHandle { node: self.node.clone(), holder, number: opened.view };
             CollectionView { view, key, opened, next: Some(0) }
@@ -294,34 +295,35 @@ impl Keys<'_> {
     /// Runs a read at a replica, preferably this node's, which keeps the reply. `others` are the reader's open views.
     pub(super) async fn open_reply_view(
         self,
-        ShardQuery { shard, query }: ShardQuery,
+        PagedShardQuery { shard, query }: PagedShardQuery,
         consistency: ReadConsistency,
         others: &[ReplyView],
         deadline: Instant,
-    ) -> Result<ShardResponse<ReplyView>, ViewError> {
+    ) -> Result<ShardResponse<ReplyView>, PagedReadError> {
         let here = self.node.id();
         let request = |node| {
             let is_extra = others.iter().any(|other| other.view.holder.0 == node);
             ViewRequest::OpenReply { query: query.clone(), consistency, is_extra }
         };
-        let Opening { holder, answer, round_trip } = self.open_at_any_replica(shard, here, request, deadline).await?;
+        let OpenedView { holder, answer, round_trip } =
+            self.open_at_any_replica(shard, here, request, deadline).await?;
         let OpenedReply { header, guarantee, view: number, first } = answer;
         let view = ViewHandle { node: self.node.clone(), holder, number };
         let view = ReplyView { view, page: first.parts.into_iter(), page_number: 0 };
         let mut response = ShardResponse::new(header, guarantee, view);
         if holder.0 != here {
             add_transit_to_staleness(&mut response, round_trip, consistency)
-                .map_err(|why| ViewError::Unavailable(why.to_string()))?;
+                .map_err(|why| PagedReadError::Unavailable(why.to_string()))?;
         }
         Ok(response)
     }
 
-    pub(crate) async fn open_shard_view(self, shard: ShardId, grant: HoldGrant) -> Result<BackupView, ViewError> {
+    pub(crate) async fn open_shard_view(self, shard: ShardId, grant: HoldGrant) -> Result<BackupView, PagedReadError> {
         let group = self.inner.ctx.routing_table().shard_record(shard).map(|it| it.group).unwrap_or_default();
         let holder = (grant.position.term.leader.node(), group);
         let request = ViewRequest::OpenShard { token: grant.token };
         let opened = self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await;
-        let (number, summary) = opened.map_err(|refused| ViewError::Unavailable(refused.text))?;
+        let (number, summary) = opened.map_err(|refused| PagedReadError::Unavailable(refused.text))?;
         Ok(BackupView { view: ViewHandle { node: self.node.clone(), holder, number }, summary, page_number: 0 })
     }
 
@@ -333,21 +335,21 @@ impl Keys<'_> {
         current: NodeId,
         request_to: impl Fn(NodeId) -> ViewRequest,
         deadline: Instant,
-    ) -> Result<Opening<T>, ViewError> {
+    ) -> Result<OpenedView<T>, PagedReadError> {
         let (mut pause, mut builds_reply) = (RETRY_PAUSE, false);
         loop {
-            let mut error = ViewError::Unavailable(format!("shard {shard} is unreachable"));
+            let mut error = PagedReadError::Unavailable(format!("shard {shard} is unreachable"));
             for holder in self.view_host_candidates(shard, current) {
                 let (request, started) = (request_to(holder.0), Instant::now());
                 builds_reply = matches!(request, ViewRequest::OpenReply { .. });
                 let until = if builds_reply { deadline } else { started + OPEN_TIMEOUT };
                 match self.send_view_request(holder, &request, until).await {
-                    Ok(answer) => return Ok(Opening { holder, answer, round_trip: started.elapsed() }),
+                    Ok(answer) => return Ok(OpenedView { holder, answer, round_trip: started.elapsed() }),
                     Err(refused) => error.merge(refused),
                 }
             }
-            if self.node.cluster_release() < ReleaseVersion::V0_3 && error != ViewError::Overloaded {
-                return Err(ViewError::OldRelease);
+            if self.node.cluster_release() < ReleaseVersion::V0_3 && error != PagedReadError::Overloaded {
+                return Err(PagedReadError::OldRelease);
             }
             if deadline <= Instant::now() {
                 return Err(error);
@@ -391,7 +393,7 @@ impl Keys<'_> {
     }
 }
 
-impl ViewError {
+impl PagedReadError {
     /// Adds another replica's refusal. An overload says the most, and so is kept.
     fn merge(&mut self, refused: PeerRequestRefusal) {
         if refused.reason == PeerRefusalReason::Overloaded {
@@ -404,7 +406,7 @@ impl ViewError {
 
 impl ViewHandle {
     /// Asks the node that keeps the view for a page, and again while that node is busy or silent.
-    async fn read<T: Decode>(&self, request: &ViewRequest, deadline: Instant) -> Result<T, ViewError> {
+    async fn read<T: Decode>(&self, request: &ViewRequest, deadline: Instant) -> Result<T, PagedReadError> {
         loop {
             let refused = match self.node.keys().send_view_request(self.holder, request, deadline).await {
                 Ok(page) => return Ok(page),
@@ -412,7 +414,7 @@ impl ViewHandle {
             };
             let is_transient = matches!(refused.reason, PeerRefusalReason::NotNow | PeerRefusalReason::Overloaded);
             if !is_transient || deadline <= Instant::now() {
-                return Err(ViewError::Unavailable(refused.text));
+                return Err(PagedReadError::Unavailable(refused.text));
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -426,29 +428,29 @@ impl ReplyView {
     }
 
     /// Returns the next part of the reply. Must not be called after the last part.
-    pub(super) async fn next_part(&mut self) -> Result<ReplyPart, ViewError> {
+    pub(super) async fn next_part(&mut self) -> Result<ReplyPart, PagedReadError> {
         if self.peek().is_none() {
             let request = ViewRequest::ReadReply { view: self.view.number, page: self.page_number + 1 };
             let page: ReplyPage =
                 Box::pin(self.view.read(&request, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT)).await?;
             (self.page, self.page_number) = (page.parts.into_iter(), self.page_number + 1);
         }
-        self.page.next().ok_or_else(|| ViewError::Unavailable("the reply ended early".to_owned()))
+        self.page.next().ok_or_else(|| PagedReadError::Unavailable("the reply ended early".to_owned()))
     }
 }
 
 impl BackupView {
     /// Returns the next compressed page of the shard. `None`: there is no more.
-    pub(crate) async fn next_page(&mut self) -> Result<Option<Bytes>, ViewError> {
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Bytes>, PagedReadError> {
         self.page_number += 1;
         Ok(Some(self.read_page().await?).filter(|page| !page.is_empty()))
     }
 
-    pub(crate) async fn keep_alive(&self) -> Result<(), ViewError> {
+    pub(crate) async fn keep_alive(&self) -> Result<(), PagedReadError> {
         self.read_page().await.map(drop)
     }
 
-    async fn read_page(&self) -> Result<Bytes, ViewError> {
+    async fn read_page(&self) -> Result<Bytes, PagedReadError> {
         let request = ViewRequest::ReadShard { view: self.view.number, page: self.page_number };
         self.view.read(&request, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await
     }
@@ -465,7 +467,7 @@ impl CollectionView {
     }
 
     /// Returns the next items. `None`: there are no more.
-    pub async fn next_page(&mut self, deadline: Instant) -> Result<Option<CollectionItemPage>, ViewError> {
+    pub async fn next_page(&mut self, deadline: Instant) -> Result<Option<CollectionItemPage>, PagedReadError> {
         let Some(start) = self.next else { return Ok(None) };
         self.view.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &self.key))?;
         let request = ViewRequest::Read { view: self.view.number, start };
@@ -670,5 +672,5 @@ fn out_of_order_refusal() -> PeerRequestRefusal {
 }
 
 fn overloaded_refusal() -> PeerRequestRefusal {
-    PeerRequestRefusal::new(PeerRefusalReason::Overloaded, ViewError::Overloaded.to_string())
+    PeerRequestRefusal::new(PeerRefusalReason::Overloaded, PagedReadError::Overloaded.to_string())
 }

@@ -26,7 +26,7 @@ use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
-use crate::service::waiter::{KeyWait, KeyWaiter, is_transient, wait_for_key};
+use crate::service::waiter::{KeyWaitLocation, KeyWaiter, is_transient, wait_for_key};
 use crate::sys::runtime;
 
 /// How long after a lock command's start a client that has closed its side of the connection is taken to have given up,
@@ -56,7 +56,7 @@ pub struct LockRelease {
 
 /// Why a request stops waiting for a lock before its time is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WaitEnd {
+pub enum LockWaitAbort {
     /// This node is stopping. The client is told where its session stands, and goes on at another node.
     NodeStops,
     ClientLeft,
@@ -70,7 +70,7 @@ impl Sessions<'_> {
         request: LockRequest,
         wait: LockWait,
         keeps_place: bool,
-        stop: impl Future<Output = WaitEnd> + Send,
+        stop: impl Future<Output = LockWaitAbort> + Send,
     ) -> Result<ClaimState, RequestError> {
         let (lock, session, stop) = (request.lock.clone(), request.session, pin!(stop));
         let mut timer = LockTimer::new(wait, stop);
@@ -79,7 +79,7 @@ impl Sessions<'_> {
         let registration = self.register_lock_wait(&session_wakeup_key(session), wait);
         let may_wait = registration.is_ok() && (keeps_place || !wait.wait_max.is_zero());
         let (keep, kept) = oneshot::channel();
-        let mut keep = ClaimGuard(Some(keep));
+        let mut keep = LockClaimGuard(Some(keep));
         let mut state = self.unless_given_up(self.claim(request, may_wait, wait, kept), timer.client_left()).await?;
         if let ClaimState::Granted { .. } = state {
             keep.confirm();
@@ -95,8 +95,8 @@ impl Sessions<'_> {
         }
         let claim = ClaimId { lock, session, token };
         if !wait.wait_max.is_zero() {
-            state =
-                wait_for_key(GrantWaiter { node: self.node, claim: &claim, timer: &mut timer }, registration).await?;
+            state = wait_for_key(LockGrantWaiter { node: self.node, claim: &claim, timer: &mut timer }, registration)
+                .await?;
         }
         if !keeps_place && timer.client_left().now_or_never().is_some() {
             return Ok(ClaimState::Waiting { token });
@@ -116,7 +116,7 @@ impl Sessions<'_> {
         self,
         LockRelease { lock, session, token }: LockRelease,
         deadline: Instant,
-        stop: impl Future<Output = WaitEnd> + Send,
+        stop: impl Future<Output = LockWaitAbort> + Send,
     ) -> Result<(), RequestError> {
         self.node.check_release_0_3(deadline).await?;
         let is_named = token.is_some() || self.node.modifiers.is_some();
@@ -135,7 +135,7 @@ impl Sessions<'_> {
             self.send(SessionRequest::release(lock, session), deadline).await
         };
         let client_left = async {
-            if is_harmless_if_late || stop.await != WaitEnd::ClientLeft {
+            if is_harmless_if_late || stop.await != LockWaitAbort::ClientLeft {
                 pending::<()>().await;
             }
         };
@@ -148,13 +148,13 @@ impl Sessions<'_> {
         lock: LockName,
         known: u64,
         wait: LockWait,
-        stop: impl Future<Output = WaitEnd> + Send,
+        stop: impl Future<Output = LockWaitAbort> + Send,
     ) -> Result<LockInfo, RequestError> {
         let stop = pin!(stop);
         let timer = LockTimer::new(wait, stop);
         self.node.check_release_0_3(Instant::now() + wait.timeout).await?;
         let registration = self.register_lock_wait(&lock_wakeup_key(&lock), wait);
-        let mut waiter = HolderWaiter { node: self.node, lock, known, timer };
+        let mut waiter = LockHolderWaiter { node: self.node, lock, known, timer };
         match waiter.check(false).await? {
             Some(info) => Ok(info),
             None => wait_for_key(waiter, registration?).await,
@@ -163,8 +163,8 @@ impl Sessions<'_> {
 
     fn register_lock_wait(self, key: &Key, wait: LockWait) -> Result<Option<KeyWaitRegistration>, RequestError> {
         Ok(match (!wait.wait_max.is_zero()).then(|| self.node.register_key_wait(key)).transpose()? {
-            Some(KeyWait::Local(registration)) => Some(registration),
-            Some(KeyWait::Redirect(_)) | None => None,
+            Some(KeyWaitLocation::Local(registration)) => Some(registration),
+            Some(KeyWaitLocation::Redirect(_)) | None => None,
         })
     }
 
@@ -241,29 +241,29 @@ fn not_queued() -> RequestError {
 }
 
 /// Abandons a session's claim on a lock when dropped, unless the claim was confirmed.
-struct ClaimGuard(Option<oneshot::Sender<()>>);
+struct LockClaimGuard(Option<oneshot::Sender<()>>);
 
-impl ClaimGuard {
+impl LockClaimGuard {
     fn confirm(&mut self) {
         // An error means that there is no claim.
         self.0.take().map(|keep| keep.send(()));
     }
 }
 
-/// Tells a request that waits for a lock when to poll, and when to stop: at its deadline, or at a [`WaitEnd`].
+/// Tells a request that waits for a lock when to poll, and when to stop: at its deadline, or at a [`LockWaitAbort`].
 struct LockTimer<'a, S> {
     wait: LockWait,
     deadline: Instant,
     stop: Pin<&'a mut S>,
-    end: Option<WaitEnd>,
+    end: Option<LockWaitAbort>,
 }
 
-impl<'a, S: Future<Output = WaitEnd>> LockTimer<'a, S> {
+impl<'a, S: Future<Output = LockWaitAbort>> LockTimer<'a, S> {
     fn new(wait: LockWait, stop: Pin<&'a mut S>) -> Self {
         Self { wait, deadline: Instant::now() + wait.wait_max, stop, end: None }
     }
 
-    async fn stopped(&mut self) -> WaitEnd {
+    async fn stopped(&mut self) -> LockWaitAbort {
         match self.end {
             Some(end) => end,
             None => *self.end.insert(self.stop.as_mut().await),
@@ -271,7 +271,7 @@ impl<'a, S: Future<Output = WaitEnd>> LockTimer<'a, S> {
     }
 
     async fn client_left(&mut self) {
-        if self.stopped().await != WaitEnd::ClientLeft {
+        if self.stopped().await != LockWaitAbort::ClientLeft {
             pending::<()>().await;
         }
     }
@@ -292,13 +292,13 @@ impl<'a, S: Future<Output = WaitEnd>> LockTimer<'a, S> {
 }
 
 /// Waits until a session's claim on a lock is granted.
-struct GrantWaiter<'a, 'b, S> {
+struct LockGrantWaiter<'a, 'b, S> {
     node: &'a Node,
     claim: &'a ClaimId,
     timer: &'a mut LockTimer<'b, S>,
 }
 
-impl<S: Future<Output = WaitEnd>> KeyWaiter for GrantWaiter<'_, '_, S> {
+impl<S: Future<Output = LockWaitAbort>> KeyWaiter for LockGrantWaiter<'_, '_, S> {
     type WaitOutcome = ClaimState;
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {
@@ -328,14 +328,14 @@ impl<S: Future<Output = WaitEnd>> KeyWaiter for GrantWaiter<'_, '_, S> {
 }
 
 /// Waits until a lock's first holder has another token than `known`.
-struct HolderWaiter<'a, S> {
+struct LockHolderWaiter<'a, S> {
     node: &'a Node,
     lock: LockName,
     known: u64,
     timer: LockTimer<'a, S>,
 }
 
-impl<S: Future<Output = WaitEnd>> KeyWaiter for HolderWaiter<'_, S> {
+impl<S: Future<Output = LockWaitAbort>> KeyWaiter for LockHolderWaiter<'_, S> {
     type WaitOutcome = LockInfo;
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {

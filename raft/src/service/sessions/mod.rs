@@ -20,7 +20,7 @@ mod locks;
 mod request;
 mod upkeep;
 
-pub use locks::{LockRelease, LockWait, WaitEnd};
+pub use locks::{LockRelease, LockWait, LockWaitAbort};
 
 /// A TTL that a session may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use steadfast_codec::types::{
     ClusterId, Database, Key, LeaderTerm, LogTime, ReleaseVersion, ShardId, Slot, SlotMapEpoch, Value,
 };
 use steadfast_state::commands::cross_shard::keyspace::{
-    CrossShardKeyspace, Interruption, ParticipantClient, RunError, ShardPart, WorkspaceHandle,
+    CrossShardError, CrossShardKeyspace, Interruption, ParticipantClient, ShardPart, WorkspaceHandle,
 };
 use steadfast_state::commands::cross_shard::workspace::Workspace;
 use steadfast_state::commands::key::cursors::ShardScanCursors;
@@ -148,8 +148,8 @@ impl Cluster {
         let mut results = Vec::new();
         for request in requests {
             results.push(shards.run_request(request, &mut run_script).map_err(|error| match error {
-                RunError::Interrupted(why) => why,
-                RunError::OverLimit(_) => panic!("there are no namespaces"),
+                CrossShardError::Interrupted(why) => why,
+                CrossShardError::OverLimit(_) => panic!("there are no namespaces"),
             }));
         }
         self.sequence += 1;

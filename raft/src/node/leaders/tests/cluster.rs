@@ -219,14 +219,27 @@ fn leader_transfer_causes_no_unknown_write_outcome() {
     });
 }
 
+#[test]
+fn a_seed_fixes_the_latencies_of_a_run() {
+    let run = || {
+        let mut latencies = Vec::new();
+        let recorded = &mut latencies;
+        with_stable_cluster(|hosts, fabric| async move {
+            fabric.set_latency(Duration::from_millis(1), Duration::from_millis(20));
+            *recorded = max_latency_during_transfers(&hosts).await;
+        });
+        latencies
+    };
+    assert_eq!(run(), run());
+}
+
 /// The new leader refuses at first, until a majority has heard of it.
 #[test]
 fn write_resumes_as_soon_as_the_new_leader_accepts_it() {
     with_stable_cluster(|hosts, fabric| async move {
         fabric.set_latency(Duration::from_millis(1), Duration::from_millis(1));
-        let mut longest = max_latency_during_transfers(&hosts).await;
-        longest.sort_unstable();
-        // A pause that is not reset would slow most transfers. A single one takes 30 ms now and then.
-        assert!(longest[longest.len() * 3 / 4] < Duration::from_millis(25), "{longest:?}");
+        let longest = max_latency_during_transfers(&hosts).await;
+        println!("{longest:?}");
+        assert!(longest.iter().all(|latency| *latency < Duration::from_millis(30)), "{longest:?}");
     });
 }

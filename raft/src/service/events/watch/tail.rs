@@ -29,17 +29,17 @@ use crate::sys::runtime::watch;
 
 /// How long a shard may stay unconfirmed, before all keys count as changed.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How often a `ChangeTail` confirms that it has reported all that a shard has committed.
+/// How often a `InvalidationFeed` confirms that it has reported all that a shard has committed.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reports every key that changes from now on, in all shards, to caches that must never stay stale.
 #[derive(Debug)]
-pub struct ChangeTail {
+pub struct InvalidationFeed {
     feed: Arc<ChangeFeed>,
     shards: Vec<TailedShard>,
 }
 
-/// How far a [`ChangeTail`] has come in one shard.
+/// How far a [`InvalidationFeed`] has come in one shard.
 #[derive(Debug)]
 struct TailedShard {
     shard: ShardId,
@@ -51,19 +51,19 @@ struct TailedShard {
 
 impl Events<'_> {
     /// Returns a tail of all keys, whatever the caller's rights. The tail does nothing until it is
-    /// [run](ChangeTail::run).
-    pub fn tail_changes(self) -> Result<ChangeTail, RequestRefusal> {
+    /// [run](InvalidationFeed::run).
+    pub fn tail_changes(self) -> Result<InvalidationFeed, RequestRefusal> {
         let tailed = |shard| TailedShard {
             shard,
             reported: watch::LatestValueSender::default(),
             confirmed_at: Mutex::new(Instant::now()),
         };
         let shards = self.inner.replicas.all_data_shard_ids_in_cluster()?.into_iter().map(tailed).collect();
-        Ok(ChangeTail { feed: Arc::clone(&self.inner.feed), shards })
+        Ok(InvalidationFeed { feed: Arc::clone(&self.inner.feed), shards })
     }
 }
 
-impl ChangeTail {
+impl InvalidationFeed {
     /// Passes the changed keys to `report`, and never returns.
     pub async fn run(&self, report: impl Fn(ChangedKeys)) {
         let shards = self.shards.iter().map(|it| join(self.follow(it, &report), self.keep_confirming(it)));

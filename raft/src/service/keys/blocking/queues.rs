@@ -42,7 +42,7 @@ use tokio::time::{Instant, sleep};
 use crate::node::api::{ReadConsistency, RequestError};
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
-use crate::service::waiter::{KeyWait, KeyWaiter, wait_for_key};
+use crate::service::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
 use crate::sys::runtime::{Task, spawn};
 
 /// How often a queue's watcher checks its key when no local replica sees changes, or after a failed check.
@@ -349,8 +349,8 @@ impl KeyWaiter for QueueWatcher<'_> {
     fn renew_registration(&self, registration: &mut Option<KeyWaitRegistration>) {
         let key = Key::new(self.awaited.probe.db, self.awaited.key.clone()).expect("it was checked to be a key");
         *registration = match self.queues.node.register_shared_key_wait(&key) {
-            Ok(KeyWait::Local(registration)) => Some(registration),
-            Ok(KeyWait::Redirect(_)) | Err(_) => None,
+            Ok(KeyWaitLocation::Local(registration)) => Some(registration),
+            Ok(KeyWaitLocation::Redirect(_)) | Err(_) => None,
         };
     }
 

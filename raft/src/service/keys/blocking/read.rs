@@ -32,7 +32,7 @@ use crate::node::api::{
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
 use crate::service::keys::Keys;
-use crate::service::waiter::{KeyWait, KeyWaiter, wait_for_key};
+use crate::service::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
 
 /// How often a waiting read polls its key when this node has no replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -137,13 +137,13 @@ impl<'a, S: Future<Output = ()>> LongPoll<'a, S> {
     /// Registers at the local replica, or else takes a permit to poll.
     fn register_waiter(&mut self) -> Result<Option<KeyWaitRegistration>, LongPollReadError> {
         match self.node.register_key_wait(self.read.key)? {
-            KeyWait::Local(registration) => Ok(Some(registration)),
-            KeyWait::Redirect(_) if self.node.forwarding_mode() == ForwardingMode::Proxy => {
+            KeyWaitLocation::Local(registration) => Ok(Some(registration)),
+            KeyWaitLocation::Redirect(_) if self.node.forwarding_mode() == ForwardingMode::Proxy => {
                 let full = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits });
                 self.polling = Some(POLLERS.try_acquire().or(Err(full))?);
                 Ok(None)
             }
-            KeyWait::Redirect(replica) => Err(LongPollReadError::NoReplica(replica)),
+            KeyWaitLocation::Redirect(replica) => Err(LongPollReadError::NoReplica(replica)),
         }
     }
 

@@ -75,14 +75,14 @@ pub enum Interruption {
 
 /// Why a request across shards has no result. Its writes have been undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RunError {
+pub enum CrossShardError {
     /// The request would exceed a limit of a namespace.
     OverLimit(NamespaceViolation),
     Interrupted(Interruption),
 }
 
 /// Why one step of a request across shards has failed, which ends the request.
-pub(super) enum StepError {
+pub(super) enum CrossShardStepError {
     /// The table of sessions has refused the step, and the request is answered with that refusal.
     Session(SessionError),
     OverLimit(NamespaceViolation),
@@ -91,7 +91,7 @@ pub(super) enum StepError {
 }
 
 /// Outside a call, a step fails with a [`Failure`] only when it is interrupted.
-impl From<Failure> for StepError {
+impl From<Failure> for CrossShardStepError {
     fn from(_interrupted: Failure) -> Self {
         Self::Interrupted
     }
@@ -122,7 +122,7 @@ pub struct CrossShardKeyspace {
     written_bytes: usize,
     round_trips: usize,
     /// What the running request may still spend.
-    pub(super) budget: RequestBudget,
+    pub(super) budget: TrafficBudget,
     /// The worst reason for which the running request was interrupted.
     pub(super) interruption: Option<Interruption>,
     /// The session that owns what the running request stores, and the keys that the request may have stored.
@@ -131,7 +131,7 @@ pub struct CrossShardKeyspace {
 
 /// Limits on the traffic that one request causes between shards.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RequestBudget {
+pub(super) struct TrafficBudget {
     /// The number of messages to workspaces on other nodes.
     pub(super) round_trips: usize,
     /// The bytes of values that one call may fetch from other nodes, and that all calls may copy to other shards.
@@ -153,9 +153,9 @@ struct RecordedWrite {
 }
 
 /// The client of an empty keyspace, which stands in while scripts own the real one.
-struct NoParticipants;
+struct PlaceholderClient;
 
-impl ParticipantClient for NoParticipants {
+impl ParticipantClient for PlaceholderClient {
     fn owner_of(&self, _slot: Slot) -> ShardId {
         ShardId::META
     }
@@ -195,7 +195,7 @@ impl CrossShardKeyspace {
 
     /// Moves the keyspace out for scripts, which must own theirs. The caller puts it back.
     pub(super) fn take(&mut self) -> Self {
-        let empty = Self::new(Box::new(NoParticipants), Arc::clone(&self.cursors), self.release, self.now);
+        let empty = Self::new(Box::new(PlaceholderClient), Arc::clone(&self.cursors), self.release, self.now);
         std::mem::replace(self, empty)
     }
 
@@ -331,18 +331,22 @@ impl CrossShardKeyspace {
     }
 
     /// Runs a request whose keys are all on `shard`.
-    pub(super) fn run_on_shard(&mut self, shard: ShardId, request: WriteRequest) -> Result<WriteResult, StepError> {
+    pub(super) fn run_on_shard(
+        &mut self,
+        shard: ShardId,
+        request: WriteRequest,
+    ) -> Result<WriteResult, CrossShardStepError> {
         match self.run_writes(shard, vec![PartWrite::Request(request)], usize::MAX)?.pop() {
             Some(PartWriteResult::Ran { result, .. }) => Ok(result),
-            Some(PartWriteResult::OverLimit(violation)) => Err(StepError::OverLimit(violation)),
+            Some(PartWriteResult::OverLimit(violation)) => Err(CrossShardStepError::OverLimit(violation)),
             Some(PartWriteResult::Failed(_)) | None => Err(self.interrupt(Interruption::WorkspaceLost).into()),
         }
     }
 
     /// Runs a request without commands on `shard`, and returns whether its conditions and its fence hold.
-    pub(super) fn check_on_shard(&mut self, shard: ShardId, check: WriteRequest) -> Result<bool, StepError> {
+    pub(super) fn check_on_shard(&mut self, shard: ShardId, check: WriteRequest) -> Result<bool, CrossShardStepError> {
         match self.run_on_shard(shard, check) {
-            Err(StepError::OverLimit(_)) => Ok(false),
+            Err(CrossShardStepError::OverLimit(_)) => Ok(false),
             result => Ok(matches!(result?, WriteResult::Executed { succeeded: true, .. })),
         }
     }

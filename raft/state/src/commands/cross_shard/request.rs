@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
 
-use super::keyspace::{CrossShardKeyspace, Interruption, RequestBudget, RunError, StepError};
+use super::keyspace::{CrossShardError, CrossShardKeyspace, CrossShardStepError, Interruption, TrafficBudget};
 use super::workspace::PartWrite;
 use crate::commands::check_reply_size;
 use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
@@ -23,10 +23,10 @@ impl CrossShardKeyspace {
         &mut self,
         request: &WriteRequest,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> Result<WriteResult, RunError> {
+    ) -> Result<WriteResult, CrossShardError> {
         let is_brief =
             request.has_scripts() && request.batch_options().is_some_and(|it| it.script_time == ScriptTimeLimit::Brief);
-        self.budget = RequestBudget {
+        self.budget = TrafficBudget {
             round_trips: if is_brief { limits::SCRIPT_BRIEF_ROUND_TRIPS_MAX } else { usize::MAX },
             copied_bytes: 2 * CommandContext::for_atomicity_mode(&request.mode).value_bytes_max as u64,
         };
@@ -37,8 +37,8 @@ impl CrossShardKeyspace {
         }
         match (self.interruption.take(), result) {
             (None, Ok(result)) => Ok(result),
-            (None, Err(StepError::OverLimit(violation))) => Err(RunError::OverLimit(violation)),
-            (why, _) => Err(RunError::Interrupted(why.unwrap_or(Interruption::WorkspaceLost))),
+            (None, Err(CrossShardStepError::OverLimit(violation))) => Err(CrossShardError::OverLimit(violation)),
+            (why, _) => Err(CrossShardError::Interrupted(why.unwrap_or(Interruption::WorkspaceLost))),
         }
     }
 
@@ -47,7 +47,7 @@ impl CrossShardKeyspace {
         &mut self,
         request: &WriteRequest,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> Result<WriteResult, StepError> {
+    ) -> Result<WriteResult, CrossShardStepError> {
         let Some(idempotency) = request.modifiers().idempotency else { return self.run_or_abort(request, run) };
         let slot = Slot::for_key_bytes(request.record_key());
         if let Some(result) = self.recorded_result(slot, idempotency)? {
@@ -63,14 +63,18 @@ impl CrossShardKeyspace {
     }
 
     /// Runs a request with its modifiers. A request that is aborted, also by a session's refusal, leaves no writes.
-    fn run_or_abort(&mut self, request: &WriteRequest, run: &mut ScriptRunnerFn<'_>) -> Result<WriteResult, StepError> {
+    fn run_or_abort(
+        &mut self,
+        request: &WriteRequest,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> Result<WriteResult, CrossShardStepError> {
         let savepoint = self.savepoint();
         let ran = self.apply_modifiers_before(request).and_then(|modified| {
             let result = self.run_conditions_and_commands(&modified.request, run)?;
             self.apply_modifiers_after(modified, result)
         });
         let result = match ran {
-            Err(StepError::Session(error)) => WriteResult::refused(error),
+            Err(CrossShardStepError::Session(error)) => WriteResult::refused(error),
             ran => ran?,
         };
         if matches!(result, WriteResult::Aborted { .. }) {
@@ -83,7 +87,7 @@ impl CrossShardKeyspace {
         &mut self,
         request: &WriteRequest,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> Result<WriteResult, StepError> {
+    ) -> Result<WriteResult, CrossShardStepError> {
         if let [KeyCommand::Session(command)] = &request.commands[..] {
             return self.run_session_command(command);
         }
@@ -103,7 +107,7 @@ impl CrossShardKeyspace {
     }
 
     /// Runs a single command on its key's shard. Only the request's modifiers concern another shard.
-    fn run_single(&mut self, request: &WriteRequest) -> Result<WriteResult, StepError> {
+    fn run_single(&mut self, request: &WriteRequest) -> Result<WriteResult, CrossShardStepError> {
         let shard = self.owner_of(request.keys().next().expect("it has a key"));
         let result = self.run_on_shard(shard, WriteRequest { modifiers: None, ..request.clone() })?;
         let WriteResult::Executed { results, .. } = result else { return Ok(result) };
@@ -113,7 +117,7 @@ impl CrossShardKeyspace {
         Ok(WriteResult::executed(results.into_iter().map(of_shard)))
     }
 
-    fn conditions_hold(&mut self, request: &WriteRequest) -> Result<bool, StepError> {
+    fn conditions_hold(&mut self, request: &WriteRequest) -> Result<bool, CrossShardStepError> {
         for (shard, conditions) in self.group_by_shard(request.conditions.iter().cloned(), |it| it.key.as_bytes()) {
             let check = match request.batch_options() {
                 Some(_) => {
@@ -135,7 +139,7 @@ impl CrossShardKeyspace {
         commands: &[KeyCommand],
         succeeded: bool,
         read_bytes_max: u32,
-    ) -> Result<WriteResult, StepError> {
+    ) -> Result<WriteResult, CrossShardStepError> {
         let mut by_shard = BTreeMap::<_, (Vec<u16>, Vec<_>)>::new();
         for (index, command) in (0..).zip(commands) {
             let key = command.key().expect("calls go in batches");
@@ -162,14 +166,14 @@ impl CrossShardKeyspace {
                 Ok(WriteResult::ConditionFailed { .. } | WriteResult::Undone(_)) => {
                     unreachable!("it has no conditions or calls")
                 }
-                Err(StepError::OverLimit(violation)) => violations.push(violation),
+                Err(CrossShardStepError::OverLimit(violation)) => violations.push(violation),
                 Err(error) => return Err(error),
             }
         }
         let changed = written_before < self.written_bytes();
         match (aborts.pop_first(), violations.pop()) {
             (Some((index, reason)), _) => Ok(WriteResult::Aborted { succeeded, index, reason }),
-            (None, Some(violation)) => Err(StepError::OverLimit(violation)),
+            (None, Some(violation)) => Err(CrossShardStepError::OverLimit(violation)),
             (None, None) => Ok(WriteResult::Executed { succeeded, changed, results: results.into_values().collect() }),
         }
     }

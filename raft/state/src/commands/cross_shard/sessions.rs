@@ -10,7 +10,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ReleaseVersion, Revision};
 
-use super::keyspace::{CrossShardKeyspace, Interruption, StepError};
+use super::keyspace::{CrossShardKeyspace, CrossShardStepError, Interruption};
 use super::workspace::{KeyOwnership, PartWrite};
 use crate::entry::modifiers::{KeyOwner, RequestModifiers};
 use crate::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
@@ -18,7 +18,7 @@ use crate::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use crate::entry::session::{self, EphemeralKey, Fence, SessionCommand, SessionError, SessionOperation, SessionResult};
 
 /// A request whose fence holds and whose sequential key has its number, so that its commands can run.
-pub(super) struct ModifiedRequest<'a> {
+pub(super) struct ResolvedRequest<'a> {
     pub(super) request: Cow<'a, WriteRequest>,
     /// The number that the request's sequential key ends with.
     suffix: Option<u64>,
@@ -41,14 +41,14 @@ impl CrossShardKeyspace {
     pub(super) fn apply_modifiers_before<'a>(
         &mut self,
         request: &'a WriteRequest,
-    ) -> Result<ModifiedRequest<'a>, StepError> {
+    ) -> Result<ResolvedRequest<'a>, CrossShardStepError> {
         let RequestModifiers { fence, owner, is_sequential, .. } = request.modifiers();
         let marking = owner.as_ref().filter(|_| self.keys_name_owners());
         self.writing_for = marking.map(|owner| (owner.session, BTreeSet::new()));
         if let Some(fence) = fence
             && !self.fence_holds(fence)?
         {
-            return Err(StepError::Session(SessionError::Fenced));
+            return Err(CrossShardStepError::Session(SessionError::Fenced));
         }
         let (mut request, mut suffix) = (Cow::Borrowed(request), None);
         if *is_sequential && let [KeyCommand::Put { key, .. }] = &mut request.to_mut().commands[..] {
@@ -59,14 +59,14 @@ impl CrossShardKeyspace {
         }
         let written = owner.iter().filter(|_| marking.is_none()).flat_map(|_| request.written_keys());
         let revisions_before = self.ownerships(written)?.into_iter().map(|(key, it)| (key, it.revision)).collect();
-        Ok(ModifiedRequest { request, suffix, revisions_before })
+        Ok(ResolvedRequest { request, suffix, revisions_before })
     }
 
     pub(super) fn apply_modifiers_after(
         &mut self,
-        ModifiedRequest { request, suffix, revisions_before }: ModifiedRequest<'_>,
+        ResolvedRequest { request, suffix, revisions_before }: ResolvedRequest<'_>,
         mut result: WriteResult,
-    ) -> Result<WriteResult, StepError> {
+    ) -> Result<WriteResult, CrossShardStepError> {
         let written = self.writing_for.take().into_iter().flat_map(|(_, keys)| keys);
         let WriteResult::Executed { results, .. } = &mut result else { return Ok(result) };
         results.extend(suffix.map(|number| KeyCommandResult::Session(SessionResult::Number(number).into())));
@@ -80,7 +80,7 @@ impl CrossShardKeyspace {
     }
 
     /// Runs a session's command that needs the session's keys, which may be on any shard.
-    pub(super) fn run_session_command(&mut self, command: &SessionCommand) -> Result<WriteResult, StepError> {
+    pub(super) fn run_session_command(&mut self, command: &SessionCommand) -> Result<WriteResult, CrossShardStepError> {
         let owner = |session| KeyOwner { session, restricted_to: command.restricted_to.clone() };
         if let SessionOperation::Close(session) | SessionOperation::CloseExpired(session) = command.operation {
             self.close_session(&owner(session), command)?;
@@ -97,7 +97,7 @@ impl CrossShardKeyspace {
     }
 
     /// Closes a session, and deletes its keys.
-    fn close_session(&mut self, owner: &KeyOwner, close: &SessionCommand) -> Result<(), StepError> {
+    fn close_session(&mut self, owner: &KeyOwner, close: &SessionCommand) -> Result<(), CrossShardStepError> {
         let SessionKeys { kept, lost, .. } = self.list_keys(owner)?;
         self.set_keys(owner, kept.iter().map(|it| &it.key).chain(&lost).map(forget).collect())?;
         self.run_on_sessions(close.clone())?;
@@ -108,7 +108,7 @@ impl CrossShardKeyspace {
     }
 
     /// Forgets the keys that a session has lost, and marks the session's keys from release 0.3 with their owner.
-    fn prune_keys(&mut self, owner: &KeyOwner) -> Result<(), StepError> {
+    fn prune_keys(&mut self, owner: &KeyOwner) -> Result<(), CrossShardStepError> {
         let SessionKeys { unmarked, lost, .. } = self.list_keys(owner)?;
         for (shard, keys) in self.group_by_shard(unmarked, Key::as_bytes) {
             let writes = keys.into_iter().map(|key| PartWrite::HandOver { key, session: owner.session });
@@ -117,20 +117,20 @@ impl CrossShardKeyspace {
         if lost.is_empty() { Ok(()) } else { self.set_keys(owner, lost.iter().map(forget).collect()) }
     }
 
-    fn fence_holds(&mut self, fence: &Fence) -> Result<bool, StepError> {
+    fn fence_holds(&mut self, fence: &Fence) -> Result<bool, CrossShardStepError> {
         let options = BatchExecutionContext { release: self.release(), ..BatchExecutionContext::default() };
         let modifiers = RequestModifiers { fence: Some(fence.clone()), ..RequestModifiers::NONE }.boxed();
         let check = WriteRequest { modifiers, ..WriteRequest::batch(Vec::new(), [], options) };
         self.check_on_shard(self.owner_of(session::routing_key().as_bytes()), check)
     }
 
-    fn attach_keys(&mut self, owner: &KeyOwner, keys: Vec<EphemeralKey>) -> Result<(), StepError> {
+    fn attach_keys(&mut self, owner: &KeyOwner, keys: Vec<EphemeralKey>) -> Result<(), CrossShardStepError> {
         // The node has checked the keys that the request names, but a script may write others.
         if keys.iter().any(|it| limits::KEY_BYTES_MAX < it.key.as_bytes().len()) {
-            return Err(StepError::Session(SessionError::TooManyKeys));
+            return Err(CrossShardStepError::Session(SessionError::TooManyKeys));
         }
         match self.set_keys(owner, keys.clone()) {
-            Err(StepError::Session(SessionError::TooManyKeys | SessionError::TableFull)) => {
+            Err(CrossShardStepError::Session(SessionError::TooManyKeys | SessionError::TableFull)) => {
                 // The keys just stored still have their old revisions in the table, so pruning may forget them too.
                 self.prune_keys(owner)?;
                 self.set_keys(owner, keys)
@@ -139,7 +139,7 @@ impl CrossShardKeyspace {
         }
     }
 
-    fn list_keys(&mut self, owner: &KeyOwner) -> Result<SessionKeys, StepError> {
+    fn list_keys(&mut self, owner: &KeyOwner) -> Result<SessionKeys, CrossShardStepError> {
         let SessionResult::Keys(keys) =
             self.run_on_sessions(owner.command(SessionOperation::ListKeys(owner.session)))?
         else {
@@ -158,15 +158,17 @@ impl CrossShardKeyspace {
         Ok(listed)
     }
 
-    fn set_keys(&mut self, owner: &KeyOwner, keys: Vec<EphemeralKey>) -> Result<(), StepError> {
+    fn set_keys(&mut self, owner: &KeyOwner, keys: Vec<EphemeralKey>) -> Result<(), CrossShardStepError> {
         self.run_on_sessions(owner.command(SessionOperation::SetKeys { session: owner.session, keys })).map(drop)
     }
 
-    fn run_on_sessions(&mut self, command: SessionCommand) -> Result<SessionResult, StepError> {
+    fn run_on_sessions(&mut self, command: SessionCommand) -> Result<SessionResult, CrossShardStepError> {
         match self.run_on_shard(self.owner_of(session::routing_key().as_bytes()), WriteRequest::session(command)) {
-            Ok(WriteResult::Aborted { reason: AbortReason::Session(error), .. }) => Err(StepError::Session(error)),
+            Ok(WriteResult::Aborted { reason: AbortReason::Session(error), .. }) => {
+                Err(CrossShardStepError::Session(error))
+            }
             Ok(ref result) if let [KeyCommandResult::Session(result)] = result.results() => Ok(*result.clone()),
-            Err(StepError::Interrupted) => Err(StepError::Interrupted),
+            Err(CrossShardStepError::Interrupted) => Err(CrossShardStepError::Interrupted),
             Ok(_) | Err(_) => Err(self.interrupt(Interruption::WorkspaceLost).into()),
         }
     }
