@@ -78,9 +78,9 @@ pub(crate) struct DatasetGrowthReport {
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct DatasetGrowthStep {
     pub(crate) keys: u64,
-    /// Keys a second, while they were written for the first time.
+    /// Keys a second, while the step's new keys were written for the first time.
     pub(crate) filled_per_second: f64,
-    /// What a node wrote to its device for each of these keys.
+    /// What a node wrote to its device for each of the step's new keys.
     pub(crate) written_per_key: f64,
     /// The memory of a node, and how much more that is than at the beginning, for each key.
     pub(crate) memory_bytes: f64,

@@ -14,7 +14,8 @@ use crate::units::{self, format_with_commas};
 pub(crate) const KEY_PREFIX: &str = "bench:";
 pub(crate) const KEY_DIGITS: usize = 10;
 pub(crate) const KEYS_MAX: u64 = 1_000_000_000;
-/// Prime and larger than [`KEYS_MAX`], so that multiplying by it modulo any count leaves out no key.
+/// The factor that scatters popular keys. It is prime and larger than [`KEYS_MAX`], so that multiplying by it modulo
+/// any count leaves out no key.
 const SCATTER: u64 = 2_654_435_761;
 /// Maximum draws to find a key that a given node leads; far more than needed if it leads any.
 const DRAWS_MAX: usize = 10_000;
@@ -80,7 +81,7 @@ pub(crate) enum KeyGenerator {
 }
 
 impl KeyGenerator {
-    /// Draws a key, or returns `None` when all of them were drawn.
+    /// Draws a key, or returns `None` when each key has had its turn.
     fn draw(&mut self, random: &mut SmallRng) -> Option<KeyDigits> {
         match self {
             Self::Uniform(count) => Some(key_digits(random.random_range(0..*count))),
@@ -146,7 +147,7 @@ impl SequentialKeys {
         Self { next: vec![first; nodes.max(1)], end: range.end, step: threads as u64 }
     }
 
-    /// Returns the next key for `node` that the predicate accepts.
+    /// Returns the next key for `node` that `is_own` accepts.
     fn next_for_node(&mut self, node: usize, is_own: impl Fn(&KeyDigits) -> bool) -> Option<KeyDigits> {
         let next = &mut self.next[node];
         while *next < self.end {

@@ -13,14 +13,14 @@ pub(crate) struct MachineBusyIdleCpuTimes {
 /// What some processes have used.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ProcessUsage {
-    /// For each process.
+    /// The processor time of each process.
     pub(crate) cpu_s: Vec<f64>,
     pub(crate) disk_written_bytes: u64,
     pub(crate) memory_bytes: u64,
 }
 
 impl MachineBusyIdleCpuTimes {
-    /// All zeros where the system does not report them.
+    /// Reads the machine's times, which are all zeros where the system does not report them.
     pub(crate) fn now() -> Self {
         let Ok(KernelStats { total, .. }) = KernelStats::current() else { return Self::default() };
         let idle = total.idle + total.iowait.unwrap_or_default();

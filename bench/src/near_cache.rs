@@ -140,7 +140,7 @@ impl BenchNearCacheFlags {
 }
 
 impl ReadSource {
-    /// Returns how many reads it made.
+    /// Reads keys until `is_over` is set, and returns the number of reads.
     async fn read_until(self, zipf: ZipfSampler, is_over: Arc<AtomicBool>) -> Result<u64, BenchError> {
         let (mut random, mut reads) = (SmallRng::seed_from_u64(rand::random()), 0);
         while !is_over.load(Ordering::Relaxed) {

@@ -102,7 +102,7 @@ impl LoadTally {
     }
 }
 
-/// In nanoseconds.
+/// Returns an empty histogram of latencies in nanoseconds.
 pub(crate) fn new_latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(LATENCY_MIN, LATENCY_MAX, SIGNIFICANT_DIGITS).expect("good bounds")
 }

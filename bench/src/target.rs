@@ -254,7 +254,7 @@ impl LoadTarget {
         }
     }
 
-    /// Ignores leaders that are not among the endpoints.
+    /// Records the leaders of slots, except leaders that are not among the endpoints.
     fn update_leaders(&self, led: SlotRangeLeaders) {
         let Some(leaders) = &self.leaders else { return };
         for (slots, name) in led {
@@ -295,7 +295,8 @@ fn fetch_leaders(endpoints: &[ServerEndpoint], shape: &LoadRequestOptions) -> Re
     }
 }
 
-/// A node without a replica of a shard does not know its leader, so others are asked, too.
+/// Asks nodes for the leaders of all slots. A node without a replica of a shard does not know its leader, so others are
+/// asked, too.
 fn fetch_steadfast_leaders(endpoints: &[ServerEndpoint], token: Option<&str>) -> Result<SlotRangeLeaders, String> {
     let mut routings: Vec<Routing> = Vec::new();
     let mut why = "no server was contacted".to_owned();

@@ -19,12 +19,12 @@ pub(crate) fn round_to_u64(number: f64) -> u64 {
     number.round() as u64
 }
 
-/// For example `500ms` or `10s`.
+/// Parses a duration such as `500ms` or `10s`.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse_ms(text).map(Duration::from_millis).map_err(|error| error.to_string())
 }
 
-/// For example `256` or `1KiB`.
+/// Parses a size such as `256` or `1KiB`.
 pub(crate) fn parse_byte_size(text: &str) -> Result<usize, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -38,7 +38,7 @@ pub(crate) fn parse_byte_size(text: &str) -> Result<usize, String> {
     bytes.ok_or_else(|| "use bytes, KiB or MiB, such as 256 or 4KiB".to_owned())
 }
 
-/// Accepts commas: `10,000,000`.
+/// Parses a whole number, which may have commas: `10,000,000`.
 pub(crate) fn parse_integer(text: &str) -> Result<u64, String> {
     let digits = text.replace(',', "");
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
@@ -52,7 +52,7 @@ pub(crate) fn parse_count_up_to<const MAX: u64>(text: &str) -> Result<usize, Str
     fits.ok_or_else(|| format!("it must be 1 to {}", format_with_commas(MAX)))
 }
 
-/// In requests per second.
+/// Parses a rate in requests per second.
 pub(crate) fn parse_rate(text: &str) -> Result<f64, String> {
     let rate = text.replace(',', "").parse().ok();
     let rate = rate.filter(|rate: &f64| 0.0 < *rate && *rate <= RATE_MAX);

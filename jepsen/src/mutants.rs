@@ -51,9 +51,9 @@ pub(crate) enum MutantFaults {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MutantExpectation {
-    /// It is caught: by one of these, as a rule.
+    /// The mutant is caught, as a rule by one of the checks that the text names.
     Caught(&'static str),
-    /// It is not: `kill -9` takes nothing from a disk.
+    /// The mutant is not caught: `kill -9` takes nothing from a disk.
     Missed,
 }
 
@@ -141,7 +141,7 @@ const LEADER_KILLED: MutantFaults = MutantFaults::Scripted(4000, &[(500, 1000, K
 const KILLED_ONCE: MutantFaults = MutantFaults::Scripted(15_000, &[(500, 1000, Kill, FaultTarget::Leader(1))]);
 /// The leader of shard 0 dies in the middle of its commits.
 const COORDINATOR_KILLED: MutantFaults = MutantFaults::Scripted(2500, &[(500, 500, Kill, FaultTarget::Leader(0))]);
-/// It stands still for longer than its holds last, but mostly stays the leader.
+/// The leader of shard 0 stands still for longer than its holds last, but mostly stays the leader.
 const COORDINATOR_STALLS: MutantFaults = MutantFaults::Scripted(700, &[(100, 350, Pause, FaultTarget::Leader(0))]);
 /// A leader is cut off while the others die and come back at once.
 const VOTERS_RESTART: MutantFaults = MutantFaults::Scripted(
@@ -150,7 +150,7 @@ const VOTERS_RESTART: MutantFaults = MutantFaults::Scripted(
 );
 /// All machines lose power, and have time to serve again in between.
 const POWER_CUTS: MutantFaults = MutantFaults::Scripted(5000, &[(1500, 100, PowerCutAll, FaultTarget::All)]);
-/// The same, but it is only processes that end.
+/// All nodes are killed, and have time to serve again in between.
 const KILLS: MutantFaults = MutantFaults::Scripted(5000, &[(1500, 100, Kill, FaultTarget::All)]);
 /// A leader is partitioned; another is elected on slow disks and paused; one of its voters is
 /// cut off from power, restarts and hears from the old leader; then the new leader resumes. This has no twin with

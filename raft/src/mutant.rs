@@ -32,7 +32,7 @@ macro_rules! mutants {
                 match self { $(Self::$mutant => $name),* }
             }
 
-            /// Returns what it does wrong, in a line.
+            /// Returns what the mutant does wrong, in a line.
             pub const fn description(self) -> &'static str {
                 match self { $(Self::$mutant => $lie),* }
             }
@@ -86,7 +86,7 @@ pub enum MutantSelectionError {
         format_mutant_list()
     )]
     Unknown { asked: String },
-    /// This build has none at all.
+    /// This build has no mutants at all.
     #[error(
         "{MUTANT_ENV_VAR} asks for the mutant \"{asked}\", but this build has none, so nothing was started; \
          build one that has by `cargo build --features mutants`, or unset the variable"

@@ -108,7 +108,7 @@ impl Given<PathBuf> {
 }
 
 impl Given<IntegerSetting> {
-    /// The default respects a container's CPU quota.
+    /// Returns the number of threads. The default respects a container's CPU quota.
     pub(super) fn thread_count(&self) -> Result<NonZeroUsize, ConfigError> {
         let Some(IntegerSetting(count)) = self.value else {
             let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);

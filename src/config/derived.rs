@@ -13,9 +13,9 @@ use super::settings::ValidatedConfig;
 /// In which order a connection's commands take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PipelineOrder {
-    /// As they were sent.
+    /// Commands take effect in the order in which they were sent.
     Connection,
-    /// As they were sent within each shard, and in any order across shards.
+    /// Commands take effect as they were sent within each shard, and in any order across shards.
     Shard,
 }
 
@@ -84,7 +84,7 @@ impl ValidatedConfig {
         })
     }
 
-    /// Returns the settings by name, for diagnostics. Those give only the effect of `insecure`.
+    /// Returns the settings by name, for diagnostics. `insecure` is left out: diagnostics give only its effect.
     pub(crate) fn effective_settings(&self) -> BTreeMap<String, String> {
         let values = self.values().into_iter().filter(|(name, _)| *name != "insecure");
         values.map(|(name, value)| (name.to_owned(), value)).collect()

@@ -10,7 +10,7 @@ use steadfast_raft::sys::net::PeerAddress;
 use super::check::TokenFile;
 
 pub(super) trait EffectiveValue {
-    /// Empty text means unset.
+    /// Returns the setting's value as text, which is empty if the setting is unset.
     fn to_text(&self) -> String;
 }
 

@@ -25,7 +25,7 @@ const REQUEST_BYTES_MIN: u64 = 8 * MIB;
 #[cfg_attr(not(test), expect(dead_code, reason = "tests hold the documents to it, and try the examples"))]
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SettingSpec {
-    /// In the settings file; in capitals behind `STEADFAST_` in the environment.
+    /// The name in the settings file; in capitals behind `STEADFAST_` in the environment.
     pub(super) name: &'static str,
     pub(super) unit: &'static str,
     /// The default value; or a description, where the check derives the default.

@@ -68,7 +68,8 @@ impl FromStr for ByteSizeSetting {
     }
 }
 
-/// In both, a lone letter is a power of 1,000. In Redis `mb` is a power of 1,024, as `Mi` is in Kubernetes.
+/// Returns the bytes of a unit. In Redis and Kubernetes alike, a lone letter is a power of 1,000. In Redis `mb` is a
+/// power of 1,024, as `Mi` is in Kubernetes.
 fn unit_bytes(unit: &str) -> Option<u64> {
     let unit = unit.strip_prefix(' ').filter(|unit| !unit.is_empty()).unwrap_or(unit).to_ascii_lowercase();
     if ["", "b"].contains(&&*unit) {

@@ -58,7 +58,7 @@ impl AllowedHosts {
             || ["localhost", "*.localhost"].into_iter().chain(self.names.iter().map(String::as_str)).any(matches)
     }
 
-    /// Whether a client on this machine has addressed the node's own port, which no proxy here can have.
+    /// Whether a client on this machine has addressed the node's own port, which no proxy on this machine can have.
     fn names_own_port(&self, port: u16, PlainConnection { remote, local, .. }: PlainConnection) -> bool {
         let is_local = remote.to_canonical().is_loopback() || remote.to_canonical() == local.ip().to_canonical();
         is_local && (port == local.port() || Some(port) == self.console_port)

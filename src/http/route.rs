@@ -53,7 +53,7 @@ pub(super) struct HttpRoute {
     pub(super) access: RequiredAccess,
     pub(super) summary: &'static str,
     pub(super) parameters: &'static [&'static str],
-    /// Whether it heeds a fence, a session and an idempotency key.
+    /// Whether the route heeds a fence, a session and an idempotency key.
     pub(super) takes_modifiers: bool,
     pub(super) body: BodyKind,
     pub(super) responses: &'static [ResponseSpec],
@@ -69,7 +69,8 @@ pub(super) const fn event_stream_body<T: JsonSchema>() -> BodyKind {
     BodyKind::Events(SchemaGenerator::subschema_for::<T>)
 }
 
-/// Begins a row. Unless it says otherwise, a route is about the cluster and for administrators.
+/// Begins a row of the table of routes. Unless the row says otherwise, a route is about the cluster and for
+/// administrators.
 pub(super) const fn declare_route(
     method: &'static str,
     path: &'static str,
@@ -121,7 +122,7 @@ impl HttpRoute {
         Self { error_statuses, ..self }
     }
 
-    /// Whether it needs no login: supervisors probe these routes, which reveal nothing else.
+    /// Whether the route needs no login: supervisors probe these routes, which reveal nothing else.
     pub(super) fn is_public(&self) -> bool {
         self.access == RequiredAccess::Nothing
     }

@@ -105,7 +105,7 @@ impl MemcachedParser {
 }
 
 impl RequestParser for MemcachedParser {
-    /// Boxed, since it is large and moves through several queues.
+    /// A request is boxed, since it is large and moves through several queues.
     type Request = Box<MemcachedRequest>;
     type Error = FatalRequest;
 

@@ -91,7 +91,7 @@ pub(crate) enum LargeRead {
 enum PipelinedReplyShape {
     /// The result at this position.
     Single(usize, NullArrays),
-    /// These results, merged.
+    /// The results at these positions, merged.
     Merged(CrossSlotReplyMerge, Range<usize>),
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct BenchmarkCase {
     pub(crate) route: LoadRoutingMode,
     pub(crate) connections: usize,
     pub(crate) pipeline_depth: usize,
-    /// What writes, if not SET.
+    /// The Redis command that the case writes with, if not SET.
     pub(crate) command: Option<&'static [&'static str]>,
     pub(crate) has_idempotency_keys: bool,
     pub(crate) locks: Option<LockContention>,
@@ -72,7 +72,7 @@ const ZADD: BenchmarkCase = BenchmarkCase { command: Some(&["ZADD", "KEY", "1", 
 const EVAL: BenchmarkCase =
     BenchmarkCase { command: Some(&["EVAL", TOKEN_BUCKET_SCRIPT, "1", "KEY", "10", "1000"]), ..REDIS };
 
-/// In the order in which they are measured.
+/// All cases, in the order in which they are measured.
 pub(crate) const CASES: [BenchmarkCase; 31] = [
     BenchmarkCase { name: "http-put", description: "writes, 64 clients, each key at its leader", ..HTTP },
     BenchmarkCase {

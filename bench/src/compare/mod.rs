@@ -100,17 +100,17 @@ pub(crate) struct ComparisonReport {
     pub(crate) rows: Vec<ComparisonRow>,
 }
 
-/// What servers did with a load.
+/// The measurements of one system's servers under one load.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct ComparisonRow {
     pub(crate) load: &'static str,
     pub(crate) servers: String,
     #[serde(skip)]
     fleet: usize,
-    /// Whether it does the work of a memcached load through the Redis port.
+    /// Whether the row does the work of a memcached load through the Redis port.
     #[serde(skip)]
     is_over_redis: bool,
-    /// Whether it is compared with the later rows of its load.
+    /// Whether the servers are steadfast's, so that the row is compared with the later rows of its load.
     #[serde(skip)]
     is_steadfast: bool,
     pub(crate) rounds: Vec<BenchRoundMeasurement>,
@@ -124,12 +124,12 @@ pub(crate) struct BenchRoundMeasurement {
     pub(crate) p99_us: f64,
     /// Correct responses, including the warm-up, which the resource figures also cover.
     pub(crate) answers: u64,
-    /// Of all servers together.
+    /// The processor time of all servers together.
     pub(crate) cpu_s: f64,
-    /// Of the server that used most.
+    /// The processor time of the server that used most.
     pub(crate) busiest_cpu_s: f64,
     pub(crate) written_bytes: u64,
-    /// How often they synced their logs, if they say so.
+    /// How often the servers synced their logs, if they say so.
     pub(crate) syncs: Option<f64>,
     /// How many processors the load generator kept busy, and how busy the machine was.
     pub(crate) generator: f64,
@@ -310,7 +310,7 @@ impl BenchComparisonSession<'_> {
     }
 }
 
-/// The protocol is replaced later by that of the servers.
+/// Returns the options of a comparison's requests. Their protocol is replaced later by that of the servers.
 pub(crate) fn request_options(value_bytes: usize) -> LoadRequestOptions {
     let (ttl, token, replicas) = (None, None, 0);
     LoadRequestOptions {

@@ -37,7 +37,7 @@ struct LoadConnection {
     token: Token,
     stream: Option<TcpStream>,
     tls: Option<Box<ClientConnection>>,
-    /// It has carried requests.
+    /// Whether the connection has carried requests.
     is_used: bool,
 }
 
@@ -151,7 +151,7 @@ impl LoadClient {
         }
     }
 
-    /// The next batch that needs it reconnects.
+    /// Closes a connection. The next batch that needs it reconnects.
     pub(super) fn close_connection(&mut self, link: usize) {
         self.connections[link].stream = None;
     }

@@ -26,7 +26,7 @@ use crate::target::ServerEndpoint;
 use crate::wire::etcd_grpc::{EtcdGrpcCodec, PUT_PATH, RANGE_PATH};
 use crate::wire::{ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict};
 
-/// Large enough that flow control never holds a response back.
+/// The HTTP/2 window: large enough that flow control never holds a response back.
 const WINDOW_BYTES: u32 = 1 << 30;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(super) struct GrpcLoadWorker<'a> {
 }
 
 impl GrpcLoadWorker<'_> {
-    /// Returns the processor time that it took.
+    /// Runs the worker's load, and returns the processor time that it took.
     pub(super) fn run_and_return_cpu_time(self) -> io::Result<Nanos> {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let members = join_all(self.config.target.endpoints.iter().map(connect)).await;

@@ -30,7 +30,7 @@ const SESSION_TTL_S: u64 = 3_600;
 pub(crate) enum LockContention {
     /// Each client has a lock of its own.
     None,
-    /// All wait for the same one.
+    /// All clients wait for the same lock.
     OneLock,
 }
 
@@ -52,12 +52,12 @@ struct LockClient<'a> {
 
 enum LockConnection {
     Http(TcpStream),
-    /// All clients share it.
+    /// A gRPC connection, which all clients share.
     Etcd(SendRequest<Bytes>),
 }
 
 impl LockLoadWorker<'_> {
-    /// Returns the processor time that it took.
+    /// Runs the worker's load, and returns the processor time that it took.
     pub(super) fn run_and_return_cpu_time(self) -> io::Result<Nanos> {
         let leaders = self.config.target.leaders.as_ref();
         let endpoint =
@@ -153,7 +153,7 @@ impl LockClient<'_> {
     }
 }
 
-/// Returns the body of a response with this status.
+/// Sends a request, and returns the body of the response, which must have `status`.
 async fn send(stream: &mut TcpStream, method: &str, target: &str, status: u16) -> Result<Vec<u8>, LoadRequestFailure> {
     let broke = |error: io::Error| LoadRequestFailure::new("the connection broke", error.to_string());
     stream.write_all(http::format_request_head(method, target, "bench", None, 0).as_bytes()).await.map_err(broke)?;

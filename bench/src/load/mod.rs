@@ -73,7 +73,7 @@ pub(crate) enum KeyDistribution {
     Uniform(u64),
     /// The number of keys, and the exponent.
     Zipf(u64, f64),
-    /// Each of these once.
+    /// Each key of the range once.
     Once(Range<u64>),
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct LoadResult {
 /// What was seen from one tick to another.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
 pub(crate) struct TimeSeriesPoint {
-    /// Seconds from the end of the warm-up to the end of this time.
+    /// Seconds from the end of the warm-up to the end of the point's interval.
     pub(crate) at_s: f64,
     pub(crate) requests_per_second: f64,
     pub(crate) failed: u64,
@@ -132,7 +132,7 @@ impl TimeSeriesPoint {
 }
 
 impl LoadSpec {
-    /// Writes each key of `range` once, with as many clients. All are there afterwards, unless `stop` ended it.
+    /// Writes each key of `range` once, with this load's clients. All keys exist afterwards, unless `stop` was set.
     pub(crate) fn prefill(
         &self,
         range: Range<u64>,
@@ -312,9 +312,9 @@ struct LoadTimeSeriesSampler<'a> {
     shared_tally: &'a Mutex<LoadTally>,
     measure_from: Nanos,
     tick: Nanos,
-    /// Half a tick after the threads have published their counts.
+    /// When the next sample is due: half a tick after the threads have published their counts.
     next_sample: Nanos,
-    /// Measured from the end of the warm-up.
+    /// The end of the last sample, measured from the end of the warm-up.
     sampled_until: Nanos,
     routes_refreshed: Nanos,
     total: LoadTally,
@@ -363,7 +363,7 @@ impl<'a> LoadTimeSeriesSampler<'a> {
         point
     }
 
-    /// Includes what arrived since the last sample.
+    /// Returns the total tally and the points, including what arrived since the last sample.
     fn finish(mut self) -> (LoadTally, Vec<TimeSeriesPoint>) {
         let last = self.shared_tally.lock().last_response;
         let until = last.saturating_sub(self.measure_from);

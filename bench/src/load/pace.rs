@@ -28,7 +28,7 @@ pub(crate) struct LoadPacingSchedule {
     pub(crate) start: Nanos,
     /// The end of the warm-up.
     pub(crate) measure_from: Nanos,
-    /// No request is due from then on.
+    /// The time from which no request is due.
     pub(crate) end: Nanos,
     /// In an open loop: the time from one request to the next.
     pub(crate) interval: Option<f64>,

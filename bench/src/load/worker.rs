@@ -31,7 +31,7 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LoadWorkerConfig<'a> {
     pub(super) target: &'a LoadTarget,
-    /// One for each server.
+    /// One codec for each server.
     pub(super) codecs: &'a [LoadRequestCodec],
     pub(super) pipeline_depth: usize,
     pub(super) read_ratio: f64,
@@ -93,7 +93,7 @@ impl<'a> LoadWorker<'a> {
         })
     }
 
-    /// Returns the processor time that it took.
+    /// Runs the worker's load, and returns the processor time that it took.
     pub(super) fn run_and_return_cpu_time(mut self) -> io::Result<Nanos> {
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
         let mut next_tick = self.next_tick_after(clock::now());
@@ -171,7 +171,7 @@ impl<'a> LoadWorker<'a> {
         }
     }
 
-    /// Returns whether there was anything to send.
+    /// Sends a client's next batch. Returns whether there was anything to send.
     fn send_next_batch(&mut self, id: usize, now: Nanos) -> bool {
         self.clients[id].reset_for_new_batch(now);
         match self.encode_next_batch(id, now).and_then(|is_any| self.clients[id].flush_requests().map(|()| is_any)) {
@@ -349,7 +349,7 @@ pub(super) struct LoadResponseTallier {
 }
 
 impl LoadResponseTallier {
-    /// `held`: where writes wait until enough replicas have them.
+    /// Counts a response in `tally`. `held`: where writes wait until enough replicas have them.
     pub(super) fn record(
         self,
         tally: &mut LoadTally,

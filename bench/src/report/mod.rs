@@ -36,7 +36,7 @@ pub(crate) struct LoadReport {
     pub(crate) reads: ResponseSummary,
     pub(crate) writes: ResponseSummary,
     pub(crate) all: ResponseSummary,
-    /// Reads that found no key, where that may be. They are among the reads.
+    /// Reads that found no key, where that is allowed. They also count as reads.
     pub(crate) absent: u64,
     pub(crate) failures: Vec<LoadFailureSummary>,
     pub(crate) generator: LoadGeneratorCpuUsage,
@@ -44,7 +44,7 @@ pub(crate) struct LoadReport {
     pub(crate) points: Vec<TimeSeriesPoint>,
 }
 
-/// What was asked for.
+/// The parameters that a load was run with.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct ReportedLoadParameters {
     pub(crate) protocol: LoadProtocol,
@@ -72,7 +72,7 @@ pub(crate) struct ResponseSummary {
     pub(crate) mean_us: f64,
     /// Quantiles, each with the latency that so many were below.
     pub(crate) quantiles: Vec<LatencyQuantile>,
-    /// The same in many small steps, for plots.
+    /// The latency quantiles in many small steps, for plots.
     pub(crate) curve: Vec<LatencyQuantile>,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct LoadFailureSummary {
 pub(crate) struct LoadGeneratorCpuUsage {
     /// How many processors this program kept busy.
     pub(crate) processors: f64,
-    /// How busy its busiest thread was. Near 1 the servers may have waited for it.
+    /// How busy the load generator's busiest thread was. Near 1 the servers may have waited for it.
     pub(crate) busiest_thread: f64,
     /// The machine's processor count, and the fraction that was busy with any process.
     pub(crate) machine_processors: usize,

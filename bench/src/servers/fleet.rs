@@ -60,7 +60,7 @@ impl BenchServerFleet {
             .map_err(|error| BenchError::unexpected(error, "check whether a server has exited"))
     }
 
-    /// `None` if the servers do not report it.
+    /// Returns how often all servers have synced their logs, or `None` if they do not report that.
     pub(crate) fn log_sync_count(&self) -> Option<f64> {
         let name = match self.kind {
             BenchedSystemKind::Steadfast => "steadfast_log_syncs_total",

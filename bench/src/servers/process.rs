@@ -37,7 +37,7 @@ impl BenchServerProcess {
         BenchError::unexpected(format!("{} cannot be started: {error}", self.name), "try again")
     }
 
-    /// Returns an error if it has exited by itself.
+    /// Returns an error if the server has exited by itself.
     pub(super) fn error_if_exited(&mut self) -> Option<BenchError> {
         let (status, tail) = (self.process.reap()?, self.process.log_tail());
         let what = format!("{} has exited ({status}). Its last output:\n{}", self.name, tail.trim_end());
@@ -45,7 +45,7 @@ impl BenchServerProcess {
     }
 }
 
-/// Returns a command without the variables that are meant for this program alone.
+/// Returns a command without the environment variables that are meant for the benchmark alone.
 pub(super) fn steadfast_command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for name in ["STEADFAST_TOKEN_FILE", "STEADFAST_CONFIG", "STEADFAST_ENDPOINTS"] {

@@ -24,7 +24,7 @@ pub(crate) struct BenchScratchSpace<'a> {
     pub(crate) stop: &'a AtomicBool,
 }
 
-/// How long the disk takes.
+/// How long the disk takes for a sync.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
 pub(crate) struct DiskSyncProbePercentiles {
     pub(crate) sync_p50_us: f64,

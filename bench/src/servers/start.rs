@@ -228,7 +228,7 @@ fn parse_endpoints(addresses: &[SocketAddr]) -> Result<Vec<ServerEndpoint>, Benc
     addresses.iter().map(|address| ServerEndpoint::parse(&address.to_string(), None)).collect()
 }
 
-/// Finds a program: the one that was named, one beside this, or one that is installed.
+/// Finds a server's program: the one that `spec` names, or else `name` beside this executable or in `PATH`.
 fn find_program(spec: &BenchServerSpec, name: &str, advice: &str) -> Result<PathBuf, BenchError> {
     match &spec.binary {
         Some(named) if named.is_file() => Ok(named.clone()),

@@ -83,7 +83,7 @@ pub(crate) fn lock_request(name: &str, lease: u64) -> Vec<u8> {
     })
 }
 
-/// Returns the request that releases what this response has granted, if it has.
+/// Returns the request that releases the lock that `lock_response` has granted, if it has granted one.
 pub(crate) fn unlock_request(lock_response: &[u8]) -> Option<Vec<u8>> {
     let key = find_field(lock_response.get(FRAME_HEADER_BYTES..)?, LOCK_RESPONSE_KEY)?;
     Some(frame(|body| put_field(body, REQUEST_KEY, [key, &[]])))

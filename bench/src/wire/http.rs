@@ -65,7 +65,7 @@ pub(super) fn put_and_get_templates(
     (request("PUT", &ttl, value), request("GET", "", &[]))
 }
 
-/// `head` is that of a write's template, in which the key is the last header.
+/// Puts a random idempotency key into the head of a write, whose last header must be that key.
 pub(super) fn randomize_idempotency_key(head: &mut [u8]) {
     let end = head.len() - "\r\n\r\n".len();
     head[end - 2 * KEY_DIGITS..end].copy_from_slice([(); 2].map(|()| key_digits(rand::random())).as_flattened());

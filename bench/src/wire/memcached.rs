@@ -10,7 +10,7 @@ use super::{
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits};
 
-/// A longer one would be taken for a Unix time.
+/// A longer TTL would be taken for a Unix time.
 pub(crate) const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// The user whose password is the cluster's token.
 pub(super) const USER: &str = "default";

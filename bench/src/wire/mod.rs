@@ -55,11 +55,12 @@ pub(crate) struct LoadRequestOptions {
     pub(crate) token: Option<Arc<str>>,
     /// How many replicas must have a write, by Redis's WAIT, until it counts as done.
     pub(crate) replicas: u32,
-    /// How long to wait for them.
+    /// How long to wait for the replicas.
     pub(crate) timeout: Duration,
 }
 
-/// For gRPC it speaks to the gateway on the same port, as the probes before a load do.
+/// Encodes requests and checks responses. For gRPC it speaks to the gateway on the same port, as the probes before a
+/// load do.
 #[derive(Clone, Debug)]
 pub(crate) struct LoadRequestCodec {
     protocol: LoadProtocol,
@@ -114,7 +115,7 @@ pub(crate) enum LoadResponseVerdict {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LoadRequestFailure {
-    /// The kind, by which it is counted.
+    /// The kind, by which the failure is counted.
     pub(crate) kind: String,
     pub(crate) example: String,
 }
@@ -127,7 +128,7 @@ pub(crate) struct ParsedResponse {
     pub(crate) closes_connection: bool,
 }
 
-/// Nothing after it on the connection can be parsed.
+/// A response after which nothing on the connection can be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MalformedResponse(pub(crate) String);
 

@@ -45,7 +45,7 @@ impl OwnWrites {
         Ok(read.found.map(|found| found.value))
     }
 
-    /// Returns whether an answer reflects all that was written here to its shard.
+    /// Returns whether an answer reflects all of this client's writes to the answer's shard.
     fn covers(&self, facts: &Facts) -> bool {
         let written = self.0.iter().filter(|(_, known)| known.shard == facts.shard);
         written.map(|(_, known)| known.applied).all(|applied| applied <= facts.applied)

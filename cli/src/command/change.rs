@@ -90,7 +90,7 @@ impl AwaitedChangeFlags {
     }
 }
 
-/// The change removes nothing and is reversible.
+/// Whether a change removes nothing and is reversible.
 fn needs_no_confirmation(change: &Change) -> bool {
     matches!(change, Change::Undrain { .. } | Change::Pause | Change::Resume)
 }
@@ -163,8 +163,7 @@ fn prompt_yes_no(question: &str, responses: &mut impl BufRead) -> bool {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long to keep polling without a response. A node that does not know the operation yet counts
-/// as none.
+/// How long to keep polling without a response. A node that does not know the operation yet counts as not responding.
 const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the operation's last known state: finished, or still running if the wait ended early.

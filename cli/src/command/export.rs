@@ -72,7 +72,7 @@ pub struct ExportCliArgs {
 /// Writes chunks and tracks the last complete line.
 struct ExportSink {
     out: Box<dyn Write>,
-    /// Lines before this one are not written: those of a second manifest.
+    /// How many of the first lines are not written: a resumed export skips its second manifest.
     skip_lines: u64,
     lines: u64,
     keys: u64,
@@ -86,7 +86,7 @@ struct ExportSink {
 enum ExportResumePoint {
     /// The export is complete, with this many keys.
     Complete(u64),
-    /// After these bytes, with this cursor.
+    /// The export resumes after these bytes, with this cursor.
     At { bytes: u64, cursor: String, keys: u64 },
 }
 
@@ -202,7 +202,7 @@ pub(super) fn is_first_line_of_key(line: &[u8]) -> bool {
     line.starts_with(b"{\"key") && !is_continuation_line(line)
 }
 
-/// Whether it continues the previous key. No string value can end this way.
+/// Whether a line continues the previous key. No string value can end this way.
 pub(super) fn is_continuation_line(line: &[u8]) -> bool {
     line.trim_ascii_end().ends_with(b",\"more\":true}")
 }
@@ -282,7 +282,7 @@ fn is_gzip(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "gz")
 }
 
-/// Flushing ends it, so that no error is left for its drop to swallow.
+/// A compressed file. Flushing ends it, so that no error is left for its drop to swallow.
 struct GzipFile(BufWriter<GzEncoder<File>>);
 
 impl Write for GzipFile {

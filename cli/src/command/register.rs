@@ -19,7 +19,7 @@ use crate::client::kv::{Condition, Consistency};
 use crate::client::session::Session;
 use crate::output::CliCommandResult;
 
-/// How often it looks whether its key is still there.
+/// How often `steadfast register` checks that its key is still there.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) const HELP: &str = "\
@@ -88,7 +88,7 @@ async fn register(
     }
 }
 
-/// Puts the key back whenever it is missing. One that another instance has taken over is left to that.
+/// Puts the key back whenever it is missing. A key that another instance has taken over is left alone.
 ///
 /// It polls, because a node lets only so many requests wait, and a cluster may have more instances than that.
 async fn keep_stored(client: &Client, key: &[u8], value: &Bytes) -> Infallible {

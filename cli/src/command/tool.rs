@@ -43,7 +43,7 @@ impl ToolNotFoundError {
         "install the package, which includes it, or build it like this program: cargo build --release";
 }
 
-/// Finds a sibling executable: beside this one, or else in `PATH`.
+/// Finds a sibling executable: beside the running executable, or else in `PATH`.
 pub fn find_tool_executable(name: &str) -> Result<PathBuf, ToolNotFoundError> {
     let own = env::current_exe().unwrap_or_default();
     let folder = own.parent().unwrap_or(Path::new("")).to_owned();
@@ -131,9 +131,8 @@ pub fn hide_global_options(mut command: clap::Command) -> clap::Command {
         .mut_subcommands(hide_global_options)
 }
 
-/// Returns the error for the arguments alone. clap treats environment values as typed arguments,
-/// which suppresses the help and clutters the usage line. `words_alone`: the command without
-/// variables.
+/// Returns the error for the arguments alone. clap treats environment values as typed arguments, which suppresses the
+/// help and clutters the usage line. `words_alone`: the command without its environment variables.
 pub fn reparse_error_ignoring_env(error: clap::Error, words_alone: clap::Command) -> clap::Error {
     if !error.use_stderr() {
         return error;

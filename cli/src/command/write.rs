@@ -89,7 +89,7 @@ fn is_sole_arg_after_dashes(typed: impl Iterator<Item = OsString>) -> bool {
     typed.skip_while(|word| word != "--").skip(1).count() == 1
 }
 
-/// Returns the bytes that `argument` stands for: at most so many, as `what` can have.
+/// Returns the bytes that `argument` stands for. A file or standard input may have at most `bytes_max`.
 pub(super) fn read_argument_bytes(argument: &OsStr, bytes_max: usize, what: &str) -> Result<Bytes, CliError> {
     match argument.as_bytes() {
         b"-" => read_to_end_limited(std::io::stdin().lock(), "standard input", bytes_max, what),

@@ -10,9 +10,9 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 /// Where a node listens for plain Redis clients, and for cluster clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RedisAddresses {
-    /// For clients that ask any node.
+    /// The address for clients that ask any node.
     pub any: SocketAddr,
-    /// For clients of Redis Cluster, which ask the leader.
+    /// The address for clients of Redis Cluster, which ask the leader.
     pub cluster: SocketAddr,
 }
 

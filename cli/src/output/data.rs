@@ -46,7 +46,7 @@ pub enum KeyCommandOutput {
         file: Option<PathBuf>,
         staleness_ms: Option<u64>,
     },
-    /// The number is that of function libraries.
+    /// The result of an import. The number counts its function libraries.
     Imported(ImportAnswer, usize, SkippedImportKeys),
     Listed {
         answer: ListAnswer,

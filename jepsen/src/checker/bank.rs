@@ -47,7 +47,7 @@ const WHOLE_BANK: u32 = u32::MAX;
 struct BankTransfer<'h> {
     op_index: usize,
     operation: &'h JepsenClientOperation,
-    /// The version that it wrote, and the first operation to report that.
+    /// The version that the transfer wrote, and the first operation to report that.
     version: Option<(u64, usize)>,
 }
 
@@ -67,7 +67,7 @@ struct BankHistory<'h> {
     reads: Vec<BankRead<'h>>,
     /// Per account: its versions, and the transfers that created them.
     versions: BTreeMap<u32, BTreeMap<u64, u64>>,
-    /// Whether its accounts are on several shards.
+    /// Whether the bank's accounts are on several shards.
     is_spread: bool,
     /// The opening total.
     total: i64,
@@ -156,7 +156,7 @@ impl BankTransfer<'_> {
         matches!(self.operation.outcome, JepsenOpOutcome::Fail(..))
     }
 
-    /// Whether it was acknowledged, or a read has shown it.
+    /// Whether the transfer was acknowledged, or a read has shown it.
     fn has_committed(&self) -> bool {
         !self.is_refused() && (self.version.is_some() || self.operation.ok_payload().is_some())
     }
@@ -181,7 +181,7 @@ impl BankHistory<'_> {
         self.violation.get_or_insert((why, places));
     }
 
-    /// Returns whether somebody read it after the last transfer that was acknowledged.
+    /// Returns whether somebody read the bank after the last transfer that was acknowledged.
     fn has_final_read(&self) -> bool {
         let done = self.transfers.values().filter(|it| it.operation.ok_payload().is_some());
         let last = done.map(|it| it.operation.end_index()).max().unwrap_or_default();

@@ -26,11 +26,11 @@ use crate::history::{
 pub(crate) struct JepsenCoverageMinimums {
     /// Acknowledged operations.
     pub(crate) ok: u64,
-    /// Of each function that was tried.
+    /// Acknowledged operations of each function that was tried.
     pub(crate) ok_per_function: u64,
-    /// In each phase that there was.
+    /// Acknowledged operations in each phase that there was.
     pub(crate) ok_per_phase: u64,
-    /// Of each shard that answered.
+    /// Acknowledged operations of each shard that answered.
     pub(crate) ok_per_shard: u64,
     /// The number of shards, each of which must have acknowledged something. 0: unknown.
     pub(crate) shards: u32,
@@ -236,7 +236,7 @@ impl JepsenCoverageCounts {
         counts
     }
 
-    /// Each term of a shard beyond its first is a change.
+    /// Counts the changes of leader: each term of a shard beyond its first is one.
     fn leader_changes(&self) -> u64 {
         let led: BTreeSet<u32> = self.terms.iter().map(|(shard, _)| *shard).collect();
         (self.terms.len() - led.len()) as u64

@@ -15,13 +15,13 @@ use crate::history::{JepsenClientOperation, OperationHistory};
 /// Why one operation precedes another. The number is the list or account that shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dependency {
-    /// The second wrote the next version.
+    /// The second operation wrote the next version.
     WriteWrite(u64),
-    /// The second read what the first wrote.
+    /// The second operation read what the first wrote.
     WriteRead(u64),
-    /// The first read a version from before the second's write.
+    /// The first operation read a version from before the second's write.
     ReadWrite(u64),
-    /// The first ended before the second began.
+    /// The first operation ended before the second began.
     RealTime,
 }
 
@@ -32,7 +32,7 @@ struct Edge {
     why: Dependency,
 }
 
-/// Its nodes are the indexes of a history's operations, followed by their completions.
+/// A graph whose nodes are the indexes of a history's operations, followed by their completions.
 #[derive(Debug)]
 pub(super) struct DependencyGraph<'h> {
     history: &'h OperationHistory,
@@ -51,7 +51,7 @@ impl<'h> DependencyGraph<'h> {
         Self { history, edges: Vec::new() }
     }
 
-    /// The order within an operation is for the caller to check.
+    /// Adds an edge between two different nodes. The order within an operation is for the caller to check.
     pub(super) fn add(&mut self, from: usize, to: usize, why: Dependency) {
         if from != to {
             self.edges.push(Edge { from, to, why });
@@ -81,7 +81,7 @@ impl<'h> DependencyGraph<'h> {
         Some(CounterExample { minimal: cycle.len() == 2, ..found })
     }
 
-    /// Returns the number of nodes.
+    /// Adds the edges of real-time order, and returns the number of the graph's nodes.
     fn add_real_time(&mut self, operations: &[JepsenClientOperation]) -> usize {
         let ends = operations.iter().enumerate().filter_map(|(place, it)| Some((it.response()?.0.index, place)));
         let mut ends: Vec<_> = ends.collect();

@@ -41,14 +41,14 @@ pub(crate) enum LinearizabilitySolverKind {
 pub(crate) struct KeyLinearizabilityResult {
     pub(crate) solver: LinearizabilitySolverKind,
     pub(crate) result: Linearizability,
-    /// Why the order claimed by its responses is not a proof.
+    /// Why the order claimed by the key's responses is not a proof.
     pub(crate) witness_error: Option<WitnessOrderError>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Linearizability {
     Yes,
-    /// It is not; these operations are a starting point.
+    /// The key is not linearizable; these operations are a starting point.
     No(Vec<usize>),
     /// Undecided, with the reason.
     GaveUp(&'static str),
@@ -260,11 +260,11 @@ fn describe_violation(part: &[RegisterOp]) -> &'static str {
 /// A key as a register: what its operations did to it, without the rest.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RegisterHistory {
-    /// Its operations, in the order of their invocations.
+    /// The key's operations, in the order of their invocations.
     pub(crate) ops: Vec<RegisterOp>,
-    /// Some of its values expire, so values alone cannot show whether an absence is legal.
+    /// Some of the key's values expire, so values alone cannot show whether an absence is legal.
     pub(crate) expires: bool,
-    /// Some of its completed reads requested or declare lease consistency.
+    /// Some of the key's completed reads requested or declare lease consistency.
     pub(crate) has_lease_reads: bool,
 }
 
@@ -421,7 +421,7 @@ pub(crate) fn drop_unseen_indefinite_writes(ops: &mut Vec<RegisterOp>) {
 #[derive(Clone, Debug)]
 pub(crate) struct IllegalSubhistory {
     pub(crate) ops: Vec<RegisterOp>,
-    /// None of them can be left out.
+    /// None of the operations can be left out.
     pub(crate) minimal: bool,
 }
 
@@ -476,7 +476,7 @@ struct HistoryMinimiser<'a> {
 }
 
 impl HistoryMinimiser<'_> {
-    /// Leaves out what it can, in pieces of this size; returns whether it could.
+    /// Leaves out what operations it can, `piece` at a time. Returns whether any were left out.
     fn drop_chunks_if_still_illegal(&self, kept: &mut Vec<bool>, piece: usize) -> bool {
         let candidates: Vec<usize> = (0..kept.len()).filter(|&i| kept[i]).collect();
         let mut progress = false;

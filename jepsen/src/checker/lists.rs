@@ -21,7 +21,7 @@ type ListViolation = (String, Vec<usize>);
 /// The operations on one key that may have taken effect, by history index.
 #[derive(Debug, Default)]
 struct ListHistory {
-    /// By item.
+    /// The pushes, by item.
     pushes: BTreeMap<u64, usize>,
     /// Reads or pops, in the order in which they began.
     observers: Vec<usize>,
@@ -35,7 +35,8 @@ pub(crate) fn check_queues(history: &OperationHistory) -> Option<CheckerFinding>
     check_lists_with(history, "queue", [JepsenOpFunction::Enqueue, JepsenOpFunction::Dequeue], ListHistory::check_queue)
 }
 
-/// `judge` returns how many acknowledged items of a list were never checked by a later operation.
+/// Checks each list with `judge`, which returns how many acknowledged items of a list were never checked by a later
+/// operation.
 fn check_lists_with(
     history: &OperationHistory,
     checker: &'static str,

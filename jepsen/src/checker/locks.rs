@@ -15,7 +15,7 @@ struct Sighting {
     place: usize,
     call: u64,
     end: u64,
-    /// Its token and session. `None`: the lock was vacant.
+    /// The token and session of the grant that was seen. `None`: the lock was vacant.
     grant: Option<(u64, u64)>,
 }
 
@@ -71,7 +71,8 @@ fn check_lock(operations: &[(usize, &JepsenClientOperation)]) -> Result<(), Viol
     Ok(())
 }
 
-/// `earlier` has the greatest token of those that ended before `sighting` began.
+/// Checks a sighting of a lock against `earlier`, which has the greatest token of the sightings that ended before it
+/// began.
 fn check_sighting(
     sighting: &Sighting,
     earlier: Option<&Sighting>,

@@ -89,9 +89,9 @@ pub enum CheckerVerdict {
 pub struct CounterExample {
     pub(crate) why: String,
     pub(crate) key: Option<String>,
-    /// The operations that show it, as ascending indexes into [`OperationHistory::operations`].
+    /// The operations that show the violation, as ascending indexes into [`OperationHistory::operations`].
     pub(crate) operations: Vec<usize>,
-    /// None of them can be left out.
+    /// None of the operations can be left out.
     pub(crate) minimal: bool,
 }
 
@@ -162,7 +162,7 @@ fn check_each_key(
 pub struct CheckerSettings {
     /// How long the search for an order may take, over all keys.
     pub(crate) search_ms: u64,
-    /// How much memory it may take.
+    /// How much memory the search for an order may take.
     pub(crate) search_bytes: usize,
     /// How much two clocks may differ over the age of a stale answer.
     pub(crate) clock_allowance_ms: u64,

@@ -15,11 +15,11 @@ pub(crate) enum RegisterOpEffect {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RegisterOp {
-    /// Its index in [`crate::history::OperationHistory::operations`].
+    /// The operation's index in [`crate::history::OperationHistory::operations`].
     pub(crate) op_index: usize,
-    /// The event index of its invocation.
+    /// The event index of the operation's invocation.
     pub(crate) call: u64,
-    /// The event index of its completion; `u64::MAX` if it is open.
+    /// The event index of the operation's completion; `u64::MAX` if it is open.
     pub(crate) end: u64,
     pub(crate) step: RegisterOpEffect,
     /// The version of the value that was read, or that was made.
@@ -31,7 +31,7 @@ pub(crate) struct RegisterOp {
 }
 
 impl RegisterOp {
-    /// It may still take effect.
+    /// Whether the operation may still take effect.
     pub(crate) fn has_unknown_outcome(&self) -> bool {
         self.end == u64::MAX
     }
@@ -61,7 +61,7 @@ impl RegisterOp {
         }
     }
 
-    /// `Some(None)`: it saw that there was no value.
+    /// Returns the value that the operation saw, if any. `Some(None)`: it saw that there was no value.
     pub(crate) fn observed_value(&self) -> Option<Option<u64>> {
         match self.step {
             RegisterOpEffect::Read(seen) | RegisterOpEffect::Cas(seen, _) => Some(seen),

@@ -29,14 +29,14 @@ use crate::history::{
 struct SetElementHistory<'h> {
     op_index: usize,
     key: &'h str,
-    /// The invocation index of its add.
+    /// The invocation index of the element's add.
     call: u64,
     refused: bool,
-    /// The index from which every read must contain it, and the operation that completed there.
+    /// The index from which every read must contain the element, and the operation that completed there.
     required_from: Option<(u64, usize)>,
-    /// The invocation index of the last read that contained it.
+    /// The invocation index of the last read that contained the element.
     last_seen: Option<u64>,
-    /// A read that had to contain it and did not.
+    /// A read that had to contain the element and did not.
     missed: Option<(u64, usize)>,
     read: bool,
 }
@@ -47,16 +47,16 @@ struct SetWorkloadRead<'h> {
     call: u64,
     end: u64,
     seen: &'h [u64],
-    /// It must contain whatever was known at this index.
+    /// The read must contain whatever was known at this index.
     since: u64,
     page: Option<SetReadPageBounds>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct SetReadPageBounds {
-    /// The element that it begins after.
+    /// The element that the page begins after.
     after: Option<u64>,
-    /// Whether there is another after it.
+    /// Whether another page follows.
     more: bool,
 }
 

@@ -14,9 +14,9 @@ pub(crate) enum WitnessOrderError {
     NoVersions(usize),
     /// Two responses name different versions of one value.
     VersionMismatch(usize, usize),
-    /// The first completed before the second began, but is ordered after it.
+    /// The first operation completed before the second began, but is ordered after it.
     RealTimeOrder(usize, usize),
-    /// The first is illegal at its position, after the second.
+    /// The first operation is illegal at its position, after the second.
     Illegal(usize, Option<usize>),
 }
 
@@ -169,7 +169,7 @@ impl WitnessOrderReplay<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ZoneLinearizabilityResult {
     Linearizable,
-    /// These operations, by their indexes in the input, show it.
+    /// These operations, by their indexes in the input, show that the register is not linearizable.
     Illegal(Vec<usize>),
     /// A value was written twice, or there are steps other than reads and writes.
     NotApplicable,

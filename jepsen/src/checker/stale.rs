@@ -32,9 +32,9 @@ struct AcknowledgedMutation {
     end: u64,
     end_ns: u64,
     revision: Option<u64>,
-    /// It stored a value without a ttl.
+    /// The mutation stored a value without a ttl.
     without_ttl: bool,
-    /// It removed one.
+    /// The mutation removed a value.
     deletes: bool,
     op_index: usize,
 }

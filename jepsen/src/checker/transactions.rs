@@ -37,7 +37,7 @@ struct ListVersions<'h> {
 struct AppendedItem {
     list: u64,
     writer: usize,
-    /// From 1.
+    /// The item's position in its list, from 1.
     position: usize,
 }
 
@@ -157,7 +157,7 @@ impl TransactionHistory<'_> {
         Ok(())
     }
 
-    /// Returns the item's position.
+    /// Checks an append and adds its dependency, if any. Returns the item's position.
     fn add_append(&mut self, place: usize, item: u64, length: Option<usize>) -> Result<usize, Violation> {
         let AppendedItem { list, position, .. } = self.items[&item];
         let Some(versions) = self.lists.get(&list) else { return Ok(position) };

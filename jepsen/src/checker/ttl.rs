@@ -42,7 +42,7 @@ type ReportedTtl = (Option<u64>, u64, u64, usize);
 
 #[derive(Debug, Default)]
 struct KeyTtlHistory {
-    /// By revision.
+    /// The key's mutations, by revision.
     mutations: BTreeMap<u64, TtlMutation>,
     reads: Vec<TtlReadObservation>,
     reported_ttls: Vec<ReportedTtl>,
@@ -50,21 +50,21 @@ struct KeyTtlHistory {
     expires: bool,
 }
 
-/// May explain an absence.
+/// A mutation with an unknown outcome, which may explain an absence.
 #[derive(Clone, Copy, Debug)]
 struct IndeterminateMutation {
-    /// Its invocation index.
+    /// The mutation's invocation index.
     call: u64,
-    /// The TTL of what it wrote; 0 for a deletion.
+    /// The TTL of what the mutation wrote; 0 for a deletion.
     ttl_ms: u64,
 }
 
 enum TtlMissVerdict {
     /// The latest write legitimately expired or was deleted, or there was none.
     Explained,
-    /// An open mutation may explain it.
+    /// An open mutation may explain the absence.
     Unchecked,
-    /// Nothing explains it: why not, and what it should have shown.
+    /// Nothing explains the absence: why not, and the write that the read should have shown.
     TooEarly(String, usize),
 }
 
@@ -144,7 +144,7 @@ impl KeyTtlHistory {
         }
     }
 
-    /// A response reports an impossible remaining ttl.
+    /// Finds a response that reports an impossible remaining ttl.
     fn check_reported_ttl(&self, history: &OperationHistory) -> Option<CounterExample> {
         self.reported_ttls.iter().find_map(|&(left_ms, at, revision, place)| {
             let stored = self.mutations.get(&revision)?;
@@ -215,7 +215,7 @@ impl KeyTtlHistory {
         TtlMissVerdict::TooEarly(why, stored.op_index)
     }
 
-    /// A value of this revision was absent at an earlier count or time.
+    /// Finds an earlier read that saw no value although the revision that read `i` saw had been written.
     fn find_resurrection(&self, i: usize) -> Option<(String, usize)> {
         let (.., revision, _) = self.reads[i];
         let revision = revision?;

@@ -47,7 +47,7 @@ impl JepsenCheckCliArgs {
     }
 }
 
-/// Checks the history in the folder of a run, writes and prints what was found, and returns it.
+/// Checks the history in the folder of a run, writes and prints what was found, and returns the verdict.
 pub(super) fn check_and_print(dir: &Path, globals: &GlobalCliOptions) -> Result<CheckerVerdict, JepsenError> {
     let (history, settings, results) = check_run_and_write_reports(dir)?;
     if globals.output == OutputFormat::Json {

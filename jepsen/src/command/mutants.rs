@@ -29,13 +29,13 @@ const NODES: u32 = 3;
 
 #[derive(Clone, Debug, serde::Serialize)]
 pub(crate) struct MutantRunResult {
-    /// What caught it, and how. Empty: nothing did.
+    /// What caught the mutant, and how. Empty: nothing did.
     pub(crate) by: Vec<String>,
-    /// Whether all is proven right.
+    /// Whether the run is proven right.
     pub(crate) green: bool,
-    /// Why not, if nothing was caught either.
+    /// Why the run is not proven right, if nothing was caught either.
     pub(crate) unknown: Option<String>,
-    /// How long it took, in seconds, from an empty folder to the verdict.
+    /// How long the run took, in seconds, from an empty folder to the verdict.
     pub(crate) took_s: f64,
     pub(crate) folder: PathBuf,
 }
@@ -49,7 +49,7 @@ impl MutantScenario {
             .find_map(|nemesis| setup.why_unsupported(nemesis).map(|why| format!("{} {why}", nemesis.name())))
     }
 
-    /// Runs it once, with mutant or unmodified nodes. A run that does not end catches nothing.
+    /// Runs the scenario once, with mutant or unmodified nodes. A run that does not end catches nothing.
     async fn run_once(
         &self,
         setup: &HarnessSetup,
@@ -171,12 +171,12 @@ pub struct MutantsCliArgs {
     dir: Option<PathBuf>,
 }
 
-/// A line of the table.
+/// A line of the table that `jepsen mutants` prints.
 #[derive(Debug, serde::Serialize)]
 pub(crate) struct MutantReportRow {
     mutant: &'static str,
     faults: String,
-    /// Whether it is as it must be; `None`: nobody knows.
+    /// Whether the outcome is the expected one; `None`: nobody knows.
     good: Option<bool>,
     said: String,
     by: Vec<String>,
@@ -227,7 +227,7 @@ impl MutantsCliArgs {
         rows
     }
 
-    /// Gives up when the mutant's time is up.
+    /// Repeats a scenario until its mutant is caught. Gives up when the mutant's time is up.
     async fn run_until_caught(
         &self,
         cell: &MutantScenario,

@@ -266,7 +266,7 @@ impl JepsenScenario {
         Self { protocol: WorkloadProtocol::Memcached, ..self }
     }
 
-    /// Also used as the name of its folder.
+    /// Returns the scenario's name, which also names its folder.
     fn name(&self) -> String {
         let mut name = self.workload.name().to_owned();
         name += match self.protocol {
@@ -346,15 +346,15 @@ impl JepsenSuiteProfile {
     }
 }
 
-/// The result of a cell.
+/// The result of a scenario.
 #[derive(Clone, Debug, Serialize)]
 struct ScenarioResult {
     cell: String,
-    /// `valid`, `invalid` or `unknown`; `skipped`; `failed`: it did not come to its end.
+    /// `valid`, `invalid` or `unknown`; `skipped`; `failed`: the run did not come to its end.
     verdict: &'static str,
-    /// What it would exit with by itself.
+    /// What the scenario would exit with by itself.
     exit: u8,
-    /// Why, if it is not valid.
+    /// Why the run is not valid, if it is not.
     why: String,
     /// Faults that were left out, and why.
     skipped: BTreeMap<&'static str, String>,
@@ -363,9 +363,9 @@ struct ScenarioResult {
     /// Faults with evidence.
     faults: u64,
     seconds: u64,
-    /// How often it was run: once more if too little was done.
+    /// How often the scenario was run: once more if too little was done.
     attempts: u32,
-    /// Where it is kept, the last time that it was run.
+    /// The folder of the scenario's last run.
     folder: Option<PathBuf>,
 }
 
@@ -376,7 +376,7 @@ struct SuiteSummary {
     /// The most severe verdict.
     verdict: &'static str,
     exit: u8,
-    /// Faults that cannot be done on this machine, of all cells.
+    /// Faults that cannot be done on this machine, of all scenarios.
     skipped: BTreeMap<&'static str, String>,
     cells: Vec<ScenarioResult>,
 }
@@ -391,7 +391,7 @@ const BY_SEVERITY: [(Exit, &str); 5] = [
 ];
 
 impl SuiteSummary {
-    /// Sums up. `lenient`: what cannot be done on this machine is named, and does not fail it.
+    /// Sums up the scenarios. `lenient`: what cannot be done on this machine is named, and does not fail the suite.
     fn new(profile: String, seed: u64, lenient: bool, cells: Vec<ScenarioResult>) -> Self {
         let mut skipped = BTreeMap::new();
         for cell in &cells {

@@ -101,7 +101,7 @@ pub(crate) fn env_error(what: &str, why: impl std::fmt::Display) -> TestEnvironm
 pub(crate) struct TestEnvironment {
     /// The nodes, by id from 1.
     pub(crate) nodes: Vec<TestNodeProcess>,
-    /// Their disks, if they have some.
+    /// The nodes' disks, if they have some.
     pub(crate) disks: Vec<LoopbackTestDisk>,
     network: JepsenNetworkBackend,
     ledger: Option<CleanupLedger>,
@@ -113,7 +113,7 @@ enum JepsenNetworkBackend {
     Proxies(PartitionProxyNetwork),
 }
 
-/// Returns their names.
+/// Undoes what dead runs have left behind, and returns the names of those runs.
 pub(crate) fn clean_up_earlier_runs() -> Result<Vec<String>, TestEnvironmentError> {
     let (healed, left) = system::undo_dead_runs(Path::new(LEDGER_DIR));
     if left.is_empty() { Ok(healed) } else { Err(leftovers_error(&left)) }

@@ -34,7 +34,7 @@ pub(crate) use recorder::{Completion, HistoryRecorder, Invocation, PendingInvoca
 pub struct HistoryEvent {
     /// Its index in the history, from 0.
     pub index: u64,
-    /// When it was noted, in nanoseconds since the run began, by one monotonic clock.
+    /// When the event was noted, in nanoseconds since the run began, by one monotonic clock.
     #[serde(rename = "time")]
     pub time_ns: u64,
     /// The client, or the part of the harness, that acts.

@@ -90,9 +90,10 @@ pub(crate) const SPARE_MACHINES: u32 = 2;
 
 struct FaultKindProperties {
     name: &'static str,
-    /// For how many milliseconds one lasts. A membership change does until the cluster is done with it.
+    /// For how many milliseconds a fault of this kind lasts. A membership change lasts until the cluster is done with
+    /// it.
     duration_ms: Range<u64>,
-    /// Whether leaders are expected to change by it.
+    /// Whether a fault of this kind is expected to change leaders.
     moves_leaders: bool,
     needs_disk: bool,
 }
@@ -131,7 +132,7 @@ impl FaultKind {
         self.properties().name
     }
 
-    /// Returns whether leaders are expected to change by it.
+    /// Returns whether a fault of this kind is expected to change leaders.
     pub(crate) fn moves_leaders(self) -> bool {
         self.properties().moves_leaders
     }
@@ -148,15 +149,15 @@ impl FaultKind {
         [Self::SyncError, Self::OldDirectory, Self::DamagedLog].iter().any(|it| it.name() == name)
     }
 
-    /// Returns whether the other may start during this one. Faults that could mask each other would
-    /// leave no evidence.
+    /// Returns whether a fault of kind `other` may start during one of this kind. Faults that could mask each other
+    /// would leave no evidence.
     fn may_overlap(self, other: Self) -> bool {
         let lasting = matches!(self, Self::Kill | Self::Pause | Self::Partition) || self.needs_fake_clock();
         lasting && matches!(other, Self::Kill | Self::Pause) && self != other
     }
 
-    /// Returns whether it needs fixed membership: it uses a machine's data from bootstrap, or may
-    /// leave a node that refuses to start.
+    /// Returns whether the fault needs fixed membership: it uses a machine's data from bootstrap, or may leave a node
+    /// that refuses to start.
     pub(crate) fn needs_fixed_membership(self) -> bool {
         self.is_bit_flip_or_truncate() || self == Self::OldDirectory
     }
@@ -198,7 +199,7 @@ const OVERLAP_PROBABILITY: f64 = 0.25;
 /// All faults of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FaultSchedule {
-    /// What it was drawn from.
+    /// The seed that the schedule was drawn from.
     pub(crate) seed: u64,
     /// The faults, by when they begin.
     pub(crate) steps: Vec<ScheduledFault>,
@@ -206,9 +207,9 @@ pub(crate) struct FaultSchedule {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ScheduledFault {
-    /// When it begins, in milliseconds from the beginning of the main phase.
+    /// When the fault begins, in milliseconds from the beginning of the main phase.
     pub(crate) at_ms: u64,
-    /// How long it lasts. A membership change ends when the cluster is done with it.
+    /// How long the fault lasts. A membership change ends when the cluster is done with it.
     pub(crate) lasts_ms: u64,
     #[serde(flatten)]
     pub(crate) fault: FaultSpec,
@@ -225,10 +226,10 @@ pub(crate) struct FaultSpec {
     /// For corruption: the part that is damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) part: Option<CorruptionTarget>,
-    /// Of a membership change: which.
+    /// For a membership change: its kind.
     #[serde(rename = "turn", default, skip_serializing_if = "Option::is_none")]
     pub(crate) change: Option<MembershipFaultKind>,
-    /// Of a wrong clock: how far it is ahead.
+    /// For a wrong clock: how far it is ahead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) offset_ms: Option<i64>,
 }
@@ -259,7 +260,7 @@ pub(crate) enum MembershipFaultKind {
     Shrink,
     /// A new node takes the place of the one that is hit, which runs.
     Replace,
-    /// The same, but it is killed first.
+    /// A new node takes the place of the one that is hit, which is killed first.
     ReplaceDead,
     /// The node that is hit leads nothing for a while.
     Drain,

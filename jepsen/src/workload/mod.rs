@@ -71,7 +71,7 @@ pub(crate) const CACHE_BYTES_MAX: u64 = 1 << 20;
 const CACHE_VALUE_BYTES: usize = 16 << 10;
 /// Keys in use: twice as many as fit in memory.
 const CACHE_KEYS: u32 = 128;
-/// The shortest that a session can have.
+/// The shortest TTL that a session can have.
 const SESSION_TTL: Duration = Duration::from_secs(2);
 /// How long a client pauses for its session to expire, unless a failover extends that.
 const CLIENT_PAUSE: Duration = Duration::from_secs(3);
@@ -178,7 +178,8 @@ impl WorkloadKind {
         matches!(self, Self::Lock | Self::UnfencedLock | Self::Election | Self::Ephemeral)
     }
 
-    /// Whether it reads single keys. The others ask about locks and sessions, whose answers name no revisions.
+    /// Whether the workload reads single keys. The others ask about locks and sessions, whose answers name no
+    /// revisions.
     pub(crate) fn reads_keys(self) -> bool {
         !matches!(self, Self::Election | Self::Ephemeral)
     }
@@ -248,7 +249,7 @@ impl WorkloadKind {
         clients
     }
 
-    /// Waits for their pending operations.
+    /// Stops the clients, and waits for their pending operations.
     pub(crate) async fn stop_clients(shared: &WorkloadContext, clients: JoinSet<()>) {
         shared.stop.store(true, Ordering::Relaxed);
         clients.join_all().await;
@@ -301,7 +302,7 @@ pub(crate) struct OkFailInfoCounters {
 #[derive(Debug)]
 pub(crate) struct WorkloadContext {
     pub(crate) recorder: Arc<HistoryRecorder>,
-    /// The machines that they use, not all of which need be members.
+    /// The machines that the clients use, not all of which need be members.
     pub(crate) machines: Vec<JepsenNodeEndpoints>,
     pub(crate) counts: OkFailInfoCounters,
     seed: u64,
@@ -411,12 +412,12 @@ pub(crate) fn build_client(
 /// removed node is succeeded by a new one on an empty directory. So ids are learned from the nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct JepsenNodeEndpoints {
-    /// Where it serves clients over HTTP.
+    /// Where the machine serves clients over HTTP.
     pub(crate) endpoint: String,
-    /// Where it serves those that speak the Redis protocol, if it does.
+    /// Where the machine serves clients that speak the Redis protocol, if it does.
     pub(crate) redis: Option<RedisAddresses>,
     pub(crate) memcached: Option<SocketAddr>,
-    /// The id of its node; 0, which is no id: it belongs to no cluster.
+    /// The id of the machine's node; 0, which is no id: it belongs to no cluster.
     node: Arc<AtomicU32>,
 }
 
@@ -426,7 +427,7 @@ impl JepsenNodeEndpoints {
         Self { endpoint, redis: None, memcached: None, node: Arc::new(AtomicU32::new(node.unwrap_or(0))) }
     }
 
-    /// Returns its node's last reported id; `None`: it belongs to no cluster.
+    /// Returns the last reported id of the machine's node; `None`: it belongs to no cluster.
     pub(crate) fn node_id(&self) -> Option<u32> {
         Some(self.node.load(Ordering::Relaxed)).filter(|node| *node != 0)
     }
@@ -486,8 +487,8 @@ impl RotatingKeyPool {
         chosen
     }
 
-    /// Returns the shard of a key in a cluster that was bootstrapped with so many, from 1: their
-    /// ranges of slots are as equal as can be, one after another.
+    /// Returns the shard of a key in a cluster that was bootstrapped with `shards` shards, from 1: their ranges of
+    /// slots are as equal as can be, one after another.
     fn shard_of_key(&self, key: &str) -> u32 {
         let slot = u32::from(slot::of(key.as_bytes()));
         let begins = |shard: u32| (shard - 1) * u32::from(slot::COUNT) / self.shards;

@@ -37,7 +37,7 @@ impl<T, F: CustomFieldCodec<T>> Encode for Formatted<'_, F, T> {
 pub enum LengthPrefixedListCodec {
     /// A `u16` count, its limit, and its name in errors.
     U16(usize, &'static str),
-    /// The same with a `u32` count.
+    /// A `u32` count, its limit, and its name in errors.
     U32(usize, &'static str),
 }
 

@@ -16,7 +16,7 @@ use crate::types::{
 
 const _: () = assert!(limits::LARGE_VALUE_BYTES_MAX <= u32::MAX as usize);
 
-/// Implements both traits from two expressions. Type parameters must have an encoding themselves.
+/// Implements `Encode` and `Decode` from two expressions. Type parameters must have an encoding themselves.
 macro_rules! encoding {
     ($(<$($param:ident),+>)? for $type:ty, |$this:pat_param, $out:ident| $put:expr, |$input:ident| $get:expr) => {
         impl$(<$($param: Encode),+>)? Encode for $type {
@@ -205,7 +205,7 @@ const HAS_METADATA: usize = 1 << 31;
 layout!(struct ValueMetadata { flags, is_stale, is_claimed });
 
 impl Value {
-    /// Encodes a value that is not held as one.
+    /// Encodes bytes and their metadata as a `Value`, without building one.
     #[inline]
     pub fn encode_parts(bytes: &[u8], metadata: ValueMetadata, out: &mut impl ByteSink) {
         if metadata.is_default() {

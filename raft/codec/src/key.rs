@@ -51,7 +51,7 @@ pub enum KeyError {
 impl Database {
     /// Fixed for ever: a call has four bits for its database.
     pub const COUNT: u8 = 16;
-    /// The default, and the only one before release 0.3.
+    /// The default database, and the only one before release 0.3.
     pub const ZERO: Self = Self(0);
 
     pub fn new(number: u8) -> Option<Self> {
@@ -76,7 +76,7 @@ impl Database {
         }
     }
 
-    /// Returns the sort keys of all its names that begin with `prefix`.
+    /// Returns the sort keys of all names in this database that begin with `prefix`.
     pub fn sort_key_range(self, prefix: &[u8]) -> Range<Vec<u8>> {
         let start = self.sort_key(prefix).into_owned();
         let end = match start.iter().rposition(|byte| *byte != u8::MAX) {
@@ -121,13 +121,13 @@ impl Key {
         Self::split_sort_key(&self.0).0
     }
 
-    /// Returns its name.
+    /// Returns the key's name.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         Self::split_sort_key(&self.0).1
     }
 
-    /// Returns its name.
+    /// Returns the key's name.
     pub fn into_bytes(mut self) -> Bytes {
         self.0.split_off(self.0.len() - self.as_bytes().len())
     }
@@ -137,7 +137,7 @@ impl Key {
         if db == self.db() { self } else { Self(db.sort_key(self.as_bytes()).into_owned().into()) }
     }
 
-    /// Whether it needs release 0.3: it is empty, long, or not in database 0.
+    /// Whether the key needs release 0.3: it is empty, long, or not in database 0.
     #[inline]
     pub fn is_extended(&self) -> bool {
         is_extended(self.db(), self.as_bytes().len())

@@ -37,7 +37,7 @@ pub const RESERVED_ITEMS_MAX: usize = 256;
 /// Why bytes could not be decoded. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// They were written by another release.
+    /// The bytes were written by another release.
     #[error(
         "format version {found} of {what} is unknown; this release knows version {known}: upgrade \
          the older one"
@@ -48,7 +48,7 @@ pub enum DecodeError {
         /// The latest version that this release reads.
         known: u8,
     },
-    /// They name a variant that this release does not know.
+    /// The bytes name a variant that this release does not know.
     #[error("tag {tag} of a {what} is unknown; if a newer release wrote it, upgrade this one")]
     UnknownTag { what: &'static str, tag: u8 },
     #[error("the bytes end too early")]
@@ -198,7 +198,7 @@ pub trait ByteSource: Sized {
         (0..count).map(|_| self.read()).collect()
     }
 
-    /// Does the same into one allocation, unless the items are many.
+    /// Reads `count` items into one allocation, unless the items are many.
     #[inline]
     fn read_vec<T: Decode>(&mut self, count: usize) -> Result<Vec<T>, DecodeError> {
         let mut items = Vec::with_capacity(count.min(self.remaining_bytes().len()).min(RESERVED_ITEMS_MAX));

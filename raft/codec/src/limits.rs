@@ -7,7 +7,7 @@ use std::time::Duration;
 pub const KEY_BYTES_MAX: usize = 1 << 10;
 /// Longest key of any kind: the most that the setting `key_bytes_max` can allow.
 pub const LONG_KEY_BYTES_MAX: usize = 256 << 10;
-/// The default of that setting.
+/// The default of the setting `key_bytes_max`.
 pub const LONG_KEY_BYTES_DEFAULT: usize = 64 << 10;
 /// Longest value of release 0.2, and the lowest `value_bytes_max`. Such a value fits in an entry and in a page.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
@@ -60,7 +60,7 @@ impl Default for RequestLimits {
 pub const CHANNEL_BYTES_MAX: usize = KEY_BYTES_MAX;
 /// Most bytes that subscriptions of all clients of a node take.
 pub const SUBSCRIPTIONS_BYTES_MAX: usize = 256 << 20;
-/// Most bytes that those of one client take: some 200,000 channels.
+/// Most bytes that the subscriptions of one client take: some 200,000 channels.
 pub const CLIENT_SUBSCRIPTIONS_BYTES_MAX: usize = 64 << 20;
 /// Most patterns that clients of a node subscribe to: each message is compared with all of them.
 pub const PATTERNS_MAX: usize = 10_000;
@@ -86,7 +86,7 @@ pub const TRANSACTION_BYTES_MAX: usize = ENTRY_BYTES_MAX - (1 << 10);
 pub const COMMAND_HEADER_BYTES_MAX: usize = 512;
 /// Largest command of an entry. A larger request is uploaded in pieces.
 pub const COMMAND_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + COMMAND_HEADER_BYTES_MAX;
-/// Bytes of one such piece: what other writes wait for.
+/// Bytes of one piece of an uploaded request: what other writes wait for.
 pub const PIECE_BYTES: usize = 512 << 10;
 /// Log time after its last piece at which an upload is dropped. Apply reads it: replicas must agree.
 pub const UPLOAD_IDLE_MS_MAX: u64 = 10_000;
@@ -98,8 +98,8 @@ pub const DELETED_WITH_EVENTS_MAX: usize = SCAN_VISITS_MAX;
 pub const BATCH_CALLS_MAX: usize = 1_024;
 /// Most writes of a script while a node still runs 0.2. They are in its entry, one by one.
 pub const SCRIPT_WRITES_MAX: usize = 1 << 14;
-/// Most reply bytes of these writes, which only the script sees. It is written into each entry: replicas of different
-/// versions must agree on it.
+/// Most reply bytes of a script's writes, which only the script sees. It is written into each entry: replicas of
+/// different versions must agree on it.
 pub const SCRIPT_REPLIES_BYTES_MAX: usize = 64 << 20;
 /// Longest time that a script runs.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
@@ -111,7 +111,7 @@ pub const COMMIT_REQUESTS_MAX: usize = ENTRY_COMMANDS_MAX;
 pub const SCRIPT_BRIEF_ROUND_TRIPS_MAX: usize = 256;
 /// Time after which no further script of an entry begins.
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(2);
-/// Most memory that its values take.
+/// Most memory that a script's values take.
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 64 << 20;
 /// Most bytes of scripts that a node caches, for clients that send their hash; the oldest go first.
 pub const SCRIPTS_BYTES_MAX: usize = 32 << 20;
@@ -120,7 +120,7 @@ pub const CALL_ARGS_MAX: usize = 1 << 14;
 /// Most bytes of a call's reply, at the first attempt. It is written into each entry: replicas of different versions
 /// must agree on it.
 pub const REPLY_BYTES_MAX: usize = SCAN_PAGE_BYTES_MAX;
-/// The same for a write that has exceeded that: 64 MiB of strings, and their lengths.
+/// Most reply bytes of a write that has exceeded `REPLY_BYTES_MAX`: 64 MiB of strings, and their lengths.
 pub const LARGE_REPLY_BYTES_MAX: usize = 72 << 20;
 /// Bytes at which a page of a streamed reply ends.
 pub const REPLY_PAGE_BYTES: usize = 128 << 10;
@@ -130,18 +130,18 @@ pub const VISITS_MAX: usize = 1 << 20;
 /// Most items that a read's calls visit while blocking others: a millisecond or two. A call that needs more by itself
 /// runs on a view of the state, on a thread of its own.
 pub const QUICK_VISITS_MAX: usize = 1 << 13;
-/// Most bytes of replies that they build from collections there: a fraction of a millisecond.
+/// Most bytes of replies that a read's calls build from collections while blocking others: a fraction of a millisecond.
 pub const QUICK_BYTES_MAX: usize = 1 << 18;
 /// Most steps of writes while blocking others, at a microsecond or two each: 20 ms or so. An entry that may take more is
 /// applied to a copy of the state, on a thread of its own.
 pub const QUICK_STEPS_MAX: u64 = 1 << 14;
-/// Most such long reads of a node at the same time.
+/// Most reads of a node that run on threads of their own at the same time.
 pub const LONG_READS_MAX: usize = 2;
 /// Most keys in one page of a list.
 pub const PAGE_KEYS_MAX: usize = 1_000;
 /// Bytes of keys and values at which a page ends, and the maximum size of its JSON.
 pub const PAGE_BYTES_MAX: usize = 8 << 20;
-/// Most of these bytes that come from one shard: with the last key and value they fit a frame.
+/// Most bytes of a page that come from one shard: with the last key and value they fit a frame.
 pub const SCAN_PAGE_BYTES_MAX: usize = 4 << 20;
 /// Most keys that a scan of a shard visits, including skipped ones.
 pub const SCAN_VISITS_MAX: usize = 8_192;
@@ -172,7 +172,7 @@ pub const READS_PER_ENTRY_MAX: usize = 4_096;
 pub const READS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Interval between checks of a node's memory usage.
 pub const MEMORY_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Shortest such interval while it evicts, for each of its replicas.
+/// Shortest interval between checks of memory usage while a node evicts, for each of its replicas.
 pub const MEMORY_POLL_PER_REPLICA: Duration = Duration::from_millis(4);
 /// Most namespaces of a cluster. Entries name one by a byte.
 pub const NAMESPACES_MAX: usize = 64;
@@ -180,13 +180,13 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 
 /// Most commands that a shard has accepted and not yet replied to.
 pub const PROPOSALS_INFLIGHT_MAX: usize = 8_192;
-/// Most bytes of such commands.
+/// Most bytes of commands that a shard has accepted and not yet replied to.
 pub const PROPOSALS_INFLIGHT_BYTES_MAX: usize = 64 << 20;
 /// Most bytes of results that a replica keeps for nodes that may not have received them, besides the newest.
 pub const OUTCOMES_BYTES_MAX: usize = 16 << 20;
 /// Longest time that a shard waits for clients that just got a reply, so that their next commands share its entry.
 pub const ROUND_WAIT_MAX: Duration = Duration::from_millis(2);
-/// It waits at most 1/N of the last entry's latency, within the precision of a millisecond timer.
+/// A shard waits for clients at most 1/N of the last entry's latency, within the precision of a millisecond timer.
 pub const ROUND_WAIT_DIVISOR: u32 = 2;
 /// Reads or writes in one round from which a node counts as busy, and batches more.
 pub const BUSY_REQUESTS_MIN: usize = 8;
@@ -214,11 +214,11 @@ pub const SESSION_PAGE_ITEMS_MAX: usize = 100;
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// How long the reply to a write with an idempotency key is kept, unless that is set.
 pub const IDEMPOTENCY_TTL_DEFAULT: Duration = Duration::from_secs(10 * 60);
-/// The largest reply that is kept.
+/// The largest reply that is kept for an idempotency key.
 pub const IDEMPOTENCY_REPLY_BYTES_MAX: usize = 64 << 10;
-/// Those replies may take 1/N as much as the data.
+/// The replies kept for idempotency keys may take 1/N as much as the data.
 pub const IDEMPOTENCY_MEMORY_DIVISOR: u64 = 16;
-/// What they may take on a node without a limit on its data.
+/// What the replies kept for idempotency keys may take on a node without a limit on its data.
 pub const IDEMPOTENCY_BYTES_DEFAULT: u64 = 256 << 20;
 
 /// Most requests at a node that wait for a key to change: each holds a connection, and others need some too.
@@ -236,13 +236,14 @@ pub const HISTORY_CHUNK_EVENTS_MAX: usize = 32;
 pub const HISTORY_PAGE_BYTES: usize = 32 << 10;
 /// Longest time that another node's read of a history waits for events.
 pub const HISTORY_POLL_MAX: Duration = Duration::from_millis(250);
-/// Timeout of such a read, after which the next replica is tried.
+/// Timeout of a read of another node's history, after which the next replica is tried.
 pub const HISTORY_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Most pages of old events that the watches of a node fetch from other nodes at once.
 pub const WATCH_BACKFILLS_MAX: usize = 16;
 /// Shortest time between two wake-ups of a watch: under load it reads many entries at once.
 pub const WATCH_WAKE_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// That time is at least this for each watch of the node, so that all together wake up 4,000 times a second at most.
+/// The time between two wake-ups of a watch is at least this for each watch of the node, so that all together wake up
+/// 4,000 times a second at most.
 pub const WAKE_INTERVAL_PER_WATCH: Duration = Duration::from_micros(250);
 /// Time without events after which a watch reports its position.
 pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -265,7 +266,7 @@ pub const EVENT_CHUNK_BYTES: usize = 16 << 10;
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 /// Largest response between nodes. One that exceeds a frame is sent in parts.
 pub const PEER_RESPONSE_BYTES_MAX: usize = 512 << 20;
-/// Most such responses that a node holds, encoded, at the same time.
+/// Most responses larger than a frame that a node holds, encoded, at the same time.
 pub const LARGE_RESPONSES_MAX: usize = 2;
 /// Most bytes of entries in one AppendEntries request, unless a single entry is larger.
 pub const APPEND_BYTES_MAX: usize = 256 << 10;
@@ -280,7 +281,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 pub const HANDSHAKES_INFLIGHT_MAX: usize = 64;
 /// Shortest token that clients and peers share: long enough not to be guessed.
 pub const TOKEN_BYTES_MIN: usize = 16;
-/// Longest such token.
+/// Longest token that clients and peers share.
 pub const TOKEN_BYTES_MAX: usize = 1 << 10;
 /// Most bytes of all users and roles, which change as one entry: some thousands of users.
 pub const USERS_BYTES_MAX: usize = 512 << 10;
@@ -296,7 +297,7 @@ pub const LIBRARY_FUNCTIONS_MAX: usize = 1_000;
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 /// Most connections for forwarded reads that a node opens to one peer.
 pub const READ_CONNECTIONS_PER_PEER_MAX: usize = 7;
-/// Most that it opens to all peers together. It therefore accepts no more either.
+/// Most connections for forwarded reads that a node opens to all peers together. It therefore accepts no more either.
 pub const READ_CONNECTIONS_MAX: usize = 64;
 /// Most accepted peer connections.
 pub const CONNECTIONS_MAX: usize = 4 * NODES_MAX + HANDSHAKES_INFLIGHT_MAX;
@@ -304,7 +305,7 @@ pub const CONNECTIONS_MAX: usize = 4 * NODES_MAX + HANDSHAKES_INFLIGHT_MAX;
 pub const FILES_RESERVED: u64 = 512;
 /// Shortest pause before a peer is dialled again.
 pub const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// Longest such pause.
+/// Longest pause before a peer is dialled again.
 pub const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Time between the exchanges of clocks and sequences on a connection.
 pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -318,7 +319,7 @@ pub const TEXT_BYTES_MAX: usize = 1 << 10;
 pub const ZONE_BYTES_MAX: usize = 63;
 /// Most AppendEntries requests of one replication stream awaiting a reply.
 pub const APPENDS_INFLIGHT_MAX: usize = 64;
-/// Most bytes of such requests, unless a single one is larger.
+/// Most bytes of a replication stream's AppendEntries requests awaiting a reply, unless a single one is larger.
 pub const APPENDS_INFLIGHT_BYTES_MAX: usize = 8 << 20;
 /// How long entries for a follower may queue behind earlier ones: beyond that, fewer are sent at once.
 pub const APPENDS_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -351,17 +352,17 @@ pub const LEADER_STABLE_MIN: Duration = Duration::from_secs(5);
 pub const LEADER_BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most entries that a transfer's target may lag: it must catch up first, and writes are blocked until then.
 pub const TRANSFER_LAG_ENTRIES_MAX: u64 = 64;
-/// Most bytes that those entries may hold: a few of the largest.
+/// Most bytes that the entries that a transfer's target lags may hold: a few of the largest.
 pub const TRANSFER_LAG_BYTES_MAX: u64 = 4 * ENTRY_BYTES_MAX as u64;
 /// After this many transfers of a shard within [`TRANSFERS_WINDOW`], the balancer waits. An operator never does.
 pub const TRANSFERS_MAX: usize = 2;
-/// The time in which they are counted.
+/// The time in which a shard's leadership transfers are counted.
 pub const TRANSFERS_WINDOW: Duration = Duration::from_secs(60);
 /// How long a leader that an operator chose stays, whatever the preference says.
 pub const MANUAL_LEADER_HOLD: Duration = Duration::from_secs(600);
 /// Most transfers that a node remembers; the oldest go first.
 pub const TRANSFERS_KEPT_MAX: usize = 1_024;
-/// Transfers of one shard that it remembers.
+/// Transfers of one shard that a node remembers.
 pub const TRANSFERS_KEPT_PER_SHARD: usize = 4;
 
 /// Most concurrent membership changes: more would hurt client latency.
@@ -391,7 +392,7 @@ pub const FILES_FREE_MIN: u64 = 32;
 /// Disk bytes reserved for a node's next start, which rewrites the identity and may find the disk full; in addition to
 /// the space needed to read the largest snapshot.
 pub const START_RESERVE_BYTES: usize = 2 << 20;
-/// Delay until a started node restores that reserve, and the retry interval.
+/// Delay until a started node restores its `START_RESERVE_BYTES`, and the retry interval.
 pub const START_RESERVE_INTERVAL: Duration = Duration::from_secs(10);
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// Smallest setting of the segment size. A segment must hold its head, the largest batch and the
@@ -401,14 +402,14 @@ pub const SEGMENT_BYTES_MIN: u64 = 16 << 20;
 pub const SEGMENTS_MAX_DEFAULT: usize = 32;
 /// Segments that the log may have in any case, unless the setting says fewer.
 pub const SEGMENTS_MIN: usize = 8;
-/// Bytes of log for each byte of data that it may have besides.
+/// Bytes that the log may have for each byte of data, where that is more than `SEGMENTS_MIN` allows.
 pub const LOG_BYTES_PER_DATA: u64 = 3;
 /// Bytes of log since the last snapshots, over all shards, past which some are due: a start applies them in
 /// about ten seconds. Commands with values of 64 bytes take the longest for their size: some 32 MiB in a second.
 pub const LOG_REPLAY_BYTES_MAX: u64 = 10 * (32 << 20);
 /// Segments kept for reuse when they are no longer needed; more are deleted. One is the reserve.
 pub const SEGMENTS_FREE_MAX: usize = 2;
-/// A long log keeps more, as its length varies with snapshots: one for every N in use.
+/// A long log keeps more free segments, as its length varies with snapshots: one for every N in use.
 pub const SEGMENTS_FREE_DIVISOR: usize = 4;
 /// Snapshots that a starting node loads at the same time. Each needs a copy on disk and sled's cache meanwhile.
 pub const SNAPSHOT_LOADS_MAX: u8 = 2;
@@ -420,7 +421,8 @@ pub const LOG_FOLLOWER_DIVISOR: u64 = 8;
 pub const LOG_SNAPSHOT_DIVISOR: u64 = 3;
 /// Entries already on disk may keep 1/N of the log's memory.
 pub const LOG_KEPT_DIVISOR: u64 = 3;
-/// Beyond these bytes they are kept only this long: new entries then reuse memory that is still in the processor's cache.
+/// Beyond these bytes, entries already on disk stay in memory only for `LOG_KEPT_TIME`: new entries then reuse memory
+/// that is still in the processor's cache.
 pub const LOG_KEPT_BYTES_MIN: u64 = 2 << 20;
 pub const LOG_KEPT_TIME: Duration = Duration::from_millis(200);
 /// How long after a sync the log's writer defers records that nothing waits for, to batch them with the next entries.
@@ -446,7 +448,7 @@ pub const LOG_MEMORY_BYTES_DEFAULT: u64 = 192 << 20;
 pub const CHUNK_BYTES: usize = 96 << 10;
 /// Bytes of a snapshot written between two pauses.
 pub const SNAPSHOT_PACE_BYTES: usize = 1 << 20;
-/// Length of such a pause: at most 200 MiB/s are taken from the log.
+/// Length of a pause in writing a snapshot: at most 200 MiB/s are taken from the log.
 pub const SNAPSHOT_PACE_PAUSE: Duration = Duration::from_millis(5);
 /// Bytes of sled's own cache, for each snapshot that is being written or read. What bounds its
 /// memory is the size of a row.
@@ -468,11 +470,11 @@ pub const SNAPSHOT_WAITERS_MAX: usize = 8;
 pub const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two announcements of a node's new addresses, at first.
 pub const ANNOUNCE_RETRY_MIN: Duration = Duration::from_secs(1);
-/// Longest such time.
+/// Longest time between two announcements of a node's new addresses.
 pub const ANNOUNCE_RETRY_MAX: Duration = Duration::from_secs(60);
 /// Bytes in flight in one direction of a simulated connection.
 pub const SIM_PIPE_BYTES: usize = 256 << 10;
-/// Longest piece in which they arrive.
+/// Longest piece in which the bytes of a simulated connection arrive.
 pub const SIM_SEGMENT_BYTES: usize = 16 << 10;
 /// Most simulated connections that wait to be accepted.
 pub const SIM_BACKLOG_MAX: usize = 256;

@@ -47,7 +47,7 @@ pub enum ReplicaRole {
     Leader = 0,
     Follower = 1,
     Candidate = 2,
-    /// It follows, and does not vote.
+    /// The replica follows, and does not vote.
     Learner = 3,
     Halted = 4,
 }
@@ -127,9 +127,9 @@ pub struct Value {
 pub struct ValueMetadata {
     /// Opaque. Clients record there how they have serialized the value.
     pub flags: u32,
-    /// It was invalidated, and is served until a client replaces it.
+    /// The value was invalidated, and is served until a client replaces it.
     pub is_stale: bool,
-    /// A client has been told to replace it.
+    /// A client has been told to replace the value.
     pub is_claimed: bool,
 }
 
@@ -150,16 +150,16 @@ pub struct ReleaseVersion {
 impl ReleaseVersion {
     /// The oldest release whose data and nodes later ones must support.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
-    /// The first that supports the operations of `steadfast_state::commands` in logs, and pub/sub channels.
+    /// The first release that supports the operations of `steadfast_state::commands` in logs, and pub/sub channels.
     pub const V0_2: Self = Self { major: 0, minor: 2 };
-    /// The first whose batches name their release, and whose transactions are undone by a limit.
+    /// The first release whose batches name their release, and whose transactions are undone by a limit.
     pub const V0_3: Self = Self { major: 0, minor: 3 };
-    /// The first whose results say by their type, never by their text, that a request must run again.
+    /// The first release whose results say by their type, never by their text, that a request must run again.
     pub const V0_4: Self = Self { major: 0, minor: 4 };
-    /// That of this build.
+    /// The release of this build.
     pub const LATEST: Self = Self::V0_4;
 
-    /// Parses it from a version like `0.2.1`.
+    /// Parses the release from a version like `0.2.1`.
     pub fn parse(version: &str) -> Option<Self> {
         let mut numbers = version.split('.');
         let mut next = || numbers.next()?.parse().ok();
@@ -238,7 +238,7 @@ impl Slot {
         (number < Self::COUNT).then_some(Self(number))
     }
 
-    /// Returns its number, below [`Slot::COUNT`].
+    /// Returns the slot's number, below [`Slot::COUNT`].
     pub fn number(self) -> u16 {
         self.0
     }
@@ -286,7 +286,7 @@ impl ValueMetadata {
         self == Self::default()
     }
 
-    /// Returns that of a value that was changed in part: it is still serialized the same way.
+    /// Returns the metadata of a value that was changed in part: it is still serialized the same way.
     pub fn after_change(self) -> Self {
         Self { flags: self.flags, ..Self::default() }
     }

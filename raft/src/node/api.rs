@@ -299,12 +299,12 @@ pub struct ReplicaStateHash {
 /// What a node does with a request for a shard that another node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ForwardingMode {
-    /// It forwards the request and relays the response.
+    /// The node forwards the request and relays the response.
     #[default]
     Proxy,
-    /// It redirects the client to the leader.
+    /// The node redirects the client to the leader.
     Redirect,
-    /// It reads from a local replica, linearizably, and otherwise redirects.
+    /// The node reads from a local replica, linearizably, and otherwise redirects.
     Local,
 }
 

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_128;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BootId {
     pub boot: BootNumber,
-    /// Drawn at random for it.
+    /// Drawn at random for this start.
     pub nonce: u64,
 }
 
@@ -34,13 +34,13 @@ pub(crate) struct BootChain {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootChainLookupResult {
-    /// It is in the list.
+    /// The boot is in the chain.
     Same,
-    /// The list has another nonce for that number.
+    /// The chain has another nonce for the boot's number.
     OtherNonce,
-    /// The list ends before it.
+    /// The chain ends before the boot.
     Later,
-    /// It is older than all pairs kept, so the result is unknown.
+    /// The boot is older than all pairs kept, so the result is unknown.
     Forgotten,
 }
 

@@ -38,7 +38,7 @@ impl fmt::Display for DisconnectReason {
 }
 
 impl DisconnectReason {
-    /// Ranks how informative this is, for a node with several addresses.
+    /// Ranks how informative the reason is, for a node with several addresses.
     pub(super) fn informativeness(&self) -> u8 {
         match self {
             Self::Lost(_) | Self::Drained => 0,

@@ -43,24 +43,24 @@ const REPLICAS_MAX: usize = limits::SHARDS_MAX as usize + 1;
 pub struct PeerStatusMessage {
     /// The hash over all boots of the sender's directory.
     pub hash: u128,
-    /// The last of them: the sender's process.
+    /// The last boot of the sender's directory: the sender's process.
     pub boot: BootId,
-    /// The last durable sequence of its log.
+    /// The last durable sequence of the sender's log.
     pub synced: WalSequence,
-    /// Its wall clock, in Unix milliseconds.
+    /// The sender's wall clock, in Unix milliseconds.
     pub wall_ms: u64,
-    /// Bytes that can still be written to the disk that holds its data. See `disk_total_bytes`.
+    /// Bytes that can still be written to the disk that holds the sender's data. See `disk_total_bytes`.
     pub disk_free_bytes: u64,
-    /// Total bytes of this disk. 0: unknown.
+    /// Total bytes of the disk that holds the sender's data. 0: unknown.
     pub disk_total_bytes: u64,
-    /// The replicas that it hosts, or should host.
+    /// The replicas that the sender hosts, or should host.
     pub replicas: Vec<ReplicaReport>,
     pub eligibility: LeaderEligibility,
-    /// The recent leadership transfers that it knows of, from the last minutes.
+    /// The recent leadership transfers that the sender knows of, from the last minutes.
     pub transfers: Vec<LeaderTransferRecord>,
-    /// Its health. `None`: one of the two nodes runs a release before 0.3.
+    /// The sender's health. `None`: one of the two nodes runs a release before 0.3.
     pub health: Option<NodeHealthReport>,
-    /// `None`: one of the two nodes runs a release before 0.4. Only an exchange with `health` has them.
+    /// The sender's hazards, only in an exchange with `health`. `None`: one of the two nodes runs a release before 0.4.
     pub hazards: Option<NodeHazards>,
 }
 
@@ -77,19 +77,19 @@ pub struct NodeHazards {
 /// A node's health, which its peers include in their status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeHealthReport {
-    /// Why it is not ready, if it is not.
+    /// Why the node is not ready, if it is not.
     pub unready: Option<String>,
-    /// Accounted bytes of all its replicas.
+    /// Accounted bytes of all the node's replicas.
     pub memory_bytes: u64,
-    /// The limit on those, if any.
+    /// The limit on `memory_bytes`, if any.
     pub memory_bytes_max: Option<u64>,
-    /// Whether it refuses writes that add data.
+    /// Whether the node refuses writes that add data.
     pub is_memory_full: bool,
-    /// Keys that its replicas have recently evicted while it served an import.
+    /// Keys that the node's replicas have recently evicted while it served an import.
     pub import_evicted_keys: u64,
-    /// Where it serves clients, once it does.
+    /// Where the node serves clients, once it does.
     pub ports: Option<ClientPorts>,
-    /// `host:port` at which clients reach its plain Redis port, if that is open and wants clients.
+    /// `host:port` at which clients reach the node's plain Redis port, if that is open and wants clients.
     pub redis_address: Option<String>,
 }
 
@@ -97,7 +97,7 @@ pub struct NodeHealthReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientPorts {
     pub http: u16,
-    /// For Redis Cluster clients, if it is open.
+    /// The port for Redis Cluster clients, if it is open.
     pub redis_cluster: Option<u16>,
 }
 
@@ -121,18 +121,18 @@ pub struct ReplicaReport {
     pub group: GroupId,
     pub replica: ReplicaId,
     pub role: ReplicaRole,
-    /// Whether it leads and a quorum has recently confirmed that: a leader that has lost its quorum still considers
-    /// itself the leader.
+    /// Whether the replica leads and a quorum has recently confirmed that: a leader that has lost its quorum still
+    /// considers itself the leader.
     pub is_confirmed_leader: bool,
     /// The current time of the group's log, where it is known.
     pub log_time: Option<LogTime>,
-    /// The index of the last entry in its log.
+    /// The index of the last entry in the replica's log.
     pub last: Option<u64>,
-    /// The index of the last entry that it has applied.
+    /// The index of the last entry that the replica has applied.
     pub applied: Option<u64>,
-    /// Accounted bytes of its state.
+    /// Accounted bytes of the replica's state.
     pub bytes: u64,
-    /// Keys in its state, expired ones that are still to be removed included.
+    /// Keys in the replica's state, expired ones that are still to be removed included.
     pub keys: u64,
     /// The lagging replicas, with the number of entries that each lacks as last reported. Only a leader knows.
     pub behind: Vec<(ReplicaId, u64)>,
@@ -144,9 +144,9 @@ pub struct ReplicaReport {
 pub enum LeaderEligibility {
     #[default]
     Ready = 0,
-    /// It is about to stop.
+    /// The node is about to stop.
     Draining = 1,
-    /// Its disk is full: it could propose nothing.
+    /// The node's disk is full: it could propose nothing.
     DiskFull = 2,
 }
 
@@ -227,9 +227,9 @@ const ADDRESSES_VERSION: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GossipedAddress {
     pub node: NodeId,
-    /// The boot that advertised it.
+    /// The boot that advertised the address.
     pub boot: BootNumber,
-    /// Where its peers reach it.
+    /// Where the node's peers reach it.
     pub address: PeerAddress,
 }
 

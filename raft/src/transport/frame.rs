@@ -67,11 +67,11 @@ pub enum PeerRequestKind {
     SnapshotFinish = 7,
     /// Asks for a snapshot's manifest. From a replica that has lost its own.
     SnapshotManifest = 8,
-    /// Asks for a chunk of that snapshot.
+    /// Asks for a chunk of the snapshot that a manifest describes.
     SnapshotPull = 9,
     /// A client request, forwarded to the shard's leader.
     Forward = 16,
-    /// Is this still the leader of these groups?
+    /// Is the receiver still the leader of these groups?
     ConfirmLeadership = 17,
     /// Confirm leadership, and return the read index.
     ReadIndex = 18,
@@ -84,9 +84,9 @@ pub enum PeerRequestKind {
     AddressGossip = 36,
     /// Record that your data needs this release. From the leader of the meta shard, to nodes that run it.
     PinRelease = 37,
-    /// Messages for subscribers there.
+    /// Messages for subscribers at the receiver.
     Publish = 38,
-    /// Which channels have subscribers there, and how many?
+    /// Which channels have subscribers at the receiver, and how many?
     PubSubQuery = 39,
     /// Limit this group's growth to this many bytes, or shrink it. From a node that is half full, to the leader.
     MemoryBudget = 40,
@@ -104,13 +104,13 @@ pub enum PeerRequestKind {
     StateHash = 45,
     /// Which operations has your correctness probe made lately?
     ProbeHistory = 46,
-    /// A question for the HTTP port of that node.
+    /// A question for the HTTP port of the receiver.
     InspectHttp = 47,
-    /// A question about the clients of its plain Redis port, or invalidations for them.
+    /// A question about the clients of the receiver's plain Redis port, or invalidations for them.
     InspectRedisClients = 48,
     /// Bootstrap: be this node of this cluster.
     Claim = 33,
-    /// Bootstrap: forget that claim.
+    /// Bootstrap: forget the claim of this cluster.
     Unclaim = 34,
     /// Bootstrap: create the group that you were claimed for.
     InitMetaShard = 35,
@@ -171,12 +171,12 @@ pub enum PeerRefusalReason {
     /// The peer does not know this kind of request, or not on this connection.
     UnknownKind = 1,
     Malformed = 2,
-    /// It hosts no such replica.
+    /// The peer hosts no such replica.
     NoReplica = 3,
-    /// It must not do this yet.
+    /// The peer must not execute the request yet.
     NotNow = 4,
     Overloaded = 5,
-    /// The replica there has stopped.
+    /// The peer's replica has stopped.
     Halted = 6,
 }
 
@@ -217,7 +217,7 @@ pub(super) struct PeerFrame {
 }
 
 impl PeerFrame {
-    /// Returns its size on the wire.
+    /// Returns the frame's size on the wire.
     pub(super) fn len(&self) -> usize {
         HEAD_BYTES + self.body.len()
     }
@@ -299,7 +299,7 @@ pub(super) struct FrameWriteBuffer {
     /// What follows the chunks: heads, and small bodies.
     tail: BytesMut,
     bytes: usize,
-    /// Whether any are buffered, here or in the stream: TLS accepts more than its socket does.
+    /// Whether any bytes are buffered, in this buffer or in the stream: TLS accepts more than its socket does.
     is_unflushed: bool,
     /// Bytes pushed that metrics do not have yet.
     pub(super) uncounted_bytes: u64,

@@ -46,7 +46,8 @@ pub(crate) enum ConnectionPurpose {
 }
 
 impl ConnectionPurpose {
-    /// Returns such a connection's part of a limit. A peer's connections for reads together stay within one limit.
+    /// Returns the part of a limit that a connection for this purpose gets. A peer's connections for reads together
+    /// stay within one limit.
     pub(super) fn share_of(self, limit_bytes: usize) -> usize {
         match self {
             Self::Reads => limit_bytes / limits::READ_CONNECTIONS_PER_PEER_MAX,
@@ -64,26 +65,26 @@ pub struct MemberId {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HandshakeInfo {
-    /// Its cluster and node id, if it has them.
+    /// The node's cluster and node id, if it has them.
     pub member: Option<MemberId>,
-    /// Its data directory: its incarnation.
+    /// The node's data directory: its incarnation.
     pub directory: DirectoryId,
-    /// The boots of that directory; the last is this process.
+    /// The boots of the node's data directory; the last is this process.
     pub boots: BootChain,
     /// The last durable sequence of the log, as recovered at startup.
     pub recovered: WalSequence,
     /// The last durable sequence of the log now.
     pub synced: WalSequence,
-    /// The lease that it grants: how long after a leader's message it neither votes for another node nor campaigns. In
-    /// whole milliseconds.
+    /// The lease that the node grants: how long after a leader's message it neither votes for another node nor
+    /// campaigns. In whole milliseconds.
     pub lease: Duration,
-    /// Where peers reach it.
+    /// Where peers reach the node.
     pub peer: PeerAddress,
-    /// Where clients reach it: a URL.
+    /// Where clients reach the node: a URL.
     pub http: String,
-    /// Its failure domain. Empty: not set.
+    /// The node's failure domain. Empty: not set.
     pub zone: String,
-    /// Its software version.
+    /// The node's software version.
     pub build: String,
 }
 

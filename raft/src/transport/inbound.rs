@@ -243,7 +243,7 @@ type PeerResponseResult = Result<Bytes, PeerRequestRefusal>;
 struct CompletedPeerRequest {
     group: GroupId,
     correlation: u64,
-    /// Bytes of its body.
+    /// Bytes of the request's body.
     bytes: usize,
     response: PeerResponseResult,
 }
@@ -258,7 +258,7 @@ struct InboundPeerConnection<'a> {
     large: ResponseSplitter,
     /// Requests in progress.
     running: FuturesUnordered<BoxFuture<'static, CompletedPeerRequest>>,
-    /// Bytes of their bodies.
+    /// Bytes of the bodies of the requests in progress.
     running_bytes: usize,
     offloader: RequestOffloader,
     last_heard: Instant,
@@ -268,11 +268,11 @@ struct InboundPeerConnection<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum InboundDrainPhase {
-    /// More may come.
+    /// More requests may come.
     Open,
     /// The peer was asked to stop sending: the requests in flight are the last.
     Last,
-    /// All have arrived.
+    /// All requests have arrived.
     Done,
 }
 

@@ -30,7 +30,7 @@ pub(crate) enum RequestNotSent {
     /// Too much is in flight already.
     #[error("{what} to {node} are at their limit of {bound}")]
     QueueFull { node: NodeId, what: &'static str, bound: usize },
-    /// No frame can hold it.
+    /// No frame can hold the request.
     #[error("a body of {bytes} bytes does not fit into a frame of {BODY_BYTES_MAX}")]
     TooLarge { bytes: usize },
 }
@@ -41,7 +41,7 @@ pub enum PeerResponseError {
     /// The connection ended first. Whether the peer executed the request is unknown.
     #[error("the connection to {node} closed before the response arrived")]
     Lost { node: NodeId },
-    /// The peer did not execute it, and will not.
+    /// The peer did not execute the request, and will not.
     #[error(transparent)]
     Refused(#[from] PeerRequestRefusal),
 }
@@ -81,7 +81,7 @@ struct PeerLinkState {
     queue: VecDeque<PeerFrame>,
     /// Bytes of frames that are queued or being written.
     unsent_bytes: usize,
-    /// By correlation id.
+    /// The requests that await a response, by correlation id.
     inflight: BTreeMap<u64, oneshot::Sender<Result<Bytes, PeerRequestRefusal>>>,
     correlation: u64,
 }

@@ -93,7 +93,7 @@ use token::ClusterToken;
 
 /// Time without a repetition after which a message is logged again.
 const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// Most distinct messages in that time.
+/// Most distinct messages that are logged within `LOG_REPEAT_INTERVAL`.
 const LOGGED_MESSAGES_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -103,7 +103,7 @@ pub(crate) struct IncomingPeerRequest {
     pub kind: PeerRequestKind,
     pub group: GroupId,
     pub body: Bytes,
-    /// That of its connection.
+    /// The offloader of the request's connection.
     pub offloader: RequestOffloader,
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct TransportCallbacks {
     /// Validates a peer's directory and boots, and records it if it passes.
     pub accept: Arc<AcceptPeerCallback>,
     pub make_exchange: Arc<dyn Fn() -> PeerStatusMessage + Send + Sync>,
-    /// Handles a peer's part. An error closes the connection.
+    /// Handles a peer's part of a status exchange. An error closes the connection.
     pub on_exchange: Arc<PeerStatusCallback>,
     /// Called when a connection to a peer breaks unannounced: its process may have died.
     pub on_peer_lost: Arc<dyn Fn(NodeId) + Send + Sync>,
@@ -180,7 +180,7 @@ impl PeerTransportInner {
         self.peer_states.load().get(&node).cloned()
     }
 
-    /// Must follow each change of the peers, under their lock.
+    /// Copies the peers into `peer_states`. Must follow each change of the peers, under their lock.
     fn publish_peers(&self, peers: &BTreeMap<NodeId, DialledPeer>) {
         let states = peers.iter().map(|(node, dialled)| (*node, Arc::clone(&dialled.state)));
         self.peer_states.store(Arc::new(states.collect()));

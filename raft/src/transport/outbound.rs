@@ -153,11 +153,11 @@ struct OutboundPeerConnection<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum OutboundDrainPhase {
-    /// More may come.
+    /// More requests may come.
     Open,
     /// The acceptor wants no more: what is queued is the last.
     Last,
-    /// All are sent and the acceptor knows; responses are pending.
+    /// All requests are sent and the acceptor knows; responses are pending.
     Done,
 }
 

@@ -15,7 +15,7 @@ const PART_BYTES: usize = 256 << 10;
 /// The large responses that are still to be sent.
 #[derive(Debug, Default)]
 pub(super) struct ResponseSplitter {
-    /// The first has only its unsent rest.
+    /// The first response has only its unsent rest.
     responses: VecDeque<PeerFrame>,
     has_announced_first: bool,
 }
@@ -55,7 +55,8 @@ impl ResponseSplitter {
 }
 
 impl ResponseJoiner {
-    /// Takes a frame of either kind, and returns the response once it is complete.
+    /// Takes the frame that announces a large response, or one of its parts, and returns the response once it is
+    /// complete.
     pub(super) fn add(&mut self, frame: PeerFrame) -> Result<Option<PeerFrame>, DecodeError> {
         if frame.kind == LARGE_RESPONSE {
             let bytes = u32::from_bytes(frame.body)? as usize;

@@ -124,7 +124,7 @@ impl PeerHandle {
         Some(to_millis(self.state.origin.elapsed()).saturating_sub(heard_ms))
     }
 
-    /// Returns why no connection to it can be made, if the last try failed.
+    /// Returns why no connection to the peer can be made, if the last try failed.
     pub(crate) fn unreachable_reason(&self) -> Option<UnreachableReason> {
         let missed = self.state.lock_last_failure();
         let (since, why) = missed.as_ref()?;
@@ -135,12 +135,12 @@ impl PeerHandle {
         self.state.lock_addresses().announced.clone()
     }
 
-    /// Returns the release that it last announced.
+    /// Returns the release that the peer last announced.
     pub(crate) fn release(&self) -> Option<ReleaseVersion> {
         self.state.release()
     }
 
-    /// Whether its release sends health reports.
+    /// Whether the peer's release sends health reports.
     pub(crate) fn supports_health_reports(&self) -> bool {
         self.state.supports_health_reports()
     }

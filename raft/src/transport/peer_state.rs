@@ -22,22 +22,22 @@ use crate::sys::runtime::watch;
 pub(super) struct PeerState {
     pub(super) node: NodeId,
     pub(super) link: PeerLink,
-    /// For threads 1, 2 and so on.
+    /// The links for the reads of threads 1, 2 and so on.
     pub(super) read_links: Box<[ReadLink]>,
     /// Which process and connection of the peer is the newest. Older ones close.
     pub(super) newest: watch::LatestValueSender<SeenBoot>,
     /// Notified when the peer has just connected to us, so that we dial back at once.
     pub(super) redial: Notify,
-    /// Notified when its address changes: attempts at the old addresses may hang.
+    /// Notified when the peer's address changes: attempts at the old addresses may hang.
     pub(super) moved: Notify,
     /// Notified to send the next exchange early.
     pub(super) exchange_now: Notify,
-    /// Since when there has been a connection to it.
+    /// Since when there has been a connection to the peer.
     pub(super) connected: Mutex<Option<Instant>>,
     addresses: Mutex<KnownAddressesOfPeer>,
     /// How long the last exchanges took.
     pub(super) round_trips: Mutex<VecDeque<Duration>>,
-    /// Why it cannot be reached, and since when.
+    /// Why the peer cannot be reached, and since when.
     last_failure: Mutex<Option<(Instant, String)>>,
     pub(super) origin: Instant,
     /// Milliseconds from `origin` to the last contact, plus 1; 0 for never.
@@ -54,7 +54,7 @@ pub(super) struct ReadLink {
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerCounters {
-    /// Connections for requests that were made to it, including the first.
+    /// Connections for requests that were made to the peer, including the first.
     pub(crate) connections: Counter,
     pub(crate) sent_bytes: Counter,
     pub(crate) received_bytes: Counter,
@@ -64,9 +64,9 @@ pub(crate) struct PeerCounters {
 /// The latest start of a peer that this node has seen, and its connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SeenBoot {
-    /// Its highest boot that was accepted.
+    /// The peer's highest boot that was accepted.
     pub(super) boot: BootNumber,
-    /// The newest connection that we accepted from it for requests.
+    /// The newest connection that we accepted from the peer for requests.
     pub(super) connection: u64,
     pub(super) has_left: bool,
 }
@@ -81,22 +81,22 @@ pub struct UnreachableReason {
 
 pub(super) struct KnownAddressesOfPeer {
     pub(super) listed: PeerAddress,
-    /// The address that its newest boot advertises, learnt directly or by gossip.
+    /// The address that the peer's newest boot advertises, learnt directly or by gossip.
     advertised: Option<(BootNumber, PeerAddress)>,
     pub(super) announced: Option<PeerAnnouncement>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PeerAnnouncement {
-    /// Its address for peers.
+    /// The peer's address for other nodes.
     pub peer: PeerAddress,
-    /// Its address for clients: a URL.
+    /// The peer's address for clients: a URL.
     pub http: String,
-    /// The lease that it grants to a leader.
+    /// The lease that the peer grants to a leader.
     pub lease: Duration,
-    /// Its failure domain. Empty: not set.
+    /// The peer's failure domain. Empty: not set.
     pub zone: String,
-    /// Its software version.
+    /// The peer's software version.
     pub build: String,
 }
 
@@ -125,7 +125,7 @@ impl PeerState {
         self.addresses.lock()
     }
 
-    /// Returns its candidate addresses: the last advertised and the listed one. Either may be stale.
+    /// Returns the peer's candidate addresses: the last advertised and the listed one. Either may be stale.
     pub(super) fn candidate_addresses(&self) -> Vec<PeerAddress> {
         let addresses = self.lock_addresses();
         let told = addresses.advertised.as_ref().map(|(_, address)| address.clone());
@@ -133,7 +133,7 @@ impl PeerState {
         told.into_iter().chain(listed).collect()
     }
 
-    /// Returns its last advertised address.
+    /// Returns the peer's last advertised address.
     pub(super) fn gossiped_address(&self) -> Option<GossipedAddress> {
         let (boot, address) = self.lock_addresses().advertised.clone()?;
         Some(GossipedAddress { node: self.node, boot, address })
@@ -154,7 +154,7 @@ impl PeerState {
         }
     }
 
-    /// Whether its release has [`NodeHealthReport`](super::exchange::NodeHealthReport) in exchanges.
+    /// Whether the peer's release has [`NodeHealthReport`](super::exchange::NodeHealthReport) in exchanges.
     pub(super) fn supports_health_reports(&self) -> bool {
         Some(ReleaseVersion::V0_3) <= self.release()
     }
@@ -171,7 +171,7 @@ impl PeerState {
         *self.lock_last_failure() = None;
     }
 
-    /// Records that it is unreachable at `address`; returns whether that is a change.
+    /// Records that the peer is unreachable at `address`; returns whether that is a change.
     pub(super) fn record_failure_and_tell_if_new(&self, address: &PeerAddress, end: &DisconnectReason) -> bool {
         let mut missed = self.lock_last_failure();
         let now = format!("{address}: {end}");

@@ -100,7 +100,7 @@ impl ConnectionRefusal {
         self.to_bytes()
     }
 
-    /// Reads one. Bytes after it are ignored: a newer version may add fields.
+    /// Reads a refusal. Bytes after it are ignored: a newer version may add fields.
     pub(super) fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
         body.read()
     }

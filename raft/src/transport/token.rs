@@ -43,7 +43,7 @@ pub enum InvalidTokenError {
         limits::TOKEN_BYTES_MAX
     )]
     Length { bytes: usize },
-    /// It has a byte that no HTTP header can carry.
+    /// The token has a byte that no HTTP header can carry.
     #[error("a token must be printable ASCII, without spaces")]
     InvalidByte,
     #[error("it has more than two lines: the token in use, and one that is also accepted")]
@@ -94,7 +94,7 @@ impl ClusterToken {
         self.0.load().iter().map(|token| fingerprint(token)).collect()
     }
 
-    /// Changes it for all clones. Connections that are open stay so.
+    /// Changes the token for all clones. Connections that are open stay so.
     pub fn replace(&self, new: &Self) {
         self.0.store(new.0.load_full());
     }
@@ -145,7 +145,7 @@ impl HandshakeTranscript {
         HandshakeMessage::Seal(mac_with_nonce(&self.0[0], &[], HandshakeSide::Acceptor).finalize().into_bytes().into())
     }
 
-    /// From then on, this end uses the token that the other has used.
+    /// Checks the other end's MAC. From then on, this end uses the token that the other has used.
     pub(super) fn verify_mac(
         &mut self,
         end: HandshakeSide,

@@ -65,7 +65,7 @@ pub(crate) struct RestoreFlags {
     abandon: bool,
 }
 
-/// What the first pass has found.
+/// What the first pass over a backup has found.
 #[derive(Debug)]
 pub(super) struct SurveyedBackup {
     pub(super) checked: CheckedBackup,
@@ -86,7 +86,8 @@ impl RestoreFlags {
         Ok(CliCommandResult::Backup(output))
     }
 
-    /// The cluster at hand may be the one that was backed up, or none, so neither is an error.
+    /// Checks a backup file without restoring it. The cluster at hand may be the one that was backed up, or none, so
+    /// neither is an error.
     async fn check(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
         let surveyed = BackupInput::open(file).and_then(|input| survey(&mut input.read_once()?, wall_time()));
         let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
@@ -128,7 +129,7 @@ impl RestoreFlags {
     }
 }
 
-/// The first pass. Keys that have expired by `now` need no room.
+/// Makes the first pass over a backup. Keys that have expired by `now` need no room.
 pub(super) fn survey(input: &mut impl Read, now: LogTime) -> io::Result<SurveyedBackup> {
     let (mut reader, mut footprint, mut needs) = (BackupReader::new(true), Footprint::default(), Default::default());
     let mut text = Vec::new();

@@ -13,7 +13,7 @@ pub(crate) struct ErrorCodeSpec {
     hint: &'static str,
     /// What happened, in Markdown.
     pub(crate) meaning: &'static str,
-    /// What to do about it, in Markdown.
+    /// What to do about the problem, in Markdown.
     #[cfg_attr(not(test), expect(dead_code, reason = "a test generates the reference from it"))]
     pub(crate) advice: &'static str,
 }

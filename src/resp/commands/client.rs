@@ -242,7 +242,7 @@ fn client_no_touch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     accept_noop_setting(it.args, &["ON", "OFF"]).ok_or_else(|| unknown_or_wrong_arity(&it.argv[1]))
 }
 
-/// Accepts a setting that changes nothing here, if its only argument is one of `values`.
+/// Accepts a setting that changes nothing in steadfast, if its only argument is one of `values`.
 fn accept_noop_setting(args: &[Bytes], values: &[&str]) -> Option<RedisReply> {
     matches!(args, [arg] if values.iter().any(|it| is_keyword(arg, it))).then_some(RedisReply::Done)
 }

@@ -9,17 +9,17 @@ use super::routing::Routing;
 
 /// Streams a backup.
 pub const BACKUP_PATH: &str = "/v1/backup";
-/// Records that one was stored.
+/// Records that a backup was stored.
 pub const STORED_PATH: &str = "/v1/backup/stored";
 /// Checks whether a restore could start, and changes nothing.
 pub const CHECK_RESTORE_PATH: &str = "/v1/restore/check";
 /// Starts a restore.
 pub const START_RESTORE_PATH: &str = "/v1/restore/start";
-/// Gives one up.
+/// Abandons a restore.
 pub const ABANDON_RESTORE_PATH: &str = "/v1/restore/abandon";
-/// Starts one for the command of release 0.3.
+/// Starts a restore for the command of release 0.3.
 pub const BEGIN_RESTORE_PATH: &str = "/v1/restore/begin";
-/// Ends one, once its keys are imported.
+/// Ends a restore, once its keys are imported.
 pub const FINISH_RESTORE_PATH: &str = "/v1/restore/finish";
 
 /// A backup that was checked and stored.

@@ -25,7 +25,7 @@ use super::ops::text_or_base64;
 pub const EXPORT_PATH: &str = "/v1/export";
 /// Where keys are imported.
 pub const IMPORT_PATH: &str = "/v1/import";
-/// The media type of both.
+/// The media type of exports and imports.
 pub const NDJSON: &str = "application/x-ndjson";
 /// The format that this version writes, and the only one that it reads.
 pub const FORMAT: u32 = 1;
@@ -43,7 +43,7 @@ pub struct LineOf<Items> {
     /// The key, where it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The base64url of the key, where it is not.
+    /// The base64url of the key, where the key is not text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The key's database. Left out for 0.
@@ -52,7 +52,7 @@ pub struct LineOf<Items> {
     /// The value, where it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The base64url of the value, where it is not.
+    /// The base64url of the value, where the value is not text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
     /// The flags that a memcached client has stored with the value. Left out for 0.
@@ -64,7 +64,7 @@ pub struct LineOf<Items> {
     /// The type of what the key holds, where that is no plain value: `hash`, `list`, `set`, `stream`, `zset` or `MBbloom--`.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// Its items: alternating fields and values for a hash, members and scores for a sorted set.
+    /// The key's items: alternating fields and values for a hash, members and scores for a sorted set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub items: Option<Items>,
     /// When the fields of a hash expire, in Unix milliseconds: a number for each, and 0 for one that does not.
@@ -73,7 +73,7 @@ pub struct LineOf<Items> {
     /// The remaining TTL at export time. An import uses it only if `expires_at_ms` is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// When it expires, in Unix milliseconds by the clock of the node that exported it.
+    /// When the key expires, in Unix milliseconds by the clock of the node that exported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
     /// Whether the items continue the previous line, which has the same key. Readers expect it last in its line.
@@ -125,10 +125,10 @@ fn deserialize_deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<O
 pub struct Manifest {
     /// The format of the lines.
     pub format: u32,
-    /// The cluster that they come from.
+    /// The cluster that the keys come from.
     #[serde(default)]
     pub cluster: String,
-    /// The version of the node that wrote them.
+    /// The version of the node that wrote the export.
     #[serde(default)]
     pub version: String,
     /// When the export began, in Unix milliseconds by that node's clock.
@@ -218,7 +218,7 @@ impl Line {
 }
 
 impl Manifest {
-    /// Returns why these lines cannot be imported, if they cannot.
+    /// Returns why the export's lines cannot be imported, if they cannot.
     pub fn unreadable(&self) -> Option<String> {
         (self.format != FORMAT).then(|| format!("its format is {}; this version reads {FORMAT}", self.format))
     }

@@ -69,7 +69,7 @@ pub struct TopKey {
 }
 
 impl Rank {
-    /// Returns its name.
+    /// Returns the rank's name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Bytes => "bytes",

@@ -22,7 +22,7 @@ pub struct InitRequest {
 
 /// Shards of a new cluster by default.
 pub const SHARDS_DEFAULT: u32 = 6;
-/// Replicas of each of its shards by default.
+/// Replicas of each shard of a new cluster by default.
 pub const REPLICAS_DEFAULT: u32 = 3;
 
 fn default_shard_count() -> u32 {
@@ -42,7 +42,7 @@ pub struct InitAnswer {
     pub founded: bool,
 }
 
-/// The policies that there are, and the short names of four.
+/// All eviction policies, and the short names of four.
 pub const POLICIES: [&str; 14] = [
     "noeviction",
     "allkeys-lfu",

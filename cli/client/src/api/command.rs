@@ -38,10 +38,10 @@ pub enum Word {
     Text(String),
     /// Bytes that are not UTF-8.
     Bytes {
-        /// Their base64url.
+        /// The base64url of the bytes.
         base64url: String,
     },
-    /// Several.
+    /// A list of words.
     List(Vec<Self>),
 }
 
@@ -63,7 +63,7 @@ impl Word {
         }
     }
 
-    /// Returns the bytes of a word, if it is one.
+    /// Returns the bytes of a text, a number or a byte string; `None` for nil, a list or invalid base64url.
     pub fn to_bytes(&self) -> Option<Vec<u8>> {
         match self {
             Self::Integer(number) => Some(number.to_string().into_bytes()),

@@ -6,7 +6,7 @@ pub const SHARD: &str = "steadfast-shard";
 pub const NODE: &str = "steadfast-node";
 /// The shard's leader.
 pub const LEADER: &str = "steadfast-leader";
-/// The term it leads in: `term.node`.
+/// The term that the shard's leader leads in: `term.node`.
 pub const TERM: &str = "steadfast-term";
 /// The shard's count of mutations as of the answer.
 pub const APPLIED: &str = "steadfast-applied";
@@ -32,7 +32,7 @@ pub const EXISTED: &str = "steadfast-existed";
 pub const BATCH_FAILED: &str = "steadfast-batch-failed";
 /// `NAME=TOKEN`: the grant of a lock that a write depends on.
 pub const FENCE: &str = "steadfast-fence";
-/// A write that is repeated with the same one takes effect once.
+/// A write that is repeated with the same idempotency key takes effect once.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// How a request finds the leader.
 pub const ROUTE: &str = "steadfast-route";

@@ -13,7 +13,7 @@ use base64::alphabet::URL_SAFE;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
-/// Written without padding, read with or without.
+/// The base64url alphabet: written without padding, read with or without.
 const BASE64URL: GeneralPurpose = GeneralPurpose::new(
     &URL_SAFE,
     GeneralPurposeConfig::new().with_encode_padding(false).with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -31,7 +31,7 @@ pub fn target(key: &[u8]) -> String {
     target_at(PATH, key)
 }
 
-/// Returns the same for another place where keys are named, such as `/v1/incr`.
+/// Returns the path, and the query if it needs one, of `key` under another route, such as `/v1/incr`.
 pub fn target_at(path: &str, key: &[u8]) -> String {
     if needs_key64(key) {
         format!("{path}?key64={}", to_key64(key))
@@ -86,9 +86,9 @@ fn escape_bytes_max(text: &str) -> usize {
 /// Bytes, fit for JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown {
-    /// They are UTF-8.
+    /// The bytes are UTF-8.
     Text(String),
-    /// They are not: their base64url.
+    /// The base64url of bytes that are not shown as text.
     Base64(String),
 }
 

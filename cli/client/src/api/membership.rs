@@ -7,7 +7,7 @@ use super::units::{format_count, format_size};
 
 use super::problem::Problem;
 
-/// Where operations are.
+/// Where membership operations are.
 pub const OPERATIONS_PATH: &str = "/v1/operations";
 /// Longest reason that an operator can give, in bytes.
 pub const REASON_BYTES_MAX: usize = 256;

@@ -28,33 +28,33 @@ pub enum Op {
 }
 
 impl Op {
-    /// Returns one that reads a key.
+    /// Returns an operation that reads a key.
     pub fn get(key: &[u8]) -> Self {
         let (key, key64) = text_or_base64(key);
         Self::Get(GetOp { key, key64 })
     }
 
-    /// Returns one that stores a value, which lives for a [`Duration`](std::time::Duration), or
-    /// forever: `None`.
+    /// Returns an operation that stores a value, which lives for a [`Duration`](std::time::Duration), or forever:
+    /// `None`.
     pub fn put(key: &[u8], value: &[u8], ttl: impl Into<Ttl>) -> Self {
         let (key, key64) = text_or_base64(key);
         let (value, value64) = text_or_base64(value);
         Self::Put(PutOp { key, key64, value, value64, ttl: ttl.into().text(), condition: None })
     }
 
-    /// Returns one that removes a key.
+    /// Returns an operation that removes a key.
     pub fn delete(key: &[u8]) -> Self {
         let (key, key64) = text_or_base64(key);
         Self::Delete(DeleteOp { key, key64, condition: None })
     }
 
-    /// Returns one that adds to the number under a key.
+    /// Returns an operation that adds to the number under a key.
     pub fn incr(key: &[u8], by: i64) -> Self {
         let (key, key64) = text_or_base64(key);
         Self::Incr(IncrOp { key, key64, by: Some(Exact(by)), ..IncrOp::default() })
     }
 
-    /// Returns the key that it is about, if that can be read.
+    /// Returns the operation's key, if it can be decoded.
     pub fn key(&self) -> Option<Vec<u8>> {
         let (key, key64) = match self {
             Self::Get(it) => (&it.key, &it.key64),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::KEY_BYTES_MAX;
 use super::schema::{BASE64URL, exactly_one_per_group};
 
-/// Where the request is sent.
+/// Where keys are deleted by prefix.
 pub const PATH: &str = "/v1/delete-prefix";
 
 /// The prefix of the keys to delete. It must not be empty.

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 /// The base64url of one byte or more, with or without its padding.
 pub const BASE64URL: &str = "^([A-Za-z0-9_-]{4})*([A-Za-z0-9_-]{4}|[A-Za-z0-9_-][AQgw](={0,2})|\
                              [A-Za-z0-9_-]{2}[AEIMQUYcgkosw048](=?))$";
-/// The same of any bytes, also none.
+/// The base64url of any number of bytes, also of none.
 pub const BASE64URL_OR_NONE: &str = "^(([A-Za-z0-9_-]{4})*([A-Za-z0-9_-][AQgw](={0,2})|\
                                             [A-Za-z0-9_-]{2}[AEIMQUYcgkosw048](=?))?)$";
 /// How durations are written. Servers take up to a hundred years.

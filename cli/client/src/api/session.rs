@@ -120,7 +120,7 @@ pub struct ClaimView {
 }
 
 impl LockView {
-    /// Returns the fencing token of its first holder, or 0.
+    /// Returns the fencing token of the lock's first holder, or 0.
     pub fn first_fence(&self) -> u64 {
         self.holders.first().and_then(|holder| holder.fence).unwrap_or(0)
     }

@@ -303,12 +303,12 @@ impl ImportCliArgs {
     }
 }
 
-/// Includes misspellings, for which the memcached source has the better advice.
+/// Whether `typed` is a memcached URL. Includes misspellings, for which the memcached source has the better advice.
 fn is_memcached_url(typed: &str) -> bool {
     typed.split_once("://").is_some_and(|(scheme, _)| scheme.to_ascii_lowercase().starts_with("memcache"))
 }
 
-/// There is no input file to keep a checkpoint beside.
+/// Names the checkpoint of an import from a server, which has no input file to keep a checkpoint beside.
 fn checkpoint_name_for_server(name: &str) -> PathBuf {
     name.replace("://", "-").replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-").into()
 }

@@ -115,7 +115,7 @@ fn describe_blocked_plan(plan: &PlacementPlan) -> String {
 pub struct RedundantMembershipChange {
     /// The version of the cluster map that shows the request to be redundant.
     pub at: SlotMapEpoch,
-    /// Why it is redundant.
+    /// Why the request is redundant.
     pub why: String,
     /// The operation that made the request redundant, if the cluster map still records it.
     pub operation: Option<MembershipOperationProgress>,

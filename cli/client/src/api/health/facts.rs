@@ -13,7 +13,7 @@ use crate::api::diagnostics::Diagnostics;
 pub struct HealthFacts {
     /// The merged views of all nodes.
     pub status: ClusterReport,
-    /// All nodes, as one of them knows them.
+    /// All nodes, as one node knows them.
     pub members: Vec<NodeDetails>,
     /// The nodes that responded, by id.
     pub nodes: Vec<NodeFacts>,

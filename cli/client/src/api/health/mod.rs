@@ -67,7 +67,7 @@ impl HealthFacts {
         self.findings(&[Scope::Warning]).into_iter().map(warning).collect()
     }
 
-    /// Runs all checks, and adds the nodes' warnings that those have not found themselves.
+    /// Runs all checks, and adds the nodes' warnings that the checks have not found themselves.
     pub fn examine(&self) -> Examination {
         let mut all = Examination::default();
         for check in CHECKS {
@@ -90,7 +90,8 @@ impl HealthFacts {
     }
 }
 
-/// Turns a node's warning into a finding. One of a later release has no rule here, and goes under the first check.
+/// Turns a node's warning into a finding. A warning of a later release has no rule here, and goes under the first
+/// check.
 fn relay(warning: &Warning) -> Finding {
     let Warning { code, nodes, what, next } = warning.clone();
     let known = |check: &Check| Some((check.name, check.rules.iter().find(|rule| rule.code == code)?.severity));

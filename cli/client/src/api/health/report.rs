@@ -219,7 +219,7 @@ impl ClusterReport {
 }
 
 impl ShardSummary {
-    /// Returns how many of its voters may go down before it loses its majority.
+    /// Returns how many of the shard's voters may go down before it loses its majority.
     fn tolerated_failures(&self, nodes: &[NodeSummary]) -> usize {
         let majority = self.voters.len() / 2 + 1;
         let is_well = |id: &u32| nodes.iter().any(|node| node.id == *id && node.well);
@@ -300,7 +300,7 @@ fn summarize_nodes(views: &[ClusterView]) -> Vec<NodeSummary> {
     nodes.into_values().collect()
 }
 
-/// Returns which node cannot reach this one, and why, if it has lasted.
+/// Says that `node` cannot reach the node `seen`, and why, if that has lasted.
 fn reachability_problem(node: u32, seen: &NodeView) -> Option<String> {
     let unreachable = seen.unreachable.as_ref()?;
     let lasts = UNREACHABLE_MS_MIN <= unreachable.for_ms;

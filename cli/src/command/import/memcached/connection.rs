@@ -19,7 +19,7 @@ const LOGIN_ADVICE: &str =
 /// A memcached server to import from, and the login for it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MemcachedUrl {
-    /// Its display name, without credentials.
+    /// The server's display name, without credentials.
     pub(super) name: String,
     socket: SourceSocketAddress,
     pub(super) user: String,

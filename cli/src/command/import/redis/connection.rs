@@ -19,7 +19,7 @@ const DEFAULT_PORT: u16 = 6379;
 /// A Redis server to import from, and the login for it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RedisUrl {
-    /// Its display name, without credentials.
+    /// The server's display name, without credentials.
     pub(super) name: String,
     socket: SourceSocketAddress,
     pub(super) user: String,

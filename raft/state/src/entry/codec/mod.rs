@@ -37,7 +37,7 @@ pub use self::result::{AnyWriteResult, decode_write_result, encode_write_result}
 
 /// The version of entries without an eviction.
 const ENTRY_VERSION: u8 = 1;
-/// The version of entries with one.
+/// The version of entries with an eviction.
 const ENTRY_VERSION_EVICTING: u8 = 2;
 /// The version of entries whose eviction also reports reads of namespaces.
 const ENTRY_VERSION_NAMESPACES: u8 = 3;

@@ -41,13 +41,13 @@ const OF_RESTORE: u8 = 20;
 
 /// Set in the number of watched keys of a batch that ends with rights.
 const HAS_RIGHTS: usize = 1 << 15;
-/// Set there if it names its release.
+/// Set in the number of watched keys of a batch that names its release.
 const HAS_RELEASE: usize = 1 << 14;
-/// Set there if it has a limit on values.
+/// Set in the number of watched keys of a batch that has a limit on values.
 const HAS_VALUE_LIMIT: usize = 1 << 13;
-/// Set there if its scripts may cross shards.
+/// Set in the number of watched keys of a batch whose scripts may cross shards.
 const MAY_CROSS_SHARDS: usize = 1 << 12;
-/// Set there if they report their reads.
+/// Set in the number of watched keys of a batch whose scripts report their reads.
 const REPORTS_READS: usize = 1 << 11;
 const _: () = assert!(limits::TRANSACTION_ITEMS_MAX < REPORTS_READS);
 
@@ -141,7 +141,7 @@ fn decode_upload(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeErro
     Ok(upload.request(step, mode))
 }
 
-/// Whether the form of its mode can hold all of a request.
+/// Whether the encoding for a request's mode can hold all of the request.
 fn is_encodable_in_its_mode(request: &WriteRequest) -> bool {
     let WriteRequest { conditions, commands, mode, .. } = request;
     match (mode, &commands[..], &conditions[..]) {

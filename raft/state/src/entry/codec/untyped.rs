@@ -19,7 +19,8 @@ pub(crate) fn undone_as_reply(why: Failure, batch: &BatchExecutionContext) -> Wr
     WriteResult::executed([KeyCommandResult::Output(error.into())])
 }
 
-/// Does the reverse for a result that such a release may have made: that of a batch that names one, or a recorded one.
+/// Reverses `undone_as_reply` for a result that a release before 0.4 may have made: that of a batch that names such a
+/// release, or a recorded result.
 ///
 /// Only a result that is one failure is looked at. That has changed nothing, so no text can make a write run twice.
 pub fn restore_undone(result: &mut WriteResult, request: &WriteRequest) {

@@ -342,7 +342,8 @@ fn fullest_table(tables: &[TableUsage]) -> Option<Evidence> {
     )
 }
 
-/// A node derives its peers' Redis Cluster ports from their HTTP ports, by its own offset.
+/// Returns evidence against nodes whose Redis Cluster port is closed or at an unusual offset. A node derives its peers'
+/// Redis Cluster ports from their HTTP ports, by its own offset.
 fn odd_redis_cluster_ports(facts: &HealthFacts) -> Option<Evidence> {
     let offset = |ports: PortFacts| Some(i32::from(ports.redis_cluster?) - i32::from(ports.http));
     let offsets: Vec<i32> = facts.reports.values().filter_map(|node| offset(node.ports?)).collect();

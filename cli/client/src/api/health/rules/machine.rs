@@ -8,7 +8,7 @@ use crate::api::health::facts::{HealthFacts, NodeFacts};
 use crate::api::health::rule::{Check, Evidence, Rule, Scope, Severity, is_nearly_used_up, per_node};
 use crate::api::units::{format_micros, format_size};
 
-/// Fewer syncs than this say little, and fewer than the second number nothing about their 99th percentile.
+/// Fewer syncs than this say little, and fewer than `SYNCS_FOR_P99_MIN` nothing about their 99th percentile.
 const SYNCS_MIN: u64 = 5;
 const SYNCS_FOR_P99_MIN: u64 = 100;
 /// A busy spinning disk is about this slow.
@@ -19,13 +19,13 @@ const SYNC_P99_WARNING_US: u64 = 100_000;
 const SYNC_P50_REAL_US_MIN: u64 = 10;
 
 const MEMORY_FILE_SYSTEMS: [&str; 3] = ["tmpfs", "ramfs", "devtmpfs"];
-/// Also each whose type starts with `fuse`.
+/// File systems that count as remote, besides each whose type starts with `fuse`.
 const REMOTE_FILE_SYSTEMS: [&str; 9] = ["nfs", "nfs4", "cifs", "smb3", "9p", "virtiofs", "vboxsf", "ceph", "lustre"];
 const UNSAFE_MOUNT_OPTIONS: [&str; 6] =
     ["nobarrier", "barrier=0", "volatile", "fsync=volatile", "fsync_mode=nobarrier", "nostrictsync"];
 
 const DISK_FREE_BYTES_MIN: u64 = 1 << 30;
-/// A log segment of the default size.
+/// Less free disk space than this is serious: a log segment of the default size.
 const DISK_FREE_BYTES_SERIOUS: u64 = 64 << 20;
 const FREE_INODES_MIN: u64 = 1_000;
 /// Below this, a few client pools use up the connections.
@@ -234,7 +234,8 @@ pub(super) const DISK: Check = Check {
     ],
 };
 
-/// A new snapshot is written before an old one is deleted, and a start copies it.
+/// Returns the free disk space that a node should have. A new snapshot is written before an old one is deleted, and a
+/// start copies it.
 fn disk_bytes_wanted(node: &Diagnostics) -> u64 {
     DISK_FREE_BYTES_MIN.max(node.memory.data_bytes.saturating_mul(2))
 }
