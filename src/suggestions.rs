@@ -8,7 +8,7 @@ use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 
 use crate::build_cli;
 
-/// Common wrong commands and their equivalents here. Two-word entries come first.
+/// Common wrong commands and their equivalents in steadfast. Two-word entries come first.
 const COMMANDS: &[(&[&str], &str)] = &[
     (&["kv get"], "get KEY"),
     (&["kv put"], "put KEY VALUE"),

@@ -17,7 +17,7 @@ use crate::api::{header, key};
 /// What a read found, and the response metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
-    /// The value and its version, if there is such a key.
+    /// The value and its version, if the key exists.
     pub found: Option<Found>,
     /// The response metadata.
     pub facts: Facts,

@@ -104,7 +104,7 @@ impl GlobalCliOptions {
         Ok(client)
     }
 
-    /// Returns the variables with which another `steadfast` connects as this one does.
+    /// Returns the environment variables with which another `steadfast` connects as this process does.
     pub(super) fn connection_variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
         let files = [(TOKEN_FILE_ENV, &self.token_file), (CA_ENV, &self.ca), (CERT_ENV, &self.cert)];
         let files =

@@ -19,7 +19,7 @@ use super::globals::GlobalCliOptions;
 /// The argument that makes a tool describe itself as JSON.
 pub const DESCRIBE_ARG: &str = "--describe";
 
-/// Flags that users know from other programs, with their equivalents here.
+/// Flags that users know from other programs, with their equivalents in steadfast.
 const FLAG_EQUIVALENTS: &[(&[&str], &str)] = &[
     (&["--json"], "-o json"),
     (&["--raw"], "-o raw"),

@@ -45,7 +45,7 @@ impl DoctorCliArgs {
     }
 }
 
-/// Finds the program of the nodes, and what can be done here.
+/// Finds the program of the nodes, and which faults this machine supports.
 pub(super) fn detect_harness_setup(asked: Option<JepsenEnvironmentKind>) -> Result<HarnessSetup, JepsenError> {
     let program = find_tool_executable("steadfast")?;
     if asked == Some(JepsenEnvironmentKind::Local) {

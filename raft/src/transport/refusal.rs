@@ -40,7 +40,7 @@ pub enum ConnectionRefusalCode {
     OtherDirectory = 9,
     /// Nothing was received in time.
     Silent = 10,
-    /// A newer connection took this one's place.
+    /// A newer connection replaced the one that is being closed.
     Replaced = 11,
     /// The ends do not know the same token.
     Token = 12,
@@ -106,7 +106,7 @@ impl ConnectionRefusal {
     }
 }
 
-/// A code that is unknown here is read as [`ConnectionRefusalCode::Other`].
+/// A code that this release does not know is read as [`ConnectionRefusalCode::Other`].
 const CODE: ConvertingCodec<ConnectionRefusalCode, u8> = ConvertingCodec(
     |code| *code as u8,
     |tag| {

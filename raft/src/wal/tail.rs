@@ -48,7 +48,7 @@ pub(super) struct WalSegmentAppender {
     pub(super) buffer: WalBatchBuffer,
     /// Whether the buffered batch is sealed but unwritten, for lack of space.
     pub(super) has_unwritten_batch: bool,
-    /// Segments up to this one may be damaged, so they are freed as soon as snapshots allow.
+    /// Segments up to this id may be damaged, so they are freed as soon as snapshots allow.
     pub(super) retired_through: Option<SegmentId>,
 }
 

@@ -163,7 +163,7 @@ const HEARTBEAT_AGE_MS_MAX: u64 = 3_000;
 const IN_FLIGHT_MS_MAX: u64 = 100;
 
 impl NodeView {
-    /// Whether the reporting node is in contact with this one: it heard from it recently, and after
+    /// Whether the reporting node is in contact with the node described: it heard from that node recently, and after
     /// its last failed attempt to connect. That attempt fails at once if the process is dead.
     pub fn is_heard(&self) -> bool {
         let failing_ms = self.unreachable.as_ref().map_or(u64::MAX, |it| it.for_ms);

@@ -71,7 +71,7 @@ pub enum MetaCommand {
     /// `RaiseRevision` and `CompareStates`.
     BackupStored(LogTime),
     Restore(RestoreRecord),
-    /// Makes a data shard's next revision greater than this one. It leaves the cluster map unchanged.
+    /// Makes a data shard's next revision greater than the given revision. It leaves the cluster map unchanged.
     RaiseRevision(Revision),
     /// Has the replicas of any shard compare their states after this entry. It changes nothing.
     CompareStates,

@@ -121,7 +121,7 @@ pub struct Condition {
 pub enum Predicate {
     /// There is no such key (`If-None-Match: *`).
     Absent,
-    /// There is such a key (`If-Match: *`).
+    /// The key exists (`If-Match: *`).
     Present,
     /// The key, or the lease on it, has this revision (`If-Match: "7"`).
     RevisionIs(Revision),
