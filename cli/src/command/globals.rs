@@ -14,7 +14,7 @@ use crate::client::token::{TOKEN_FILE_ENV, Token};
 use crate::client::{Client, ENDPOINTS_DEFAULT};
 use crate::output::style::OutputFormat;
 
-/// `steadfast lock` sets it for its command.
+/// The environment variable in which `steadfast lock` passes the fence to its command.
 pub(super) const FENCE_ENV: &str = "STEADFAST_FENCE";
 
 /// What every command of the client takes.
@@ -104,7 +104,7 @@ impl GlobalCliOptions {
         Ok(client)
     }
 
-    /// Returns the variables with which another `steadfast` connects as this one does.
+    /// Returns the environment variables with which another `steadfast` connects as this process does.
     pub(super) fn connection_variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
         let files = [(TOKEN_FILE_ENV, &self.token_file), (CA_ENV, &self.ca), (CERT_ENV, &self.cert)];
         let files =

@@ -22,7 +22,7 @@ pub struct InitRequest {
 
 /// Shards of a new cluster by default.
 pub const SHARDS_DEFAULT: u32 = 6;
-/// Replicas of each of its shards by default.
+/// Replicas of each shard of a new cluster by default.
 pub const REPLICAS_DEFAULT: u32 = 3;
 
 fn default_shard_count() -> u32 {
@@ -42,7 +42,7 @@ pub struct InitAnswer {
     pub founded: bool,
 }
 
-/// The policies that there are, and the short names of four.
+/// All eviction policies, and the short names of four.
 pub const POLICIES: [&str; 14] = [
     "noeviction",
     "allkeys-lfu",
@@ -163,7 +163,7 @@ const HEARTBEAT_AGE_MS_MAX: u64 = 3_000;
 const IN_FLIGHT_MS_MAX: u64 = 100;
 
 impl NodeView {
-    /// Whether the reporting node is in contact with this one: it heard from it recently, and after
+    /// Whether the reporting node is in contact with the node described: it heard from that node recently, and after
     /// its last failed attempt to connect. That attempt fails at once if the process is dead.
     pub fn is_heard(&self) -> bool {
         let failing_ms = self.unreachable.as_ref().map_or(u64::MAX, |it| it.for_ms);
