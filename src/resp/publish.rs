@@ -2,7 +2,7 @@
 //! sent before the first reply is awaited.
 
 use bytes::Bytes;
-use steadfast_raft::service::events::pubsub::{PendingSubscriberCount, SubscriptionKind};
+use steadfast_raft::service::events::pubsub::{PendingPublishReply, SubscriptionKind};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 
@@ -12,7 +12,7 @@ use super::session::RedisSession;
 
 /// A message that was sent, or why it was not.
 #[derive(Debug)]
-pub(super) struct PendingPublish(Result<PendingSubscriberCount, Failure>);
+pub(super) struct PendingPublish(Result<PendingPublishReply, Failure>);
 
 /// Whether these words are a complete `PUBLISH` or `SPUBLISH`.
 pub(super) fn is_publish(args: &[Bytes]) -> bool {

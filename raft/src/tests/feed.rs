@@ -1,7 +1,7 @@
 //! Watches at nodes with and without replicas, across restarts and partitions.
 
 use super::*;
-use crate::service::events::watch::ChangedKeys;
+use crate::service::events::watch::InvalidatedKeys;
 use crate::service::events::watch::tail::SILENCE_MAX;
 use crate::service::events::watch::{OpenWatchError, PrefixWatch, WatchItem, WatchStalledError};
 use steadfast_codec::types::Database;
@@ -115,11 +115,11 @@ fn tail_reports_all_keys_as_changed_while_its_node_is_cut_off() {
             }
             let here = hosts.iter().position(|it| it.node.inner.replicas.get(SHARD).is_some() == has_replica).unwrap();
             let (tail, reports) = (hosts[here].node.events().tail_changes().unwrap(), Mutex::new(Vec::new()));
-            let report = |changed: ChangedKeys| match changed {
-                ChangedKeys::Some { keys, flushed } => {
+            let report = |changed: InvalidatedKeys| match changed {
+                InvalidatedKeys::Some { keys, flushed } => {
                     reports.lock().extend(keys.into_iter().chain(flushed).map(Key::into_bytes))
                 }
-                ChangedKeys::All => reports.lock().push("all".into()),
+                InvalidatedKeys::All => reports.lock().push("all".into()),
             };
             let taken = || std::mem::take(&mut *reports.lock());
             let test = async {

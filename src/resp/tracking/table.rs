@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::events::watch::ChangedKeys;
+use steadfast_raft::service::events::watch::InvalidatedKeys;
 use steadfast_raft::service::events::watch::tail::InvalidationFeed;
 use steadfast_raft::sys::runtime::{Task, spawn};
 use steadfast_state::entry::access::UserRights;
@@ -155,7 +155,7 @@ impl TrackingTable {
     }
 
     async fn follow(self: Arc<Self>, tail: Arc<InvalidationFeed>, node: Node) {
-        let invalidate = |changed: ChangedKeys| {
+        let invalidate = |changed: InvalidatedKeys| {
             let mut table = self.lock();
             // An aborted task may still be running, and its events must not be counted twice.
             if table.tail.as_ref().is_some_and(|(current, _)| Arc::ptr_eq(current, &tail)) {
@@ -164,11 +164,11 @@ impl TrackingTable {
                     table.check_all_rights();
                 }
                 match changed {
-                    ChangedKeys::Some { keys, flushed } => {
+                    InvalidatedKeys::Some { keys, flushed } => {
                         keys.iter().for_each(|key| table.invalidate(key));
                         table.invalidate_flushed(&flushed);
                     }
-                    ChangedKeys::All => table.invalidate_all(),
+                    InvalidatedKeys::All => table.invalidate_all(),
                 }
             }
         };

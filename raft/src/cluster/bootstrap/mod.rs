@@ -1,5 +1,5 @@
 //! Bootstrap (decision 17): creates a cluster, and can resume wherever it was interrupted. It owns the lock
-//! that lets one call at a time do so. `Admin::init_cluster` coordinates; [`claims`] answers a
+//! that lets one call at a time do so. `AdminHandle::init_cluster` coordinates; [`claims`] answers a
 //! coordinator.
 //!
 //! ```text

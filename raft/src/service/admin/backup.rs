@@ -9,7 +9,7 @@ use steadfast_codec::types::{LogTime, ReleaseVersion};
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::Instant;
 
-use super::Admin;
+use super::AdminHandle;
 use crate::backup::{BackupBlock, BackupEncoder, BackupHeader};
 use crate::node::api::RequestError;
 use crate::service::keys::views::{BackupView, PagedReadError};
@@ -28,7 +28,7 @@ pub struct BackupStream {
     kept_alive_at: Instant,
 }
 
-impl Admin<'_> {
+impl AdminHandle<'_> {
     /// Fixes the instant of a backup. The caller must be an administrator.
     pub async fn begin_backup(self, deadline: Instant) -> Result<BackupStream, RequestError> {
         self.node.check_release_0_3(deadline).await?;

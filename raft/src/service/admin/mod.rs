@@ -23,18 +23,18 @@ const REPLAN_ATTEMPTS_MAX: usize = 8;
 
 /// Does an operator's work: bootstrap, membership changes, leader transfers, snapshots, backups and restores.
 #[derive(Clone, Copy, Debug)]
-pub struct Admin<'a> {
+pub struct AdminHandle<'a> {
     node: &'a Node,
     inner: &'a NodeInner,
 }
 
 impl Node {
-    pub fn admin(&self) -> Admin<'_> {
-        Admin { node: self, inner: &self.inner }
+    pub fn admin(&self) -> AdminHandle<'_> {
+        AdminHandle { node: self, inner: &self.inner }
     }
 }
 
-impl Admin<'_> {
+impl AdminHandle<'_> {
     /// Creates a cluster of the nodes in `request`, which include this node, or resumes an earlier call.
     pub async fn init_cluster(
         self,
@@ -44,7 +44,7 @@ impl Admin<'_> {
         self.inner.bootstrap.init_cluster(request, deadline).await
     }
 
-    /// Plans a change of membership without beginning it. `planned`: as in [`Admin::begin_membership_change`].
+    /// Plans a change of membership without beginning it. `planned`: as in [`AdminHandle::begin_membership_change`].
     pub async fn plan_membership_change(
         self,
         asked: &MembershipChangeRequest,

@@ -24,7 +24,7 @@ use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::recovery::revision_floor;
 use tokio::time::Instant;
 
-use super::Admin;
+use super::AdminHandle;
 use crate::node::api::{RequestError, RequestRefusal};
 use crate::service::settings::send_to_data_shards;
 
@@ -90,7 +90,7 @@ pub enum RestoreError {
     Request(#[from] RequestError),
 }
 
-impl Admin<'_> {
+impl AdminHandle<'_> {
     /// Returns the attempt number of a restore begun by release 0.3's command, if such a restore holds the restore
     /// fence.
     pub fn unnamed_restore_attempt(self) -> Option<u64> {

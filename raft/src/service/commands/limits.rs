@@ -4,9 +4,9 @@ use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::types::{KeyError, ReleaseVersion};
 use tokio::time::Instant;
 
-use super::Commands;
+use super::CommandsHandle;
 
-impl Commands<'_> {
+impl CommandsHandle<'_> {
     pub fn check_key_size(self, name: &[u8]) -> Result<(), KeyError> {
         if name.len() <= self.node.tuning().key_bytes_max {
             Ok(())

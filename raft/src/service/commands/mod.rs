@@ -1,4 +1,4 @@
-//! [`Commands`]: what a protocol asks before it runs a call through [`Keys`](super::keys::Keys).
+//! [`CommandsHandle`]: what a protocol asks before it runs a call through [`KeysHandle`](super::keys::KeysHandle).
 
 use bytes::Bytes;
 use steadfast_codec::types::{Database, ReleaseVersion, Slot};
@@ -19,18 +19,18 @@ pub const CROSSSLOT: Failure =
 
 /// Parses and checks Redis calls, tells which shards they need, and caches their scripts. No method changes a key.
 #[derive(Clone, Copy, Debug)]
-pub struct Commands<'a> {
+pub struct CommandsHandle<'a> {
     node: &'a Node,
     inner: &'a NodeInner,
 }
 
 impl Node {
-    pub fn commands(&self) -> Commands<'_> {
-        Commands { node: self, inner: &self.inner }
+    pub fn commands(&self) -> CommandsHandle<'_> {
+        CommandsHandle { node: self, inner: &self.inner }
     }
 }
 
-impl Commands<'_> {
+impl CommandsHandle<'_> {
     /// Parses and validates a call from an operation's name and arguments.
     pub fn parse_call(self, db: Database, name: &[u8], args: Vec<Bytes>) -> Result<RedisCall, Failure> {
         let unknown = || {

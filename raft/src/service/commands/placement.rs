@@ -11,7 +11,7 @@ use steadfast_state::entry::request::WriteRequest;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Commands;
+use super::CommandsHandle;
 use crate::node::api::ForwardingMode;
 use crate::node::context::RoutingTable;
 
@@ -40,7 +40,7 @@ pub(crate) fn owners(table: Arc<RoutingTable>) -> impl Fn(&[u8]) -> ShardId {
     move |key| table.shard_for_slot(Slot::for_key_bytes(key)).unwrap_or(ShardId::META)
 }
 
-impl Commands<'_> {
+impl CommandsHandle<'_> {
     /// Returns a function that says which shard should own a slot, as of now: none while the slot map is not known.
     pub fn slot_to_shard_fn(self) -> impl Fn(Slot) -> Option<ShardId> + use<> {
         let table = self.inner.ctx.routing_table();

@@ -27,7 +27,7 @@ use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, timeout_at};
 
-use super::Commands;
+use super::CommandsHandle;
 use crate::transport::call::{PeerCall, PendingCall, Repeated};
 use crate::transport::frame::PeerRequestKind;
 
@@ -137,7 +137,7 @@ impl ScriptCache {
     }
 }
 
-impl Commands<'_> {
+impl CommandsHandle<'_> {
     /// Caches a script on all reachable nodes, and returns its hash.
     pub async fn load_script(self, text: &Bytes) -> Result<Bytes, Failure> {
         steadfast_lua::check_syntax(text)?;

@@ -1,4 +1,4 @@
-//! [`Events`]: messages on channels ([`pubsub`]) and changes of keys ([`watch`]).
+//! [`EventsHandle`]: messages on channels ([`pubsub`]) and changes of keys ([`watch`]).
 
 use super::{Node, NodeInner};
 
@@ -7,13 +7,13 @@ pub mod watch;
 
 /// Publishes messages, subscribes to channels, and follows the changes of keys.
 #[derive(Clone, Copy, Debug)]
-pub struct Events<'a> {
+pub struct EventsHandle<'a> {
     node: &'a Node,
     inner: &'a NodeInner,
 }
 
 impl Node {
-    pub fn events(&self) -> Events<'_> {
-        Events { node: self, inner: &self.inner }
+    pub fn events(&self) -> EventsHandle<'_> {
+        EventsHandle { node: self, inner: &self.inner }
     }
 }

@@ -15,7 +15,7 @@ use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 use tokio::time::Instant;
 
-use super::Keys;
+use super::KeysHandle;
 use crate::node::api::{RequestError, RequestRefusal};
 use crate::routing::write::KeylessWriteRequest;
 use crate::sys::runtime;
@@ -39,7 +39,7 @@ pub enum DeletePrefixError {
     Interrupted(RequestError),
 }
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     /// Deletes the keys with `prefix` in `db`, or in all databases if `db` is `None`, in one commit. While a node still
     /// runs 0.2, commits follow each other until no key is left or the deadline is near.
     pub async fn delete_prefix(

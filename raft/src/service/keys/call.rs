@@ -7,11 +7,11 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use tokio::time::Instant;
 
-use super::{Keys, LargeReply};
+use super::{KeysHandle, LargeReply};
 use crate::node::api::{ForwardingMode, ReadConsistency, RequestError, ShardResponse};
 use crate::routing::read::ReadRequest;
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     /// Runs parsed calls atomically, leaving `calls` unchanged. If all are reads, `consistency` applies, and only the
     /// leading calls may run, at least one: as many as fit into one response and could be read at one instant.
     pub async fn run_calls(

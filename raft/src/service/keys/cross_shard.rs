@@ -28,7 +28,7 @@ use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::limit::REPLIES_TOO_LARGE;
 use tokio::time::Instant;
 
-use super::Keys;
+use super::KeysHandle;
 use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, ShardResponse};
 use crate::routing::read::ReadRequest;
@@ -52,7 +52,7 @@ struct SplitReads {
     merges: Vec<(Vec<usize>, ReplyMerge)>,
 }
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     pub(super) async fn write_across_shards(
         self,
         request: &WriteRequest,

@@ -22,7 +22,7 @@ use steadfast_codec::types::{Database, ReleaseVersion};
 use steadfast_codec::{KeyNameCodec, OptionalValueCodec, layout, limits};
 use steadfast_state::commands::key::cursors::ScanCursorCodec;
 
-use super::Keys;
+use super::KeysHandle;
 use super::walk::KeyWalk;
 use crate::node::api::{ListedKey, RequestError};
 use crate::transport::call::PeerCall;
@@ -53,7 +53,7 @@ pub enum ScanCursorError {
     ReadFailed(#[from] RequestError),
 }
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     /// Returns about `count` keys with `prefix`, and the next cursor. 0 is both the start and the end.
     pub async fn scan(
         self,

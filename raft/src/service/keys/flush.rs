@@ -19,7 +19,7 @@ use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Keys;
+use super::KeysHandle;
 use crate::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
@@ -29,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest sleep before a scheduled flush reads the log time again: log time may run faster than this node's clock.
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     /// Returns the log time of shard 0 or, until this node has learnt that time, the wall clock.
     pub fn cluster_time(self) -> LogTime {
         let meta = self.inner.replicas.get(ShardId::META);

@@ -25,7 +25,7 @@ use steadfast_state::permissions::CommandPermission;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Keys;
+use super::KeysHandle;
 use super::cross_shard::READ_ATTEMPTS_MAX;
 use super::views::{PagedReadError, PagedShardQuery, ReplyView};
 use crate::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
@@ -79,7 +79,7 @@ impl Default for LargeReplyLimiter {
     }
 }
 
-impl<'a> Keys<'a> {
+impl<'a> KeysHandle<'a> {
     /// Returns the counter to which the protocols add the bytes of unread replies that exceed their budgets. While that
     /// count is high, writes with large replies wait.
     pub fn unread_reply_bytes(self) -> Arc<AtomicUsize> {

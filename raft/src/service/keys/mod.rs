@@ -1,4 +1,4 @@
-//! The two ways to keys: [`Keys::write`], which every write of every protocol takes, and [`Keys::get`].
+//! The two ways to keys: [`KeysHandle::write`], which every write of every protocol takes, and [`KeysHandle::get`].
 
 use std::borrow::BorrowMut;
 use std::time::Duration;
@@ -52,18 +52,18 @@ enum LargeReply {
 
 /// Reads and writes keys, with the rights and modifiers of the [`Node`] that lent this handle.
 #[derive(Clone, Copy, Debug)]
-pub struct Keys<'a> {
+pub struct KeysHandle<'a> {
     node: &'a Node,
     inner: &'a NodeInner,
 }
 
 impl Node {
-    pub fn keys(&self) -> Keys<'_> {
-        Keys { node: self, inner: &self.inner }
+    pub fn keys(&self) -> KeysHandle<'_> {
+        KeysHandle { node: self, inner: &self.inner }
     }
 }
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     pub async fn get(
         self,
         key: Key,

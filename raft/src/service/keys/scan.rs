@@ -18,13 +18,13 @@ use steadfast_codec::types::{Database, ShardId};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
 
-use super::Keys;
+use super::KeysHandle;
 use super::sequences::ListedSequentialKeys;
 use crate::node::api::{FreshnessGuarantee, KeyListPage, ReadConsistency, RequestError, ResponseHeader, ShardResponse};
 use crate::replica::read::scan::{ListedKey, ScanRequest, ShardScanPage};
 use crate::routing::read::ShardKeyScanRequest;
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `scan.bytes_max` bytes. A stale page is no older than
     /// `seen`, the previous page's headers. A user's listing covers only the prefixes that the user may read, so that
     /// no cursor reveals other keys.

@@ -9,7 +9,7 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
 
-use super::Keys;
+use super::KeysHandle;
 use crate::service::Node;
 
 /// Takes a script's call and the keys that the script has read. `None`: the keys are unknown.
@@ -36,7 +36,7 @@ impl Node {
     }
 }
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     /// Whether the leader is to report the reads of a request's scripts. Not with an idempotency key: the reply is
     /// recorded, and a repeat would report reads that are long out of date.
     pub(super) fn asks_for_script_reads(self, request: &WriteRequest) -> bool {

@@ -15,7 +15,7 @@ use steadfast_state::entry::request::{KeyCommand, Predicate, Upload, WriteReques
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Keys;
+use super::KeysHandle;
 use crate::node::api::{InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
 use crate::sys::runtime;
 
@@ -31,7 +31,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_millis(200);
 const NO_ROOM: RequestError =
     RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Uploads });
 
-impl<'a> Keys<'a> {
+impl<'a> KeysHandle<'a> {
     /// Runs a request that may exceed a size limit, or not fit into one entry. Each step of an upload has as much time
     /// as `deadline` leaves now.
     pub(super) async fn write_large(

@@ -34,7 +34,7 @@ use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Keys;
+use super::KeysHandle;
 use crate::backup::BackedUpShard;
 use crate::backup::compressor::ShardCompressor;
 use crate::node::api::{
@@ -273,7 +273,7 @@ struct OpenedView<T> {
     round_trip: Duration,
 }
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     /// Opens a view of a collection, no older than the read that `seen` describes. `None`: the key
     /// holds no collection any more.
     pub async fn open_collection_view(

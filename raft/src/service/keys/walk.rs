@@ -9,7 +9,7 @@ use steadfast_codec::types::{Database, ShardId};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::{Instant, timeout_at};
 
-use super::Keys;
+use super::KeysHandle;
 use crate::node::api::{ForwardingMode, ListedKey, ReadConsistency, RequestError, RequestRefusal, ScanRequest};
 use crate::node::elapsed_ms;
 use crate::service::Node;
@@ -30,7 +30,7 @@ pub struct KeyWalk {
     from: Bytes,
 }
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     /// Starts to iterate over the keys with `prefix`. Without forwarding, only the shards that this node leads are
     /// covered.
     pub async fn iterate_keys(self, db: Database, prefix: &[u8]) -> Result<KeyWalk, RequestError> {

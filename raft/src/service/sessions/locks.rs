@@ -19,7 +19,7 @@ use steadfast_state::entry::session::{
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Sessions;
+use super::SessionsHandle;
 use super::request::SessionRequest;
 use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
@@ -62,7 +62,7 @@ pub enum LockWaitAbort {
     ClientLeft,
 }
 
-impl Sessions<'_> {
+impl SessionsHandle<'_> {
     /// Acquires a lock. Without `keeps_place`, the session leaves the queue when the time is up, when the client has
     /// left, and when this call is cancelled.
     pub async fn acquire_lock(

@@ -44,18 +44,18 @@ impl SessionTtl {
 
 /// Opens and ends sessions, and acquires, releases and reads their locks.
 #[derive(Clone, Copy, Debug)]
-pub struct Sessions<'a> {
+pub struct SessionsHandle<'a> {
     node: &'a Node,
     inner: &'a NodeInner,
 }
 
 impl Node {
-    pub fn sessions(&self) -> Sessions<'_> {
-        Sessions { node: self, inner: &self.inner }
+    pub fn sessions(&self) -> SessionsHandle<'_> {
+        SessionsHandle { node: self, inner: &self.inner }
     }
 }
 
-impl Sessions<'_> {
+impl SessionsHandle<'_> {
     pub async fn open(self, SessionTtl(ttl): SessionTtl, deadline: Instant) -> Result<SessionInfo, RequestError> {
         self.send(SessionRequest::open(ttl, self.node.caller_identity()?), deadline).await
     }

@@ -9,7 +9,7 @@ use steadfast_state::entry::session::{
 };
 use tokio::time::Instant;
 
-use super::Sessions;
+use super::SessionsHandle;
 use crate::node::api::{ForwardingMode, RequestError};
 use crate::routing::sessions::SessionReply;
 
@@ -74,7 +74,7 @@ impl SessionRequest<()> {
     }
 }
 
-impl Sessions<'_> {
+impl SessionsHandle<'_> {
     /// Runs a request at the leader of the sessions' shard, on whichever node. A read is logged only while some node
     /// runs release 0.3. No request waits for a flush that is due: sessions must be kept alive however long the flush
     /// takes.

@@ -11,7 +11,7 @@ use steadfast_state::entry::session::{SessionId, SessionOperation};
 use steadfast_state::sessions::SessionTable;
 use tokio::time::{Instant, sleep};
 
-use super::Sessions;
+use super::SessionsHandle;
 use crate::node::api::ForwardingMode;
 use crate::replica::Shard;
 use crate::routing::request::ShardDestination;
@@ -65,7 +65,7 @@ impl NodeInner {
     }
 }
 
-impl Sessions<'_> {
+impl SessionsHandle<'_> {
     /// Checks for expired sessions while this node leads their shard. A check is never forwarded, because it vouches
     /// for the leader's term.
     pub(crate) async fn run_expiry_checks(self) {

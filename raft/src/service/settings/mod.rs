@@ -34,18 +34,18 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reads and changes the settings of the whole cluster: users, function libraries, eviction policy and namespaces.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings<'a> {
+pub struct SettingsHandle<'a> {
     node: &'a Node,
     inner: &'a NodeInner,
 }
 
 impl Node {
-    pub fn settings(&self) -> Settings<'_> {
-        Settings { node: self, inner: &self.inner }
+    pub fn settings(&self) -> SettingsHandle<'_> {
+        SettingsHandle { node: self, inner: &self.inner }
     }
 }
 
-impl Settings<'_> {
+impl SettingsHandle<'_> {
     pub fn namespaces(self) -> Arc<NamespaceTable> {
         Arc::clone(self.inner.ctx.routing_table().cluster_map().namespaces())
     }

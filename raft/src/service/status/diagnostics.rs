@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use steadfast_codec::types::{LogTime, NodeId};
 
-use super::Status;
+use super::StatusHandle;
 use crate::replica::RaftTimers;
 use crate::transport::peer::PeerHandle;
 
@@ -34,7 +34,7 @@ pub struct MeasuredRoundTrip {
     pub timers_wanted_ms: Option<[u128; 3]>,
 }
 
-impl Status<'_> {
+impl StatusHandle<'_> {
     pub fn measurements(self) -> NodeMeasurements {
         let ctx = &self.inner.ctx;
         let (wal, space) = (ctx.directory.wal(), ctx.directory.disk_space());

@@ -10,7 +10,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
 use tokio::time::{Instant, timeout};
 
-use super::Status;
+use super::StatusHandle;
 use crate::node::is_age_within;
 use crate::service::NodeInner;
 use crate::transport::call::{PeerCall, RawBody};
@@ -35,7 +35,7 @@ pub enum InspectionTopic {
     RedisClients,
 }
 
-impl Status<'_> {
+impl StatusHandle<'_> {
     /// Sets the handler that answers the peers' questions on a topic. Only the first call for a topic counts.
     pub fn set_inspection_handler(self, topic: InspectionTopic, handler: InspectionHandler) {
         self.inner.inspection_handlers[topic as usize].get_or_init(|| handler);

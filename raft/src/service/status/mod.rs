@@ -33,18 +33,18 @@ const RESTORING_REASON: &str = "a restore has not ended; wait for it, repeat it,
 
 /// Reports on this node and its cluster, and tells the peers how this node is reached.
 #[derive(Clone, Copy, Debug)]
-pub struct Status<'a> {
+pub struct StatusHandle<'a> {
     node: &'a Node,
     inner: &'a NodeInner,
 }
 
 impl Node {
-    pub fn status(&self) -> Status<'_> {
-        Status { node: self, inner: &self.inner }
+    pub fn status(&self) -> StatusHandle<'_> {
+        StatusHandle { node: self, inner: &self.inner }
     }
 }
 
-impl Status<'_> {
+impl StatusHandle<'_> {
     /// Returns what this node knows of the cluster's nodes and shards, without asking anyone.
     pub fn cluster(self) -> LocalClusterStatus {
         let inner = self.inner;
@@ -251,7 +251,7 @@ impl Status<'_> {
         ]
     }
 
-    /// Returns the limit of each part of [`Status::memory_usage_by_part`] that has one.
+    /// Returns the limit of each part of [`StatusHandle::memory_usage_by_part`] that has one.
     pub fn memory_max_by_part(self) -> Vec<(&'static str, u64)> {
         let data_shards = self.node.local_data_shards().len() as u64;
         let history_bytes_max = self.inner.ctx.routing_table().watch_history_bytes_per_shard() as u64;

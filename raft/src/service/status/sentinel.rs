@@ -12,7 +12,7 @@ use steadfast_state::entry::meta::{MetaCommand, SentinelMaster};
 use steadfast_state::machine::meta::NodePhase;
 use tokio::time::{Instant, sleep};
 
-use super::Status;
+use super::StatusHandle;
 use crate::node::api::RequestError;
 use crate::service::{Node, NodeInner};
 
@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// node that stops has answered its last commands.
 const ABSENCE_MAX: Duration = Duration::from_millis(300);
 
-impl Status<'_> {
+impl StatusHandle<'_> {
     /// Returns the Sentinel master in this node's cluster map. There is none until all nodes run 0.4.
     pub fn sentinel_master(self) -> Option<SentinelMaster> {
         self.inner.ctx.routing_table().cluster_map().sentinel_master()

@@ -1,5 +1,5 @@
 //! Publish and subscribe, outside the log. [`PubSubBroker`] owns the subscriptions and the queues;
-//! clients come in through [`Events::new_subscriber`] and [`Events::publish`].
+//! clients come in through [`EventsHandle::new_subscriber`] and [`EventsHandle::publish`].
 //!
 //! ```text
 //!   publish --> registry --> backlog of each subscriber --> its connection
@@ -25,7 +25,7 @@ use steadfast_codec::limits;
 use self::notifications::KeyspaceNotifications;
 use self::registry::SubscriptionRegistry;
 use self::relay::PubSubRelay;
-use super::Events;
+use super::EventsHandle;
 use super::watch::ChangeFeed;
 use crate::node::api::ForwardingMode;
 use crate::node::context::NodeContext;
@@ -38,7 +38,7 @@ mod relay;
 pub(crate) mod survey;
 
 pub use registry::{Delivery, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionKind, SubscriptionLimitError};
-pub use relay::PendingSubscriberCount;
+pub use relay::PendingPublishReply;
 
 /// The subscribers of a node, and the messages queued for them and for other nodes.
 pub(crate) struct PubSubBroker {
@@ -66,7 +66,7 @@ impl ChannelNameTooLong {
     }
 }
 
-impl Events<'_> {
+impl EventsHandle<'_> {
     /// Replaces the default memory budget of pub/sub, before clients are served.
     ///
     /// # Panics
@@ -103,7 +103,7 @@ impl Events<'_> {
         to: SubscriptionKind,
         channel: &[u8],
         payload: &[u8],
-    ) -> Result<PendingSubscriberCount, ChannelNameTooLong> {
+    ) -> Result<PendingPublishReply, ChannelNameTooLong> {
         ChannelNameTooLong::check(channel)?;
         Ok(self.inner.channels.publish(to, channel, payload, self.node.forwarding != ForwardingMode::Redirect).await)
     }
@@ -136,7 +136,7 @@ impl PubSubBroker {
         channel: &[u8],
         payload: &[u8],
         counts_peers: bool,
-    ) -> PendingSubscriberCount {
+    ) -> PendingPublishReply {
         assert!(to != SubscriptionKind::Pattern, "a message has one channel");
         let Self { registry, relay, .. } = self;
         let mut peers = self.ctx.transport().peers();
@@ -146,7 +146,7 @@ impl PubSubBroker {
         }
         let _order = self.order.lock();
         let recipients = registry.recipients(to, channel);
-        let mut count = PendingSubscriberCount::new(recipients.len());
+        let mut count = PendingPublishReply::new(recipients.len());
         if recipients.is_empty() && peers.is_empty() {
             return count;
         }

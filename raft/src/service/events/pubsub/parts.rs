@@ -46,9 +46,9 @@ pub(super) async fn send_frame(transport: &PeerTransport, to: NodeId, frame: Byt
 
 /// The bytes received so far from each node that is sending a frame in parts.
 #[derive(Debug, Default)]
-pub(super) struct PartialFrames(Mutex<BTreeMap<NodeId, BytesMut>>);
+pub(super) struct PubSubFrameAssembler(Mutex<BTreeMap<NodeId, BytesMut>>);
 
-impl PartialFrames {
+impl PubSubFrameAssembler {
     /// Takes a whole frame or a part of one, and returns the frame once it is whole.
     pub(super) fn receive(&self, from: NodeId, mut body: Bytes) -> Result<Option<Bytes>, DecodeError> {
         let mut frames = self.0.lock();
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn parts_in_any_order_give_their_frame_or_nothing() {
-        let (mut random, frames) = (rand::rngs::StdRng::seed_from_u64(1), PartialFrames::default());
+        let (mut random, frames) = (rand::rngs::StdRng::seed_from_u64(1), PubSubFrameAssembler::default());
         let mut whole = 0;
         for _ in 0..2_000 {
             let offset = random.random_range(0..5_u8);

@@ -24,7 +24,7 @@ use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encod
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::parts::{self, PartialFrames};
+use super::parts::{self, PubSubFrameAssembler};
 use super::{PubSubBroker, PubSubMessage, SubscriptionKind};
 use crate::transport::call::{RawBody, Repeated};
 use crate::transport::frame::PeerRequestRefusal;
@@ -43,13 +43,13 @@ type CountSender = Option<oneshot::Sender<u32>>;
 
 /// How many subscribers a message has reached at this node, and the counts that other nodes still owe.
 #[derive(Debug)]
-pub struct PendingSubscriberCount {
+pub struct PendingPublishReply {
     pub(super) local: usize,
     remote: Vec<oneshot::Receiver<u32>>,
     deadline: Instant,
 }
 
-impl PendingSubscriberCount {
+impl PendingPublishReply {
     pub(super) fn new(local: usize) -> Self {
         Self { local, remote: Vec::new(), deadline: Instant::now() + COUNT_TIMEOUT }
     }
@@ -74,7 +74,7 @@ pub(super) struct PubSubRelay {
     filled: Notify,
     /// Notified when a queue has space again.
     sent: Notify,
-    incoming: PartialFrames,
+    incoming: PubSubFrameAssembler,
 }
 
 /// The published messages that wait to be sent to one peer.
@@ -129,7 +129,7 @@ impl PubSubRelay {
         &self,
         message: &Arc<PubSubMessage>,
         nodes: impl Iterator<Item = NodeId>,
-        mut count: Option<&mut PendingSubscriberCount>,
+        mut count: Option<&mut PendingPublishReply>,
     ) {
         let mut queues = self.queues.lock();
         for node in nodes {

@@ -16,7 +16,7 @@ use steadfast_codec::{Decode, Encode, layout, limits};
 
 use super::{PubSubBroker, SubscriptionKind};
 use crate::node::api::ForwardingMode;
-use crate::service::events::Events;
+use crate::service::events::EventsHandle;
 use crate::transport::call::{PeerCall, RawBody, Repeated};
 use crate::transport::frame::PeerRequestKind;
 
@@ -38,7 +38,7 @@ pub(crate) enum PubSubQuery {
 layout!(enum PubSubQuery, "query about subscriptions" { 0 => Names { interest, pattern }, 1 => Counts { interest, names } });
 layout!(enum SubscriptionKind as u8, "kind of subscription", Self::ALL);
 
-impl Events<'_> {
+impl EventsHandle<'_> {
     /// Returns the subscribed names that match a pattern, up to about 4 MiB per node. Other nodes
     /// are asked, unless the client asks each node itself.
     pub async fn cluster_active_channels(self, interest: SubscriptionKind, pattern: &[u8]) -> BTreeSet<Bytes> {

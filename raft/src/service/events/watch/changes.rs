@@ -16,11 +16,11 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
 use super::follower::ShardFollower;
-use super::{ChangedKeys, format_resume_token, parse_resume_token};
+use super::{InvalidatedKeys, format_resume_token, parse_resume_token};
 use crate::node::api::RequestRefusal;
 use crate::node::elapsed_ms;
 use crate::replica::history::WatchEventCursor;
-use crate::service::events::Events;
+use crate::service::events::EventsHandle;
 
 /// Most bytes of keys in one `ConfirmedChanges`, each key counted with some overhead.
 const CHANGED_KEYS_BYTES_MAX: usize = 1 << 20;
@@ -34,7 +34,7 @@ pub struct ConfirmedChanges {
     pub position: String,
 }
 
-impl Events<'_> {
+impl EventsHandle<'_> {
     /// Returns the keys with `prefix` that have changed after the position `after`. Without a usable position, the
     /// answer is that any key may have changed.
     pub async fn changes_since(
@@ -69,7 +69,7 @@ impl Events<'_> {
                 let changed = timeout_at(deadline, follower.fetch_changes(feed, prefix)).await;
                 let changed =
                     changed.map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })?;
-                let ChangedKeys::Some { keys: written, flushed } = changed else {
+                let InvalidatedKeys::Some { keys: written, flushed } = changed else {
                     return Ok(ConfirmedChanges { keys: None, position });
                 };
                 for key in written.iter().chain(&flushed).filter(|key| key.db() == db) {

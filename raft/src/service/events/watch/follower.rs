@@ -18,7 +18,7 @@ const HISTORY_RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The keys that a cache must drop.
 #[derive(Debug)]
-pub enum ChangedKeys {
+pub enum InvalidatedKeys {
     /// A key for each event, so a key may repeat. The keys in `flushed` were removed by a flush or a deletion by
     /// prefix.
     Some { keys: Vec<Key>, flushed: Vec<Key> },
@@ -52,7 +52,7 @@ impl ShardFollower {
     }
 
     /// Waits for the next changes of any keys, however long the shard is out of reach.
-    pub(super) async fn next_changes(&mut self, feed: &Arc<ChangeFeed>) -> ChangedKeys {
+    pub(super) async fn next_changes(&mut self, feed: &Arc<ChangeFeed>) -> InvalidatedKeys {
         loop {
             let Ok(history) = self.history(feed) else {
                 sleep(limits::WATCH_RETRY_INTERVAL).await;
@@ -66,7 +66,7 @@ impl ShardFollower {
 
     /// Returns the next changes of keys with `prefix`, for a single request, which is not worth a mirror. The shard
     /// must have committed beyond the cursor.
-    pub(super) async fn fetch_changes(&mut self, feed: &ChangeFeed, prefix: &Bytes) -> ChangedKeys {
+    pub(super) async fn fetch_changes(&mut self, feed: &ChangeFeed, prefix: &Bytes) -> InvalidatedKeys {
         loop {
             if let Some(history) = self.local_history(feed)
                 && timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(self.cursor)).await.is_ok()
@@ -85,14 +85,14 @@ impl ShardFollower {
     }
 
     /// Moves to the end of a page, and returns what has changed on the way.
-    fn advance(&mut self, mut page: WatchEventPage) -> ChangedKeys {
+    fn advance(&mut self, mut page: WatchEventPage) -> InvalidatedKeys {
         if std::mem::replace(&mut self.cursor, page.end) < page.start {
-            return ChangedKeys::All;
+            return InvalidatedKeys::All;
         }
         let (mut keys, mut flushed) = (Vec::new(), Vec::new());
         while let Some(event) = page.pop() {
             if event.operation == DELPREFIX.name { &mut flushed } else { &mut keys }.push(event.key);
         }
-        ChangedKeys::Some { keys, flushed }
+        InvalidatedKeys::Some { keys, flushed }
     }
 }

@@ -1,5 +1,5 @@
 //! The change feed: watches over all shards that can be resumed at any node (decision 26).
-//! [`ChangeFeed`] owns the mirrors that watches share; [`Events::watch`] opens one.
+//! [`ChangeFeed`] owns the mirrors that watches share; [`EventsHandle::watch`] opens one.
 //!
 //! ```text
 //!   watch --+-- shard 1: the history of the replica here
@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::follower::ShardFollower;
 use self::remote::HistoryMirror;
-use super::Events;
+use super::EventsHandle;
 use crate::node::api::RequestRefusal;
 use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
@@ -45,7 +45,7 @@ mod follower;
 pub(crate) mod remote;
 pub mod tail;
 
-pub use follower::ChangedKeys;
+pub use follower::InvalidatedKeys;
 
 /// A node's access to the histories of all shards, at its own replicas or through mirrors of others.
 pub(crate) struct ChangeFeed {
@@ -122,7 +122,7 @@ struct WatchedShard {
     is_drained: bool,
 }
 
-impl Events<'_> {
+impl EventsHandle<'_> {
     /// Watches the keys with this prefix, after a [position](PrefixWatch::resume_token) or from now on.
     pub async fn watch(
         self,

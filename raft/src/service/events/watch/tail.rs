@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! 1. A change is reported after it was applied, and within [`SILENCE_MAX`] of its acknowledgement: by
-//!    its key, or as [`ChangedKeys::All`].
+//!    its key, or as [`InvalidatedKeys::All`].
 //! 2. Silence proves nothing. A shard counts as followed only while the tail keeps reaching positions that a quorum
 //!    has just confirmed.
 
@@ -21,10 +21,10 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::follower::ShardFollower;
-use super::{ChangeFeed, ChangedKeys};
+use super::{ChangeFeed, InvalidatedKeys};
 use crate::node::api::RequestRefusal;
 use crate::replica::history::WatchEventCursor;
-use crate::service::events::Events;
+use crate::service::events::EventsHandle;
 use crate::sys::runtime::watch;
 
 /// How long a shard may stay unconfirmed, before all keys count as changed.
@@ -49,7 +49,7 @@ struct TailedShard {
     confirmed_at: Mutex<Instant>,
 }
 
-impl Events<'_> {
+impl EventsHandle<'_> {
     /// Returns a tail of all keys, whatever the caller's rights. The tail does nothing until it is
     /// [run](InvalidationFeed::run).
     pub fn tail_changes(self) -> Result<InvalidationFeed, RequestRefusal> {
@@ -65,7 +65,7 @@ impl Events<'_> {
 
 impl InvalidationFeed {
     /// Passes the changed keys to `report`, and never returns.
-    pub async fn run(&self, report: impl Fn(ChangedKeys)) {
+    pub async fn run(&self, report: impl Fn(InvalidatedKeys)) {
         let shards = self.shards.iter().map(|it| join(self.follow(it, &report), self.keep_confirming(it)));
         join(join_all(shards), self.report_silence(&report)).await;
     }
@@ -99,7 +99,7 @@ impl InvalidationFeed {
     }
 
     /// Keeps reporting that all keys may have changed while a shard is unconfirmed, because reads may still succeed.
-    async fn report_silence(&self, report: &impl Fn(ChangedKeys)) {
+    async fn report_silence(&self, report: &impl Fn(InvalidatedKeys)) {
         loop {
             let confirmed_at = |it: &TailedShard| *it.confirmed_at.lock();
             let now = Instant::now();
@@ -107,13 +107,13 @@ impl InvalidationFeed {
             if now < due {
                 sleep_until(due).await;
             } else {
-                report(ChangedKeys::All);
+                report(InvalidatedKeys::All);
                 sleep(CONFIRM_INTERVAL).await;
             }
         }
     }
 
-    async fn follow(&self, tailed: &TailedShard, report: &impl Fn(ChangedKeys)) {
+    async fn follow(&self, tailed: &TailedShard, report: &impl Fn(InvalidatedKeys)) {
         let cursor = loop {
             match self.feed.head_cursor(tailed.shard, Instant::now() + SILENCE_MAX).await {
                 Ok(cursor) => break cursor,
@@ -121,7 +121,7 @@ impl InvalidationFeed {
             }
         };
         // Keys may have been read before this position was known.
-        report(ChangedKeys::All);
+        report(InvalidatedKeys::All);
         let mut follower = ShardFollower::new(tailed.shard, cursor);
         loop {
             tailed.reported.send_replace(follower.cursor);

@@ -31,7 +31,7 @@ use crate::node::api::{
 };
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
-use crate::service::keys::Keys;
+use crate::service::keys::KeysHandle;
 use crate::service::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
 
 /// How often a waiting read polls its key when this node has no replica.
@@ -84,7 +84,7 @@ pub struct FillRead {
     pub stale: Option<Duration>,
 }
 
-impl Keys<'_> {
+impl KeysHandle<'_> {
     /// Reads a key once `is_wanted` holds for it, or the time is up, or `stop` ends the wait early.
     pub async fn get_when(
         self,
@@ -99,7 +99,7 @@ impl Keys<'_> {
     }
 
     /// Reads a key or grants a lease to fetch its value. While another client has the lease, waits as
-    /// [`Keys::get_when`] does.
+    /// [`KeysHandle::get_when`] does.
     pub async fn get_or_lease(
         self,
         read: LongPollRead<'_>,

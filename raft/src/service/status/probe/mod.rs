@@ -20,7 +20,7 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use tokio::time::{Instant, sleep};
 
 use self::history::{ClockReading, ProbeHistory, ProbeOperation, ProbeReport};
-use super::Status;
+use super::StatusHandle;
 use crate::latency::LatencyHistogram;
 use crate::node::api::ReadConsistency;
 use crate::sys::runtime;
@@ -58,7 +58,7 @@ pub struct ProbeStats {
     pub last_violation: Option<String>,
 }
 
-impl Status<'_> {
+impl StatusHandle<'_> {
     /// Starts the probe, which runs once all nodes have release 0.3.
     pub fn start_probe(self) {
         self.inner.probe.origin.get_or_init(|| (runtime::task_rng().random(), Instant::now()));

@@ -22,7 +22,7 @@ use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREF
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{PubSubBroker, SubscriptionKind};
-use crate::service::events::Events;
+use crate::service::events::EventsHandle;
 use crate::service::events::watch::{PrefixWatch, WatchItem};
 use crate::sys::runtime::watch;
 use crate::transport::call::{PeerCall, RawBody};
@@ -94,7 +94,7 @@ impl KeyspaceNotifications {
     }
 }
 
-impl Events<'_> {
+impl EventsHandle<'_> {
     pub fn notify_flags(self) -> NotifyFlags {
         self.inner.channels.notifications.setting().flags
     }
