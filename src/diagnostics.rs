@@ -24,7 +24,7 @@ use crate::memory;
 const DURABILITY_OPTIONS: [&str; 9] =
     ["ro", "sync", "data", "barrier", "nobarrier", "volatile", "fsync", "fsync_mode", "nostrictsync"];
 
-/// What diagnostics need of the settings.
+/// The part of a node's settings that its diagnostics report needs.
 #[derive(Debug, Default)]
 pub(crate) struct DiagnosticsSource {
     log_directory: PathBuf,

@@ -12,7 +12,7 @@ pub(crate) fn words_per_item(kind: ValueType) -> usize {
     if matches!(kind, ValueType::Hash | ValueType::SortedSet) { 2 } else { 1 }
 }
 
-/// Makes the lines of one collection: a first one, then continuation lines.
+/// Makes the export lines of one collection: a first one, then continuation lines.
 #[derive(Debug)]
 pub(crate) struct CollectionExportEncoder {
     /// The next line, without its items.
@@ -25,7 +25,8 @@ impl CollectionExportEncoder {
         Self { next: Line { kind: Some(kind.name().to_owned()), ..line } }
     }
 
-    /// Returns the line of a page, unless that is empty: an import would reject it.
+    /// Returns the export line of a page of the collection's items, unless the page is empty: an import would reject
+    /// it.
     pub(crate) fn line_for_page(&mut self, page: CollectionItemPage) -> Option<Line> {
         let items: Vec<_> = page.elements.iter().map(|word| Word::of(word)).collect();
         if items.is_empty() {
@@ -38,7 +39,7 @@ impl CollectionExportEncoder {
     }
 }
 
-/// Returns the export line of a string, without its TTL. A client's claim to replace the string does not carry over.
+/// Returns the export line of a string, without its TTL, and without the mark that a client is fetching it anew.
 pub(crate) fn string_line(key: &[u8], value: &Value) -> Line {
     let ValueMetadata { flags, is_stale, is_claimed: _ } = value.metadata();
     Line { flags, stale: is_stale, ..Line::of(key, value.as_bytes()) }

@@ -42,13 +42,13 @@ pub(crate) const PERMIT_BYTES: usize = 1 << 10;
 /// Subscriptions, and unread messages, get at most 1/N of the memory limit.
 const SUBSCRIPTIONS_DIVISOR: u64 = 16;
 const MESSAGES_DIVISOR: u64 = 8;
-/// Of what remains, 1/N is kept for the allocator's waste, what snapshots retain, sessions and the replies kept for
-/// idempotency keys. Writes slow down if that runs out.
+/// Of the memory limit that is left for data, 1/N is kept for the allocator's waste, what snapshots retain, sessions
+/// and the replies kept for idempotency keys. Writes slow down if that runs out.
 const SLACK_DIVISOR: u64 = 5;
 /// Within the last 1/N of the memory limit, freed pages are released every `RELEASE_INTERVAL`.
 const RELEASE_DIVISOR: u64 = 4;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
-/// Stored data gets at least 1/N of the memory limit, even if that share does not fit.
+/// Stored data gets at least 1/N of the memory limit, even if the memory set aside for other uses leaves less.
 const DATA_MIN_DIVISOR: u64 = 8;
 
 /// What clients may take of a node's memory. Clones share it.

@@ -80,7 +80,7 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     ended
 }
 
-/// Activates the mutant that the environment names, in builds that have mutants.
+/// Activates the deliberate bug that the environment names, in the builds that have such bugs for fault testing.
 fn activate_mutant() -> Result<(), mutant::MutantSelectionError> {
     let Some(mutant) = Mutant::from_env()? else { return Ok(()) };
     tracing::warn!(

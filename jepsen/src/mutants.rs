@@ -36,7 +36,7 @@ use WorkloadKind::{Bank, Counter, Election, Ephemeral, Lock, NearCache, Register
 
 pub const MUTANT_ENV_VAR: &str = "STEADFAST_MUTANT";
 
-/// The setting that says how long a lease is.
+/// The setting for the longest election timeout, which is also how long a leader's lease is.
 pub(crate) const ELECTION_MS_MAX: &str = "STEADFAST_ELECTION_MS_MAX";
 
 const DEFAULT_CLIENTS: usize = 15;
@@ -139,9 +139,10 @@ const LEADER_ISOLATED: MutantFaults = MutantFaults::Scripted(5000, &[(500, 3500,
 const LEADER_PAUSED: MutantFaults = MutantFaults::Scripted(3000, &[(500, 1900, Pause, FaultTarget::Leader(1))]);
 const LEADER_KILLED: MutantFaults = MutantFaults::Scripted(4000, &[(500, 1000, Kill, FaultTarget::Leader(1))]);
 const KILLED_ONCE: MutantFaults = MutantFaults::Scripted(15_000, &[(500, 1000, Kill, FaultTarget::Leader(1))]);
-/// The leader of shard 0 dies in the middle of its commits.
+/// The leader of shard 0, which coordinates cross-shard transactions, dies in the middle of committing them.
 const COORDINATOR_KILLED: MutantFaults = MutantFaults::Scripted(2500, &[(500, 500, Kill, FaultTarget::Leader(0))]);
-/// The leader of shard 0 stands still for longer than its holds last, but mostly stays the leader.
+/// The leader of shard 0, which coordinates cross-shard transactions, stands still for longer than other shards pause
+/// their writes for it, but mostly stays the leader.
 const COORDINATOR_STALLS: MutantFaults = MutantFaults::Scripted(700, &[(100, 350, Pause, FaultTarget::Leader(0))]);
 /// A leader is cut off while the others die and come back at once.
 const VOTERS_RESTART: MutantFaults = MutantFaults::Scripted(

@@ -33,7 +33,7 @@ impl JepsenClusterObserver {
         Ok(Self { client: workload::build_client(endpoints, Some(VIEW_TIMEOUT), token)? })
     }
 
-    /// Returns the views of the nodes that respond, each with the index of its endpoint, in order.
+    /// Returns the cluster as each responding node sees it, with the index of the node's endpoint, in order.
     async fn fetch_views(&self) -> Vec<(usize, ClusterView)> {
         // Concurrently: the nemesis is on a schedule and cannot wait for each dead node.
         let mut asked = JoinSet::new();
@@ -121,12 +121,12 @@ fn parse_term(text: &str) -> (u64, u64) {
     (number.parse().unwrap_or_default(), node.parse().unwrap_or_default())
 }
 
-/// Polling interval during faults, one shard at a time.
+/// The interval between polls of replicas' state hashes during faults, one shard at a time.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long all shards together may take to come to the same entry in the end.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for one replica, which may be paused.
+/// How long to wait for the state hash of one replica, which may be paused.
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Polls replicas for the hash of their state: now and then during faults, and at the end until all of a shard have

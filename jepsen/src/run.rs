@@ -71,7 +71,7 @@ pub(crate) enum TestRunError {
 /// The default fault-free time before the first fault.
 const FAULT_FREE_START: Duration = Duration::from_secs(5);
 
-/// The eviction policy for `cache`: random, so that keys in use are evicted too.
+/// The eviction policy of the `cache` workload: random, so that keys in use are evicted too.
 const CACHE_EVICTION_POLICY: &str = "allkeys-random";
 
 #[derive(Clone, Debug)]
@@ -461,7 +461,7 @@ fn write_json(path: &Path, value: &serde_json::Value) -> Result<(), TestRunError
 /// How long the nodes may take to come up, and to serve again.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts all nodes and makes a cluster of the first so many. The others wait.
+/// Starts all nodes and makes a cluster of the first `count`. The others wait as spares.
 async fn start_and_init_cluster(
     env: &mut TestEnvironment,
     count: u32,

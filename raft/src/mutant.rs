@@ -19,7 +19,7 @@ pub const MUTANT_ENV_VAR: &str = "STEADFAST_MUTANT";
 /// Defines the mutants with their names and what each does.
 macro_rules! mutants {
     ($($mutant:ident $name:literal $lie:literal)*) => {
-        /// A guarantee that is broken on purpose.
+        /// A guarantee that is broken on purpose, to show that the fault tests notice.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Mutant {
             $(#[doc = $lie] $mutant,)*
@@ -117,7 +117,7 @@ impl Mutant {
         found.copied().ok_or(MutantSelectionError::Unknown { asked })
     }
 
-    /// The environment is read once.
+    /// Whether the environment selects this mutant. The environment is read once.
     #[cfg(feature = "mutants")]
     pub(crate) fn is_enabled(self) -> bool {
         static CHOSEN: std::sync::LazyLock<Option<Mutant>> =
@@ -125,7 +125,7 @@ impl Mutant {
         *CHOSEN == Some(self)
     }
 
-    /// Never, in this build.
+    /// Whether this mutant is selected: never, in a build without mutants.
     #[cfg(not(feature = "mutants"))]
     pub const fn is_enabled(self) -> bool {
         false

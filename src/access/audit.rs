@@ -61,7 +61,7 @@ struct RecentDenials {
     skipped: u64,
 }
 
-/// A change in progress. It is logged on drop, so also if its client disconnects.
+/// An administrative change in progress. It is logged on drop, so also if its client disconnects.
 #[derive(Debug)]
 pub(crate) struct AuditOnDropGuard<'a> {
     audit: &'a AuditLog,

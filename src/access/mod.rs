@@ -186,7 +186,7 @@ fn find_token<'a>(users: &'a UserDirectory, hash: &SecretHash) -> Option<(&'a St
 const BUCKETS: u16 = 4_096;
 /// The delay that a failed login adds.
 const PENALTY: Duration = Duration::from_secs(1);
-/// How much delay a source may accumulate before it must wait.
+/// How much delay for failed logins a client address may accumulate before it must wait.
 const CREDIT: Duration = Duration::from_secs(9);
 
 #[derive(Debug)]
@@ -196,7 +196,7 @@ struct LoginThrottle {
     buckets: Box<[Mutex<Instant>]>,
 }
 
-/// A permit for one attempt. Other attempts in its bucket wait until it is dropped.
+/// A permit for one login attempt. Attempts that share its rate limit wait until it is dropped.
 struct LoginPermit<'a>(MutexGuard<'a, Instant>);
 
 impl LoginThrottle {
@@ -224,7 +224,7 @@ impl LoginThrottle {
 }
 
 impl LoginPermit<'_> {
-    /// Refunds only this attempt's penalty, so a valid login buys no extra guesses.
+    /// Takes back only the delay charged for this login attempt, so a valid login buys no extra guesses.
     fn refund(mut self) {
         *self.0 -= PENALTY;
     }

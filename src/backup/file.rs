@@ -47,7 +47,7 @@ impl BackupReader {
         self.decoder.seen()
     }
 
-    /// Returns shard 0, which precedes all keys.
+    /// Returns the state of shard 0, which has the cluster map and precedes all keys in a backup.
     pub(super) fn meta(&self) -> &ShardStateMachine {
         &self.meta
     }

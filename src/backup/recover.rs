@@ -22,7 +22,7 @@ use steadfast_state::machine::ShardStateMachine;
 use super::lost_nodes::find_answering;
 use super::stopped::StoppedCluster;
 
-/// How much of a cluster's id must be typed.
+/// How many digits of a cluster's id the operator must type to confirm a recovery.
 const CONFIRMED_DIGITS_MIN: usize = 8;
 
 pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {

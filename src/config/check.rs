@@ -19,7 +19,7 @@ const THREADS_MAX: usize = 64;
 /// Maximum default thread count: all threads share one log and one connection per peer for Raft.
 const THREADS_DEFAULT_MAX: NonZeroUsize = NonZeroUsize::new(16).expect("it is not 0");
 
-/// What the sources say of one setting.
+/// What the flags, the environment and the settings file say of one setting.
 #[derive(Debug)]
 pub(super) struct Given<T> {
     pub(super) key: &'static str,

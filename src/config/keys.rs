@@ -6,7 +6,7 @@ use super::settings::{SETTINGS, SettingSpec};
 
 const ENV_PREFIX: &str = "STEADFAST_";
 pub(super) const CONFIG_ENV: &str = "STEADFAST_CONFIG";
-/// Variables that other parts of the program read.
+/// Environment variables that are no settings of a node, but that other parts of the program read.
 const OTHER_VARIABLES: [&str; 5] = [
     crate::telemetry::ENV,
     "STEADFAST_ENDPOINTS",
@@ -28,11 +28,11 @@ pub(super) fn setting_for_variable(variable: &str) -> Option<&'static SettingSpe
     SETTINGS.iter().find(|key| key.name.to_uppercase() == name)
 }
 
-/// Returns warnings about unknown variables with our prefix: all of them when a node starts,
-/// otherwise only those that resemble a known one.
+/// Returns warnings about unknown `STEADFAST_` environment variables: all of them when a node starts, otherwise only
+/// those that resemble a known one.
 ///
-/// Kubernetes injects variables such as `STEADFAST_SERVICE_HOST` and `STEADFAST_PORT_7301_TCP` for
-/// a service called steadfast. Those are ignored.
+/// Kubernetes injects variables such as `STEADFAST_SERVICE_HOST` and `STEADFAST_PORT_7301_TCP` for a service called
+/// steadfast. Those are ignored.
 pub(crate) fn unknown_variable_warnings(
     environment: impl Iterator<Item = (OsString, OsString)>,
     is_node: bool,

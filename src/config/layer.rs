@@ -60,8 +60,8 @@ impl ConfigLayer {
         })
     }
 
-    /// Reads our variables one by one, so that an error names its variable. Empty ones count as
-    /// unset. Also returns the settings file, if one is named.
+    /// Reads the `STEADFAST_` environment variables one by one, so that an error names its variable. Empty ones count
+    /// as unset. Also returns the settings file, if one is named.
     pub(super) fn from_environment(
         environment: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<(Self, Option<PathBuf>), ConfigError> {

@@ -35,7 +35,7 @@ pub(super) struct SettingSpec {
     pub(super) meaning: &'static str,
 }
 
-/// The merged sources. The method named after a setting checks that setting, and returns its effective value.
+/// The merged flags, environment and file. The method named after a setting checks it, and returns its effective value.
 #[derive(Debug)]
 pub(super) struct Sources {
     pub(super) layer: ConfigLayer,

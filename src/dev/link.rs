@@ -61,11 +61,11 @@ pub(crate) enum DevReply {
     },
 }
 
-/// Either end of the socket pair.
+/// Either end of the socket pair between `steadfast dev` and one of its nodes.
 #[derive(Debug)]
 pub(super) struct DevSocket(Lines<BufReader<UnixStream>>);
 
-/// A node's end of the socket pair. Clones share it, one request at a time.
+/// A node's end of its socket pair to `steadfast dev`. Clones share it, one request at a time.
 #[derive(Clone, Debug)]
 pub(crate) struct DevLink(Arc<Mutex<DevSocket>>);
 

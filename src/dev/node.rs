@@ -66,7 +66,7 @@ impl DevNode {
         Self { id, endpoint, http, peer, redis, memcached, process, command, link: None, exit: None }
     }
 
-    /// Links the node to `steadfast dev`, and tells it the console's port, where pages reach it as at its own port.
+    /// Links the node to `steadfast dev`, and tells it the port of the proxy through which the web console reaches it.
     pub(super) fn link_to_console(&mut self, port: u16) {
         self.command.arg(format!("--dev-link={port}"));
     }

@@ -24,7 +24,7 @@ keys: k  kill -9 the node that leads most shards    r  restart what is down
          or resume it                               q  quit    ?  help
       a digit before k, r or p chooses the node: 2k";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long recovery may take before the delay is reported.
+/// How long the dev cluster may take to recover from a fault before the delay is reported.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long nodes get to shut down: slightly more than their own timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -128,7 +128,7 @@ async fn next_request(nodes: &mut DevCluster) -> (DevRequest, usize) {
     (request, relay)
 }
 
-/// Does for a button of the console what its hotkey does. Returns the recovery to wait for.
+/// Does for a button of the web console what its hotkey does. Returns a timer if the cluster must now recover.
 async fn serve_request(nodes: &mut DevCluster, relay: usize, request: DevRequest) -> Option<DevClusterRecoveryTimer> {
     let (id, action) = match request {
         DevRequest::Act { node, action } => (node, action),
@@ -178,7 +178,7 @@ fn list_states(nodes: &DevCluster) -> DevNodesView {
     DevNodesView { nodes: nodes.nodes.iter().map(view).collect() }
 }
 
-/// Returns the index of the node, or the refusal.
+/// Returns the index of the node `id`, or the reply that refuses `action` on it.
 fn check_action(nodes: &DevCluster, id: u32, action: DevNodeAction) -> Result<usize, DevReply> {
     use DevNodeAction::{Kill, Pause, Restart, Resume};
     use DevNodeState::{Down, Paused, Running};
@@ -199,7 +199,7 @@ fn check_action(nodes: &DevCluster, id: u32, action: DevNodeAction) -> Result<us
     Err(DevReply::Refused { why: format!("node {id} is {state}"), hint: hint.to_owned() })
 }
 
-/// Executes a command. Returns the recovery to wait for.
+/// Executes a hotkey's command. Returns a timer if the cluster must now recover.
 async fn run_key_command(
     nodes: &mut DevCluster,
     wish: DevHotkeyCommand,
@@ -295,7 +295,7 @@ async fn print_status(nodes: &DevCluster, no_color: bool) {
     }
 }
 
-/// Polls for recovery and reports it. Returns what is still awaited.
+/// Checks whether the cluster has recovered, and reports it. Returns the timer while recovery is still awaited.
 async fn poll_recovery(nodes: &DevCluster, watch: Option<DevClusterRecoveryTimer>) -> Option<DevClusterRecoveryTimer> {
     let DevClusterRecoveryTimer { since, goal } = watch?;
     let report = nodes.collect_report().await;

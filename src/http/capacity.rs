@@ -21,17 +21,17 @@ pub(super) const SMALL_RESPONSE_BYTES: usize = 128 << 10;
 pub(super) const VALUES_MAX: u32 = 40_000;
 /// Estimated memory of a parsed JSON value, besides its text.
 const VALUE_BYTES: usize = 128;
-/// Estimated memory of an import's window: its lines, and the writes made of them.
+/// Estimated memory of one batch of an import: its lines, and the writes made of them.
 const IMPORT_WINDOW_BYTES: usize = 2 * limits::IMPORT_WINDOW_BYTES_MAX;
-/// Maximum concurrent reads of pages with values. Each shard returns at least one value, even if
-/// only one fits.
+/// Maximum concurrent reads of pages of keys with their values. Each shard returns at least one value, even if only one
+/// fits in the page.
 const PAGES_MAX: usize = 8;
-/// Maximum wait for a page permit, so that pages stuck on a leaderless shard do not block others.
+/// Maximum wait for a turn to read a page of keys, so that reads stuck on a leaderless shard do not block others.
 const PAGE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 const _: () = assert!(2 * (limits::CALL_ARGS_MAX + 2) < VALUES_MAX as usize);
 
-/// The budgets of the HTTP port.
+/// The limits on the HTTP port's connections and memory.
 #[derive(Debug)]
 pub(super) struct HttpResourceBudgets {
     pub(super) memory: ClientMemoryPools,
@@ -66,7 +66,7 @@ impl HttpResourceBudgets {
         })
     }
 
-    /// Waits briefly for a permit to read a page with values.
+    /// Waits briefly for a permit to read a page of keys with their values.
     pub(super) async fn acquire_page_permit(&self) -> Option<SemaphorePermit<'_>> {
         let turn = timeout(PAGE_WAIT_MAX, self.pages.acquire()).await;
         turn.ok().map(|turn| turn.expect("nothing closes this semaphore"))

@@ -23,7 +23,7 @@ use super::problem::ErrorCode;
 /// The first cursor format. It is written where it suffices, because nodes of earlier releases read it.
 const VERSION_FIRST: u8 = 1;
 const VERSION: u8 = 2;
-/// Most bytes that a cursor holds of its position.
+/// Most bytes that a cursor holds of the key at which its listing resumes.
 const FROM_BYTES_MAX: usize = limits::KEY_BYTES_MAX + 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

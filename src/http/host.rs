@@ -19,7 +19,7 @@ use super::problem::ErrorCode;
 const FETCH_SITE: &str = "sec-fetch-site";
 const FETCH_MODE: &str = "sec-fetch-mode";
 
-/// The names under which pages may use a node, besides IP addresses and `localhost`.
+/// The host names under which web pages may use a node, besides IP addresses and `localhost`.
 #[derive(Debug, Default)]
 pub(crate) struct AllowedHosts {
     /// In lower case. A leading `*` stands for any text.

@@ -14,7 +14,8 @@ use super::route::HttpRoute;
 const FENCE: HeaderName = HeaderName::from_static(header::FENCE);
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(header::IDEMPOTENCY_KEY);
 
-/// A route that writes without heeding a fence refuses a request that has one. A route that only reads ignores fences.
+/// Parses a write's lock fence, idempotency key and session. A route that writes without checking fences refuses a
+/// request that has one. A route that only reads ignores fences.
 pub(super) fn parse_modifiers(route: &HttpRoute, request: &Request) -> Result<Option<WriteModifiers>, Box<Problem>> {
     let headers = request.headers();
     if ["GET", "HEAD"].contains(&route.method) || route.name == "mget" {

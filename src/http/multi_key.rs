@@ -64,7 +64,7 @@ struct ResponseValueBudget {
     reservation: ResponseReservation,
 }
 
-/// The kinds of requests.
+/// The kinds of requests on many keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MultiKeyKind {
     Mget,
@@ -155,7 +155,7 @@ fn check_item_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
     Err(ErrorCode::TooManyItems.with_hint(detail, example))
 }
 
-/// Executes all items, those of one slot in order.
+/// Executes all reads or operations of a multi-key request, those of one slot in order.
 async fn execute_all(
     node: &Node,
     typed: Vec<ParsedOp>,

@@ -133,12 +133,12 @@ fn render_document() -> String {
     text
 }
 
-/// Returns a route's problem statuses: its own, and those common to all requests.
+/// Returns a route's error statuses: its own, and those common to all requests.
 fn problem_statuses(route: &HttpRoute) -> BTreeSet<u16> {
     route.error_statuses.iter().copied().chain([401, 403, 414, 429, 431, 500]).collect()
 }
 
-/// Describes the problems of a status, with their codes.
+/// Describes the error responses of a status, with their codes.
 fn openapi_error_response(status: u16, problem: &Value) -> Value {
     let codes = ErrorCode::ALL.iter().map(|code| code.spec());
     let codes = codes.filter(|code| code.statuses.contains(&status));

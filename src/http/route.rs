@@ -38,7 +38,7 @@ pub(super) enum BodyKind {
     Json(fn(&mut SchemaGenerator) -> Schema),
 }
 
-/// A response that is no problem: its status, its description and its body.
+/// A response that is no error: its status, its description and its body.
 pub(super) type ResponseSpec = (u16, &'static str, BodyKind);
 
 #[derive(Clone, Copy, Debug)]

@@ -36,7 +36,7 @@ use crate::access::ClientLogin;
 use crate::slow_request::{RequestTiming, SLOW_FROM};
 
 const KEY_ROUTE_LABELS: [&str; 9] = ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command", "delete_prefix"];
-/// Probe and operator routes, which may use the reserved connections.
+/// Probe and operator routes, which may use the connections that a full port keeps spare.
 const OPERATOR_ROUTE_LABELS: [&str; 2] = ["node", "cluster"];
 const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING);
 
@@ -61,7 +61,7 @@ pub(super) async fn respond(
     response
 }
 
-/// Answers a peer whose client has asked for a view of this node.
+/// Answers a peer that has forwarded its client's `GET` of a route about this one node.
 pub(super) async fn answer_peer(app: Option<Arc<HttpSharedState>>, target: Bytes) -> Option<Bytes> {
     let (app, uri) = (app?, Uri::from_maybe_shared(target).ok()?);
     let route = ROUTES.iter().find(|route| route.method == "GET" && route.path == uri.path())?;
@@ -240,7 +240,7 @@ async fn authorize_and_dispatch(
     Box::pin(auth::authorize_and_audit_admin_call(app, caller, &login, route, request)).await
 }
 
-/// Builds `Server-Timing`: milliseconds from request head to response head, and a write's stages.
+/// Builds `Server-Timing`: milliseconds from request head to response head, and those of each stage of a write.
 fn server_timing_header(took: Duration, stages: Option<&WriteTimings>) -> HeaderValue {
     let mut text = String::with_capacity(64);
     let mut add = |name: &str, took: Duration| {

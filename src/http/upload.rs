@@ -26,9 +26,9 @@ use super::problem::ErrorCode;
 use super::route::{BodyKind, HttpRoute};
 use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
 
-/// Bytes of a body that are not counted.
+/// Bytes of a request body that need no memory reservation.
 const SMALL_BYTES: u64 = 16 << 10;
-/// JSON values of a body that are not counted.
+/// JSON values of a request body that need no memory reservation.
 const SMALL_VALUES: u32 = 256;
 
 /// The memory reserved for a body, released on drop.
@@ -45,7 +45,7 @@ struct BodyReservationState {
     permits: Vec<OwnedSemaphorePermit>,
 }
 
-/// A body that waits for memory: for its bytes once it turns out to be large, and for its values
+/// A request body that waits for memory: for its bytes once it turns out to be large, and for its parsed JSON values
 /// before it ends.
 struct MemoryReservingRequestBody {
     body: Body,

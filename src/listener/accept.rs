@@ -30,7 +30,7 @@ pub(crate) trait ClientProtocolServer: Send + Sync + 'static {
 
     fn connections(&self) -> &Arc<ConnectionTable>;
 
-    /// Returns the task that serves a connection. It holds the slot until the connection closes.
+    /// Returns the task that serves a connection. It holds a place within the connection limit until it ends.
     fn serve(
         self: Arc<Self>,
         socket: AcceptedSocket,

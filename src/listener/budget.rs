@@ -13,22 +13,23 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::memory::{PERMIT_BYTES, RequestMemorySemaphore};
 
-/// Bytes of each budget that a connection holds without a reservation.
+/// Bytes of each memory budget that a connection may hold without a reservation.
 pub(crate) const SMALL_BYTES: usize = 16 << 10;
-/// Most overflow permits of a budget.
+/// Most overflow permits of a memory budget. Each lets one client exceed the budget, which prevents a deadlock.
 const OVERFLOWS_MAX: usize = 8;
 
 /// How long a client that holds memory may keep the node waiting, before it has transferred anything.
 const STALL_ALLOWANCE_MIN: Duration = Duration::from_secs(2);
-/// Each byte transferred adds to the allowance, so a client at this rate never runs out of it.
+/// Each byte transferred adds to the time that a client may stall, so a client at this rate never runs out of it.
 const RATE_MIN_BYTES_PER_S: f64 = 65_536.0;
-/// The cap on the allowance. A full socket becomes writable only once a third of its buffer, over a MiB, has been read.
+/// The most time that a client can earn for stalling. A full socket becomes writable only once a third of its buffer,
+/// over a MiB, has been read.
 const STALL_ALLOWANCE_MAX: Duration = Duration::from_secs(8);
 /// How often a stalled transfer is checked. It is also the most that one wait counts, because the node itself may have
 /// been paused.
 pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A pool, with its overflow permits.
+/// A pool of memory for clients, with the overflow permits that let a few of them exceed it.
 #[derive(Debug)]
 pub(crate) struct ClientMemoryBudget {
     pub(crate) pool: RequestMemorySemaphore,
@@ -36,7 +37,7 @@ pub(crate) struct ClientMemoryBudget {
     waiting: AtomicUsize,
 }
 
-/// A part of a budget, released on drop.
+/// A client's part of a memory budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct MemoryReservation {
     budget: Arc<ClientMemoryBudget>,
@@ -97,7 +98,7 @@ impl MemoryReservation {
         true
     }
 
-    /// Waits until the reservation covers `bytes`, or has an overflow permit.
+    /// Waits until the reservation covers `bytes`, or has an overflow permit, which covers any size.
     pub(crate) async fn resize(&mut self, bytes: usize) {
         if self.try_resize(bytes) || self.overflow.is_some() {
             return;

@@ -29,7 +29,7 @@ pub(crate) const SPARE_CONNECTIONS: u32 = 64;
 const IDLE_MIN: Duration = Duration::from_secs(1);
 /// Pause between searches for an idle client after one found none.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Bytes of large responses awaiting their clients, beyond which stalled clients are disconnected.
+/// Total bytes of a port's unsent large responses, beyond which stalled clients are disconnected.
 pub(super) const UNSENT_BYTES_MAX: usize = 32 << 20;
 /// How long a client may read nothing before it counts as stalled.
 const STALL_TIME: Duration = Duration::from_secs(10);
@@ -113,7 +113,7 @@ impl ConnectionTable {
         })
     }
 
-    /// Waits for a free slot, evicting idle clients.
+    /// Waits for a free place within the connection limit, evicting idle clients.
     pub(crate) async fn acquire_permit_evicting_idle(&self) -> OwnedSemaphorePermit {
         loop {
             if let Some(permit) = self.try_acquire_permit() {

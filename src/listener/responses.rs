@@ -21,13 +21,13 @@ use crate::memory::ClientMemoryPools;
 /// Large responses get 1/N of `memory_limit`, and room for the largest one in any case.
 const MEMORY_LIMIT_DIVISOR: u64 = 8;
 const BUDGET_BYTES_MIN: usize = 16 << 20;
-/// Once large responses hold this many bytes, a multi-key response carries only one value.
+/// Once a port's large responses together hold this many bytes, a multi-key response carries only one value.
 const MULTI_KEY_BYTES_MAX: usize = 128 << 20;
-/// Pause between checks for room.
+/// Pause between checks for room in a port's memory for large responses.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// One page may use 1/N of what is left of [`UNSENT_BYTES_MAX`].
+/// One page of listed keys may use 1/N of what is left of [`UNSENT_BYTES_MAX`].
 const PAGE_DIVISOR: usize = 4;
-/// Bytes that a page may always have.
+/// Bytes that a page of listed keys may always have.
 const PAGE_BYTES_MIN: usize = 64 << 10;
 
 /// The budget for a port's large responses.
@@ -53,7 +53,7 @@ impl ResponseBudget {
         Arc::new(Self { connections, bytes_max, queue: Mutex::default() })
     }
 
-    /// Reserves memory for the next page: a fraction of what is left.
+    /// Reserves memory for the next page of listed keys: a fraction of what is left.
     pub(crate) fn reserve_page(self: &Arc<Self>) -> ResponseReservation {
         let left = UNSENT_BYTES_MAX.saturating_sub(self.held_bytes());
         let share = self.new_empty_reservation();

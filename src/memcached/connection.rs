@@ -213,8 +213,8 @@ impl MemcachedSession {
         }
     }
 
-    /// Returns the response of a read once it is known who replaces the item. If that cannot be decided, as for a user
-    /// who may only read, the read still holds.
+    /// Returns the response of an `mg` once it is known which client gets to fetch the item anew. If that cannot be
+    /// decided, as for a user who may only read, the read still holds.
     async fn ask_to_recache(
         &self,
         request: &MemcachedRequest,

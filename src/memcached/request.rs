@@ -82,7 +82,7 @@ pub(super) enum StoreMode {
     Prepend,
 }
 
-/// The protocol of a request, with what its response repeats.
+/// The protocol of a request (text, meta or binary), with the fields that its response echoes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Format {
     #[default]
@@ -137,7 +137,8 @@ impl MemcachedRequest {
         self.command == MemcachedCommand::Get && matches!(self.format, Format::Meta { .. })
     }
 
-    /// Returns the request's call, if the request is about an item, and moves the value into the call.
+    /// Returns the Redis call that runs the request, if the request is about an item, and moves the value into the
+    /// call.
     pub(super) fn take_call(&mut self) -> Option<OperationCall> {
         let mut args = CallArgs(Vec::with_capacity(if self.command == MemcachedCommand::Get { 1 } else { 6 }));
         args.0.push(self.key.clone());

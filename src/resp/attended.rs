@@ -16,7 +16,7 @@ use super::clients::RedisClientDisconnected;
 use super::session::RedisSession;
 use super::wire::BufferedRedisConnection;
 
-/// The reply to a `LOCK` whose wait has ended before its place in the queue.
+/// The reply to a `LOCK` that has stopped waiting, but keeps its place in the lock's queue.
 pub(super) const STILL_QUEUED: RedisReply = RedisReply::Integer(0);
 
 pub(super) type AttendedHandler = fn(AttendedCommand<'_>) -> BoxFuture<'_, Result<RedisReply, Failure>>;

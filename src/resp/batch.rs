@@ -140,7 +140,7 @@ impl ShardBatch {
         last_write.map_or_else(Vec::new, |at| self.commands.split_off(at + 1))
     }
 
-    /// `calls` is an empty list that holds the batch's calls while they run.
+    /// Runs the batch. `calls` is an empty list that holds the batch's calls while they run.
     pub(super) async fn execute(
         &mut self,
         port: &RedisPortState,

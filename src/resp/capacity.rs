@@ -29,7 +29,7 @@ use super::clients::{RedisClientDisconnected, RedisClientInfo, RedisClientRegist
 use crate::listener::{ClientMemoryBudget, MemoryReservation, SMALL_BYTES, SlowClientTimeBudget};
 use crate::memory::ClientMemoryPools;
 
-/// The budget of commands has an overflow permit for each so many of its bytes.
+/// For each so many bytes of a port's memory budget for commands, one client may exceed that budget.
 const OVERFLOW_PERMIT_BYTES: usize = 8 << 20;
 /// Bytes reserved beyond what a command is known to need: the lengths of its later arguments are still to come.
 const COMMAND_HEADROOM_BYTES: usize = 256 << 10;
@@ -47,7 +47,7 @@ pub(super) struct RedisPortMemoryBudgets {
     overdraft_bytes: Arc<AtomicUsize>,
 }
 
-/// A connection's reservations. Dropping it releases them and unregisters the client.
+/// A connection's memory reservations. Dropping it releases them and unregisters the client.
 #[derive(Debug)]
 pub(crate) struct ConnectionMemory {
     capacity: Arc<RedisPortMemoryBudgets>,
@@ -83,7 +83,7 @@ impl RedisPortMemoryBudgets {
         MemoryReservation::empty(&self.backlog)
     }
 
-    /// Returns an empty reservation for what a client may keep for ever.
+    /// Returns an empty reservation for what a client may keep for ever: transactions, watched keys, blocked commands.
     pub(super) fn new_parked_reservation(&self) -> MemoryReservation {
         MemoryReservation::empty(&self.parked)
     }
@@ -114,7 +114,7 @@ impl ConnectionMemory {
         }
     }
 
-    /// Returns how many more bytes of commands are covered.
+    /// Returns how many more bytes of commands the connection may hold without reserving more memory.
     pub(super) fn spare_command_bytes(&self) -> usize {
         if self.commands.has_overflow_permit() {
             return usize::MAX;
@@ -145,13 +145,14 @@ impl ConnectionMemory {
         resize_reservation(&mut self.commands, total, &self.client).await
     }
 
-    /// Moves the commands to the parked budget, with `bytes` more, before one of them blocks. Returns whether they fit.
+    /// Moves the commands, with `bytes` more, to the memory budget for what clients may keep for ever, before one of
+    /// them blocks. Returns whether they fit.
     pub(super) fn try_move_input_to_parked_pool(&mut self, bytes: usize) -> bool {
         self.blocked.try_resize(self.command_bytes + bytes) && self.commands.try_resize(0)
     }
 
-    /// Releases the commands that have run. Still counted are the next one, as far as it is parsed, and the part of an
-    /// open transaction that is not parked.
+    /// Releases the memory of the commands that have run. Still counted are the next one, as far as it is parsed, and
+    /// the part of an open transaction that has no reservation of its own.
     pub(crate) fn release_commands(&mut self, partial_bytes: usize, unparked_bytes: usize) {
         (self.command_bytes, self.unparked_bytes) = (0, unparked_bytes);
         self.blocked.try_resize(0);
@@ -159,7 +160,7 @@ impl ConnectionMemory {
         self.commands.try_resize(partial_bytes + unparked_bytes);
     }
 
-    /// Counts `bytes` in total for replies. Returns whether they fit; if not, they count as overdraft.
+    /// Reserves `bytes` in total for replies. Returns whether they fit; if not, they overdraw the port's reply budget.
     pub(super) fn reserve_replies_or_overdraw(&mut self, bytes: usize) -> bool {
         let fits = bytes <= CLIENT_REPLIES_BYTES_MAX
             && (self.replies.try_resize(bytes)

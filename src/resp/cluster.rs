@@ -48,7 +48,7 @@ struct ClusterNodeEndpoint {
     port: u16,
 }
 
-/// The cluster in the forms of `CLUSTER`.
+/// The cluster's topology, as the subcommands of `CLUSTER` report it.
 pub(super) struct RedisClusterTopology<'a> {
     pub(super) cluster: HttpToRedisClusterPortOffset,
     pub(super) routing: &'a ClientRoutingTable,

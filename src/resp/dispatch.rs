@@ -139,7 +139,7 @@ impl RedisSession {
         Ok(())
     }
 
-    /// Registers what a command will read and write, before it runs.
+    /// Registers for `CLIENT TRACKING` the keys that a command will read and write, before it runs.
     fn track(&mut self, command: &ClassifiedRedisCommand) {
         match command {
             ClassifiedRedisCommand::Batched(call) => self.tracking.before_calls([call]),
@@ -150,7 +150,7 @@ impl RedisSession {
         }
     }
 
-    /// Registers what a call that may block will read and write, after settling the commands before it.
+    /// Registers for `CLIENT TRACKING` the keys of a call that may block, after settling the commands before it.
     async fn track_blocking(
         &mut self,
         call: &RedisCall,
@@ -165,7 +165,7 @@ impl RedisSession {
         Ok(())
     }
 
-    /// Appends the invalidations that belong with the buffered replies.
+    /// Appends the `CLIENT TRACKING` invalidations that belong with the buffered replies.
     async fn finish_tracking<S>(&mut self, wire: &mut BufferedRedisConnection<S>) {
         let Some(on) = &mut self.tracking.on else { return };
         on.after_writes().await;

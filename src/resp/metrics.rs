@@ -74,7 +74,7 @@ impl RedisPorts {
     }
 }
 
-/// Names of commands and error codes need no escaping.
+/// Returns a counter for each value of `label`. The values, names of commands and error codes, need no escaping.
 fn labelled(
     label: &'static str,
     counts: impl IntoIterator<Item = (String, u64)>,

@@ -95,7 +95,7 @@ enum PipelinedReplyShape {
     Merged(CrossSlotReplyMerge, Range<usize>),
 }
 
-/// The reply budget is exhausted. Reserving this many bytes guarantees at least one reply.
+/// The port's memory for replies is exhausted. Reserving this many bytes guarantees at least one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplyBudgetExhausted(pub(super) usize);
 
@@ -129,7 +129,7 @@ impl CommandPipeline {
         *self = Self { waiting, results, replies: replies.into(), lent_calls, is_in_doubt, ..Self::default() };
     }
 
-    /// Notes the failure, if any, of a command that ran outside the pipeline's rounds.
+    /// Notes the failure, if any, of a command that ran outside the pipeline's batches.
     pub(crate) fn note_failure(&mut self, failure: Option<&Failure>, port: &RedisPortState) {
         let is_unknown = failure.is_some_and(|failure| failure.kind() == FailureKind::OutcomeUnknown);
         self.is_in_doubt |= is_unknown && port.order == PipelineOrder::Connection;
@@ -139,7 +139,8 @@ impl CommandPipeline {
         self.is_in_doubt
     }
 
-    /// Lets commands run again if `is_drained` finds that no command was sent without a look at the replies so far.
+    /// Lets commands run again after a write with an unknown outcome, if `is_drained` finds that the client has sent no
+    /// command without a look at the replies so far.
     pub(crate) fn end_doubt_if(&mut self, is_drained: impl FnOnce() -> bool) {
         self.is_in_doubt = self.is_in_doubt && !is_drained();
     }
@@ -183,7 +184,8 @@ impl CommandPipeline {
         self.buffered_reply_bytes
     }
 
-    /// Waits until the replies of the next round have memory. The reservation must be dropped once the round has run.
+    /// Waits for memory for the replies of the next round: the commands that run together. The reservation must be
+    /// dropped once the round has run.
     pub(crate) async fn reserve_round(
         &mut self,
         wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
@@ -200,7 +202,8 @@ impl CommandPipeline {
         Ok(in_flight)
     }
 
-    /// If a round has found no memory for its replies, sends the replies written so far, and waits for memory.
+    /// If the commands that just ran found no memory for their replies, sends the earlier replies, and waits for
+    /// memory.
     pub(crate) async fn make_room_after_round(
         &self,
         round: Result<(), ReplyBudgetExhausted>,
@@ -211,14 +214,15 @@ impl CommandPipeline {
         wire.memory.reserve_replies(self.buffered_reply_bytes + bytes).await
     }
 
-    /// Estimates the replies that the next round can get from the log, up to those of one batch.
+    /// Estimates the bytes of replies that the next commands can get from the Raft log, up to those of one batch.
     fn reply_bound_from_first_write(&self) -> usize {
         let logged = self.waiting.iter().skip_while(|command| !command.writes);
         logged.map(PipelinedCall::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
     }
 
-    /// Prepares a round while the reply budget is overdrawn. A reply from the log cannot be dropped, so a command whose
-    /// reply may be large shares no round with writes. Returns the bytes to reserve if such a command is next.
+    /// Limits which commands run together next, while the memory for replies is overdrawn. A reply from the Raft log
+    /// cannot be dropped, so a command whose reply may be large does not run with writes. Returns the bytes to reserve
+    /// if such a command is next.
     fn cap_round_at_large_reply(&mut self) -> Option<usize> {
         let first_write = self.waiting.iter().position(|command| command.writes)?;
         let long = self.waiting[first_write..].iter().position(|it| 0 < it.reply_bytes_max())?;
@@ -277,7 +281,7 @@ impl CommandPipeline {
         Some(ShardBatch::with_commands(shard, std::mem::take(&mut self.waiting)))
     }
 
-    /// Takes the commands of the next round.
+    /// Takes the commands that run together next, in batches.
     fn next_batches(&mut self, port: &RedisPortState) -> Vec<ShardBatch> {
         let is_first_round = self.waiting.len() == self.results.len();
         let bounds = WriteBatchLimits {
@@ -433,7 +437,7 @@ impl CommandPipeline {
         self.large_read_at = Some(self.large_read_at.map_or(position, |at| at.min(position)));
     }
 
-    /// Reads no more parts of a merged reply that exceeds the per-client reply budget.
+    /// Reads no more slots of a split `MGET` whose merged reply exceeds one client's memory for replies.
     fn stream_rest_of_large_mget(&mut self) {
         if CLIENT_REPLIES_BYTES_MAX < self.buffered_reply_bytes
             && let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(_), parts)) = self.replies.front()
@@ -443,7 +447,7 @@ impl CommandPipeline {
         }
     }
 
-    /// Removes the read that must be streamed, once its reply is the next. Returns an error instead if a part failed.
+    /// Removes the read that must be streamed, once its reply is the next. Returns an error if one of its slots failed.
     pub(crate) fn take_large_read(&mut self) -> Option<Result<LargeRead, Failure>> {
         let at = self.large_read_at?;
         // It may have failed with an earlier command of its shard.

@@ -29,7 +29,7 @@ pub(super) enum ClientQuestion {
     Deliver { deliveries: Vec<Delivery> },
 }
 
-/// Invalidations for a client of another node. A delivery without any shows that the redirect still works.
+/// `CLIENT TRACKING` invalidations for a client of another node. An empty delivery shows that `REDIRECT` still works.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Delivery {
     pub(super) redirect: RedirectId,

@@ -126,12 +126,12 @@ impl ReplyBuffer {
         self.put_line(failure.message());
     }
 
-    /// Whether some buffered replies are masked errors that a client could retry.
+    /// Whether some buffered replies are errors whose retryable code, such as `TRYAGAIN`, was replaced by `NOTAPPLIED`.
     pub(super) fn has_masked_retryable_errors(&self) -> bool {
         !self.retry_codes.is_empty()
     }
 
-    /// Gives the masked errors their own codes, once it is safe to resend their whole pipeline.
+    /// Gives the `NOTAPPLIED` errors their retryable codes back, once it is safe to resend their whole pipeline.
     pub(super) fn unmask_retryable_errors(&mut self) {
         for (at, code) in std::mem::take(&mut self.retry_codes) {
             self.pieces[at] = format!("-{code}").into();
@@ -226,7 +226,7 @@ impl ReplyBuffer {
         all.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
-    /// Ends the last piece.
+    /// Ends the chunk of bytes that replies are being appended to.
     fn seal_chunk(&mut self) {
         if !self.last.is_empty() {
             self.bytes += self.last.len();

@@ -28,7 +28,8 @@ pub(super) struct RoundPlanner<F> {
 }
 
 impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
-    /// Returns the destinations of the first commands, which make up the next round. Shard 0 stands for several shards.
+    /// Returns the shard of each of the first commands, those that run together next. Shard 0 stands for several
+    /// shards.
     pub(super) fn destinations(&self, commands: &[PipelinedCall]) -> Vec<Option<ShardId>> {
         let Some(first) = commands.first() else { return Vec::new() };
         let is_unordered = |it: &&PipelinedCall| match self.order {
@@ -41,7 +42,7 @@ impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
         if side_by_side.is_empty() { self.one_batch(commands) } else { side_by_side }
     }
 
-    /// Plans a round with a single batch, which keeps its commands in order.
+    /// Puts the commands that run together next into a single batch, which keeps them in order.
     fn one_batch(&self, commands: &[PipelinedCall]) -> Vec<Option<ShardId>> {
         let whole = commands.iter().take(limits::BATCH_CALLS_MAX).take_while(|it| it.part_of.is_none());
         let commands = &commands[..whole.count().max(1)];

@@ -40,7 +40,7 @@ pub(super) struct Sentinel {
     confirmed_at: Mutex<Option<Instant>>,
 }
 
-/// A node with a plain Redis port.
+/// A node with a Redis port for clients that are not in cluster mode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SentinelInstance {
     pub(super) node: NodeId,
@@ -50,7 +50,7 @@ pub(super) struct SentinelInstance {
     pub(super) is_up: bool,
 }
 
-/// What this node knows at one moment.
+/// What this node, as a Sentinel, knows of the master and its replicas at one moment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SentinelView {
     pub(super) instances: Vec<SentinelInstance>,
@@ -90,7 +90,7 @@ impl Sentinel {
         TIMEOUTS_UNCONFIRMED_MAX * self.node.tuning().election_max
     }
 
-    /// `None`: this node's cluster map may be out of date.
+    /// Returns what this node knows as a Sentinel. `None`: this node's cluster map may be out of date.
     fn view(&self) -> Option<SentinelView> {
         self.confirmed_at.lock().filter(|at| at.elapsed() < self.unconfirmed_max())?;
         let (route, nodes) = (self.node.status().first_shard_route()?, self.node.status().redis_nodes());

@@ -188,7 +188,7 @@ impl SlowCommands {
         RedisReply::List(shown.collect())
     }
 
-    /// Returns how many of these events, or of all, had spikes.
+    /// Runs `LATENCY RESET`. Returns how many of these events, or of all, had latency spikes.
     pub(super) fn reset_latency_events(&mut self, events: &[Bytes]) -> RedisReply {
         let resets =
             (events.is_empty() || events.iter().any(is_known_latency_event)) && !self.latency_history.is_empty();

@@ -31,7 +31,7 @@ pub(crate) async fn open_large_read(
 }
 
 /// Sends the buffered replies, and then the reply that `open` yields. Keeps `kept` bytes reserved for later ones. If
-/// the reply's view is lost, the connection ends: nothing else can tell the client.
+/// the point-in-time view that the reply is read from is lost, the connection ends: nothing else can tell the client.
 pub(super) async fn send_streamed(
     open: impl Future<Output = Result<ReplyStream, Failure>>,
     protocol: RespVersion,
@@ -73,7 +73,7 @@ pub(crate) async fn next_reply_page<S>(
     })
 }
 
-/// `begun` has the shape of each reply that has not ended, and how many replies it has had.
+/// Appends a part of a reply. `begun` has the shape of each open array or map, and its elements so far.
 fn put_part(part: ReplyPart, begun: &mut Vec<(ReplyShape, u64)>, protocol: RespVersion, to: &mut ReplyBuffer) {
     if let (ReplyPart::Whole(_) | ReplyPart::Begin { .. }, Some((shape, count))) = (&part, begun.last_mut()) {
         if count.is_multiple_of(2) && are_pairs_apart(*shape, protocol) {
@@ -106,7 +106,7 @@ fn put_part(part: ReplyPart, begun: &mut Vec<(ReplyShape, u64)>, protocol: RespV
     }
 }
 
-/// Whether each pair is an array of its own.
+/// Whether each pair in a reply of this shape is sent as an array of its own.
 fn are_pairs_apart(shape: ReplyShape, protocol: RespVersion) -> bool {
     matches!((shape, protocol), (ReplyShape::Pairs, RespVersion::Resp3) | (ReplyShape::Named, RespVersion::Resp2))
 }

@@ -175,13 +175,13 @@ impl MultiState {
         queued + self.watched_bytes + WATCHED_MEMORY_BYTES * self.watched.len()
     }
 
-    /// Counts the memory of the transaction and watched keys in the parked budget. Returns the bytes that do not fit.
+    /// Reserves memory for the transaction and the watched keys. Returns the bytes that do not fit.
     pub(super) fn reserve_and_return_shortfall(&mut self) -> usize {
         let bytes = self.memory_bytes();
         if self.parked.try_resize(bytes) { 0 } else { bytes - self.parked.bytes() }
     }
 
-    /// Reserves the transaction's memory in the parked budget, or else fails the transaction and frees its commands.
+    /// Reserves memory for the transaction, or else fails the transaction and frees its commands.
     pub(super) fn reserve_memory_or_fail_multi(&mut self) {
         if 0 < self.reserve_and_return_shortfall() {
             self.abort_with(NO_MEMORY);

@@ -17,7 +17,7 @@ use crate::api::backup::{
 use crate::api::bulk::{IMPORT_PATH, ImportAnswer};
 use crate::api::routing::{Node, Routing};
 
-/// Each step changes several shards, or settings.
+/// The timeout of a request that starts or ends a restore, which changes several shards, or settings.
 const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTORE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -34,7 +34,7 @@ impl Client {
         self.send(ApiRequest::post_json(STORED_PATH.to_owned(), &stored)).await.map(drop)
     }
 
-    /// Starts a restore as release 0.3 did, whose imports name no attempt. Idempotent.
+    /// Starts a restore as release 0.3 did, without an attempt number for its imports to carry. Idempotent.
     #[doc(hidden)]
     pub async fn begin_restore(&self, request: &BeginRestoreRequest) -> Result<(), ClientError> {
         let call = ApiRequest::post_json(BEGIN_RESTORE_PATH.to_owned(), request);
@@ -48,14 +48,15 @@ impl Client {
         self.send(call.with_default_timeout(RESTORE_CHECK_TIMEOUT)).await?.parse_json(false)
     }
 
-    /// Closes an empty cluster to all but a new attempt of a restore.
+    /// Starts a new, numbered attempt to restore a backup, and closes the empty cluster to all but that attempt.
     #[doc(hidden)]
     pub async fn start_restore(&self, request: &StartRestoreRequest) -> Result<StartedRestore, ClientError> {
         let call = ApiRequest::post_json(START_RESTORE_PATH.to_owned(), request);
         self.send(call.with_default_timeout(RESTORE_STEP_TIMEOUT)).await?.parse_json(true)
     }
 
-    /// Imports lines for an attempt of a restore. The first line may continue a collection.
+    /// Imports lines of a backup for the restore that `start_restore` numbered `attempt`. The first line may continue a
+    /// collection.
     #[doc(hidden)]
     pub async fn import_for_restore(&self, lines: Bytes, attempt: u64) -> Result<ImportAnswer, ClientError> {
         self.send_import(format!("{IMPORT_PATH}?first_line=2&restore={attempt}"), lines).await

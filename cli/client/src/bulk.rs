@@ -14,9 +14,9 @@ use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, NDJSON};
 use crate::api::header;
 use crate::api::key::to_key64;
 
-/// Longest time that a piece of an import may take by itself: the server's longest timeout.
+/// Longest time that one request of an import may take: the server's longest timeout.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for a piece of an export: longer than a node tries to get it.
+/// How long to wait for the next chunk of an export's body: longer than a node tries to read the keys for it.
 const EXPORT_CHUNK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// An export in progress.

@@ -24,7 +24,7 @@ const KEY_PATHS: [&str; 11] = [
     bulk::IMPORT_PATH,
 ];
 
-/// The routes about keys that take a fence, a session and an idempotency key.
+/// The routes about keys that take a lock's fencing token, a session and an idempotency key.
 const MODIFIABLE_PATHS: [&str; 5] = [key::PATH, incr::PATH, txn::PATH, command::PATH, many::BATCH_PATH];
 
 #[derive(Clone, Debug)]
@@ -127,7 +127,7 @@ impl ApiRequest {
         KEY_PATHS.iter().any(|path| self.target.starts_with(path))
     }
 
-    /// Returns the target, with the timeout in its query.
+    /// Returns the request's path and query, with `timeout` added if the route takes one.
     pub(super) fn target_with_timeout(&self, timeout: Option<Duration>) -> String {
         let mut target = self.target.clone();
         if let Some(timeout) = timeout.filter(|_| self.takes_timeout) {

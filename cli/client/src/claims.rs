@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-/// The claims of a client's sessions on locks, by session and name of the lock. Clones share the claims.
+/// The locks that a client's sessions hold, acquire or release, by session and lock name. Clones share the map.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claims(watch::Sender<BTreeMap<(u64, String), Phase>>);
 
@@ -18,7 +18,7 @@ enum Phase {
     },
 }
 
-/// The right to acquire or release a lock, until it is dropped.
+/// One call's exclusive right to acquire or release a lock for a session, until this value is dropped.
 #[derive(Debug)]
 pub(super) struct Turn {
     claims: Claims,
@@ -40,7 +40,7 @@ impl Claims {
         Turn { claims: self.clone(), claim, held }
     }
 
-    /// Forgets a grant that was released outside a turn.
+    /// Forgets that `session` holds the lock with `token`, after a release by a call that had no `Turn`.
     pub(super) fn forget_grant(&self, session: u64, name: &str, token: u64) {
         let claim = (session, name.to_owned());
         self.change_quietly(|phases| {
@@ -54,7 +54,8 @@ impl Claims {
         self.change_quietly(|phases| phases.retain(|(its, _), _| *its != session));
     }
 
-    /// Changes the claims and wakes nobody: calls that wait for a lock's turn need to wake only when a turn ends.
+    /// Changes the recorded states of locks and wakes nobody: calls that wait for a `Turn` need to wake only when one
+    /// ends.
     fn change_quietly<T>(&self, change: impl FnOnce(&mut BTreeMap<(u64, String), Phase>) -> T) -> T {
         let mut result = None;
         self.0.send_if_modified(|phases| {

@@ -86,7 +86,7 @@ impl Client {
         self.send(call).await?.parse_json(true)
     }
 
-    /// Returns the view of the node at `endpoint`, which need not be one of the client's endpoints.
+    /// Returns the cluster as the node at `endpoint` sees it. That node need not be one of the client's endpoints.
     pub async fn view(&self, endpoint: &str) -> Result<ClusterView, ClientError> {
         self.fetch_json_from_node(
             endpoint,

@@ -121,7 +121,7 @@ impl ClientError {
         }
     }
 
-    /// Whether a change was rejected because its plan is outdated.
+    /// Whether a membership change was rejected because the cluster has changed since it was planned.
     pub fn is_of_old_plan(&self) -> bool {
         self.has_code(code::PLAN_OUTDATED)
     }

@@ -151,7 +151,7 @@ impl Client {
         }
     }
 
-    /// Returns the nodes in the order in which to ask them: the best one, the endpoints, and those that
+    /// Returns the nodes in the order in which to ask them: `best`, the client's configured endpoints, and those that
     /// the routing table names besides.
     pub(super) fn endpoints_by_preference(&self, best: Option<String>) -> Vec<String> {
         let mut endpoints: Vec<String> = best.into_iter().collect();

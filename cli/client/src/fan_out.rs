@@ -167,7 +167,7 @@ fn unsent_batch_item_result(error: &ClientError) -> Item {
     failed_item(503, ItemOutcome::NotApplied, code::NO_ANSWER, detail, Retry::Safe)
 }
 
-/// The result of an item whose part got no response.
+/// The result of an item of a batch, if the request that carried the item failed with `error`.
 fn batch_item_for_failed_request(error: &ClientError, reads: bool) -> Item {
     let in_doubt = !reads && error.outcome() == Outcome::Unknown;
     let (status, code, retry) = match (error, in_doubt) {

@@ -15,7 +15,7 @@ use crate::api::header;
 use crate::api::problem::{Outcome, code};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long writes go without keys after a cluster has refused one.
+/// How long writes go without idempotency keys after a cluster has refused one.
 const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]

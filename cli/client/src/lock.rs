@@ -100,8 +100,8 @@ impl Session {
     }
 }
 
-/// A claim on a lock that no caller will own unless it is settled. If it is dropped before, a task releases it, and the
-/// session's next call on that lock waits for the task.
+/// A lock, or a place in its queue, that a session may have without any caller owning it. If this value is dropped
+/// before `settle`, a task releases the lock, and the session's next call on that lock waits for the task.
 struct UnsettledClaim<'a> {
     session: &'a Session,
     name: &'a str,
@@ -117,7 +117,8 @@ impl UnsettledClaim<'_> {
         &mut self.parts.as_mut().expect("they stay until it is settled").1
     }
 
-    /// Settles the claim and ends its turn. The session then holds the lock with the token `held`, if any.
+    /// Cancels the release on drop, and lets the session's next call on the lock proceed. The session then holds the
+    /// lock with the token `held`, if any.
     fn settle(mut self, held: Option<u64>) {
         if let Some((mut turn, _)) = self.parts.take() {
             turn.held = held;

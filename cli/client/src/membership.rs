@@ -103,13 +103,13 @@ impl Client {
         })
     }
 
-    /// Ends an upgrade that nodes hold open. No node can go back afterwards. Idempotent.
+    /// Ends a rolling upgrade that nodes keep reversible. No node can be downgraded afterwards. Idempotent.
     pub async fn finish_upgrade(&self) -> Result<FinishedUpgrade, ClientError> {
         let call = ApiRequest::new(Method::POST, "/v1/cluster/finish-upgrade".to_owned());
         self.send(call.with_default_timeout(CHANGE_TIMEOUT)).await?.parse_json(true)
     }
 
-    /// Returns the recent operations, oldest first.
+    /// Returns the recent membership operations, oldest first.
     pub async fn operations(&self) -> Result<Vec<Operation>, ClientError> {
         let response =
             self.send(ApiRequest::get_node_local(OPERATIONS_PATH).with_default_timeout(VIEW_TIMEOUT)).await?;
@@ -122,7 +122,7 @@ impl Client {
         Ok(self.fetch_json_from_node::<Operations>(endpoint, call).await?.operations)
     }
 
-    /// Returns how far an operation has come.
+    /// Returns how far a membership operation has come.
     pub async fn operation(&self, id: u64) -> Result<Operation, ClientError> {
         let call = ApiRequest::get_node_local(format!("{OPERATIONS_PATH}/{id}")).with_default_timeout(VIEW_TIMEOUT);
         self.send(call).await?.parse_json(false)

@@ -20,7 +20,7 @@ use super::{ApiRequest, ApiResponse, Client, ClientError};
 use crate::api::routing::Routing;
 use crate::api::slot;
 
-/// A routing table from a node that lost contact with the meta leader for this long is a last resort.
+/// A routing table from a node that lost contact with the leader of shard 0 for this long is a last resort.
 const TABLE_AGE_MS_MAX: u64 = 2_000;
 
 impl Client {

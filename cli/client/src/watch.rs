@@ -17,7 +17,7 @@ use crate::exit::Exit;
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before each attempt to resume a watch.
 const RESUME_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Longest event: the longest key, escaped, and a position in the most shards fit several times.
+/// Longest line of a watch's stream. The longest key, escaped, and a resume position for all shards fit several times.
 const EVENT_BYTES_MAX: usize = 64 << 10;
 
 /// A stream of changes that resumes by itself when its node fails.

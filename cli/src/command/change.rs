@@ -55,7 +55,7 @@ pub struct ChangeFlags {
 }
 
 impl AwaitedChangeFlags {
-    /// Plans a change, then confirms and starts it as the flags request.
+    /// Plans a membership change, then confirms and starts it as the command-line flags request.
     pub(super) async fn plan_and_execute(
         self,
         change: Change,
@@ -163,7 +163,7 @@ fn prompt_yes_no(question: &str, responses: &mut impl BufRead) -> bool {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long to keep polling without a response. A node that does not know the operation yet counts as not responding.
+/// How long to poll a membership operation without a response. A node that does not know it yet counts as silent.
 const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the operation's last known state: finished, or still running if the wait ended early.

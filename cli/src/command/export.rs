@@ -69,7 +69,7 @@ pub struct ExportCliArgs {
     reading: ConsistencyFlags,
 }
 
-/// Writes chunks and tracks the last complete line.
+/// Writes the chunks of an export as they arrive, and tracks the last complete line.
 struct ExportSink {
     out: Box<dyn Write>,
     /// How many of the first lines are not written: a resumed export skips its second manifest.
@@ -202,7 +202,7 @@ pub(super) fn is_first_line_of_key(line: &[u8]) -> bool {
     line.starts_with(b"{\"key") && !is_continuation_line(line)
 }
 
-/// Whether a line continues the previous key. No string value can end this way.
+/// Whether a line of an export continues the collection of the line before. No line of a string key ends this way.
 pub(super) fn is_continuation_line(line: &[u8]) -> bool {
     line.trim_ascii_end().ends_with(b",\"more\":true}")
 }

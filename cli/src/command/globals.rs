@@ -14,7 +14,7 @@ use crate::client::token::{TOKEN_FILE_ENV, Token};
 use crate::client::{Client, ENDPOINTS_DEFAULT};
 use crate::output::style::OutputFormat;
 
-/// The environment variable in which `steadfast lock` passes the fence to its command.
+/// The environment variable in which `steadfast lock` passes the lock's name and fencing token to its command.
 pub(super) const FENCE_ENV: &str = "STEADFAST_FENCE";
 
 /// What every command of the client takes.

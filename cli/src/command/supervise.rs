@@ -61,7 +61,7 @@ pub(super) fn exit_code_for_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
-/// Waits out failovers and outages until `end`, but not a cluster of which no node can be reached.
+/// Opens a session. It retries through failovers and outages until `end`, but fails if no node can be reached.
 pub(super) async fn open_session(client: &Client, ttl: Duration, end: Option<Instant>) -> Result<Session, CliError> {
     loop {
         match client.open_session(ttl).await {

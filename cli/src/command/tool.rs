@@ -16,7 +16,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::globals::GlobalCliOptions;
 
-/// The argument that makes a tool describe itself as JSON.
+/// The argument that makes a companion executable, such as the benchmark, describe its commands as JSON.
 pub const DESCRIBE_ARG: &str = "--describe";
 
 /// Flags that users know from other programs, with their equivalents in steadfast.
@@ -92,7 +92,7 @@ impl<C: clap::Subcommand> ToolArgs<C> {
     }
 }
 
-/// Parses the arguments of a tool. Prints and exits on errors, help and descriptions.
+/// Parses the arguments of a companion executable. Prints and exits on errors, `--help` and `--describe`.
 #[expect(clippy::print_stdout, clippy::exit, reason = "as clap does for help")]
 pub fn parse_args_or_describe(command: clap::Command) -> clap::ArgMatches {
     if env::args_os().nth(1).is_some_and(|word| word == DESCRIBE_ARG) {
@@ -173,7 +173,7 @@ fn init_logging(verbose: u8, no_color: bool) {
         .init();
 }
 
-/// A command of a tool, as far as shells complete it.
+/// A command of a companion executable, such as the benchmark, as far as shells complete it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandCompletionSpec {
     name: String,

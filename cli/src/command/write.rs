@@ -84,12 +84,13 @@ impl PutCliArgs {
     }
 }
 
-/// Whether exactly one argument follows `--`. If the key does too, `@` and `-` keep their meaning.
+/// Whether exactly one argument follows `--`. If the key does too, `@FILE` and `-` still name where a value is read.
 fn is_sole_arg_after_dashes(typed: impl Iterator<Item = OsString>) -> bool {
     typed.skip_while(|word| word != "--").skip(1).count() == 1
 }
 
-/// Returns the bytes that `argument` stands for. A file or standard input may have at most `bytes_max`.
+/// Returns the bytes of `argument`, or up to `bytes_max` from the file that `@FILE` names or from standard input for
+/// `-`.
 pub(super) fn read_argument_bytes(argument: &OsStr, bytes_max: usize, what: &str) -> Result<Bytes, CliError> {
     match argument.as_bytes() {
         b"-" => read_to_end_limited(std::io::stdin().lock(), "standard input", bytes_max, what),

@@ -16,7 +16,7 @@ pub fn render_section(title: &str, legend: &str, content: &str) -> String {
     format!("<section><h2>{title}</h2><p class=\"legend\">{legend}</p>{content}</section>\n")
 }
 
-/// Returns names, each behind the colour of its class.
+/// Returns a plot's legend from pairs of a CSS class and a name: each name behind the colour of its class.
 pub fn render_legend<'a>(keys: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     keys.into_iter().map(|(class, name)| format!("<i class=\"{class}\"></i>{name} ")).collect()
 }

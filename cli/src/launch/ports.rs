@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 /// The ports for servers: below the ephemeral range, so that no connection takes a server's port while it is down.
 const PORTS: Range<u16> = 18_000..26_000;
-/// Each claim on a port takes a file descriptor, so a process gives up its oldest claims beyond this many.
+/// Most ports that a process keeps reserved. Each takes a file descriptor, so the oldest are given up beyond this many.
 const CLAIMS_MAX: usize = 256;
 
 /// Returns whether a server could listen at `address`.

@@ -48,7 +48,7 @@ pub(super) fn write_cluster_status(
     Ok(())
 }
 
-/// Returns the notices, each with its suggested command beside it, or below if that is too wide.
+/// Formats notices of membership operations, each with its suggested command beside it, or below if that is too wide.
 fn format_notices(notices: &[OngoingOperationNotice], style: TerminalStyle) -> String {
     let line = |notice: &OngoingOperationNotice, pad: usize| {
         let does = if notice.undoes { "undo:  " } else { "follow:" };

@@ -13,7 +13,7 @@ use super::table::table_fitted_to_width;
 use crate::api::units::format_utc;
 use crate::exit::Exit;
 
-/// Keys from data directories.
+/// The summary of an export that read data directories instead of a running cluster.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct OfflineExportSummary {
     pub keys: u64,

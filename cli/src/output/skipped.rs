@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 use super::escape;
 use crate::api::KEY_BYTES_MAX;
 
-/// Maximum names that are kept for one reason.
+/// Maximum names of keys that an import remembers for each reason to skip keys.
 const NAMES_MAX: usize = 1_000;
 /// How much is kept of a name that is too long for a key.
 const LONG_NAME_BYTES: usize = 64;
 const NAMES_SHOWN: usize = 10;
-/// Maximum reasons. Keys with further reasons count for the last one.
+/// Maximum reasons for skipping keys that an import reports. Keys with further reasons count for the last one.
 const REASONS_MAX: usize = 30;
 
 /// What an import left out, by reason.

@@ -147,7 +147,7 @@ fn read_json_or_default<T: DeserializeOwned + Default>(dir: &Path, name: &str) -
     }
 }
 
-/// Returns what a run saw besides its history, if it wrote that down.
+/// Returns the outcome that a run recorded in `run.json`, if it wrote that file.
 pub(super) fn read_run_outcome(dir: &Path) -> Result<run::TestRunOutcome, JepsenError> {
     let mut record: serde_json::Value = read_json_or_default(dir, folder::RUN_FILE)?;
     let Some(outcome) = record.get_mut("outcome").map(serde_json::Value::take) else {

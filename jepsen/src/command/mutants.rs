@@ -41,7 +41,7 @@ pub(crate) struct MutantRunResult {
 }
 
 impl MutantScenario {
-    /// Returns the unsupported faults, and why.
+    /// Returns the first of the scenario's faults that this machine cannot inject, and why.
     pub(crate) fn why_unsupported(&self, setup: &HarnessSetup) -> Option<String> {
         let kinds = self.fault_schedule(NODES, 0).fault_kinds();
         kinds
@@ -49,7 +49,7 @@ impl MutantScenario {
             .find_map(|nemesis| setup.why_unsupported(nemesis).map(|why| format!("{} {why}", nemesis.name())))
     }
 
-    /// Runs the scenario once, with mutant or unmodified nodes. A run that does not end catches nothing.
+    /// Runs the scenario once, on nodes with a deliberate bug or without. A run that does not end catches nothing.
     async fn run_once(
         &self,
         setup: &HarnessSetup,
@@ -140,7 +140,7 @@ Each run has its own directory and report, and can be replayed:
 Exits with 0 if every mutant was caught as expected and every control run passed, 11 if not, and 13
 if some mutants could not be tested here or nothing ran.";
 
-/// Maximum control runs: one with insufficient coverage is repeated, as in `test-all`.
+/// Maximum runs on nodes without a deliberate bug: one that exercised too little is repeated, as in `test-all`.
 const CONTROL_RUNS_MAX: usize = 2;
 
 /// The matrix, and what is caught.
@@ -227,7 +227,7 @@ impl MutantsCliArgs {
         rows
     }
 
-    /// Repeats a scenario until its mutant is caught. Gives up when the mutant's time is up.
+    /// Repeats a scenario until a check catches its deliberate bug. Gives up when the time for that bug is up.
     async fn run_until_caught(
         &self,
         cell: &MutantScenario,
@@ -263,7 +263,7 @@ impl MutantsCliArgs {
     }
 }
 
-/// Runs a cell's faults on unmodified nodes, repeating with another seed if coverage is insufficient.
+/// Runs the faults of `cell` on unmodified nodes, and repeats with another seed if the run exercised too little.
 async fn run_control_without_mutant(
     cell: &MutantScenario,
     setup: &HarnessSetup,

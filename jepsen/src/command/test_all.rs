@@ -41,7 +41,7 @@ Exits with the most severe code of any run: 11 on a violation, 1 or 10 if a node
 inconclusive. Faults unavailable on this machine are listed at the end; they do not fail `ci`, but
 make `nightly` inconclusive.";
 
-/// Maximum attempts for a run with insufficient coverage.
+/// Maximum attempts for a run that exercised too little for a verdict.
 const ATTEMPTS_MAX: u32 = 2;
 /// Few clients are enough, and they share the machine with three nodes.
 const CONCURRENCY: usize = 9;
@@ -238,7 +238,7 @@ enum JepsenSuiteProfile {
     Nightly,
 }
 
-/// One run of a profile.
+/// One run of `jepsen test-all`: a workload, its protocol and its faults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct JepsenScenario {
     workload: WorkloadKind,

@@ -39,7 +39,7 @@ pub(crate) struct LoopbackTestDisk {
     journal_commit_s: Option<u32>,
 }
 
-/// What a power cut took.
+/// How many written bytes a simulated power cut has lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct PowerCutLostByteCounts {
     /// Bytes that the node had written and that are gone or as they were before.
@@ -82,7 +82,7 @@ impl LoopbackTestDisk {
         fs::remove_file(&self.image)
     }
 
-    /// Writes a canary that the next power cut should lose.
+    /// Writes a file without syncing it. The next simulated power cut should lose it, which shows that the cut works.
     pub(crate) fn write_unsynced_canary_file(&self) -> io::Result<()> {
         // New contents each time, so a surviving old canary cannot pass for this one.
         let bytes = rand::random::<[u8; 8]>().repeat(CANARY_BYTES / 8);

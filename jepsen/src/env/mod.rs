@@ -213,7 +213,7 @@ impl TestEnvironment {
         Ok(())
     }
 
-    /// Records a node's machine: proxies identify senders by node id.
+    /// Records a node's machine, because the proxies that simulate partitions identify senders by node id.
     pub(crate) fn map_node_id_to_proxy_machine(&self, node: u32, machine: u32) {
         if let JepsenNetworkBackend::Proxies(proxies) = &self.network {
             proxies.set_node_machine(node, machine);
@@ -230,7 +230,7 @@ impl TestEnvironment {
         Ok(())
     }
 
-    /// Returns how many packets were dropped.
+    /// Restores cut network links, and returns how many packets the cuts dropped.
     pub(crate) async fn restore_links_count_dropped(
         &self,
         links: &[DirectedLink],
@@ -253,7 +253,7 @@ impl TestEnvironment {
         }
     }
 
-    /// Records a helper process in the ledger, so it cannot outlive the run.
+    /// Records a helper process in the run's cleanup file, so that it cannot outlive the run.
     pub(crate) fn record_process_for_cleanup(&mut self, process: ProcessIdentity) -> Result<(), TestEnvironmentError> {
         let Some(ledger) = &mut self.ledger else { return Ok(()) };
         let noted = ledger.record(&HostResourceToCleanUp::Process(process));

@@ -109,7 +109,7 @@ pub struct HistoryEventPayload {
     pub steps: Vec<ListStep>,
 }
 
-/// A step of a transaction. A list is named by the number in its key.
+/// An append or read in a transaction on lists. A list is named by the number in its key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ListStep {
@@ -147,7 +147,7 @@ impl fmt::Display for ListStep {
     }
 }
 
-/// What a page of a list says beside its keys.
+/// What one page of a listing of keys says beside its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryKeyPageInfo {
     /// Whether another page follows.

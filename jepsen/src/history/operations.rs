@@ -110,7 +110,8 @@ impl JepsenClientOperation {
         }
     }
 
-    /// The index by which the operation took effect, if it did: `u64::MAX` if it is open.
+    /// The index of the history event by which the operation took effect, if it did: `u64::MAX` if its outcome is
+    /// unknown.
     pub(crate) fn end_index(&self) -> u64 {
         match &self.outcome {
             JepsenOpOutcome::Ok(moment, _) | JepsenOpOutcome::Fail(moment, ..) => moment.index,
@@ -360,8 +361,8 @@ pub(crate) struct CompletedMembershipChange {
     pub(crate) during_ns: Range<u64>,
 }
 
-/// Returns a history's faults in start order. Events are grouped by name and, if both have one, by step, until healed;
-/// a heal without a name ends all.
+/// Returns a history's faults in start order. Events are grouped, until healed, by the fault's name and, if both have
+/// one, by its number in the schedule; a heal without a name ends all.
 pub(crate) fn collect_fault_intervals(history: &OperationHistory) -> Vec<FaultInterval> {
     let mut faults: Vec<FaultInterval> = Vec::new();
     for event in &history.faults {

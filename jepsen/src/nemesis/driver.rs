@@ -16,7 +16,7 @@ use crate::nemesis::members::{REQUEST_RETRY_INTERVAL, SETTLE_TIMEOUT};
 use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSchedule, ScheduledFault};
 
-/// How long the cluster map must stay unchanged to count as settled: longer than the controller's interval.
+/// How long the cluster map must stay unchanged to count as settled: longer than between rounds of replica placement.
 const SETTLE_PERIOD: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -154,7 +154,7 @@ impl NemesisDriver {
         self.active.values().any(|(_, active)| matches!(active, ActiveFault::MembershipChanging(_)))
     }
 
-    /// Returns whether a step is a membership change, which ends when the cluster is done with it.
+    /// Returns whether fault `i` of the schedule is a membership change, which ends when the cluster is done with it.
     fn is_membership_step(&self, i: usize) -> bool {
         matches!(self.active.get(&i), Some((_, ActiveFault::MembershipChanging(_))))
     }

@@ -51,7 +51,7 @@ pub(super) enum ActiveFault {
 }
 
 impl NemesisTestbed {
-    /// Injects a fault. Its evidence is null if it had no target, because all nodes are down already.
+    /// Injects a fault, and returns it with JSON that shows its effect: null if all nodes were down already.
     pub(super) async fn inject_fault(
         &mut self,
         fault: FaultSpec,
@@ -252,7 +252,7 @@ impl NemesisTestbed {
         Ok((ActiveFault::SyncsFailing(id, child), json!({ "nodes": [id], "pid": process.pid })))
     }
 
-    /// Records a tracer, so that it does not outlive the run.
+    /// Records an `strace` process for cleanup, so that it does not outlive the run.
     fn record_strace_for_cleanup(&mut self, child: Child) -> Result<Child, TestEnvironmentError> {
         if let Some(tracer) = ProcessIdentity::from_pid(child.id()) {
             self.env.record_process_for_cleanup(tracer)?;

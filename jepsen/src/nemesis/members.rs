@@ -89,7 +89,7 @@ impl NemesisTestbed {
         Some((NemesisMembershipTask { task, result: None, killed_machine }, evidence))
     }
 
-    /// Returns the result of a finished change, and restarts the node that it killed.
+    /// Returns the result of a finished membership change, and restarts the node that was killed for it.
     pub(super) fn restart_killed_and_take_result(
         &mut self,
         mut change: NemesisMembershipTask,
@@ -206,7 +206,7 @@ fn completed_change_record(operation: &Operation, after: Duration) -> Value {
     came
 }
 
-/// Returns the record of a change that was not made, with the reason. It is not evidence.
+/// Returns the history's record of a membership change that was not made, and why. It does not count as a fault.
 fn skipped_change_record(why: &str) -> Value {
     json!({ "void": why })
 }

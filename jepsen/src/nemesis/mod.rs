@@ -179,7 +179,7 @@ const GAP_MS: Range<u64> = 1500..3500;
 const CHANGE_INTERVAL_MS: Range<u64> = 500..2000;
 /// A wrong clock is off by two to such a power of milliseconds: from an eighth of a second to a day and a half.
 const OFFSET_POWERS: Range<u32> = 7..28;
-/// How often a fault begins while the one before it lasts, of the kinds that go together.
+/// The probability that a fault begins while the one before it lasts, if their kinds may overlap.
 const OVERLAP_PROBABILITY: f64 = 0.25;
 
 /// A fault schedule: generated from a seed before the run, stored with its history, and exactly

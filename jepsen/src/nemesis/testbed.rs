@@ -140,7 +140,7 @@ fn machine_number(place: usize) -> u32 {
     u32::try_from(place + 1).expect("there are few machines")
 }
 
-/// Returns the links that a partition cuts, where these machines form the ring.
+/// Returns the links that a partition around `hit` cuts. For a ring, the order of `machines` says who are neighbours.
 fn links_to_cut(machines: &[u32], hit: &[u32], shape: PartitionShape) -> Vec<DirectedLink> {
     let places = 0..machines.len();
     let all = places.clone().flat_map(|from| places.clone().map(move |to| (from, to)));

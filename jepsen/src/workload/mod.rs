@@ -75,7 +75,7 @@ const CACHE_KEYS: u32 = 128;
 const SESSION_TTL: Duration = Duration::from_secs(2);
 /// How long a client pauses for its session to expire, unless a failover extends that.
 const CLIENT_PAUSE: Duration = Duration::from_secs(3);
-/// Clients of a node that read in the end.
+/// How many clients per node read the keys back at the end of a run.
 const FINAL_READERS: usize = 8;
 
 /// What clients do.
@@ -188,7 +188,7 @@ impl WorkloadKind {
         self == Self::Cache
     }
 
-    /// Numbers are padded with zeros to this length.
+    /// Returns the length to which the workload pads the numbers that it stores, with zeros.
     fn value_bytes_min(self) -> usize {
         if self.allows_eviction() { CACHE_VALUE_BYTES } else { 0 }
     }

@@ -39,7 +39,7 @@ const SWAP_SCRIPT: &str = "local last = 1 + 3 * ARGV[1] for i = 2, last, 3 do \
     if (redis.call('GET', ARGV[i]) or '') ~= ARGV[i + 1] then return redis.call('MGET', unpack(ARGV, last + 1)) end \
     end for i = 2, last, 3 do redis.call('SET', ARGV[i], ARGV[i + 2]) end return redis.status_reply('OK')";
 
-/// How the steps of a transaction are sent.
+/// How the appends and reads of a transaction on lists are sent to Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ListStepsForm {
     /// A single step, by itself.
@@ -123,7 +123,7 @@ impl WorkloadRedisConnection {
         }
     }
 
-    /// Runs steps atomically, each on its key.
+    /// Runs appends and reads of lists atomically, each on its key.
     pub(super) async fn run_list_steps(
         &mut self,
         form: ListStepsForm,

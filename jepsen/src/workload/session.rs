@@ -22,7 +22,7 @@ use crate::workload::{JepsenNodeEndpoints, WorkloadContext, WorkloadProtocol, re
 
 /// Timeouts of requests. Clients take them in turn.
 const TIMEOUTS_MS: [u64; 4] = [200, 300, 400, 500];
-/// Requests across shards get this multiple of the timeout: they wait for an earlier batch, then commit in three steps.
+/// Requests across shards get this multiple of the timeout: they wait for earlier ones, then commit in three steps.
 const SPANNING_TIMEOUT_FACTOR: u64 = 3;
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(10);
 /// One in this many requests for a machine that is no member is really sent: such a machine must serve nothing.
@@ -53,7 +53,7 @@ enum WorkloadNodeChoice {
 }
 
 impl WorkloadClient {
-    /// Returns the client with this number. The three routes are assigned round-robin.
+    /// Returns the client with this number. By number, clients ask any node, a fixed node, or each key's leader.
     pub(super) fn new(shared: &Arc<WorkloadContext>, number: usize) -> Self {
         if shared.is_patient {
             return Self::patient(shared, number, number % shared.machines.len());

@@ -21,7 +21,7 @@ use crate::workload::reply::{UNPARSABLE_VALUE, WorkloadOpSuccess, parse_value};
 use crate::workload::session::WorkloadClient;
 use crate::workload::{FINAL_READ_ATTEMPTS, FINAL_READERS, WorkloadContext};
 
-/// One in this many operations of a listing client is a listing.
+/// One in this many operations lists the whole set, for a client that may list keys.
 const LIST_ONE_IN: u32 = 300;
 /// After an indeterminate add, when a read is likeliest to be stale, one in this many operations is a listing.
 const LIST_ONE_IN_AFTER_UNKNOWN: u32 = 3;

@@ -10,7 +10,7 @@ use super::{ScriptRunState, error_with_location};
 const DEPTH_MAX: usize = 128;
 /// Most significant digits of an encoded number, as in Lua.
 const PRECISION_MAX: usize = 14;
-/// Bytes of a string that are written between checks of the limits.
+/// Bytes of a string that are encoded between checks of the script's time and memory limits.
 const LIMIT_CHECK_BYTES: usize = 4 << 10;
 
 const OFF: usize = 0;

@@ -59,7 +59,7 @@ const SCRIPT_NAME: &str = "@user_script";
 const NO_MEMORY: &str = "not enough memory";
 /// Most native stack frames between an error and the script.
 const NATIVE_FRAMES_MAX: usize = 8;
-/// Instructions between clock checks.
+/// Lua instructions between checks of a script's time limit.
 const INSTRUCTIONS_PER_CHECK: u32 = 200;
 /// Longest line that a script writes into the log, as in Redis.
 const LOGGED_BYTES_MAX: usize = 1_024;
@@ -560,8 +560,8 @@ fn normalize_pcall_error(lua: &Lua, why: Value) -> mlua::Result<Value> {
     }
 }
 
-/// Strips a prelude location from an error: a function passed to `pcall` is called from the prelude, but in Redis from
-/// C, which has no location.
+/// Strips from an error a location in the prelude, the Lua code that sets up an interpreter. A function passed to
+/// `pcall` is called from the prelude, but in Redis from C, which has no location.
 fn strip_prelude_location(text: &[u8]) -> &[u8] {
     let Some(place) = text.strip_prefix(b"prelude:") else { return text };
     let digits = place.iter().take_while(|byte| byte.is_ascii_digit()).count();

@@ -15,18 +15,18 @@ use super::{ScriptRunState, error_with_location};
 const CAPTURES_MAX: usize = 32;
 /// Maximum recursion depth, as in later versions of Lua.
 const DEPTH_MAX: usize = 200;
-/// Steps between clock checks.
+/// Steps of pattern matching between checks of the script's time limit.
 const STEPS_PER_CHECK: usize = 10_000;
-/// Most steps of a `gsub` that needs no dry run: a tenth of a second.
+/// Most steps of a `gsub` that Lua may run without an interruptible trial in Rust first: a tenth of a second.
 const GSUB_STEPS_MAX: usize = 1 << 25;
-/// Most steps of a search that a script can repeat many times between clock checks.
+/// Most steps of a pattern search that a script can repeat many times between checks of its time limit.
 const REPEATED_STEPS_MAX: usize = 1 << 18;
-/// Longest pattern that Lua matches without a dry run.
+/// Longest pattern that Lua may match without an interruptible trial in Rust first.
 const SHORT_PATTERN_BYTES_MAX: usize = 64;
 /// A pattern without any of these characters is plain text.
 const SPECIAL_CHARS: &[u8] = b"^$*+?.([%-";
 
-/// Adds to `native` the Rust functions from which the Lua prelude builds the `string` functions.
+/// Adds to `native` the Rust functions from which an interpreter's setup code builds Lua's `string` functions.
 pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<()> {
     for (name, is_find) in [("find", true), ("match", false)] {
         let running = Rc::clone(running);
@@ -108,7 +108,7 @@ fn to_lua_positions(first: usize, end: usize) -> MultiValue {
     [first + 1, end].map(|it| Value::Number(it as f64)).into_iter().collect()
 }
 
-/// Returns a text up to its first 0, where patterns end.
+/// Returns a text up to its first 0 byte, where a pattern of Lua 5.1 ends.
 fn truncate_at_nul(text: &[u8]) -> &[u8] {
     text.split(|byte| *byte == 0).next().unwrap_or_default()
 }

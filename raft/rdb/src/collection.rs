@@ -21,7 +21,7 @@ pub enum CollectionKind {
     Stream,
 }
 
-/// An encoding of a collection that can be read.
+/// An RDB encoding of a collection that this crate can read.
 #[derive(Clone, Copy, Debug)]
 pub struct RdbCollectionEncoding {
     pub kind: CollectionKind,

@@ -70,7 +70,7 @@ pub struct RdbStreamMetadata {
     pub entries_added: u64,
 }
 
-/// An entry that a group has delivered, and that is not acknowledged.
+/// An entry that a consumer group has delivered, and that is not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RdbPendingEntry {
     pub id: RdbStreamId,
@@ -101,7 +101,7 @@ impl<R: Read> RdbItemReader<'_, R> {
         Ok(string.head)
     }
 
-    /// Reads the entries of a compact encoding, unless it is oversized.
+    /// Reads the entries of a listpack, ziplist or intset, unless it is oversized.
     pub(crate) fn read_compact_entries(&mut self, decode: RdbCompactDecodeFn) -> io::Result<Option<Vec<Vec<u8>>>> {
         let string = self.decoder.read_string_up_to(self.decoder.limits.compact_bytes_max)?;
         if !string.is_whole() {
@@ -111,7 +111,7 @@ impl<R: Read> RdbItemReader<'_, R> {
     }
 }
 
-/// Parses an entry of a compact encoding that must be an integer.
+/// Parses an entry of a listpack, ziplist or intset that must be an integer.
 pub(crate) fn parse_integer<T: FromStr>(entry: &[u8]) -> io::Result<T> {
     str::from_utf8(entry).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed_collection_error)
 }

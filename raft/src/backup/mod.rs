@@ -31,7 +31,8 @@ const VERSION: u16 = 1;
 const PREAMBLE_BYTES: usize = MAGIC.len() + size_of::<u16>();
 const CHUNKS_PER_BLOCK: usize = 8;
 const CONTENT_BYTES_MAX: usize = CHUNKS_PER_BLOCK * limits::CHUNK_BYTES;
-/// The size limit of a block. It exceeds that of its content, because content that does not compress grows a little.
+/// The size limit of a backup file's block. It exceeds that of its content, because content that does not compress
+/// grows a little.
 const BLOCK_BYTES_MAX: usize = 2 * CONTENT_BYTES_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -93,8 +93,8 @@ impl Scrubber {
         }
     }
 
-    /// Returns once a replica has disagreed with a majority, and was closed. The replica keeps its log and its vote,
-    /// and so its promises. Opening it again rebuilds its state.
+    /// Returns once a replica has disagreed with a majority on the hash of its state, and was closed. The replica keeps
+    /// its log and its vote, and so its promises. Opening it again rebuilds its state.
     pub(crate) async fn close_when_diverged(&self, shard: &Shard) {
         let group = shard.group();
         let position = loop {
@@ -127,7 +127,7 @@ impl Scrubber {
         }
     }
 
-    /// Returns how often damage of any kind was found.
+    /// Returns how often damage of any kind to this node's stored data was found.
     pub(crate) fn damage_found(&self) -> u64 {
         self.divergences.get() + self.damaged_snapshots.get() + self.damaged_logs.get()
     }

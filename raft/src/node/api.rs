@@ -251,7 +251,7 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Whether the report is recent. If not, a shard that the node led may have another leader by now.
+    /// Whether the node's status report is recent. If not, a shard that the node led may have another leader by now.
     pub fn is_recently_received(&self) -> bool {
         self.report_age_ms.is_some_and(|ms| u128::from(ms) < limits::PEER_SILENCE_MAX.as_millis())
     }
@@ -286,7 +286,7 @@ pub struct LocalShardStatus {
     pub confirmed_ms_ago: Option<u64>,
 }
 
-/// The hash of a replica's content stream, at one point of the log.
+/// The hash of a replica's serialized state, at one point of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaStateHash {
     pub shard: ShardId,

@@ -31,7 +31,7 @@ const BATCH_ENTRIES_MAX: usize = 32;
 /// An entry and, on the leader, the responder that waits for its replies.
 type EntryToApply = (CommittedEntry, Option<ApplyResponder<OpenraftTypeConfig>>);
 
-/// Why entries are no longer applied in place.
+/// Why a run of committed entries that are applied directly on the async runtime has ended.
 enum Interruption {
     /// The next entry has too many steps to be applied in place.
     SlowEntry(Box<EntryToApply>),
@@ -63,7 +63,8 @@ impl StateMachineAdapter {
         Ok(())
     }
 
-    /// Applies entries in place until `steps` reaches `limits::QUICK_STEPS_MAX`.
+    /// Applies entries directly on the async runtime, until `steps`, their estimated work, reaches
+    /// `limits::QUICK_STEPS_MAX`.
     fn apply_fast_entries(
         &self,
         batch: &mut impl ExactSizeIterator<Item = io::Result<EntryResponder<OpenraftTypeConfig>>>,

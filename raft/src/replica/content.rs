@@ -61,7 +61,7 @@ impl From<UnreadableEntryError> for io::Error {
 }
 
 impl CommittedEntry {
-    /// Decodes an entry from openraft. `stamp` is a mutant's override of the entry's timestamp.
+    /// Decodes an entry from openraft. `stamp` overrides the entry's timestamp, for a bug that fault tests plant.
     pub(super) fn decode(
         id: RaftLogId,
         payload: RaftPayload,

@@ -15,7 +15,7 @@ use super::Shard;
 
 const ELECTIONS_KEPT: usize = 32;
 
-/// A shard's counts since the node started.
+/// A shard's statistics since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardStats {
     /// Entries proposed.
@@ -37,7 +37,7 @@ pub struct ShardStats {
     pub expired: u64,
 }
 
-/// Histograms of a shard's entries and rounds of read confirmation since the node started.
+/// Histograms of a shard's entries and quorum checks for reads since the node started.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardHistograms {
     /// Commands in an entry.
@@ -107,7 +107,7 @@ impl ShardCounters {
         &self.histograms
     }
 
-    /// Counts a round of confirmation shared by `reads` reads.
+    /// Counts a quorum check shared by `reads` reads.
     pub(crate) fn record_read_round(&self, reads: usize) {
         self.rounds.fetch_add(1, Ordering::Relaxed);
         self.reads.fetch_add(reads as u64, Ordering::Relaxed);

@@ -30,7 +30,8 @@ pub(crate) struct RaftLogStore(pub GroupLog);
 
 const READ_BYTES_MAX: u64 = limits::APPEND_BYTES_MAX as u64;
 
-/// Stands for commands that were left in the log. No real entry is empty.
+/// A placeholder for an entry's commands, which are read from the log only when the entry is applied. No real entry is
+/// empty.
 const LEFT_IN_LOG: EncodedEntry = EncodedEntry(Bytes::new());
 
 impl RaftLogStore {
@@ -122,7 +123,7 @@ impl RaftLogStorage<OpenraftTypeConfig> for RaftLogStore {
         self.clone()
     }
 
-    /// Returns once the vote is on disk (invariant 1).
+    /// Returns once the vote is on disk.
     async fn save_vote(&mut self, new: &RaftVote) -> io::Result<()> {
         let (done, synced) = oneshot::channel();
         self.0.save_vote(from_raft_vote(new), completion_callback(done)).await?;

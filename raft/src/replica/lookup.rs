@@ -65,8 +65,9 @@ impl From<SlotUnavailable> for ShardReadError {
     }
 }
 
-/// What a lookup found, before any guarantee of freshness: the caller confirms the state. The inner error is the
-/// deadline of a key that is still in the state but expired by the leader's clock: the state's time must advance first.
+/// What a lookup found, before any guarantee of freshness: the caller must establish that the replica is current
+/// enough, as by a quorum check. The inner error is the deadline of a key that is still in the state but expired by the
+/// leader's clock: the state's time must advance first.
 pub(crate) type UnconfirmedReadResult<T> = Result<Result<(ResponseHeader, T), LogTime>, ShardReadError>;
 
 /// What a read looks for: one or more reads of one shard.
@@ -234,7 +235,8 @@ impl Shard {
         }
     }
 
-    /// Waits until the log has all that had expired by `time`, for reads that ran on a copy of the state at that time.
+    /// Waits until the log records the expiry of all keys that were due by `time`, for reads that ran on a copy of the
+    /// state at that time.
     pub(crate) async fn log_expiry_until(&self, time: LogTime, deadline: Instant) -> Result<(), ShardReadError> {
         let is_ahead_of_log = {
             let state = &self.read_applied_state().state;
@@ -300,7 +302,7 @@ impl Shard {
         }
     }
 
-    /// Returns a view of the state, once `check` finds no locked slot in it.
+    /// Returns a copy of the state, once `check` finds no slot in it that a commit across shards has locked.
     pub(crate) async fn unlocked_view(
         &self,
         check: impl Fn(&ShardStateMachine) -> Result<(), SlotUnavailable>,
@@ -337,7 +339,7 @@ impl Shard {
         }
     }
 
-    /// Runs a slow read on a view of the state, off the runtime, so that it blocks neither writes nor other clients.
+    /// Runs a slow read on a copy of the state, off the runtime, so that it blocks neither writes nor other clients.
     pub(super) async fn read_in_background<T: Send + 'static>(
         &self,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,

@@ -46,7 +46,7 @@ type MachineSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Openraft
 
 const SHORTAGE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// One node's copy of one shard, shared by apply and readers.
+/// One node's copy of one shard, shared by readers and the task that applies entries.
 pub(crate) struct SharedReplicaState {
     pub group: GroupId,
     /// The lock is that of `std`, which a panic poisons: nobody may read half an entry.
@@ -138,7 +138,7 @@ impl SharedReplicaState {
         self
     }
 
-    /// Returns how long to wait after proposing an entry, if views of the state use up the memory.
+    /// Returns how long to wait after proposing an entry, if copies of the state, as for a snapshot, use up the memory.
     pub(super) fn write_pause(&self, entry: &TimestampedLogCommands) -> Option<Duration> {
         let content = self.headroom.is_limited().then(|| self.read_content()).filter(|it| it.state.has_views())?;
         self.headroom.pause_after(entry, retained_by_part(&content.state, entry))
@@ -178,7 +178,7 @@ impl SharedReplicaState {
         self.content.read().expect("a panic while applying ends the node")
     }
 
-    /// Returns what the state's bytes were after the last batch, without a lock.
+    /// Returns the state's accounted bytes after the last batch of applied entries, without a lock.
     pub(crate) fn state_bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -223,7 +223,7 @@ impl SharedReplicaState {
         }
     }
 
-    /// Tells waiters, watchers and counters what an entry has changed, once readers can see `content`.
+    /// Tells blocked requests, watches and counters what an entry has changed, once readers can see `content`.
     pub(super) fn wake_watchers_and_update_usage(
         &self,
         committed: &CommittedEntry,

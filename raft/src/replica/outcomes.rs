@@ -36,7 +36,8 @@ pub(crate) struct WriteOutcomes {
     fences: BTreeMap<NodeId, (BootNumber, u64)>,
 }
 
-/// The results of the writes of one process of one node, by sequence. `None`: the result was too large for the log.
+/// The results of the writes of one process of one node, by the writes' sequence numbers. `None`: the result was too
+/// large for the log.
 #[derive(Debug)]
 struct SenderOutcomes {
     boot: BootNumber,
@@ -86,8 +87,8 @@ impl WriteOutcomes {
         sender.last_applied_at = now;
     }
 
-    /// Drops the oldest results of the sender that has the most bytes, until all fit the limit. One result may exceed
-    /// it.
+    /// Drops the oldest write results of the sending process that has the most bytes, until all fit the memory limit.
+    /// One result may exceed it.
     fn shrink_to_limit(&mut self) {
         while limits::OUTCOMES_BYTES_MAX < self.senders.values().map(|it| it.bytes).sum() {
             let newest = self.senders.values().map(|it| it.last_applied_at).max();
@@ -99,7 +100,7 @@ impl WriteOutcomes {
         }
     }
 
-    /// Drops the results of senders that have been idle for longer than any request waits.
+    /// Drops the write results of sending processes that have been idle for longer than any request waits.
     pub(super) fn expire(&mut self) {
         for sender in self.senders.values_mut() {
             if let Some(&(newest, _)) = sender.results.back()

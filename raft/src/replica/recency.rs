@@ -6,7 +6,7 @@
 
 use steadfast_codec::types::LogTime;
 
-/// The precision of the times of last use. A 32-bit count of ticks lasts four years.
+/// The precision of the times at which keys were last used. A 32-bit count of ticks lasts four years.
 const TICK_MS: u64 = 32;
 const SLOTS_MIN: usize = 1 << 10;
 const KEYS_PER_SLOT_MAX: usize = 2;

@@ -34,16 +34,16 @@ impl ShardClock {
         Arc::clone(&self.clock)
     }
 
-    /// Returns the stamp for an entry that is about to be proposed, or for a read that must know
-    /// whether a key has expired. `voters`: one set, or two while the membership is joint. `None`:
-    /// this process has not learnt the time yet, which takes it a second after a start.
+    /// Returns the timestamp for an entry that is about to be proposed, or for a read that must know whether a key has
+    /// expired. `voters`: one set, or two while the membership is joint. `None`: this process has not learnt the time
+    /// yet, which takes it a second after a start.
     pub(crate) fn next_stamp(&self, voters: &[Vec<NodeId>]) -> Option<LogTime> {
         let boottime = self.clock.boottime();
         let median = self.samples.lock().lower_median(voters, self.me, self.clock.wall_ms(), boottime);
         self.log_clock.lock().next_stamp(boottime, median)
     }
 
-    /// Returns the time to report to peers: the newest known stamp plus the time since, if known.
+    /// Returns the time to report to peers: the newest known entry timestamp plus the time since, if known.
     pub(crate) fn current_log_time(&self) -> Option<LogTime> {
         self.log_clock.lock().advance_and_read_log_time(self.clock.boottime())
     }
@@ -69,12 +69,12 @@ impl Shard {
     }
 }
 
-/// Shortest time between two ticks of a shard.
+/// Shortest time between two ticks: entries that advance a shard's time, so that keys expire without writes.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// Longest time until a deadline is rechecked: log time may run faster than this clock.
+/// Longest time until the next expiry is rechecked: log time may run faster than this clock.
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Proposes ticks until the shard stops.
+/// Proposes entries that advance the shard's time when an expiry is due, until the shard stops.
 pub(crate) async fn run_expiry_tick_loop(shard: Shard) {
     let progress = shard.watch_progress();
     loop {

@@ -40,8 +40,8 @@ pub struct KeyWaitRegistration {
 }
 
 impl KeyWaitQueues {
-    /// Wakes the waiters of the keys that an entry changed, once per key however often it changed,
-    /// because apply holds the state's lock meanwhile.
+    /// Wakes the waiters of the keys that an entry changed, once per key however often it changed, because the state is
+    /// locked meanwhile.
     pub(crate) fn wake(&self, changes: &[Key]) {
         if changes.is_empty() || self.0.count.load(Ordering::Acquire) == 0 {
             return;

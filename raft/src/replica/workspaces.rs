@@ -18,12 +18,13 @@ use super::Shard;
 use super::write::hold::Hold;
 use crate::sys::runtime;
 
-/// How long a workspace is kept after its last use.
+/// How long a workspace, the copy of a shard on which requests across shards run, is kept after its last use.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a coordinator waits for its own replica, before it uses the leader's workspace.
+/// How long the coordinator of requests across shards waits for its own replica to catch up, before it uses the
+/// leader's copy of the shard.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The coordinator's request that a shard's leader pause its writes and open a workspace.
+/// Asks a shard's leader to pause its writes, and to copy its state for requests across shards to run on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HoldOptions {
     /// The term of shard 0 in which the coordinator leads.
@@ -34,7 +35,8 @@ pub(crate) struct HoldOptions {
     pub(crate) hold_time: Duration,
 }
 
-/// A leader's word to the coordinator that it has paused its shard's writes, and at which state.
+/// A leader's word to the coordinator of a commit across shards that it has paused its shard's writes, and at which
+/// state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HoldGrant {
     /// Names the hold and its workspace in the coordinator's later requests.
@@ -49,7 +51,8 @@ pub(crate) struct HoldGrant {
 layout!(struct HoldOptions { coordinator, release, hold_time: steadfast_codec::MILLIS32 });
 layout!(struct HoldGrant { token, position, revision, time });
 
-/// The copies of its shard that a leader keeps for the coordinator, by the tokens of their holds.
+/// The copies of its shard that a leader keeps for requests across shards, by the token that names each pause of its
+/// writes.
 #[derive(Debug, Default)]
 pub(super) struct OpenWorkspaces {
     held: Mutex<BTreeMap<u64, HeldWorkspace>>,
@@ -57,7 +60,8 @@ pub(super) struct OpenWorkspaces {
     kept: Mutex<BTreeMap<u64, (ShardStateMachine, Instant)>>,
 }
 
-/// A workspace at a shard's leader, with the hold that keeps the shard equal to what was copied.
+/// A leader's copy of its shard for requests across shards, with the pause of writes that keeps the shard equal to what
+/// was copied.
 #[derive(Debug)]
 struct HeldWorkspace {
     coordinator: LeaderTerm,
@@ -69,7 +73,8 @@ struct HeldWorkspace {
 }
 
 impl Shard {
-    /// Holds the shard, and opens a workspace of it. `None`: this replica does not lead, or stayed busy.
+    /// Pauses the shard's writes, and copies its state for requests across shards. `None`: this replica does not lead,
+    /// or stayed busy.
     pub(crate) async fn hold_with_workspace(&self, options: HoldOptions, deadline: Instant) -> Option<HoldGrant> {
         let (hold, content) = self.hold(options.hold_time, deadline).await?;
         let (token, revision) = (runtime::task_rng().random(), content.state.revision());
@@ -87,7 +92,8 @@ impl Shard {
         Some(grant)
     }
 
-    /// Returns a workspace like the leader's, from this replica. `None`: this replica is at another entry than `grant`.
+    /// Returns a copy of this replica's state, for requests across shards to run on. `None`: this replica is at another
+    /// entry than `grant`.
     pub(crate) async fn copy_workspace(&self, grant: HoldGrant, release: ReleaseVersion) -> Option<Workspace> {
         let mut progress = self.watch_progress();
         let reached = progress.wait_for(|it| it.position.is_some_and(|it| grant.position.index <= it.index));
@@ -96,7 +102,7 @@ impl Shard {
         (content.position == Some(grant.position)).then(|| content.state.workspace(grant.time, release))
     }
 
-    /// Answers a request to a workspace, off the runtime. `None`: the workspace is gone.
+    /// Answers a coordinator's request to the shard's copy named `token`, off the runtime. `None`: the copy is gone.
     pub(crate) async fn execute_in_workspace(&self, token: u64, request: Bytes) -> Option<Bytes> {
         let mut held = self.inner.workspaces.held.lock().remove(&token)?;
         let run = move || {
@@ -113,7 +119,7 @@ impl Shard {
         Some(reply)
     }
 
-    /// Drops a workspace, and returns its hold unless the hold has lapsed.
+    /// Drops the shard's copy named `token`, and returns its pause of the shard's writes, unless that has lapsed.
     pub(crate) fn close_workspace(&self, token: u64) -> Option<Hold> {
         let HeldWorkspace { hold, workspace, has_run, .. } = self.inner.workspaces.held.lock().remove(&token)?;
         if has_run || !hold.is_intact() {
@@ -122,7 +128,7 @@ impl Shard {
         Some(hold).filter(Hold::is_intact)
     }
 
-    /// Like [`Self::close_workspace`], and keeps the state that was held for [`Self::take_kept_state`].
+    /// Like [`Self::close_workspace`], and keeps the state at which writes paused for [`Self::take_kept_state`].
     pub(crate) fn keep_state_and_close_workspace(&self, token: u64) -> Option<Hold> {
         let (hold, content) = (self.close_workspace(token)?, self.read_applied_state());
         (content.position == Some(hold.position) && content.state.prepared_part().is_none()).then(|| {
@@ -135,7 +141,8 @@ impl Shard {
         self.inner.workspaces.kept.lock().remove(&token).map(|(state, _)| state)
     }
 
-    /// Drops the workspaces that are idle, or whose coordinators led shard 0 before `term`.
+    /// Drops the shard's copies for requests across shards that are idle, or whose coordinators led shard 0 before
+    /// `term`.
     pub(crate) fn close_abandoned_workspaces(&self, term: LeaderTerm) {
         let is_abandoned = |it: &HeldWorkspace| it.coordinator < term || IDLE_TIME_MAX < it.used_at.elapsed();
         let tokens: Vec<_> =

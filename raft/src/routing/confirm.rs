@@ -42,13 +42,13 @@ use crate::transport::frame::PeerRequestKind;
 pub(crate) const CONFIRM_LEADERSHIP: PeerCall<VoteConfirmRequests, Vec<bool>> =
     PeerCall::new(PeerRequestKind::ConfirmLeadership).version(1);
 
-/// Longest time that an unfinished round of read confirmation holds the next round up.
+/// Longest time that an unfinished quorum check for linearizable reads holds the next check up.
 const ROUND_BLOCK_MAX: Duration = Duration::from_millis(10);
 /// How long the quickest peer may take to confirm reads before all peers are asked.
 const HEDGE_DELAY: Duration = Duration::from_millis(3);
 const FASTEST_PEER_PERIOD: Duration = Duration::from_millis(50);
 
-/// The part of a confirmation frame for one group.
+/// Asks a peer to confirm the vote of one group's leader, so that the leader may serve linearizable reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VoteConfirmRequest {
     group: GroupId,
@@ -102,7 +102,7 @@ struct ReadConfirmRound {
     deadline: Instant,
 }
 
-/// The questions that one peer is asked in a round, one for each group.
+/// The questions that one peer is asked in a quorum check for reads, one for each group.
 type VoteConfirmRequests = Vec<VoteConfirmRequest>;
 
 impl ReadConfirmRound {
@@ -130,7 +130,8 @@ impl ReadConfirmRound {
         round
     }
 
-    /// Asks the quickest peer if it completes every quorum, and else all. Waits while the next round may be held up.
+    /// Asks the quickest peer if it completes every quorum, and else all. Waits for answers as long as the next quorum
+    /// check may be delayed.
     async fn query_peers(&mut self, router: &RequestRouter, quickest: &mut Option<(NodeId, Instant)>) {
         let began = Instant::now();
         if let Some((node, since)) = *quickest
@@ -161,7 +162,7 @@ impl ReadConfirmRound {
         self.undecided.is_empty() && self.needs_fallback.is_empty()
     }
 
-    /// Counts responses until all groups are decided, or until `until`.
+    /// Counts responses until the quorum check of every group is decided, or until `until`.
     async fn collect_responses(&mut self, until: Instant) {
         while !self.undecided.is_empty() && !self.unanswered.is_empty() {
             let Ok((questions, response)) = timeout_at(until, poll_fn(|cx| self.poll_response(cx))).await else {
@@ -203,7 +204,7 @@ impl ReadConfirmRound {
         decided.for_each(|(taken, _)| taken.complete_confirmed());
     }
 
-    /// Waits for the remaining responses, and leaves undecided groups to openraft.
+    /// Waits for the remaining responses, and leaves groups without a quorum to openraft's own check of leadership.
     async fn await_late_acks_or_fall_back(mut self) {
         let unfit =
             join_all(std::mem::take(&mut self.needs_fallback).into_iter().map(ReadBatch::fall_back_to_openraft));

@@ -196,7 +196,8 @@ impl RequestRouter {
     }
 }
 
-/// An encoded large response, which keeps its permit until its last part is sent.
+/// An encoded large response to a peer. It counts against the node's limit on such responses until its last part is
+/// sent.
 struct LargeResponse {
     bytes: Bytes,
     _permit: OwnedSemaphorePermit,

@@ -45,7 +45,8 @@ const LEADER_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long a node without a replica goes by what it was told of the leader, when it retries a request.
 const RETRY_LEADER_AGE_MAX: Duration = Duration::from_millis(20);
 
-/// One attempt of a write, with its tag. A write for shard 0 spans shards, and shard 0's leader coordinates it.
+/// One attempt of a write, with the tag by which its outcome can be looked up. A write for shard 0 spans shards, and
+/// shard 0's leader coordinates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TaggedWrite<R> {
     pub(crate) shard: ShardId,
@@ -112,8 +113,8 @@ impl Drop for PendingWrite<'_> {
 }
 
 impl Attempt<'_> {
-    /// Whether a write can be tagged: all nodes must know tags, and this node must have a replica or be allowed to
-    /// forward.
+    /// Whether a write can get a tag by which to look up its outcome: all nodes must know tags, and this node must have
+    /// a replica or be allowed to forward.
     pub(super) fn can_tag(&self) -> bool {
         ReleaseVersion::V0_3 <= self.target.table.cluster_map().release()
             && (self.target.local_replica.is_some() || self.route == ForwardingMode::Proxy)
@@ -127,8 +128,8 @@ impl RequestRouter {
         self.find_leader(attempt.target, age_max, attempt.deadline).await
     }
 
-    /// Runs the flush that is scheduled for `time`, as the leader of shard 0, which is `meta`. Nobody needs to ask for
-    /// the outcome: the cluster map shows it.
+    /// Runs the deletion of all keys of database 0 that is scheduled for `time`, as the leader of shard 0, which is
+    /// `meta`. Nobody needs to ask for the outcome: the cluster map shows it.
     pub(crate) async fn commit_scheduled_flush(
         &self,
         meta: &Shard,

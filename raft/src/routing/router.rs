@@ -44,7 +44,7 @@ const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(50);
 const FORWARD_GRACE: Duration = Duration::from_millis(200);
 /// How often a forwarded request checks whether its leader has been replaced: one that hangs keeps its connections.
 const HUNG_LEADER_POLL: Duration = Duration::from_millis(50);
-/// How long a write waits for a leader with a full disk to hand over: there may be no successor.
+/// How long a write waits for a leader with a full disk to hand over leadership: there may be no successor.
 const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The leaders that have refused a write because their disks are full.

@@ -40,7 +40,7 @@ impl RequestRouter {
         session_reply(&self.route_and_serve_with_retries(&request, forwarding, deadline).await?)
     }
 
-    /// Runs a command as a commit across the shards of its session's ephemeral keys.
+    /// Runs a command in one two-phase commit with the shards that hold its session's ephemeral keys.
     pub(crate) async fn commit_session_command(
         &self,
         command: SessionCommand,
@@ -78,7 +78,7 @@ fn unreadable_reply(&ResponseHeader { node, .. }: &ResponseHeader) -> RequestErr
     RequestError::Unknown(UnknownOutcomeCause::ConnectionLost { node })
 }
 
-/// Turns what sessions or an idempotency key have refused into an error.
+/// Returns an error if a write was aborted because of a session, a lock or its idempotency key.
 pub(crate) fn check_not_refused(result: &WriteResult) -> Result<(), RequestError> {
     let WriteResult::Aborted { reason, .. } = *result else { return Ok(()) };
     match reason {

@@ -192,7 +192,8 @@ impl RequestRouter {
         Ok(response)
     }
 
-    /// Gives scripts a brief run, and the full time only once they are known to end. A script that meets a lock waits.
+    /// Gives scripts a brief run, and the full time only once they are known to end. A script that meets a slot locked
+    /// by a commit across shards waits.
     async fn propose_write_with_scripts(
         &self,
         shard: &Shard,
@@ -296,8 +297,8 @@ impl RequestRouter {
         self.reserve_log(codec::command_encoded_len(command), ends_commit)
     }
 
-    /// Reserves `bytes` of the log. An entry that `ends_commit` may use what is kept free for followers, so that a full
-    /// log leaves no key locked.
+    /// Reserves `bytes` of the log. An entry that ends a commit across shards (`ends_commit`) may use what is kept free
+    /// for followers, so that a full log leaves no key locked.
     pub(super) fn reserve_log(&self, bytes: usize, ends_commit: bool) -> Result<WalReservation, RequestRefusal> {
         let (node, wal, bytes) = (self.ctx.node_id(), self.ctx.directory.wal(), bytes as u64);
         let room = if ends_commit { wal.reserve_for_follower_append(bytes) } else { wal.reserve_for_proposal(bytes) };

@@ -39,7 +39,8 @@ const HALT_TIMEOUT: Duration = Duration::from_secs(1);
 const TASK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a starting node checks whether its replicas are open.
 const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The least change of the free disk space that may be a new snapshot, and so has the disk reserve checked.
+/// The least change of the free disk space that may be a new snapshot, and so has the space reserved for the next start
+/// checked.
 const SPACE_CHANGE_BYTES_MIN: u64 = 1 << 20;
 
 /// The writer of the log: a thread on a real disk, a task on a simulated one.
@@ -280,8 +281,8 @@ impl NodeInner {
         }
     }
 
-    /// Grows a reserve of `kept_bytes` if the snapshots need more. Returns the reserve's size, as far as that is
-    /// certain.
+    /// Grows the `kept_bytes` of disk space reserved for the next start, if the snapshots need more. Returns the
+    /// reserve's size, as far as that is certain.
     async fn grow_disk_reserve(&self, kept_bytes: u64) -> io::Result<u64> {
         let snapshots = Arc::clone(&self.ctx.io.snapshots);
         let reading = snapshots.io_thread_mode().run(move || snapshots.scratch_space_needed_to_read());

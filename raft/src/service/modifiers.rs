@@ -17,7 +17,8 @@ use super::Node;
 use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal};
 
-/// What a client may add to any write: a fence, an owning session, an idempotency key, or the attempt of a restore.
+/// What a client may add to any write: a lock that must still be held, an owning session, an idempotency key, or the
+/// attempt of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteModifiers {
     /// The write is refused unless this grant of a lock still holds.

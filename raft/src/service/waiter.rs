@@ -27,7 +27,7 @@ pub(crate) enum KeyWaitLocation {
 pub(super) trait KeyWaiter {
     type WaitOutcome;
 
-    /// Lets the waiter renew its registration at the local replica. Most waiters keep their first one.
+    /// Lets the waiter renew its subscription to the key's changes at the local replica. Most waiters keep their first.
     fn renew_registration(&self, _registration: &mut Option<KeyWaitRegistration>) {}
 
     /// Waits until the waiter has a reason of its own to look at the key, such as a timer.

@@ -103,7 +103,7 @@ pub(super) fn read_entries(
     Ok(piece.entries)
 }
 
-/// Follows the chain of batches up to `synced`, as a start would.
+/// Reads and checks the log's batches in order, up to batch number `synced`, as recovery at startup would.
 pub(super) fn verify_segments(archive: &Mutex<WalContents>, synced: WalSequence) -> io::Result<()> {
     let segments = lock_or_panic(archive).live.clone();
     // The last batch that was read, and why no more follow it in its segment.

@@ -23,7 +23,7 @@ use super::secret::{ChecksumSeed, SECRET_BYTES};
 /// The unit of lengths on disk, and the grid on which recovery looks for headers.
 pub(super) const BLOCK_BYTES: usize = 4096;
 pub(super) const HEADER_BYTES: usize = 88;
-/// Bytes of a segment head's payload before its records: the seed and the segment length.
+/// Bytes before the records in the payload of a segment's first batch: the checksum seed and the segment length.
 pub(super) const HEAD_BYTES: usize = SECRET_BYTES + 8;
 /// How every batch header begins; the version of the format follows.
 pub(super) const MAGIC: [u8; 7] = *b"sfwal\r\n";
@@ -102,7 +102,7 @@ impl WalBatchHeader {
     }
 }
 
-/// Returns the plaintext seed of the segment head at the start of `bytes`.
+/// Returns the checksum seed that is stored, in the clear, in the segment's first batch at the start of `bytes`.
 pub(super) fn read_segment_checksum_seed(bytes: &[u8]) -> Option<ChecksumSeed> {
     bytes.get(HEADER_BYTES..)?.read().ok()
 }

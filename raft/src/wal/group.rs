@@ -85,7 +85,8 @@ impl Wal {
         durable.await.map_err(|_dropped| WalClosedError)
     }
 
-    /// Returns the last batch that is known to be durable. Peers remember it (decision 18).
+    /// Returns the number of the log's last batch that is known to be durable. Peers remember it, to notice if this
+    /// node's disk loses synced writes (decision 18).
     pub(crate) fn last_synced(&self) -> WalSequence {
         self.shared.gauges.last_synced()
     }
@@ -112,8 +113,8 @@ impl Wal {
         self.shared.refresh_free_space();
     }
 
-    /// Reads all of the log that is durable. Fails with [`io::ErrorKind::InvalidData`] if a start would find it
-    /// damaged.
+    /// Reads all of the log that is durable. Fails with [`io::ErrorKind::InvalidData`] if recovery at startup would
+    /// find it damaged.
     pub(crate) async fn verify(&self) -> io::Result<()> {
         let (archive, synced) = (Arc::clone(&self.shared.archive), self.last_synced());
         self.shared.thread.run(move || archive::verify_segments(&archive, synced)).await

@@ -71,7 +71,7 @@ impl GroupLogCache {
         Self { summary, ..Self::default() }
     }
 
-    /// Applies a record that is being queued for the writer, and returns the number of the change.
+    /// Applies a record that is being queued for the writer, and returns its number among the group's changes.
     ///
     /// # Panics
     ///
@@ -164,8 +164,8 @@ impl GroupLogCache {
         LogCacheLookup::InMemory(fits.cloned().collect())
     }
 
-    /// Returns whether `entries`, read from disk at this truncation count, are still in the log. `None`: the log was
-    /// truncated since.
+    /// Returns whether `entries`, read from disk when the log had been truncated `cuts` times, are still in the log.
+    /// `None`: the log was truncated since.
     pub(super) fn recheck_unless_truncated(&self, entries: &[LogEntry], cuts: u64) -> Option<bool> {
         // After a truncation they may have been replaced.
         (self.truncations == cuts).then(|| {

@@ -81,7 +81,7 @@ impl GroupLogMetadata {
         Ok(())
     }
 
-    /// Releases entries that neither Raft nor the older snapshot needs.
+    /// Releases entries that Raft has purged and that the older of the group's two kept snapshots covers.
     fn advance_start(&mut self) {
         self.start = self.start.max(index_after(self.purged).min(index_after(self.floor)));
     }

@@ -157,7 +157,7 @@ pub(crate) struct WalHome {
     pub boot: BootNumber,
 }
 
-/// Whether the data directory has been used before, according to its identity.
+/// Whether the data directory has been used before, which it has if it stores an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalOpenMode {
     /// The data directory has no identity yet, so there must be no log yet either.

@@ -23,9 +23,9 @@ use crate::sys::runtime::watch;
 
 /// Opens or creates the log of a directory.
 ///
-/// [`WalOpenMode::Create`] durably creates an empty log and its directory; it erases a log with only its first head, which an
-/// interrupted first start may have left. [`WalOpenMode::Reopen`] recovers all that was durable, and syncs whatever it
-/// exposes.
+/// [`WalOpenMode::Create`] durably creates an empty log and its directory; it erases a log with only its initial batch,
+/// which an interrupted first start may have left. [`WalOpenMode::Reopen`] recovers all that was durable, and syncs
+/// whatever it exposes.
 ///
 /// # Errors
 ///
@@ -127,7 +127,8 @@ fn recover_existing(place: &WalHome, config: WalConfig, align: usize) -> Result<
     Ok(tail)
 }
 
-/// Writes and syncs a batch under the new boot: a marker or, if that does not fit, the next head.
+/// Writes and syncs the first batch since this start of the node: an empty batch or, if that does not fit, the batch
+/// that begins the next segment.
 fn write_first_batch_after_boot(tail: &mut WalSegmentAppender) -> io::Result<()> {
     if tail.fits_in_segment(HEADER_BYTES) && tail.offset.is_multiple_of(tail.align as u64) {
         tail.write_sync_marker()?;

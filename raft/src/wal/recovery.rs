@@ -22,7 +22,7 @@ use super::segment::{LiveWalSegment, SegmentFile, SegmentFilePool, map_io_error,
 use super::{WalConfig, WalError, WalHome};
 use crate::mutant::Mutant;
 
-/// Bytes of a closing batch's payload.
+/// Bytes of the payload of the batch that closes a segment.
 const CLOSING_BYTES: usize = 17;
 
 struct RecoveredBatch {
@@ -31,7 +31,7 @@ struct RecoveredBatch {
 }
 
 impl RecoveredBatch {
-    /// Returns the length of the segment that this batch is the head of, in bytes.
+    /// Returns the length of the segment that this batch begins, in bytes.
     fn declared_segment_size(&self) -> Option<u64> {
         LittleEndian(self.payload.get(HEAD_BYTES - 8..)?).read().ok()
     }
@@ -57,7 +57,7 @@ pub(super) struct WalRecovery<'a> {
     candidates: Vec<CandidateWalBatchHeader>,
 }
 
-/// Bytes that look like a batch header, with as many bytes as a closing batch has.
+/// Bytes that look like a batch header, followed by as many bytes as the batch that closes a segment has.
 struct CandidateWalBatchHeader {
     header: WalBatchHeader,
     bytes: Bytes,
@@ -126,7 +126,7 @@ impl<'a> WalRecovery<'a> {
         WalError::Damaged { directory: self.location.directory.clone(), what }
     }
 
-    /// Returns the batches of a segment, up to the first break in the chain.
+    /// Returns the batches of a segment, up to the first that is damaged or does not follow the one before it.
     fn read_batch_chain(&self, segment: SegmentId, bytes: &Bytes) -> Vec<RecoveredBatch> {
         let secret = self.secrets[&segment];
         let mut batches: Vec<RecoveredBatch> = Vec::new();
@@ -248,8 +248,8 @@ impl<'a> WalRecovery<'a> {
         Ok(())
     }
 
-    /// Collects a file's candidate headers that matter to a chain that ends with `last`: those that claim that more was
-    /// synced, and closing batches.
+    /// Collects a file's unverified batch headers that matter if recovery ends at batch `last`: those that claim that a
+    /// later batch was synced, and those of batches that close a segment.
     fn scan_for_headers(&mut self, file: usize, bytes: &Bytes, last: WalSequence) {
         self.scanned.insert(file);
         for offset in (0..bytes.len()).step_by(BLOCK_BYTES) {
@@ -264,7 +264,7 @@ impl<'a> WalRecovery<'a> {
         }
     }
 
-    /// Walks every piece of the chain of batches that begins with an intact head.
+    /// Reads what is left of a damaged log: every unbroken run of batches that begins at an intact start of a segment.
     pub(super) fn salvage(mut self) -> Result<SalvagedWal, WalError> {
         let (mut salvaged, mut end) = (SalvagedWal::default(), None::<LastValidWalBatch>);
         for (&segment, &file) in &self.heads {
@@ -294,7 +294,7 @@ impl<'a> WalRecovery<'a> {
         Ok(salvaged)
     }
 
-    /// Returns the records of an intact batch other than a head, whether or not the chain reaches it.
+    /// Returns the records of an intact batch that is not its segment's first, even if batches before it are damaged.
     fn records_at(&self, bytes: &Bytes, offset: usize) -> Option<Vec<WalRecord>> {
         let secret = *self.secrets.get(&WalBatchHeader::parse_unverified(&bytes[offset..])?.segment)?;
         let header = verified_header_at(self.location, bytes, offset, secret).filter(|_| 0 < offset)?;
@@ -360,7 +360,7 @@ impl<'a> WalRecovery<'a> {
 }
 
 impl LastValidWalBatch {
-    /// Whether `head`, with seed `secret`, follows this last batch of a segment.
+    /// Whether `head`, the first batch of a segment with checksum seed `secret`, follows this last batch of a segment.
     fn is_followed_by(&self, head: &WalBatchHeader, secret: ChecksumSeed) -> bool {
         self.next_seed == Some(secret) && is_successor(&self.header, head)
     }

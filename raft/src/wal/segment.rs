@@ -114,8 +114,8 @@ impl SegmentFilePool {
         }
     }
 
-    /// Reclaims unneeded segments' files, given the number of `live` segments. Only a synced batch's `oldest_needed`
-    /// decides that (invariant 4).
+    /// Reclaims unneeded segments' files, given the number of `live` segments. Only the `oldest_needed` of a synced
+    /// batch's header decides which are unneeded (invariant 4).
     pub(super) fn retire_segments(&mut self, unneeded: Vec<Arc<LiveWalSegment>>, live: usize) -> io::Result<()> {
         self.free_max = limits::SEGMENTS_FREE_MAX.max(live / limits::SEGMENTS_FREE_DIVISOR);
         self.retired.extend(unneeded);

@@ -165,7 +165,7 @@ pub(super) struct WalSharedCounters {
 
 impl WalSharedCounters {
     /// Returns counters at zero. An entry that gets a batch of its own takes up to `batch_overhead` bytes beside its
-    /// own: header, padding, marker.
+    /// own: header, padding, and the empty batch that records its sync.
     pub(super) fn new(config: &WalConfig, batch_overhead: u64) -> Self {
         let entry_bytes_max = (config.segment_bytes / 4).min(limits::ENTRY_BYTES_MAX as u64);
         Self {
@@ -241,7 +241,8 @@ impl WalSharedCounters {
         self.queued_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Extends the leaders' pause in proportion to the `written_bytes` of a batch, if the log is nearly full.
+    /// Extends the pause of this node's leaders before their next entries, in proportion to the `written_bytes` of a
+    /// batch, if the log is nearly full.
     pub(super) fn throttle_after(&self, written_bytes: usize) {
         if self.is_low_on_space.load(Ordering::Relaxed) {
             let share = written_bytes as f64 / self.log_room_bytes.load(Ordering::Relaxed).max(1) as f64;

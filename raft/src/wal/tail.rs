@@ -86,7 +86,7 @@ impl WalSegmentAppender {
         self.write_sealed_batch()
     }
 
-    /// Returns whether a batch of `bytes` bytes leaves room in the current segment for the closing batch.
+    /// Returns whether a batch of `bytes` bytes leaves room in the current segment for the batch that closes it.
     pub(super) fn fits_in_segment(&self, bytes: usize) -> bool {
         let span = bytes.next_multiple_of(self.align) as u64;
         self.next_seed.is_none() && self.offset + span + self.align as u64 <= self.segment_bytes()
@@ -96,8 +96,8 @@ impl WalSegmentAppender {
         self.live.file.bytes
     }
 
-    /// Writes an empty batch that records what was synced (invariant 6), if it fits. Otherwise the next segment's head
-    /// records that.
+    /// Writes an empty batch that records what was synced (invariant 6), if it fits. Otherwise the next segment's first
+    /// batch records that.
     pub(super) fn write_sync_marker(&mut self) -> io::Result<()> {
         self.write_sealed_batch()?;
         if self.fits_in_segment(HEADER_BYTES) { self.compose_and_write(&[]) } else { Ok(()) }
@@ -210,7 +210,7 @@ impl WalSegmentAppender {
         self.begin_segment(self.segment.next())
     }
 
-    /// Begins `segment` in the file of `self.live`, by writing the segment's head.
+    /// Begins `segment` in the file of `self.live`, by writing the segment's first batch.
     pub(super) fn begin_segment(&mut self, segment: SegmentId) -> io::Result<()> {
         (self.segment, self.offset, self.next_seed) = (segment, 0, None);
         self.buffer.begin_segment_head(self.live.secret, self.live.file.bytes);

@@ -22,9 +22,8 @@ use crate::mutant::Mutant;
 use crate::sys::disk::{is_disk_full, is_disk_full_or_out_of_fds};
 use crate::sys::runtime::watch;
 
-/// Owns the files of a log. Runs as a thread in production and as a task in simulation, until the
-/// log is closed or its last handle is dropped; then it writes and syncs what is queued, and a
-/// marker.
+/// Owns the files of a log. Runs as a thread in production and as a task in simulation, until the log is closed or its
+/// last handle is dropped; then it writes and syncs what is queued, and an empty batch that records that sync.
 pub(crate) struct WalWriter {
     pub(super) tail: WalSegmentAppender,
     queue: mpsc::Receiver<WalWriterRequest>,
@@ -43,7 +42,7 @@ pub(crate) struct WalWriter {
     pub(super) wakeup: Arc<WalWriterWakeup>,
 }
 
-/// Wakes the log writer's thread when a record with a waiter is queued.
+/// Wakes the log writer's thread when a record whose sync someone waits for is queued.
 #[derive(Debug, Default)]
 pub(super) struct WalWriterWakeup {
     is_signalled: AtomicBool,
@@ -283,7 +282,7 @@ impl WalWriter {
         }
     }
 
-    /// Syncs if there are waiters, calls them back, and publishes the log's state. Returns whether it synced.
+    /// Syncs if callers wait for durability, calls them back, and publishes the log's state. Returns whether it synced.
     ///
     /// Unneeded segments count as waiters too (invariant 4): at the bound nothing can be appended, so nothing else
     /// would trigger a sync.
@@ -307,7 +306,7 @@ impl WalWriter {
         Ok(has_synced)
     }
 
-    /// Writes a marker, unless a batch is about to follow (invariant 6).
+    /// Writes an empty batch that records what was synced, unless another batch is about to follow (invariant 6).
     fn write_sync_marker_if_idle(&mut self) -> io::Result<()> {
         self.carried_over = self.carried_over.take().or_else(|| self.queue.try_recv().ok());
         if matches!(self.carried_over, Some(WalWriterRequest::Record(..))) { Ok(()) } else { self.write_sync_marker() }
@@ -337,14 +336,14 @@ impl WalWriter {
         Ok(())
     }
 
-    /// Shuts the log down cleanly: everything is durable, and a marker records that.
+    /// Shuts the log down cleanly: everything is durable, and an empty batch records that.
     fn shutdown(mut self) -> io::Result<()> {
         self.tail.fsync_and_retire_old_segments()?;
         self.write_sync_marker()?;
         self.tail.fsync_and_retire_old_segments()
     }
 
-    /// Records in the log what was synced. If there is no space now, the next write writes this marker first.
+    /// Records in the log what was synced. If there is no space now, the next write writes this empty batch first.
     fn write_sync_marker(&mut self) -> io::Result<()> {
         match self.tail.write_sync_marker() {
             Err(error) if is_disk_full_or_out_of_fds(&error) => Ok(()),

@@ -18,7 +18,7 @@ const PART_MEMORY_BYTES: usize = 64;
 /// The longest string that a reply copies. It shares longer strings with the keyspace.
 const COPIED_BYTES_MAX: usize = 1 << 10;
 
-/// A call's limits and seed.
+/// A Redis call's limits on its work and reply, and the seed of its random choices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandContext {
     pub reply_bytes_max: usize,

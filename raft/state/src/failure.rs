@@ -141,8 +141,8 @@ impl Failure {
         Self::new(kind, message.to_owned())
     }
 
-    /// Restores the kind of a limit's failure that has travelled as text. No message of ours begins with a user's
-    /// words.
+    /// Restores the kind of a failure for an exceeded limit that has travelled as text. No message of ours begins with
+    /// a user's words.
     pub(crate) fn with_kind_of_limit(self) -> Self {
         const BEGINNINGS: [(&str, FailureKind); 5] = [
             ("the answer would be too large", FailureKind::ReplyTooLarge),
@@ -182,7 +182,7 @@ impl Failure {
         Self { kind: earlier.map_or(self.kind, |(_, kind)| kind), ..self }
     }
 
-    /// Returns the error of the transaction that this limit undoes.
+    /// Returns the `EXECABORT` error of the transaction that is undone because it exceeded a limit with this failure.
     pub fn to_execabort_error(&self) -> Self {
         let is_plain = self.kind.prefix() == FailureKind::Generic.prefix();
         let cause = if is_plain { self.message.clone() } else { self.to_string().into() };

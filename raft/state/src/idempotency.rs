@@ -22,7 +22,7 @@ use crate::values::sequence::{ItemSequence, SequenceIter};
 
 const RECORD: u8 = 1;
 const DEADLINE: u8 = 2;
-/// Bytes counted for each item besides its own: its offset, and its share of the tree.
+/// Bytes counted for each item of the idempotency table besides its own: its offset, and its share of the tree.
 const ITEM_OVERHEAD_BYTES: u64 = 12;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl IdempotencyTable {
         }
     }
 
-    /// Returns the encoded records, for a snapshot. The table's deadline items follow from them.
+    /// Returns the encoded records, for a snapshot. The table's index by deadline is rebuilt from them.
     pub(crate) fn encoded_records(&self) -> SequenceIter<'_> {
         self.0.range(0..self.0.len() / 2)
     }
@@ -116,8 +116,8 @@ impl IdempotencyRecord {
     }
 }
 
-/// Returns what runs in place of an acquire whose recorded reply names a claim. That reply may no longer be true, and a
-/// client must never be told that it holds a lock that has passed on.
+/// Returns what runs in place of a repeated lock request whose recorded reply says it holds or awaits the lock. That
+/// reply may no longer be true, and a client must never be told that it holds a lock that has passed on.
 pub(crate) fn rejoin_after_replay(command: &SessionCommand, recorded: &LogCommandReply) -> Option<WriteRequest> {
     let SessionOperation::Acquire { request, .. } = &command.operation else { return None };
     let LogCommandResult::Write(result) = &recorded.result else { return None };

@@ -71,7 +71,7 @@ impl AclCategory {
     }
 }
 
-/// A command, as roles know it.
+/// A command, as the ACL rules of roles know it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandPermission {
     pub name: &'static str,
@@ -168,7 +168,8 @@ impl UserRights {
         Cow::Owned(Self(self.0.iter().filter(|it| it.allows_command(&CommandPermission::SELECT)).cloned().collect()))
     }
 
-    /// Returns the prefixes on which a command is allowed. Watching is not a command, so no rule limits it.
+    /// Returns the key prefixes on which a command is allowed. Watching for changes is no command, so no rule limits
+    /// it.
     fn allowed_prefixes(&self, permission: &CommandPermission) -> impl Iterator<Item = &[u8]> {
         let grants = self.0.iter();
         let grants = grants.filter(|it| permission.access == RequiredAccess::Watch || it.allows_command(permission));
@@ -231,7 +232,7 @@ impl UserRights {
         if parts.is_empty() { Err(AccessDenied::Key(permission.name)) } else { Ok(parts) }
     }
 
-    /// Whether any grant has a prefix of this key or channel for the access `need`, ignoring commands.
+    /// Whether the user has the access `need` to a prefix of this key or channel, ignoring rules about commands.
     pub fn has_prefix_for(&self, need: RequiredAccess, name: &[u8]) -> bool {
         self.0.iter().flat_map(|it| it.allowed_prefixes(need)).any(|prefix| name.starts_with(prefix))
     }

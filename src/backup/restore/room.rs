@@ -15,8 +15,8 @@ use steadfast_state::machine::StoredKeyValue;
 
 use crate::backup::file::CheckedBackup;
 
-/// A node like those of the backup may take 1/N more than its limit, as any node may while it evicts: its shards need
-/// not be placed as on the backup's nodes.
+/// A node like those that were backed up may take 1/N more than its memory limit, as any node may while it evicts: its
+/// shards need not be placed as they were on those nodes.
 const OVERSHOOT_DIVISOR: u64 = 8;
 
 /// What a backup's keys count against `memory_max` and quotas.

@@ -26,9 +26,9 @@ use crate::items;
 const REQUEST_LINES_MAX: usize = 8_192;
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 const CONCURRENT_REQUESTS: usize = 4;
-/// How long a step is repeated after its first failure: longer than a failover.
+/// How long a restore repeats a request after its first failure: longer than a failover.
 const RETRY_TIME: Duration = Duration::from_secs(30);
-/// The fewest tries of a step: a large key may take longer than `RETRY_TIME` to fail again.
+/// The fewest tries of a restore's request: a large key may take longer than `RETRY_TIME` to fail again.
 const TRIES_MIN: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -40,7 +40,7 @@ pub(super) struct Transfer<'a> {
     attempt: u64,
 }
 
-/// The failures of a step in a row.
+/// The consecutive failures of a restore's request.
 #[derive(Debug, Default)]
 struct Retries {
     since: Option<Instant>,

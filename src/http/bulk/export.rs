@@ -266,7 +266,8 @@ impl ExportStream {
         line.push_to(out);
     }
 
-    /// Ends the page after the key `upto`. Without one, ends the database, and after the last database the export.
+    /// Ends a page of the exported keys after the key `upto`. Without one, ends the database, and after the last
+    /// database the export.
     fn end_page(&mut self, upto: Option<Bytes>, mut out: Vec<u8>) -> Bytes {
         if let Some(last) = upto {
             self.from = key_after(&last);

@@ -21,9 +21,9 @@ use tokio::time::Instant;
 
 use crate::items::{CollectionExportEncoder, string_line, with_expiry};
 
-/// Maximum items per `ITEMS`; fewer if they are large.
+/// Maximum items per call of the command `ITEMS`, which reads a page of a collection; fewer if they are large.
 const ITEMS_PER_CALL: &str = "4096";
-/// Maximum attempts to export a changing list without a view.
+/// Maximum attempts to export a list that keeps changing, from nodes that cannot hold a point-in-time view of it.
 const LIST_ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ enum CollectionExportReadMode {
     Items(CollectionExportCursor),
 }
 
-/// How far a collection has been read with `ITEMS`.
+/// How far an export has read a large collection, which it reads in pages.
 #[derive(Clone, Copy, Debug)]
 struct CollectionExportCursor {
     /// 0 at the start.
@@ -79,7 +79,8 @@ pub(super) enum ExportError {
 }
 
 impl CollectionExport {
-    /// Starts from the key's listing, its first line, and the page's headers.
+    /// Starts to export the large key `listed`. `first` is its first line, and `seen` the shards' headers from the
+    /// listing.
     pub(super) fn new(db: Database, listed: &ListedKey, first: Line, seen: &[ResponseHeader]) -> Self {
         let lines = CollectionExportEncoder::new(first.clone(), listed.kind);
         Self { db, listed: listed.clone(), first, lines, source: CollectionExportReadMode::Unopened(seen.to_vec()) }

@@ -5,7 +5,7 @@ use axum::http::header::{ACCEPT, LOCATION};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 
-/// Names and contents.
+/// The names and contents of the web console's files.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console_files.rs"));
 
 /// Only these files run, they reach only this node, and no string can become markup.
@@ -16,7 +16,7 @@ pub(super) fn is_console_path(path: &str) -> bool {
     path == "/ui" || path.starts_with("/ui/")
 }
 
-/// `None`: the request is not for the console.
+/// Serves a file of the web console. `None`: the request is not for the console.
 pub(super) fn respond(request: &Request) -> Option<Response> {
     let (path, accept) = (request.uri().path(), request.headers().get(ACCEPT));
     if !matches!(*request.method(), Method::GET | Method::HEAD) {

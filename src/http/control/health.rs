@@ -19,7 +19,7 @@ use super::local_view;
 use crate::http::app::HttpSharedState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Checks in a row without a finding until it counts as resolved: memory may be full on and off.
+/// Health checks in a row that must miss a logged problem until it counts as resolved: memory may be full on and off.
 const RESOLVED_CHECKS_MIN: u32 = 30;
 
 pub(super) fn local_facts(node: &Node, conditions: &ClusterConditions) -> HealthFacts {
@@ -85,7 +85,7 @@ pub(in crate::http) async fn log_findings(app: Weak<HttpSharedState>) {
     }
 }
 
-/// `None`: the node is stopping.
+/// Returns the health problems that this node should log. `None`: the node is stopping.
 fn findings_for_log(app: &HttpSharedState) -> Option<Vec<Finding>> {
     let view = Some(local_view(app)).filter(|view| !view.stopping)?;
     let diagnostics = Ok(app.diagnostics.measured_by(&app.node));
@@ -96,7 +96,7 @@ fn findings_for_log(app: &HttpSharedState) -> Option<Vec<Finding>> {
     )
 }
 
-/// The findings that were logged and have not ended, by code.
+/// The health problems that were logged and have not ended, by code.
 #[derive(Debug, Default)]
 struct LoggedFindings(BTreeMap<String, LoggedFinding>);
 
@@ -113,7 +113,7 @@ enum FindingChange {
 }
 
 impl LoggedFindings {
-    /// Returns the findings that are new or name another node, and those that have ended.
+    /// Returns the health problems that are new or name another node, and those that have ended.
     fn update(&mut self, findings: Vec<Finding>) -> Vec<FindingChange> {
         let mut changes = Vec::new();
         self.0.values_mut().for_each(|logged| logged.checks_without += 1);

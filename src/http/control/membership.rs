@@ -350,7 +350,7 @@ fn saturating_u32(of: usize) -> u32 {
 /// The default offset from the client port to the peer port.
 const PEER_PORT_OFFSET: u16 = 100;
 
-/// Explains why a change did not start, or may not have.
+/// Explains why a membership change did not start, or may not have.
 fn change_error_to_problem(error: &MembershipChangeError, asked: &MembershipChangeRequest) -> Box<Problem> {
     let detail = error.to_string();
     match error {

@@ -24,7 +24,7 @@ pub(super) fn check_head_and_get_deadline(
     parse_deadline(app, uri)
 }
 
-/// Fails on a node that is in no cluster.
+/// Returns the deadline that the query's `timeout` sets. Fails on a node that is in no cluster.
 pub(super) fn parse_deadline(app: &HttpSharedState, uri: &Uri) -> Result<Instant, Box<Problem>> {
     let timeout = QueryParams::parse(uri, &[QueryParam::Timeout])?.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     app.node.cluster_id().ok_or_else(no_cluster)?;

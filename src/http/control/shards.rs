@@ -21,7 +21,7 @@ use crate::http::{auth, body};
 
 /// Longest body: a number and its name.
 const BODY_BYTES_MAX: usize = 1 << 10;
-/// How long a transfer may take by default.
+/// How long a transfer of a shard's leadership may take by default.
 const TRANSFER_TIMEOUT_DEFAULT: Duration = limits::WRITE_TIMEOUT_DEFAULT;
 /// How long a snapshot may take by default: it is written, synced and read back.
 const SNAPSHOT_TIMEOUT_DEFAULT: Duration = limits::TIMEOUT_MAX;

@@ -75,7 +75,7 @@ struct HttpSubscription {
     unsent: Option<PubSubMessageRemainder>,
 }
 
-/// The rest of a message whose event has begun.
+/// The unsent rest of a pub/sub message whose event in the HTTP stream has begun.
 struct PubSubMessageRemainder {
     bytes: Bytes,
     is_text: bool,
@@ -168,7 +168,7 @@ impl HttpSubscription {
 }
 
 impl PubSubMessageRemainder {
-    /// Moves a piece into a JSON string: whole characters, or whole groups of three bytes for base64.
+    /// Moves a piece of the payload into a JSON string: whole characters, or whole groups of three bytes for base64.
     fn encode_chunk(&mut self, out: &mut Vec<u8>) {
         let mut piece = &self.bytes[..self.bytes.len().min(limits::EVENT_CHUNK_BYTES / 4 * 3)];
         if self.is_text {

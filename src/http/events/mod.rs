@@ -40,7 +40,7 @@ impl SseRetryOnFailure {
         }
     }
 
-    /// Returns the response that replaces a problem, unless a retry would fail too.
+    /// Returns an event stream that ends at once, to send in place of an error, unless a retry would fail too.
     pub(super) fn end_event_if_retryable(self, problem: &Problem) -> Option<Response> {
         if !matches!(problem.status, 429 | 503) {
             return None;

@@ -46,7 +46,7 @@ pub(in crate::http) async fn handle_watch(
     Ok(stream.respond(watcher.render(None), watcher))
 }
 
-/// Returns the position after which a request resumes.
+/// Returns the position in the stream of changes after which a watch resumes.
 fn resume_position(query: &QueryParams<'_>, headers: &HeaderMap) -> Option<String> {
     // A browser reconnects to the same URL, so the header is the newer of the two.
     let last_id = headers.get("last-event-id").filter(|id| !id.is_empty());
@@ -54,7 +54,7 @@ fn resume_position(query: &QueryParams<'_>, headers: &HeaderMap) -> Option<Strin
     last_id.or_else(|| query.get(QueryParam::After).map(str::to_owned))
 }
 
-/// Returns the position that a request asks for, or an empty one.
+/// Returns the position in the stream of changes that a watch asks for, or an empty one.
 pub(super) fn requested_position(uri: &Uri, headers: &HeaderMap) -> String {
     QueryParams::parse(uri, &KNOWN_PARAMETERS)
         .ok()

@@ -7,7 +7,7 @@ use steadfast_raft::service::keys::blocking::{FillPolicy, FillRead, LongPollRead
 use super::wait::LongPoll;
 use crate::listener::DrainSignal;
 
-/// A read by a client that can fetch the value itself.
+/// A read by a client that, on a miss, can fetch the value from its origin and fill the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LeaseParams {
     /// The key, and how long to wait for another client's fetch.

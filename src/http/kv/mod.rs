@@ -175,7 +175,7 @@ async fn write_and_respond(node: &Node, request: WriteRequest, deadline: Instant
     }
 }
 
-/// Passes a write's stages to the router, for `Server-Timing` and the slow log.
+/// Passes the timings of a write's stages to the HTTP router, for `Server-Timing` and the slow log.
 fn with_stages(mut response: Response, stages: Option<WriteTimings>) -> Response {
     if let Some(stages) = stages {
         response.extensions_mut().insert(stages);

@@ -201,7 +201,7 @@ pub(super) fn command_response(answer: &ShardResponse<Vec<RedisReply>>) -> Respo
     }
 }
 
-/// `first` describes the attempt that found the reply too large.
+/// Renders a command's reply that is sent in pages. `first` is from the attempt that found it too large to send whole.
 pub(super) fn streamed_command_response(
     answer: Result<ShardResponse<ReplyStream>, Failure>,
     first: &ResponseHeader,

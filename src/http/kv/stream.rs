@@ -11,7 +11,8 @@ use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
 
 use super::command::reply_to_json;
 
-/// Returns the body of a `CommandAnswer`. It breaks off if the reply's view is lost: only that can tell the client.
+/// Returns the body of a `CommandAnswer`. If the point-in-time view that the reply is read from is lost, the body
+/// breaks off: only that can tell the client.
 pub(super) fn streamed_answer(reply: ReplyStream) -> Body {
     let pages = stream::try_unfold((reply, Vec::new()), |(mut reply, mut begun)| async move {
         let mut json = Vec::new();
@@ -28,7 +29,7 @@ pub(super) fn streamed_answer(reply: ReplyStream) -> Body {
     Body::from_stream(text("{\"result\":").chain(pages).chain(text("}")))
 }
 
-/// `begun` has the shape of each reply that has not ended, and how many replies it has had.
+/// Appends a part of a reply as JSON. `begun` has the shape of each open array or map, and its elements so far.
 fn put_part(part: &ReplyPart, begun: &mut Vec<(ReplyShape, u64)>, json: &mut Vec<u8>) -> io::Result<()> {
     if let (ReplyPart::Whole(_) | ReplyPart::Begin { .. }, Some((shape, count))) = (part, begun.last_mut()) {
         let begins_pair = *shape == ReplyShape::Named && count.is_multiple_of(2);

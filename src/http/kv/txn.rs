@@ -101,7 +101,7 @@ fn parse_txn_ops(db: Database, operations: Vec<Op>, list: &str) -> Result<Vec<Ke
     operations.into_iter().enumerate().map(command).collect()
 }
 
-/// Rejects keys of several slots, unless all nodes run 0.3 and this node may forward the request.
+/// Rejects keys of several slots, unless all nodes run at least release 0.3 and this node may forward the request.
 pub(super) async fn check_slots(
     node: &Node,
     transaction: &WriteRequest,

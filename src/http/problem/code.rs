@@ -2,7 +2,7 @@
 
 use steadfast_client::api::problem::{Outcome, Problem, Retry};
 
-/// What is declared about a code.
+/// What is declared about an error code of the HTTP API.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ErrorCodeSpec {
     pub(crate) name: &'static str,

@@ -300,7 +300,7 @@ fn access_if_login_or_admin_only(
     matches!(need, RequiredAccess::Login | RequiredAccess::Admin).then_some(need)
 }
 
-/// Returns the keys, channels and commands of a grant, as rules.
+/// Returns the keys, channels and commands that a role grants, as ACL rules.
 fn format_rules(grant: &RolePermissions) -> [String; 3] {
     if grant.is_admin {
         return ["~*", "&*", "+@all +@admin"].map(str::to_owned);

@@ -129,7 +129,7 @@ pub(super) async fn set_sequential(
     Ok(RedisReply::Bytes(Bytes::copy_from_slice(key.as_bytes())))
 }
 
-/// Inside `MULTI` a modifier does not run: the transaction takes its arguments.
+/// Refuses `EPHEMERAL`, `FENCE` or `IDEMPOTENT` outside `MULTI`. Inside it, the transaction takes their arguments.
 pub(super) fn modifier_without_multi(_: ConnectionCommandContext<'_>) -> RespHandlerResult {
     Err("this command belongs between MULTI and EXEC".into())
 }

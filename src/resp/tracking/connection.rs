@@ -28,7 +28,7 @@ use crate::resp::port::RedisPortState;
 use crate::resp::reply::{ReplyBuffer, RespVersion, request_error_reply};
 use crate::resp::transaction::MultiState;
 
-/// Most bytes of a connection's prefixes, with their overhead.
+/// Most bytes of a connection's `CLIENT TRACKING` prefixes, with their overhead.
 const PREFIXES_BYTES_MAX: usize = 32 << 10;
 /// How long invalidations wait for a command's reply, before they are sent ahead of it.
 const REPLY_WAIT_MAX: Duration = Duration::from_millis(50);

@@ -14,9 +14,9 @@ use steadfast_state::entry::call::RedisReply;
 use crate::listener::MemoryReservation;
 use crate::resp::reply::{ReplyBuffer, RespVersion, count_reply, text_reply};
 
-/// Memory that a key takes in an inbox or in the tracking table, besides its name.
+/// Memory that a key takes among a client's unsent invalidations or in the tracking table, besides its name.
 pub(super) const KEY_OVERHEAD_BYTES: usize = 96;
-/// Most bytes of keys in an inbox. With more, its client is told to drop everything.
+/// Most bytes of keys in a client's unsent invalidations. With more, the client is told to drop its whole cache.
 const INBOX_BYTES_MAX: usize = 1 << 20;
 /// Where RESP2 clients get invalidations.
 const CHANNEL: &str = "__redis__:invalidate";

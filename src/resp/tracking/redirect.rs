@@ -31,7 +31,7 @@ use crate::resp::question::{ClientQuestion, Delivery, Receipt, RedirectId, Redir
 
 const LEASE: Duration = Duration::from_secs(3);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-/// Most bytes of keys in a frame. Further receivers are told to drop everything instead.
+/// Most bytes of invalidated keys in one message to another node. Further clients are told to drop their whole cache.
 const FRAME_KEY_BYTES_MAX: usize = 2 << 20;
 const FRAME_DELIVERIES_MAX: usize = 16 << 10;
 
@@ -116,7 +116,7 @@ impl Redirect {
         }
     }
 
-    /// Adds invalidations for the receiver, or tells the reader that they are lost.
+    /// Adds invalidations for the connection that `REDIRECT` names, or tells `reader` that they are lost.
     pub(super) fn send(&self, reader: &RedisClientInfo, add: impl FnOnce(&InvalidationInbox)) {
         match &self.target {
             RedirectTarget::Local(receiver) => match receiver.upgrade() {
@@ -210,7 +210,7 @@ async fn watch_lease(
     }
 }
 
-/// Sends the outboxes of all redirects to one node, for as long as the port lives.
+/// Sends the invalidations that are redirected to clients of `peer`, for as long as the port lives.
 async fn relay(node: Node, peer: NodeId, mut added: mpsc::Receiver<RelayedRedirect>, filled: Arc<Notify>) {
     let mut redirects = Vec::new();
     loop {

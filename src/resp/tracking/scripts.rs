@@ -9,7 +9,8 @@ use steadfast_state::entry::call::RedisCall;
 
 use super::inbox::KEY_OVERHEAD_BYTES;
 
-/// Most bytes of remembered keys. A client whose script has seen more change is told to drop everything.
+/// Most bytes of changed keys that are remembered while tracking clients await their scripts' replies. A client whose
+/// script has seen more change is told to drop its whole cache.
 const CHANGES_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Default)]
@@ -69,7 +70,8 @@ impl AwaitedScripts {
         *self.is_tracked.entry(hash_call(call)).or_default() |= is_tracked;
     }
 
-    /// An unknown call is tracked: the function of a transaction may have been replaced since it was queued.
+    /// Whether the keys that the script `call` reads are tracked. An unknown call counts as tracked: the function of a
+    /// transaction may have been replaced since it was queued.
     pub(super) fn is_tracked(&self, call: &RedisCall) -> bool {
         self.is_tracked.get(&hash_call(call)) != Some(&false)
     }

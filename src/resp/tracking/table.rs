@@ -32,7 +32,7 @@ use crate::resp::clients::RedisClientInfo;
 /// Most bytes of tracked keys, and the part of `memory_limit` that they get at most.
 const TABLE_BYTES_MAX: usize = 64 << 20;
 const TABLE_DIVISOR: u64 = 32;
-/// Most keys of a connection's unanswered reads, and of its writes. With more reads, its client must drop everything.
+/// Most keys of a connection's unanswered reads, and of its writes. With more reads, its client must drop its cache.
 const UNANSWERED_KEYS_MAX: usize = 1 << 16;
 /// How often rights are checked besides before each change, since a token may expire.
 const RIGHTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -148,7 +148,7 @@ impl TrackingTable {
         Ok((id, tail))
     }
 
-    /// Returns a handle whose scripts register their reads for a tracker.
+    /// Returns a node handle whose scripts register their reads for the tracking connection `id`.
     pub(super) fn listen_to_scripts(self: &Arc<Self>, id: TrackerId, node: &Node) -> Node {
         let table = Arc::clone(self);
         node.reporting_script_reads(move |call, keys| table.lock().add_script_reads(id, call, keys.as_deref()))
@@ -234,8 +234,8 @@ impl TrackedKeys {
         Vec::from_iter(self.trackers.keys().copied()).into_iter().for_each(|id| self.check_rights(id));
     }
 
-    /// If a tracker's rights have changed, it may hear no more of what it has cached. Without the right to one of its
-    /// prefixes, it is disconnected.
+    /// If a tracking connection's rights have changed, it may hear no more of what it has cached. Without the right to
+    /// one of its prefixes, it is disconnected.
     fn check_rights(&mut self, id: TrackerId) {
         let tracker = self.tracker(id);
         let rights = current_rights(&tracker.node);
@@ -310,7 +310,7 @@ impl TrackedKeys {
         }
     }
 
-    /// Repeats the invalidations that may have overtaken a tracker's replies, which are now ahead of them.
+    /// Repeats the invalidations that may have overtaken a tracking connection's replies, so that they follow those.
     pub(super) fn end_reads(&mut self, id: TrackerId) {
         self.end_scripts(id);
         let tracker = self.trackers.get_mut(&id).expect("only its connection removes a tracker");
@@ -322,7 +322,7 @@ impl TrackedKeys {
         }
     }
 
-    /// Holds back a key's invalidations from a `NOLOOP` tracker that is about to write it.
+    /// Holds back a key's invalidations from a `NOLOOP` connection that is about to write it.
     pub(super) fn begin_write(&mut self, id: TrackerId, key: &[u8]) {
         let entry = (Bytes::copy_from_slice(key), id);
         if self.tracker(id).writing.len() < UNANSWERED_KEYS_MAX && !self.foreign_events.contains_key(&entry) {
@@ -337,7 +337,8 @@ impl TrackedKeys {
         }
     }
 
-    /// Sends what was held back and is not the tracker's own. The events of its writes must have been reported.
+    /// Sends a `NOLOOP` connection the held-back invalidations that its own writes did not cause. The events of its
+    /// writes must have been reported.
     pub(super) fn end_writes(&mut self, id: TrackerId) {
         for key in take(&mut self.tracker(id).writing) {
             if self.foreign_events.remove(&(key.clone(), id)).is_some_and(|events| events != 0) {
@@ -360,7 +361,7 @@ impl TrackedKeys {
         told.into_iter().for_each(|id| self.invalidate_for(id, key));
     }
 
-    /// Tells a tracker, if it may have cached the key.
+    /// Sends an invalidation to the tracking connection `id`, if it may have cached the key.
     fn invalidate_for(&mut self, id: TrackerId, key: &Bytes) {
         let was_read = self.reads.remove(&(key.clone(), id));
         if was_read {
@@ -374,7 +375,7 @@ impl TrackedKeys {
         }
     }
 
-    /// Tells the trackers that may know of one of these keys to drop everything.
+    /// Tells the tracking connections that may know of one of these keys to drop their whole cache.
     fn invalidate_flushed(&mut self, keys: &[Key]) {
         let may_know = |tracker: &Tracker| keys.iter().any(|key| tracker.visible.contains(key));
         if keys.is_empty() {

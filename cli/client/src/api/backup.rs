@@ -17,7 +17,7 @@ pub const CHECK_RESTORE_PATH: &str = "/v1/restore/check";
 pub const START_RESTORE_PATH: &str = "/v1/restore/start";
 /// Abandons a restore.
 pub const ABANDON_RESTORE_PATH: &str = "/v1/restore/abandon";
-/// Starts a restore for the command of release 0.3.
+/// Starts a restore for the `steadfast restore` of release 0.3.
 pub const BEGIN_RESTORE_PATH: &str = "/v1/restore/begin";
 /// Ends a restore, once its keys are imported.
 pub const FINISH_RESTORE_PATH: &str = "/v1/restore/finish";

@@ -87,10 +87,10 @@ pub struct LineOf<Items> {
     pub end: Option<End>,
 }
 
-/// More fields than a line of 8 MiB can have: with its value and deadline each takes six bytes.
+/// More hash fields than an import line of 8 MiB can have: with its value and deadline each takes six bytes.
 const FIELD_DEADLINES_MAX: usize = (8 << 20) / 6;
 
-/// Reads the deadlines of fields, and stops at too many: each takes four times its text in memory.
+/// Reads the expiry times of hash fields, and stops at too many: each takes four times its text in memory.
 fn deserialize_deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u64>>, D::Error> {
     struct FieldDeadlinesVisitor;
 

@@ -12,7 +12,7 @@ pub const TERM: &str = "steadfast-term";
 pub const APPLIED: &str = "steadfast-applied";
 /// The shard's own clock as of the answer, in Unix milliseconds.
 pub const LOG_TIME: &str = "steadfast-log-time";
-/// What the answer really promises.
+/// The consistency level that the answer really has.
 pub const CONSISTENCY: &str = "steadfast-consistency";
 /// How old a stale answer is at most, in milliseconds.
 pub const STALENESS_MS: &str = "steadfast-staleness-ms";
@@ -22,7 +22,7 @@ pub const MAP_EPOCH: &str = "steadfast-map-epoch";
 pub const REVISION: &str = "steadfast-revision";
 /// The remaining time to live, in milliseconds.
 pub const EXPIRES_IN: &str = "steadfast-expires-in";
-/// The lease: the client that fetches the value must store it with this as `If-Match`.
+/// A lease to compute a missing or stale value. Its holder must store the value with the lease as `If-Match`.
 pub const LEASE: &str = "steadfast-lease";
 /// For how long a value has been stale, in milliseconds.
 pub const STALE_MS: &str = "steadfast-stale-ms";

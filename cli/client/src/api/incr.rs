@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::number::Exact;
 use super::schema::DURATION;
 
-/// Where numbers are counted.
+/// The route that increments the number under a key.
 pub const PATH: &str = "/v1/incr";
 
 /// An increment. An empty body uses all defaults.

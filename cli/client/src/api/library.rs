@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::Word;
 
-/// Where libraries are sent.
+/// The route that loads libraries of Redis functions.
 pub const PATH: &str = "/v1/libraries";
 
 /// A library to load.

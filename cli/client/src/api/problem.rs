@@ -18,7 +18,7 @@ pub mod code {
     pub const NO_SUCH_OPERATION: &str = "no-such-operation";
     /// A shard could lose its quorum, or a replica could not be placed.
     pub const UNSAFE_CHANGE: &str = "unsafe-change";
-    /// The cluster has changed since a plan was made.
+    /// The cluster has changed since a membership change was planned.
     pub const PLAN_OUTDATED: &str = "plan-outdated";
     /// Bootstrap is incomplete; repeating the request resumes it.
     pub const INIT_UNFINISHED: &str = "init-unfinished";
@@ -30,7 +30,7 @@ pub mod code {
     pub const LOCK_BUSY: &str = "lock-busy";
     /// The session neither holds the lock nor waits for it.
     pub const LOCK_NOT_HELD: &str = "lock-not-held";
-    /// The grant that a write depends on no longer holds.
+    /// The write was fenced by a lock's grant, and that grant no longer holds.
     pub const FENCED: &str = "fenced";
     /// The caller lacks a permission.
     pub const FORBIDDEN: &str = "forbidden";
@@ -42,9 +42,9 @@ pub mod code {
     pub const PRECONDITION_FAILED: &str = "precondition-failed";
     /// What is stored is no number that could be added to.
     pub const NOT_A_NUMBER: &str = "not-a-number";
-    /// The sum would pass a bound of the request.
+    /// The result of an increment would pass the minimum or maximum that the request sets.
     pub const PAST_BOUND: &str = "past-bound";
-    /// The sum would not fit into 64 bits.
+    /// The result of an increment would not fit into 64 bits.
     pub const OVERFLOW: &str = "overflow";
     /// The command is unknown, or its arguments are wrong.
     pub const BAD_COMMAND: &str = "bad-command";
@@ -78,7 +78,7 @@ pub mod code {
     pub const ELSEWHERE: [&str; 4] = [NOT_LED_HERE, "stopping", "halted", NO_CLUSTER];
     /// A value did not fit in the response; request it again.
     pub const RESPONSE_FULL: &str = "response-full";
-    /// No node responded. Set by clients, for items whose part of a request was lost.
+    /// No node responded. Set by clients, for the items of a batch that were in a request without a response.
     pub const NO_ANSWER: &str = "no-answer";
     /// The write's outcome is unknown.
     pub const OUTCOME_UNKNOWN: &str = "outcome-unknown";

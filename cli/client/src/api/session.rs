@@ -12,9 +12,9 @@ use super::number::Exact;
 
 /// Where sessions are opened and listed.
 pub const SESSIONS_PATH: &str = "/v1/sessions";
-/// What the name of a lock follows.
+/// The route of locks. A lock's name is appended to it.
 pub const LOCKS_PATH: &str = "/v1/locks";
-/// The number of permits of a shared lock, which is the most that any has.
+/// How many sessions can hold a shared lock at once. No lock allows more.
 pub const SHARED_PERMITS: u16 = 1_000;
 
 /// A session.

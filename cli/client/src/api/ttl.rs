@@ -11,7 +11,7 @@ use super::duration::format_ms;
 pub struct Ttl(pub Option<Duration>);
 
 impl Ttl {
-    /// Returns the TTL as requests have it, such as `60s`. They count whole milliseconds.
+    /// Returns the TTL as HTTP requests write it, such as `60s`, rounded up to whole milliseconds.
     pub fn text(self) -> Option<String> {
         let ms = |ttl: Duration| u64::try_from(ttl.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
         self.0.map(|ttl| format_ms(ms(ttl)))

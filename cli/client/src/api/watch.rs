@@ -8,7 +8,7 @@ use super::ops::key_from_text_or_base64;
 
 /// Where keys are watched.
 pub const WATCH_PATH: &str = "/v1/watch";
-/// Where near caches ask what has changed.
+/// The route that client-side caches poll for changed keys.
 pub const CHANGES_PATH: &str = "/v1/changes";
 
 /// The keys that have changed between a position and the arrival of the request, as a quorum has confirmed.

@@ -159,7 +159,8 @@ impl NearCache {
         self.0.store.stats()
     }
 
-    /// Breaks the staleness bound on purpose, to show that the fault-testing harness notices.
+    /// Serves cached entries however long ago the cluster confirmed them, to show that the fault-testing harness
+    /// notices.
     #[cfg(feature = "mutants")]
     pub fn ignore_confirmations(&self) {
         self.0.store.ignores_confirmations.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -178,7 +179,8 @@ impl NearCache {
         }
     }
 
-    /// Fetches `key`, or waits for a fetch in flight. That fetch may be too old, so its result counts only as a hit.
+    /// Fetches `key`, or waits for another read's fetch of it. That fetch may be too old, so its result is used only if
+    /// it passes the checks of a cache hit.
     async fn fetch_or_follow(&self, key: &[u8]) -> Result<NearEntry, ClientError> {
         let store = &self.0.store;
         let mut role = store.begin_fetch(key);

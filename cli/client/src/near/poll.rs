@@ -13,12 +13,13 @@ use crate::api::key::{from_key64, to_key64};
 use crate::api::watch::{CHANGES_PATH, ChangesAnswer};
 use crate::{ApiRequest, Client, ClientError, append_query_parameter};
 
-/// Polls per staleness bound. A poll may thus take three quarters of the bound before hits stop.
+/// How often a near cache polls for changed keys within its staleness bound. A poll may thus take three quarters of the
+/// bound before hits stop.
 const POLLS_PER_BOUND: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// Longest time between polls. Rarer polls would find the history of changes gone, or too many changes to list.
+/// Longest time between polls for changed keys. Rarer polls would find the server's history gone, or too many changes.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// How long polls go on after the last read.
+/// How long a near cache goes on polling for changed keys after its last read.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Polls for changed keys while the near cache is being read, from its first read on. Never returns.

@@ -22,9 +22,10 @@ use super::clock::Moment;
 
 /// What an entry takes besides its key and value: its slot, its place in the index, and two allocations.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
-/// A guess, which only sizes the eviction policy's memory of evicted keys.
+/// A guess at the size of a cached entry, which only sizes the eviction policy's memory of evicted keys.
 const ENTRY_BYTES_TYPICAL: u64 = 1 << 10;
-/// Log time runs up to 1/N (5%) fast, and a failover may advance it by `LOG_TIME_JUMP_MAX` (decision 5).
+/// A shard's clock, by which keys expire, runs up to 1/N (5%) fast, and a failover may advance it by
+/// `LOG_TIME_JUMP_MAX` (decision 5).
 const LOG_TIME_DRIFT_DIVISOR: u32 = 20;
 const LOG_TIME_JUMP_MAX: Duration = Duration::from_millis(50);
 
@@ -88,7 +89,7 @@ struct NearState {
     poll_error: Option<String>,
 }
 
-/// What a poll confirms if it succeeds.
+/// The moment at which a poll for changed keys was sent. If the poll succeeds, the cache is current as of then.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PollStart {
     sent: Moment,
@@ -207,7 +208,8 @@ impl NearStore {
         PollStart { sent, opaque_writes: self.state.read().opaque_writes }
     }
 
-    /// Applies a poll's response. `None`: any key may have changed.
+    /// Invalidates the keys that a poll reports as `changed`, and marks the rest current. `None`: any key may have
+    /// changed.
     pub(super) fn confirm(&self, poll: PollStart, changed: Option<&[Vec<u8>]>) {
         let mut state = self.state.write();
         if let Some(keys) = changed {

@@ -270,7 +270,7 @@ Queries every endpoint, and every node they list, for its local view, so it work
 and without a quorum. A node counts only once its replicas have caught up. Exits with 10 unless the
 cluster is healthy; neither warnings nor a change of leader within half a second affect that.";
 
-/// Surveys the cluster once its leaders have settled, and adds the running operations.
+/// Asks all nodes for their status until leaders have settled, and adds the running membership operations.
 pub(super) async fn survey_settled_cluster(client: &Client) -> Result<ClusterReport, ClientError> {
     let mut report = survey_until_settled(|| survey_cluster(client)).await?;
     if let Some(endpoint) = &report.newest {

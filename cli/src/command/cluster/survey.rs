@@ -17,7 +17,7 @@ const NODES_MAX: usize = 100;
 
 const FAILURE_DETECTION_TIME: Duration = Duration::from_millis(200);
 
-/// How long a survey waits for endpoints, where that is less than the client's timeout.
+/// How long a query of all nodes' status waits for them, where that is less than the client's timeout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StatusPollTimeouts {
     /// How long to wait for the first response.

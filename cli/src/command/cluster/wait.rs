@@ -26,7 +26,7 @@ A node that is unreachable from here counts as its peers see it.
 On timeout, prints what is missing and exits with 8.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long one poll waits for any response.
+/// How long one poll of all nodes' status waits for any response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a poll waits for the other nodes at most, once one has responded.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);

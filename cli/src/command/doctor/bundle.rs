@@ -16,7 +16,7 @@ use crate::client::{Client, ClientError};
 use crate::command::error::CliError;
 use crate::output::doctor::DoctorReport;
 
-/// What each node is asked for besides its metrics: the field in the bundle, and the route.
+/// What each node is asked for besides its metrics: the field in the file for bug reports, and the route.
 const ROUTES: [(&str, &str); 7] = [
     ("diagnostics", "/v1/diagnostics"),
     ("cluster", "/v1/cluster"),
@@ -45,7 +45,7 @@ pub(super) async fn write_bundle(path: &Path, client: &Client, facts: &HealthFac
     })
 }
 
-/// Collects a node's parts of the bundle. An error takes the place of a missing part: a bug report needs it too.
+/// Collects a node's responses for the file for bug reports. An error takes the place of a missing response.
 async fn collect_node(client: &Client, node: &NodeFacts) -> Value {
     let or_error =
         |part: Result<Value, ClientError>| part.unwrap_or_else(|error| json!({ "error": error.to_string() }));

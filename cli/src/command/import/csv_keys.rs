@@ -12,7 +12,7 @@ use crate::api::bulk::Line;
 use crate::api::duration::parse_ms;
 
 const DELIMITERS: &[u8] = b",;\t";
-/// How many rows are looked at to tell how a table is written.
+/// How many rows of a CSV file are looked at to detect its dialect.
 const SAMPLE_ROWS: usize = 100;
 const HEADER: &str = "add a header line: key,value";
 /// What columns may be called. Those without a name are left out.
@@ -99,7 +99,7 @@ fn read_next_row<R: BufRead>(
 }
 
 impl<R: BufRead> CsvKeyReader<R> {
-    /// Reads a table that begins with `head`.
+    /// Reads the CSV file `text`, whose dialect is detected from `head`, its first bytes.
     pub(super) fn new(text: R, head: &[u8], is_whole: bool) -> Result<Self, ImportParseError> {
         let dialect = CsvDialect::detect(head, is_whole)?;
         let (mut rows, mut row) = (new_csv_reader(text, dialect.delimiter), ByteRecord::new());

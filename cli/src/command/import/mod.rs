@@ -69,7 +69,7 @@ that part, overwriting any later writes to those keys.";
 const REQUEST_LINES_MAX: u64 = 8_192;
 /// Bytes past which a request gets no more lines.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// How much of a file's end must hold its last line, if that is the end mark.
+/// How many bytes at the end of an export file are searched for the line that marks it complete.
 const END_MARKER_BYTES_MAX: u64 = 4 << 10;
 const FILE_BAR_TEMPLATE: &str =
     "  {prefix}[{bar:30}] {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta}";
@@ -317,7 +317,7 @@ async fn target_cluster_id(client: &Client) -> Result<Option<String>, CliError> 
     client.cluster_id().await.map_err(|error| CliError::Import { error, lines: 0 })
 }
 
-/// Prints the detected format, unless the source declares it.
+/// Prints what the user should know of how the source is read, such as that a CSV file has no header.
 fn print_source_caveat(source: &ImportSource, quiet: bool) {
     if let Some(remark) = source.source_caveat().filter(|_| !quiet) {
         print_stderr(&format!("{} {remark}", source.name));

@@ -38,7 +38,7 @@ use crate::output::skipped::SkippedImportKeys;
 const FORMAT_DETECTION_BYTES: u64 = 64 << 10;
 pub(super) const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// A source of numbered lines.
+/// A file, pipe or server to import from, read as numbered lines in the export format.
 pub(super) struct ImportSource {
     pub(super) name: String,
     input: ImportFormatReader,
@@ -127,7 +127,7 @@ impl ImportSource {
         matches!(self.input, ImportFormatReader::Export(_))
     }
 
-    /// Describes the detected format, unless the source declares it.
+    /// Returns what the user should know of how the source is read, such as that a CSV file has no header.
     pub(super) fn source_caveat(&self) -> Option<&'static str> {
         if let ImportFormatReader::Csv(table) = &self.input
             && !table.has_header()
@@ -309,7 +309,7 @@ fn peek_head(mut bytes: Box<dyn Read>, count: u64) -> io::Result<(Vec<u8>, Box<d
     Ok((head.clone(), Box::new(Cursor::new(head).chain(bytes))))
 }
 
-/// A manifest for sources without one: nodes of the first release require it.
+/// The header line of an export, for sources without one: nodes of the first release require it.
 fn blank_export_header_line() -> Line {
     let manifest = Manifest {
         format: FORMAT,

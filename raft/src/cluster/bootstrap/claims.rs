@@ -103,7 +103,7 @@ impl ClusterBootstrapper {
         }
     }
 
-    /// Releases this node's claim, if no Raft state was created under it.
+    /// Frees this node from the bootstrap that claimed it, if no Raft state was created under that claim.
     pub(super) async fn release_own_claim(
         &self,
         cluster: ClusterId,

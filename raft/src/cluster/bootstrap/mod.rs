@@ -47,7 +47,7 @@ pub(crate) struct ClusterBootstrapper {
     lock: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Held while this node coordinates a bootstrap, or while its claim is released.
+/// Held while this node coordinates a bootstrap, or while a bootstrap's claim on this node is released.
 type BootstrapLockGuard = OwnedMutexGuard<()>;
 
 impl ClusterBootstrapper {
@@ -138,7 +138,7 @@ impl ClusterBootstrapper {
         self.write_first_map(claim, deadline).await.map_err(|why| incomplete_bootstrap_error(claim, &why))
     }
 
-    /// Checks that all other nodes are up and free, so that a wrong address leaves none claimed.
+    /// Checks that all other nodes are up and not claimed for a cluster, so that a wrong address leaves none claimed.
     /// The probe releases a random cluster id: a free node accepts that, a claimed one refuses.
     async fn check_nodes_unclaimed(&self, claim: &BootstrapClaim) -> Result<(), BootstrapError> {
         let nobody = ClusterId(runtime::task_rng().random());
@@ -169,7 +169,7 @@ impl ClusterBootstrapper {
         })
     }
 
-    /// Claims this node, durably, before any other is claimed. Returns the claim that it holds.
+    /// Claims this node for the new cluster, durably, before any other is claimed. Returns the claim that it holds.
     async fn claim_self(&self, claim: BootstrapClaim) -> Result<BootstrapClaim, BootstrapError> {
         if let Some(held) = self.ctx.directory.current_claim() {
             return check_same_claim(held, claim);
@@ -201,7 +201,8 @@ impl ClusterBootstrapper {
         Ok(())
     }
 
-    /// Releases all claims after a refusal, including those that an earlier call may have made.
+    /// Releases a bootstrap's claims on all nodes after a node's refusal, including those that an earlier call may have
+    /// made.
     ///
     /// This node's claim goes last, and only if no other claim can be left. Without it a retry would use a new cluster
     /// id, which a node that still holds the old claim would refuse for ever.

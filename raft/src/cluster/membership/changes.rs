@@ -62,7 +62,7 @@ pub enum MembershipChangeRequest {
     },
 }
 
-/// Why a request was not begun. Nothing was changed, but for [`MembershipChangeError::Unknown`].
+/// Why a change of membership was not begun. Nothing was changed, but for [`MembershipChangeError::Unknown`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipChangeError {
     #[error("this node belongs to no cluster yet")]
@@ -110,7 +110,7 @@ fn describe_blocked_plan(plan: &PlacementPlan) -> String {
     format!("shard {}{more}: {}", first.shard, first.why)
 }
 
-/// A request that is already done or under way.
+/// A requested change of membership that is already done or under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedundantMembershipChange {
     /// The version of the cluster map that shows the request to be redundant.
@@ -157,7 +157,7 @@ impl LocalMembershipReconciler {
         Ok((request, plan))
     }
 
-    /// Enables the release of this build, even if nodes are set to hold the upgrade back. Idempotent.
+    /// Has the cluster use this build's release, even if nodes are set to keep a downgrade possible. Idempotent.
     pub(crate) async fn finish_upgrade(&self, deadline: Instant) -> Result<ReleaseVersion, MembershipChangeError> {
         self.router.wait_for_newest_map(deadline).await.map_err(MembershipChangeError::Unavailable)?;
         let (table, release) = (self.ctx.routing_table(), build_release());
@@ -210,7 +210,7 @@ impl LocalMembershipReconciler {
         })
     }
 
-    /// Identifies the node at `peer`. It must be unclaimed and advertise that address.
+    /// Identifies the node at `peer`. It must belong to no cluster and advertise that address.
     async fn check_new_node(
         &self,
         table: &RoutingTable,
@@ -287,14 +287,15 @@ fn why_not_allowed(map: &ClusterMap, request: &MembershipRequest) -> String {
     }
 }
 
-/// Why a request is redundant, and the operation that made it so, if the cluster map still has that operation.
+/// Why a membership request is redundant, and the operation that made it so, if the cluster map still has that
+/// operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct RedundantChangeReason {
     why: String,
     operation: Option<MembershipOperationId>,
 }
 
-/// Detects from the cluster map alone that a request is already done or under way.
+/// Detects from the cluster map alone that a membership request is already done or under way.
 fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> Option<RedundantChangeReason> {
     let phase = |node: &NodeId| map.nodes().get(node).map(|record| record.phase);
     let earlier = latest_matching_operation(map, asked);

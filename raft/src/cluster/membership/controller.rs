@@ -28,13 +28,14 @@ use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM};
 
-/// How often the cluster map is checked while an operation or a change of members is under way.
+/// How often the cluster map is checked while a membership operation or a change of a shard's members is under way.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long an operation whose changes are made waits for nodes to be ready. A node may be unready for another reason.
+/// How long a membership operation whose changes are made waits for nodes to be ready. A node may be unready for
+/// another reason.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For each operation that waits for nodes to be ready: the meta shard's applied index, and the time, when its changes
-/// were made.
+/// For each membership operation that waits for nodes to be ready: the meta shard's applied index, and the time, when
+/// its changes were made.
 type SettledOperations = BTreeMap<MembershipOperationId, (u64, Instant)>;
 
 /// Drives operators' membership requests whenever the local replica leads the meta shard.
@@ -83,7 +84,7 @@ impl MetaLeaderMembershipDriver<'_> {
         drop(timeout(pause, changed).await);
     }
 
-    /// Claims joining nodes, until they accept or time runs out.
+    /// Asks joining nodes to bind themselves to this cluster, until they accept or time runs out.
     async fn admit_joining_nodes(&self) {
         let mut asked: BTreeMap<NodeId, Instant> = BTreeMap::new();
         while self.is_still_leader() {
@@ -269,7 +270,7 @@ impl MetaLeaderMembershipDriver<'_> {
         })
     }
 
-    /// Proposes a decision. Returns whether it took effect.
+    /// Proposes a step of a membership operation to the meta shard. Returns whether it took effect.
     async fn propose_decision(&self, at: SlotMapEpoch, decision: MembershipOperationStep) -> bool {
         self.propose_and_wait(MetaCommand::Decide { at, decision: Box::new(decision) }).await
     }
@@ -302,7 +303,7 @@ fn node_to_forget(map: &ClusterMap) -> Option<MembershipOperationStep> {
     })
 }
 
-/// Returns an operation's outcome once it has ended: `Some(None)` for success, or why it failed.
+/// Returns a membership operation's outcome once it has ended: `Some(None)` for success, or why it failed.
 fn operation_outcome(
     map: &ClusterMap,
     operation: &MembershipOperationRecord,

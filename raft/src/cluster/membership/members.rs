@@ -44,7 +44,8 @@ use crate::routing::write::ShardAdminCommandRequest;
 const STEP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const ACTIVATION_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Takes activation steps until the cluster map says that the shard's group is active.
+/// Initializes a new shard's Raft group and gives it its slots, as far as that falls to this replica, until the cluster
+/// map says that the shard's group is active.
 pub(super) async fn drive_new_shard_until_active(membership: &LocalMembershipReconciler, shard: &Shard) {
     let group = shard.group();
     let mut tables = membership.ctx.watch_routing_table();

@@ -42,7 +42,7 @@ pub(crate) mod peers;
 pub mod progress;
 pub(crate) mod upgrade;
 
-/// Time between attempts to erase former replicas.
+/// Time between attempts to erase the data of replicas that this node no longer has.
 const ERASE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps this node, and the shards that it leads, in line with the cluster map.
@@ -137,7 +137,7 @@ impl LocalMembershipReconciler {
         *joined = false;
     }
 
-    /// Gives up this node's claim by `cluster`, unless Raft has made any state under that claim.
+    /// Frees this node from the bootstrap claim of `cluster`, unless Raft has made any state under that claim.
     pub(crate) async fn undo_bootstrap_claim(
         self: &Arc<Self>,
         cluster: ClusterId,
@@ -164,7 +164,7 @@ impl LocalMembershipReconciler {
         released.map_err(|error| self.halt_node_on_unclaim_failure(error.to_string()))
     }
 
-    /// Fails the node, because it no longer knows whether it is claimed.
+    /// Fails the node, because it no longer knows whether a bootstrap has claimed it for a cluster.
     fn halt_node_on_unclaim_failure(&self, why: String) -> BootstrapUnclaimError {
         self.ctx.tasks.signal_fatal_node_error(why.clone());
         BootstrapUnclaimError::Unknown(why)

@@ -22,7 +22,7 @@ pub struct MembershipOperationProgress {
     pub warnings: Vec<String>,
 }
 
-/// The remaining work of all running operations.
+/// The remaining work of all running membership operations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RemainingPlacementWork {
     changes: usize,
@@ -32,7 +32,7 @@ pub(crate) struct RemainingPlacementWork {
 }
 
 impl LocalMembershipReconciler {
-    /// Returns how far an operation has come by `map`, if `map` still records the operation.
+    /// Returns how far a membership operation has come by `map`, if `map` still records the operation.
     pub(crate) fn operation_progress(
         &self,
         map: &ClusterMap,
@@ -42,7 +42,7 @@ impl LocalMembershipReconciler {
         Some(self.build_progress(map, operation, record, &self.remaining_work(map, [record])))
     }
 
-    /// Returns the remaining work of placement, if any of `operations` is running.
+    /// Returns the remaining work of placing replicas on nodes, if any of `operations` is running.
     pub(crate) fn remaining_work<'a>(
         &self,
         map: &ClusterMap,

@@ -38,7 +38,7 @@ const META_VOTERS_MAX: usize = 5;
 /// The fewest replicas of a shard, and voters of the meta shard, given enough nodes.
 const REPLICAS_MIN: usize = limits::REPLICAS_MIN as usize;
 
-/// The next step of placement, and the moves that cannot be made now.
+/// The next step in placing replicas on nodes, and the moves of replicas that cannot be made now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PlacementDecision {
     pub(crate) decision: Option<MembershipOperationStep>,
@@ -54,7 +54,7 @@ pub(crate) struct BlockedReplicaMove {
     pub(crate) needs_another_node: bool,
 }
 
-/// What placement knows of nodes and shards besides the cluster map.
+/// What the placement of replicas knows of nodes and shards besides the cluster map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PlacementFacts {
     pub(crate) reachable: BTreeSet<NodeId>,
@@ -179,7 +179,7 @@ impl<'a> PlacementPlannerState<'a> {
         nodes.iter().filter(|it| **it != node && !own.is_empty() && zone(it) == own).count()
     }
 
-    /// Returns the best node to add to a shard's remaining nodes.
+    /// Returns the best node to add to the nodes `staying`, which keep their replicas of `shard`.
     fn best_target_node(&self, shard: ShardId, staying: &[NodeId]) -> Option<NodeId> {
         let free = self.eligible_targets().filter(|node| !staying.contains(node));
         let free = free.filter(|node| self.cluster_state.has_disk_space_for(*node, shard));

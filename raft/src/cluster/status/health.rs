@@ -50,7 +50,7 @@ pub struct TableSizes {
     pub idempotency_bytes: u64,
 }
 
-/// A running import. Keys that are evicted while it lives are reported.
+/// A running import of keys. Keys that are evicted while it lives are reported.
 #[must_use = "the import ends when this is dropped"]
 pub struct RunningImportGuard(Arc<StatusMonitor>);
 
@@ -60,7 +60,7 @@ impl fmt::Debug for RunningImportGuard {
     }
 }
 
-/// The evictions that coincided with imports.
+/// The evictions that coincided with imports of keys.
 #[derive(Debug, Default)]
 pub(super) struct ImportEvictionTracker {
     running: usize,

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::StatusMonitor;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Checks in a row that a peer must miss to count as lost, rather than restarting.
+/// Connectivity checks in a row, one a second, that a peer must miss to count as lost, rather than restarting.
 const MISSES_MIN: u32 = 3;
 const NAMED_SHARDS_MAX: usize = 12;
 

@@ -70,7 +70,8 @@ impl PeerReports {
         fresh.filter_map(|(node, report)| Some((*node, report.health.clone()?))).collect()
     }
 
-    /// Returns the hazards that a peer last reported: none, if its release is before 0.4.
+    /// Returns the hazards, such as no disk space for snapshots, that a peer last reported: none, if its release is
+    /// before 0.4.
     pub(super) fn hazards_of(&self, node: NodeId) -> NodeHazards {
         self.latest.lock().get(&node).and_then(|report| report.hazards.clone()).unwrap_or_default()
     }
@@ -90,7 +91,7 @@ impl PeerReports {
 }
 
 impl StatusMonitor {
-    /// Makes this node's report for a peer.
+    /// Makes this node's status report for a peer.
     pub(crate) fn build_status_exchange(&self) -> PeerStatusMessage {
         let space = self.ctx.directory.disk_space();
         PeerStatusMessage {
@@ -105,7 +106,7 @@ impl StatusMonitor {
         }
     }
 
-    /// Takes in a peer's report, or says why the peer must stop.
+    /// Takes in a peer's status report, or says why the peer must stop.
     pub(crate) fn receive_status_exchange(
         &self,
         node: NodeId,
@@ -214,14 +215,14 @@ impl StatusMonitor {
         table.cluster_map().shards().iter().map(of).collect()
     }
 
-    /// Returns the shards that a node leads according to its report, if that report is fresh.
+    /// Returns the shards that a node leads according to its status report, if that report is fresh.
     pub(crate) fn shards_led_by(&self, node: NodeId) -> Vec<ShardId> {
         let facts = self.node_reports().into_iter().find(|it| it.node == node && it.is_recently_received());
         let replicas = facts.map(|facts| facts.replicas).unwrap_or_default().into_iter();
         replicas.filter(|replica| replica.is_confirmed_leader).map(|replica| replica.group.shard).collect()
     }
 
-    /// Returns the input for placement: reachable nodes, shard sizes, free disk space.
+    /// Returns the input for placing replicas: reachable nodes, shard sizes, free disk space.
     pub(crate) fn placement_observations(&self) -> PlacementFacts {
         let peers = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
         let reachable = peers.map(|peer| peer.node_id()).chain([self.ctx.node_id()]).collect();

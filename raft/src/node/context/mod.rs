@@ -85,7 +85,7 @@ impl NodeContext {
         self.current_table.load_full()
     }
 
-    /// Reads the cluster map, without the shared count of references that [`NodeContext::routing_table`] changes.
+    /// Reads the cluster map, without cloning the `Arc` as [`NodeContext::routing_table`] does.
     pub(crate) fn with_cluster_map<T>(&self, read: impl FnOnce(&ClusterMap) -> T) -> T {
         read(self.current_table.load().cluster_map())
     }

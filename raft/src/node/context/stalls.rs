@@ -8,12 +8,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A gap between two heartbeats that is this much longer than their interval is a stall.
+/// A gap between two heartbeats that is this much longer than their interval means that the process has stalled.
 const STALL_MIN: Duration = Duration::from_secs(2);
-/// A gap between heartbeats that is this much longer than their interval is a pause, which some clients do not wait
-/// out.
+/// A gap between heartbeats that is this much longer than their interval is a pause of the process, which some clients
+/// do not wait out.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// The time after a stall in which to find the new leaders.
+/// The time that requests get to find the new leaders after the process has stalled.
 const RECOVERY: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl StallDetector {
         state.resumed_at
     }
 
-    /// Whether a request that is read now may have lain in its socket during a pause.
+    /// Whether a request that is read now may have lain in its socket during a pause of the process.
     pub(crate) fn has_just_paused(&self) -> bool {
         self.observe();
         let state = self.state.lock();

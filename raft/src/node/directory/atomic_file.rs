@@ -13,7 +13,7 @@ use steadfast_codec::{ByteSink, Decode, DecodeError, FileEnvelope, limits};
 
 use crate::sys::disk::{Disk, is_out_of_descriptors};
 
-/// Bytes of a file with an empty body.
+/// Bytes of an atomically replaced file whose body is empty.
 const BYTES_MIN: usize = 18;
 /// A longer file was not written by this module.
 const BYTES_MAX: u64 = 1 << 20;

@@ -77,7 +77,7 @@ pub(crate) enum BootstrapClaimOutcome {
     AlreadyHeld,
 }
 
-/// Why a claim was not taken, or not released.
+/// Why a bootstrap's claim on this node was not taken, or not released.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapClaimError {
     #[error(
@@ -116,7 +116,7 @@ pub(crate) fn read_identity(disk: Arc<dyn Disk>, path: PathBuf) -> Result<FoundI
 }
 
 impl DataDirIdentityFile {
-    /// Generates the identity of a new directory that grants leases of `lease`, in memory.
+    /// Generates the identity of a new data directory, whose node grants leader leases of `lease`, in memory.
     pub(crate) fn generate(disk: Arc<dyn Disk>, path: PathBuf, lease: Duration, random: &mut impl Rng) -> Self {
         let directory = DirectoryId(random.random());
         let boots = BootChain::with_first_boot(directory, random.random());
@@ -125,12 +125,13 @@ impl DataDirIdentityFile {
         Self { disk, path, contents }
     }
 
-    /// Makes a new identity durable: the last step of a directory's creation.
+    /// Makes a new identity durable: the last step of a data directory's creation.
     pub(crate) fn persist_new(&self) -> io::Result<()> {
         self.write_file(&self.contents)
     }
 
-    /// Records a boot that grants leases of `lease`. Nothing may be written under that boot before it is recorded.
+    /// Records a start of the node that grants leader leases of `lease`. Nothing may be written under that start before
+    /// it is recorded.
     pub(crate) fn record_boot(&mut self, lease: Duration, random: &mut impl Rng) -> io::Result<()> {
         let mut known = self.contents.clone();
         known.boots.add_boot(random.random());
@@ -138,12 +139,13 @@ impl DataDirIdentityFile {
         self.persist_and_replace(known)
     }
 
-    /// Returns the longest lease that this or an earlier start of the node may have granted.
+    /// Returns the longest leader lease that this or an earlier start of the node may have granted.
     pub(crate) fn longest_lease(&self) -> Duration {
         self.contents.lease
     }
 
-    /// Lowers the recorded lease. Call it once [`DataDirIdentityFile::longest_lease`] has passed since this start.
+    /// Lowers the recorded duration of leader leases. Call it once [`DataDirIdentityFile::longest_lease`] has passed
+    /// since this start.
     pub(crate) fn lower_recorded_lease_duration(&mut self, lease: Duration) -> io::Result<()> {
         if self.contents.lease <= lease {
             return Ok(());
@@ -151,7 +153,7 @@ impl DataDirIdentityFile {
         self.persist_and_replace(IdentityFileContents { lease, ..self.contents.clone() })
     }
 
-    /// Takes the claim, durably, if the node is free. Idempotent.
+    /// Binds the node to the cluster that claims it, durably, if no other has claimed it. Idempotent.
     pub(crate) fn accept_claim(
         &mut self,
         claim: &BootstrapClaim,
@@ -168,7 +170,7 @@ impl DataDirIdentityFile {
         }
     }
 
-    /// Forgets a claim of `cluster`, durably. The caller makes sure that no Raft state exists.
+    /// Forgets that `cluster` has claimed this node, durably. The caller makes sure that no Raft state exists.
     pub(crate) fn release_claim(&mut self, cluster: ClusterId) -> Result<(), BootstrapClaimError> {
         match &self.contents.claim {
             None => Ok(()),
@@ -180,7 +182,7 @@ impl DataDirIdentityFile {
         }
     }
 
-    /// Notes, durably, that no release before `needed` can read what the directory will hold.
+    /// Notes, durably, that no release before `needed` can read what the data directory will hold.
     pub(crate) fn persist_min_required_release(&mut self, needed: ReleaseVersion) -> io::Result<()> {
         if needed <= self.contents.required_release {
             return Ok(());
@@ -208,7 +210,7 @@ impl DataDirIdentityFile {
         self.contents.claim.as_ref()
     }
 
-    /// Returns the ids of this node and its cluster, if the node is claimed.
+    /// Returns the ids of this node and its cluster, if a cluster has claimed the node.
     pub(crate) fn member(&self) -> Option<MemberId> {
         let claim = self.contents.claim.as_ref()?;
         Some(MemberId { cluster: claim.cluster, node: claim.node })

@@ -43,9 +43,9 @@ pub mod recovered;
 mod reserve;
 pub mod stopped;
 
-/// Holds the files of a recovered cluster until they are in their places.
+/// The subdirectory that holds the files made by `cluster recover` until they are in their places.
 const RECOVERED_DIRECTORY: &str = "recovered";
-/// How often the peer history is saved, if it has changed.
+/// How often the record of peers' boots and log positions is saved, if it has changed.
 const PEER_HISTORY_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -195,7 +195,7 @@ fn directory_io_error(path: &Path, what: &str, error: &io::Error) -> NodeStartEr
 }
 
 impl DataDirectory {
-    /// Returns the ids of this node and its cluster, if the node is claimed.
+    /// Returns the ids of this node and its cluster, if a cluster has claimed the node.
     pub(crate) fn member(&self) -> Option<MemberId> {
         self.identity.lock().member()
     }
@@ -213,8 +213,8 @@ impl DataDirectory {
         self.identity.lock().current_claim().cloned()
     }
 
-    /// Takes a claim, durably. Peers remembered under a released claim are forgotten first: their
-    /// ids now mean other nodes.
+    /// Binds the node to the cluster that claims it, durably. Peers remembered under a released claim are forgotten
+    /// first: their ids now mean other nodes.
     pub(crate) async fn accept_claim(
         self: &Arc<Self>,
         claim: BootstrapClaim,
@@ -229,7 +229,7 @@ impl DataDirectory {
         claiming.await
     }
 
-    /// Forgets a claim, durably, if no Raft state was made under it.
+    /// Forgets that `cluster` has claimed this node, durably, if no Raft state was made under that claim.
     pub(crate) async fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> Result<(), BootstrapClaimError> {
         let releasing =
             self.run_disk_write(move |directory| directory.change_identity(|identity| identity.release_claim(cluster)));
@@ -254,7 +254,8 @@ impl DataDirectory {
         self.identity.lock().longest_lease()
     }
 
-    /// Waits until the leases of the node's earlier boots have expired, and forgets them. A full disk only delays that.
+    /// Waits until the leader leases of the node's earlier boots have expired, and forgets them. A full disk only
+    /// delays that.
     pub(crate) async fn wait_out_previous_boot_lease(self: &Arc<Self>) -> io::Result<()> {
         tokio::time::sleep(self.longest_lease()).await;
         let forgetting = self.run_disk_write(|directory| {
@@ -320,7 +321,8 @@ impl DataDirectory {
         }
     }
 
-    /// Checks a peer's status against its history, and records it. Fails if the peer must stop.
+    /// Checks a peer's status against what this node remembers of the peer, and records it. Fails if the peer must
+    /// stop.
     pub(crate) fn verify_and_record_peer_status(
         &self,
         node: NodeId,
@@ -338,8 +340,8 @@ impl DataDirectory {
         self.peer_history.lock().forget_departed(has_left);
     }
 
-    /// Saves the peer history each second, until that fails. A full disk is no failure: the old file is intact, and the
-    /// node must still read, vote and hand over.
+    /// Saves what this node remembers of its peers each second, until that fails. A full disk is no failure: the old
+    /// file is intact, and the node must still read, vote and hand over.
     pub(crate) async fn run_peer_history_saver(self: &Arc<Self>) -> io::Error {
         loop {
             // Other processes may fill the disk.
@@ -351,7 +353,7 @@ impl DataDirectory {
         }
     }
 
-    /// Saves the peer history if it has changed. After a failure, the next call tries again.
+    /// Saves what this node remembers of its peers, if that has changed. After a failure, the next call tries again.
     pub(crate) async fn save_peer_history(self: &Arc<Self>) -> io::Result<()> {
         self.run_disk_write(Self::write_peer_history_file).await
     }
@@ -391,7 +393,7 @@ impl DataDirectory {
         (&*self.disk, &self.path)
     }
 
-    /// Changes the identity. The change becomes visible once it is durable.
+    /// Changes the data directory's identity file. The change becomes visible once it is durable.
     fn change_identity<T, E>(&self, change: impl FnOnce(&mut DataDirIdentityFile) -> Result<T, E>) -> Result<T, E> {
         let mut identity = self.identity.lock().clone();
         let changed = change(&mut identity)?;

@@ -35,7 +35,7 @@ const PEERS_FILE: AtomicFileFormat = AtomicFileFormat { name: "memory", magic: *
 const DAMAGE_ADVICE: &str = "move it away to start without the saved peer state, but only while all \
      peers are up and healthy";
 
-/// The sequence recorded for a log that has lost entries: higher than any real one.
+/// The sequence number recorded for a peer's log that has lost entries: higher than any real one.
 const LOST_DATA_SEQUENCE: WalSequence = WalSequence(u64::MAX);
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ pub(crate) struct PersistedPeerBoots {
     changed: bool,
 }
 
-/// What a node remembers of a peer, to notice a directory that was rolled back.
+/// What a node remembers of a peer, to notice if the peer's data directory was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PeerRecord {
     directory: DirectoryId,
@@ -55,7 +55,7 @@ struct PeerRecord {
 }
 
 impl PersistedPeerBoots {
-    /// Reads the peer history that was saved in `directory`. It is empty if none was saved.
+    /// Reads what this node remembers of its peers from `directory`. The result is empty if nothing was saved.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
         let Some(body) = PEERS_FILE.read(disk, directory, DAMAGE_ADVICE)? else { return Ok(Self::default()) };
         let peers = decode_peers(body).map_err(|malformed| {

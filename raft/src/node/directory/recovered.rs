@@ -82,7 +82,7 @@ impl RecoveredDirectory {
     }
 }
 
-/// Finishes a recovery that was committed. Returns whether there was one.
+/// Finishes a run of `cluster recover` that was committed. Returns whether there was one.
 pub fn move_recovered_files(data: &Path) -> io::Result<bool> {
     let (new, former) = (data.join(RECOVERED_DIRECTORY), data.join(FORMER_DIRECTORY));
     if !new.try_exists()? {

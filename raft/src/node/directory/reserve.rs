@@ -15,7 +15,7 @@ use crate::sys::disk::{Disk, is_disk_full, is_disk_full_or_out_of_fds};
 const RESERVE_FILE: &str = "reserve";
 /// The disk space that stays reserved for the next identity file while the replicas are opened.
 pub(super) const IDENTITY_BYTES: u64 = 256 << 10;
-/// The smallest step by which the reserve is worth growing: a disk block.
+/// The smallest step by which the disk space reserved for the next start is worth growing: a disk block.
 const STEP_BYTES_MIN: u64 = 4 << 10;
 
 /// Frees the disk space that the node's previous start reserved for this start.
@@ -26,7 +26,8 @@ pub(super) fn free_reserve(disk: &dyn Disk, directory: &Path) -> io::Result<()> 
     }
 }
 
-/// Grows the reserve to `bytes`, or as far as the disk allows. Returns whether it has that size.
+/// Grows the disk space reserved for the next start to `bytes`, or as far as the disk allows. Returns whether it has
+/// that size.
 pub(super) fn grow_reserve(disk: &dyn Disk, directory: &Path, bytes: u64) -> io::Result<bool> {
     match try_allocate(disk, &directory.join(RESERVE_FILE), bytes) {
         Err(error) if is_disk_full_or_out_of_fds(&error) => Ok(false),

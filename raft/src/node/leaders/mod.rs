@@ -45,7 +45,7 @@ mod tests;
 
 /// How long a leadership transfer that nobody waits for may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a failed handover is retried.
+/// Pause before a failed handover of leadership is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Decides which shards this node should lead, and moves leadership.
@@ -80,7 +80,7 @@ impl LeaderBalancer {
         Self { ctx, replicas, state: Mutex::default(), disk_full: Notify::new() }
     }
 
-    /// Triggers an immediate handover, because the disk is full.
+    /// Triggers an immediate handover of this node's leaderships, because the disk is full.
     pub(crate) fn notify_disk_full(&self) {
         self.disk_full.notify_one();
     }

@@ -119,8 +119,8 @@ fn transfer_to_better_leader(
     None
 }
 
-/// Picks a successor: the eligible node that leads the fewest shards, then the preferred one. Nodes
-/// that lag or have just connected are a last resort. `given`: handovers that are under way.
+/// Picks a shard's next leader: the eligible node that leads the fewest shards, then the preferred one. Nodes that lag
+/// or have just connected are a last resort. `given`: handovers that are under way.
 pub(super) fn pick_successor(
     view: &LeaderBalancerInput,
     shard: &LeaderBalancerShardInput,

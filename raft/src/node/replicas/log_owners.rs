@@ -38,7 +38,7 @@ use crate::wal::LOST_DATA_ADVICE;
 
 const HOLDINGS_FILE: AtomicFileFormat = AtomicFileFormat { name: "holdings", magic: *b"stdf-hld", version: 1 };
 
-/// The current or last owner of each group's local log.
+/// For each Raft group, the replica that owns or last owned the group's log on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogOwnerReplicaByGroup {
     owners: BTreeMap<GroupId, LogOwnerReplica>,
@@ -67,7 +67,8 @@ enum LogOwnerRelativeAge {
 }
 
 impl LogOwnerReplicaByGroup {
-    /// Reads the `holdings` file. A new data directory has none, and so no owners.
+    /// Reads the `holdings` file, which says which replica owns each group's log. A new data directory has none, and so
+    /// no owners.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
         let Some(body) = HOLDINGS_FILE.read(disk, directory, LOST_DATA_ADVICE)? else {
             return Ok(Self::default());
@@ -110,7 +111,7 @@ impl LocalReplicas {
         Ok(true)
     }
 
-    /// Records the owner of a group's log, durably.
+    /// Records which replica owns a group's log, durably.
     async fn set_log_owner(
         &self,
         log_owners: &mut LogOwnerReplicaByGroup,

@@ -21,7 +21,7 @@ pub(crate) const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKin
 
 /// The fraction, as a divisor, by which a node may exceed its memory limit while remote leaders evict.
 const OVERSHOOT_DIVISOR: u64 = 8;
-/// The excess that is always allowed: the largest entry, or one of a copy.
+/// The excess over a node's memory limit that is always allowed: twice the largest log entry.
 const OVERSHOOT_BYTES: u64 = 2 * limits::ENTRY_BYTES_MAX as u64;
 
 impl LocalReplicas {

@@ -45,7 +45,7 @@ pub mod snapshot;
 
 pub(crate) use log_owners::LogOwnerReplicaByGroup;
 
-/// Time until peers are asked again for a snapshot.
+/// Time until peers are asked again for the snapshot that a replica needs in order to open.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The first pause before opening a replica is retried after a disk error.
@@ -53,7 +53,8 @@ const REOPEN_BACKOFF_MIN: Duration = Duration::from_millis(500);
 const REOPEN_BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// How long disk errors may last, other than a lack of space or descriptors, before the node ends.
 const REOPEN_PATIENCE: Duration = Duration::from_secs(60);
-/// How long all peers may be connected and offer no snapshot. They may be loading their own.
+/// How long all peers may be connected and offer no snapshot to a replica that needs one to open. They may be loading
+/// their own.
 const REPAIR_PATIENCE: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, thiserror::Error)]
@@ -142,7 +143,7 @@ impl LocalReplicas {
         self.shards.load().values().cloned().collect()
     }
 
-    /// Takes the reads of all shards for a round of confirmation.
+    /// Takes the waiting linearizable reads of all shards, for one quorum check.
     pub(crate) fn take_pending_reads(&self) -> Vec<ReadBatch> {
         let taken: Vec<_> = self.shards.load().values().filter_map(Shard::take_pending_reads).collect();
         self.pacer.record_read_round(taken.iter().map(ReadBatch::read_count).sum());

@@ -131,8 +131,8 @@ fn campaign_interval_ms(voters: &[NodeId], leader: NodeId, me: NodeId) -> Range<
     if next == Some(me) { PREFERRED_RETRY_MS } else { OTHERS_RETRY_MS }
 }
 
-/// Whether a restarted replica stays out of elections until its earlier leases expire. False only for a mutant, and in
-/// the test that shows why that guard is needed.
+/// Whether a restarted replica stays out of elections until the leader leases that it granted earlier expire. False
+/// only for a mutant, and in the test that shows why that guard is needed.
 pub(crate) fn honours_earlier_leases() -> bool {
     #[cfg(test)]
     if !knob::is_guard_enabled() {
@@ -141,14 +141,14 @@ pub(crate) fn honours_earlier_leases() -> bool {
     !Mutant::NoRestartGuard.is_enabled()
 }
 
-/// Keeps a replica out of elections until its earlier leases expire.
+/// Keeps a restarted replica out of elections until the leader leases that it granted earlier expire.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RestartElectionGuard {
     until: Option<Instant>,
 }
 
 impl RestartElectionGuard {
-    /// Returns the guard of a replica that is being opened on a log whose status is `log`.
+    /// Returns the guard against early elections for a replica that is being opened on a log whose status is `log`.
     pub(crate) fn new(log: &GroupLogStatus, lease: Duration) -> Self {
         let is_pristine = log.vote.is_none() && log.last.is_none() && log.purged.is_none();
         Self { until: (!is_pristine && honours_earlier_leases()).then(|| Instant::now() + lease) }
@@ -168,7 +168,7 @@ impl RestartElectionGuard {
 }
 
 impl Shard {
-    /// Rejects election requests while the replica's restart guard is active.
+    /// Rejects election requests while a leader lease that the replica granted before its restart may still hold.
     pub(crate) fn check_restart_guard(&self) -> Result<(), PeerRequestRefusal> {
         if self.inner.restart_guard.is_active() {
             let text = format!("{} has just started; it stays out of elections for one lease", self.replica_id());
@@ -191,7 +191,7 @@ pub mod knob {
         GUARDS.get()
     }
 
-    /// Opens replicas with or without their guard, on this thread.
+    /// Opens replicas with or without their guard against elections just after a restart, on this thread.
     pub fn set_guard_enabled(on: bool) {
         GUARDS.set(on);
     }

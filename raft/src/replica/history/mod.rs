@@ -26,7 +26,7 @@ mod tests;
 use page::{EncodedEventRef, encode_event, encoded_event_bytes};
 pub use page::{WatchEventCursor, WatchEventPage};
 
-/// A chunk's overhead: its slot in a queue that may be half empty, plus allocator overhead.
+/// The overhead of a chunk of watch events: its slot in a queue that may be half empty, plus allocator overhead.
 const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<WatchEventChunk>() + 16;
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ struct WatchEventRing {
     bytes_max: usize,
 }
 
-/// Consecutive events, all before `end`.
+/// Consecutive watch events, all before `end`.
 #[derive(Debug)]
 struct WatchEventChunk {
     end: WatchEventCursor,
@@ -74,7 +74,7 @@ impl ShardEventHistory {
         self.grown.notify_waiters();
     }
 
-    /// Appends an unfiltered page that another node read from this history's end.
+    /// Appends an unfiltered page of watch events that another node read from this history's end.
     pub(crate) fn append_page(&self, page: &WatchEventPage) {
         let mut ring = self.ring.lock();
         if ring.end < page.start {
@@ -88,7 +88,7 @@ impl ShardEventHistory {
         self.grown.notify_waiters();
     }
 
-    /// Drops all events, because a snapshot as of `applied` has replaced the shard's state.
+    /// Drops all watch events, because a snapshot as of `applied` has replaced the shard's state.
     pub(crate) fn reset(&self, applied: Option<LogPosition>) {
         self.append_page(&WatchEventPage::empty(WatchEventCursor::after_applied(applied)));
     }

@@ -11,10 +11,10 @@ use steadfast_codec::types::{Database, Key, KeyHeader, LogPosition, Revision};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout, limits};
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 
-/// Bytes of an encoded event besides its operation and its key.
+/// Bytes of an encoded watch event besides its operation and its key.
 const RECORD_HEAD_BYTES: usize = 22;
 
-/// All effects, by their number on the wire.
+/// All effects that a write can have on a key, by their number on the wire.
 pub(super) const EFFECTS: [KeyEffect; 8] = [
     KeyEffect::Put { created: false, new_deadline: false },
     KeyEffect::Put { created: true, new_deadline: false },
@@ -26,7 +26,7 @@ pub(super) const EFFECTS: [KeyEffect; 8] = [
     KeyEffect::Evicted,
 ];
 
-/// A position in a shard's events, the same on every replica.
+/// A position in a shard's watch events, the same on every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchEventCursor {
     /// The index of the log entry that made the event.
@@ -53,7 +53,7 @@ impl WatchEventCursor {
 
 layout!(struct WatchEventCursor { index, offset });
 
-/// All matching events between two cursors.
+/// All watch events between two cursors whose keys match the reader's prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchEventPage {
     pub start: WatchEventCursor,
@@ -117,7 +117,7 @@ impl Decode for WatchEventPage {
     }
 }
 
-/// An encoded event, which can be filtered without allocating.
+/// An encoded watch event, which can be filtered without allocating.
 pub(super) struct EncodedEventRef<'a> {
     pub(super) cursor: WatchEventCursor,
     revision: Revision,

@@ -47,7 +47,8 @@ mod model;
 /// Samples of peers' clocks that are older than this are ignored.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Log time may run slower or faster than time itself by one part in this many.
+/// Log time, the clock by which a shard's keys expire, may run slower or faster than real time by one part in this
+/// many.
 const SLEW_DIVISOR: u32 = 20;
 
 #[derive(Clone, Debug, Default)]
@@ -63,7 +64,7 @@ struct PeerClockSample {
     at: Duration,
 }
 
-/// The log time of one shard, as one process knows it.
+/// The log time of one shard, which stamps its entries and expires its keys, as one process knows it.
 #[derive(Clone, Debug)]
 pub(crate) struct LogTimestampClock {
     /// The highest log time seen, as time since the Unix epoch. Finer than [`LogTime`]: a clock
@@ -156,7 +157,7 @@ impl LogTimestampClock {
         Some(to_log_time(self.last))
     }
 
-    /// Returns the log time to report to peers, if this process has one: `last` plus the time elapsed since `seen`.
+    /// Returns the log time to report to peers, if this process has one: the highest seen, plus the time since.
     ///
     /// A reported time counts as computed. Otherwise this process could stamp below what it has
     /// reported, and peers would push it forward again, past deadlines it had just set.
@@ -183,8 +184,8 @@ impl LogTimestampClock {
         boottime.saturating_sub(self.seen)
     }
 
-    /// Returns `last` plus the elapsed time at the slowest allowed rate. In a process without log time, the elapsed
-    /// time only says how long ago a stamp was replayed, so it does not count.
+    /// Returns the highest log time seen, plus the elapsed time at the slowest allowed rate. In a process without log
+    /// time, the elapsed time only says how long ago a stamp was replayed, so it does not count.
     fn min_next_timestamp(&self, boottime: Duration) -> Duration {
         let elapsed = if self.has_time { self.elapsed(boottime) } else { Duration::ZERO };
         self.last.saturating_add(elapsed - elapsed / SLEW_DIVISOR)

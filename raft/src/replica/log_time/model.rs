@@ -18,7 +18,8 @@ use super::*;
 
 /// Maximum drift of the machines' monotonic clocks.
 const DRIFT_PPM_MAX: i64 = 500;
-/// Extra tolerance: a twentieth of the exchange interval on a leader change, and rounding to milliseconds.
+/// Extra tolerance for a key's lifetime: a twentieth of the exchange interval on a leader change, and rounding to
+/// milliseconds.
 const SLACK_MS: f64 = 60.0;
 const STEPS: usize = 3_000;
 
@@ -208,7 +209,7 @@ impl ClockSimulation {
         to_log_time(self.now).0.saturating_add_signed(self.voters[one].wall_offset_ms)
     }
 
-    /// Lets the leader compute a stamp, and mostly propose it, with a key to put.
+    /// Lets the leader compute an entry's timestamp, and mostly propose it, with a key to put.
     fn run_leader_step(&mut self) {
         let set: Vec<_> = (0..self.voters.len()).map(voter_node_id).collect();
         let wall_ms = self.wall_ms(self.leader);
@@ -266,7 +267,7 @@ fn voter_node_id(voter: usize) -> NodeId {
     NodeId(u32::try_from(voter).unwrap() + 1)
 }
 
-/// Runs 40 histories with `bad` bad clocks among `voters`.
+/// Runs 40 simulations with `bad` bad clocks among `voters`.
 #[track_caller]
 fn run_clock_model(voters: usize, bad: usize) {
     let mut all = ClockSimStats::default();

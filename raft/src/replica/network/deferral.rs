@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use super::FollowerAckTimes;
 use crate::replica::write::pacer::ProposalPacer;
 
-/// How many times slower than a spare follower a required one may answer.
+/// How many times slower a follower that the leader uses for its quorum may answer than a spare follower.
 const SLOWDOWN_MAX: u32 = 2;
 
 /// Decides which entries and commits a busy leader may send later. Cheap to clone; clones share state.

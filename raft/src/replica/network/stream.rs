@@ -56,7 +56,7 @@ use crate::replica::types::{self, OpenraftTypeConfig, RaftLogId};
 use crate::sys::runtime::watch;
 use crate::transport::link::{PendingPeerResponse, RequestNotSent};
 
-/// How long a request waits before it tries a full queue again.
+/// How long an append waits before it tries a peer's full send queue again.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns the reply timeout for `request`. openraft's own is one heartbeat interval, too short for a slow disk to
@@ -149,7 +149,8 @@ where
         Box::pin(responses)
     }
 
-    /// Returns the next reply, rechecking whenever the log's retention point moves or a commit is awaited.
+    /// Returns the next reply, rechecking whenever the log retains fewer old entries, or the follower's node waits for
+    /// a commit.
     async fn next_response(
         &mut self,
         kept_from: &mut watch::LatestValueReceiver<u64>,
@@ -223,8 +224,8 @@ where
         Err(RPCError::Network(NetworkError::new(&outrun)))
     }
 
-    /// Sets the window to what the follower accepts in [`APPENDS_DELAY_MAX`], estimated from a request that it has
-    /// just acknowledged.
+    /// Sets the limit on bytes in flight to what the follower accepts in [`APPENDS_DELAY_MAX`], estimated from a
+    /// request that it has just acknowledged.
     fn resize_window(&mut self, answered: &InflightAppend) {
         let took_us = answered.created_at.at.elapsed().as_micros().max(1);
         let bytes = answered.inflight_bytes as u128 * APPENDS_DELAY_MAX.as_micros() / took_us;
@@ -274,7 +275,7 @@ where
         node == self.route.to.node() && self.sent_commit.map_or(0, |it| it.index) < index
     }
 
-    /// Returns the next request that need not be held, or whose hold has expired.
+    /// Returns openraft's next append. One without entries is delayed briefly, in case one with entries replaces it.
     fn poll_next_delaying_empty(
         &mut self,
         cx: &mut Context<'_>,

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use steadfast_codec::limits;
 use tokio::sync::Notify;
 
-/// Requests that wait for the next answer. At most [`limits::READS_WAITING_MAX`] do.
+/// Requests that wait to share the next answer, such as that of a quorum check. At most [`limits::READS_WAITING_MAX`]
+/// do.
 #[derive(Debug)]
 pub(crate) struct CoalescingQueue<T> {
     state: Mutex<QueueState<T>>,

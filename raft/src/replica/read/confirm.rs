@@ -47,7 +47,7 @@ pub(crate) struct QuorumCheck {
     confirmed_by: ReplicaIds,
 }
 
-/// A short list of replicas, kept inline because every round of reads makes several.
+/// A short list of replicas, kept inline because every quorum check for reads makes several.
 type ReplicaIds = SmallVec<[ReplicaId; 3]>;
 
 impl Shard {
@@ -69,7 +69,7 @@ impl Shard {
         Some(QuorumCheck { vote: stored, voters, confirmed_by: smallvec![self.replica_id()] })
     }
 
-    /// Returns whether this replica is its own majority, and so needs no round of confirmation.
+    /// Returns whether this replica is its own majority, and so needs no quorum check for reads.
     pub(crate) fn is_sole_voter(&self) -> bool {
         let metrics = self.inner.server_metrics.borrow_watched();
         let sets = metrics.membership_config.membership().get_joint_config();

@@ -39,8 +39,8 @@ use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::sys::clock::Clock;
 
-/// Two clocks read in sequence give an inexact difference. A suspension this short is well within the third of a lease
-/// that the leader leaves unused.
+/// Two clocks read in sequence give an inexact difference. A suspension of the machine this short is well within the
+/// third of a lease that the leader leaves unused.
 const SUSPEND_TOLERANCE: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]

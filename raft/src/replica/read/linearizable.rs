@@ -18,7 +18,7 @@ use super::coalesce::{CoalescedRequests, CoalescingError, CoalescingQueue};
 use crate::mutant::Mutant;
 use crate::replica::Shard;
 
-/// Why a read was not confirmed. The read may be tried again, at this replica or another.
+/// Why no quorum confirmed the leader for a linearizable read. The read may be tried again, at this replica or another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadConfirmError {
     /// This replica does not lead, or no majority confirmed it in time.
@@ -27,7 +27,8 @@ pub(crate) enum ReadConfirmError {
     Halted,
 }
 
-/// The leader's time at a confirmation, if the round took it. That time is no older than any read of the round.
+/// The leader's time at a quorum check, if the check read the clock. That time is no older than any read that shares
+/// the check.
 pub(crate) type ReadConfirmResult = Result<Option<LogTime>, ReadConfirmError>;
 
 #[derive(Debug)]
@@ -58,7 +59,7 @@ impl From<CoalescingError> for ReadConfirmError {
     }
 }
 
-/// A shard's reads for one round of confirmation; later reads wait for the next.
+/// A shard's linearizable reads that share one quorum check; later reads wait for the next.
 #[derive(Debug)]
 pub(crate) struct ReadBatch {
     shard: Shard,
@@ -85,7 +86,7 @@ impl Shard {
         self.read_applied_state().position.is_some_and(|position| index <= position.index)
     }
 
-    /// Takes the reads that wait, unless a round of confirmation for other reads is running.
+    /// Takes the reads that wait, unless a quorum check for other reads is running.
     pub(crate) fn take_pending_reads(&self) -> Option<ReadBatch> {
         let reads = &self.inner.reads;
         if reads.in_round.load(Ordering::Relaxed) {

@@ -177,8 +177,8 @@ impl Shard {
     }
 }
 
-/// Scans a view as of `stamp`. The error is the deadline of a key that is present but expired by then:
-/// the state's time must advance first.
+/// Scans a copy of the state as of `stamp`. The error is the deadline of a key that is present but expired by then: the
+/// state's time must advance first.
 fn scan_page_unless_expiry_due(
     state: &ShardStateMachine,
     scan: &ScanRequest,

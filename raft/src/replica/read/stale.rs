@@ -35,17 +35,19 @@ use crate::replica::response::{FreshnessGuarantee, ShardResponse};
 use crate::sys::clock::Clock;
 use crate::sys::runtime::watch;
 
-/// Minimum interval between refreshes.
+/// Minimum interval between refreshes: requests for a read index, by which a replica bounds its staleness.
 const REFRESH_INTERVAL_ACTIVE: Duration = Duration::from_millis(50);
-/// Minimum interval between the refreshes of a replica without stale reads: a tenth of the cost of heartbeats.
+/// Minimum interval between the read index requests of a replica without stale reads: a tenth of the cost of
+/// heartbeats.
 const REFRESH_INTERVAL_IDLE: Duration = Duration::from_secs(1);
-/// How long a replica keeps refreshing at the active rate after its last stale read.
+/// How long a replica keeps requesting read indexes at the faster rate after its last stale read.
 const ACTIVE_PERIOD: Duration = Duration::from_secs(3);
-/// The most staleness of a replica that counts as caught up. It spans several idle intervals, so that neither a lost
-/// refresh nor a burst of writes makes a replica lag. It is a time, because a count of entries says little: an entry
-/// holds between a few bytes and a megabyte.
+/// The most staleness of a replica that counts as caught up. It spans several of an idle replica's read index requests,
+/// so that neither a lost request nor a burst of writes makes a replica lag. It is a time, because a count of entries
+/// says little: an entry holds between a few bytes and a megabyte.
 const CAUGHT_UP_STALENESS_MAX: Duration = Duration::from_secs(5);
-/// The most staleness of a follower that counts as in step with its leader: a few refreshes at the active rate.
+/// The most staleness of a follower that counts as in step with its leader: a few intervals between read index requests
+/// at their faster rate.
 const IN_STEP_STALENESS_MAX: Duration = Duration::from_millis(200);
 
 /// A replica's known bound on its own staleness.
@@ -105,7 +107,7 @@ impl StalenessTracker {
         until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Waits for the end of a refresh that begins after this call.
+    /// Waits for the end of a refresh of the staleness bound that begins after this call.
     async fn wait_for_refresh(&self) {
         let mut known = self.state.subscribe();
         let begun = known.borrow().begun;
@@ -128,7 +130,7 @@ impl Shard {
     }
 
     /// Runs `look` on the local state if that state is no staler than `max`, and returns the result and a bound on its
-    /// staleness. Tries one refresh if needed.
+    /// staleness. Requests one read index if needed.
     pub(crate) async fn read_within_staleness<T, F: Future<Output = Result<T, ShardReadError>>>(
         &self,
         look: impl Fn() -> F,
@@ -151,8 +153,8 @@ impl Shard {
         self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
     }
 
-    /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. A follower is then refreshed more often
-    /// for a while, so that the next call can tell.
+    /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. A follower then requests read indexes
+    /// more often for a while, so that the next call can tell.
     pub(crate) fn is_leader_or_barely_stale(&self) -> bool {
         if self.is_leader() {
             return true;
@@ -161,7 +163,7 @@ impl Shard {
         self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= IN_STEP_STALENESS_MAX)
     }
 
-    /// Returns the replica's recent events, unless it has halted or fallen behind its leader.
+    /// Returns the replica's recent watch events, unless it has halted or fallen behind its leader.
     pub(crate) fn watch_history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
         let is_fresh = self.inner.freshness.current_staleness_bound()? <= limits::WATCH_STALENESS_MAX;
         (is_fresh && self.halt_reason().is_none()).then(|| Arc::clone(&self.inner.replica.history))
@@ -213,7 +215,7 @@ impl Shard {
     }
 }
 
-/// Refreshes the replica, more often while it serves stale reads, until the shard stops.
+/// Renews the bound on the replica's staleness, more often while it serves stale reads, until the shard stops.
 pub(crate) async fn run_staleness_refresher(shard: Shard) {
     let freshness = &shard.inner.freshness;
     loop {

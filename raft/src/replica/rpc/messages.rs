@@ -120,7 +120,8 @@ pub struct SnapshotChunkPush {
     pub bytes: Bytes,
 }
 
-/// The last message of a transfer, which has the snapshot published and installed. The reply is a [`SnapshotResponse`].
+/// The last message of a snapshot's transfer, which has the snapshot published and installed. The reply is a
+/// [`SnapshotResponse`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotFinishRequest {
     pub transfer: u64,

@@ -54,7 +54,7 @@ use crate::wal::GroupsDueForSnapshot;
 /// the disk busy.
 const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How often free log space is checked while the log is under pressure.
+/// How often free log space is checked while the log is short of space.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long openraft may take to adopt a finished snapshot.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +79,7 @@ impl SnapshotRequestHandle {
     }
 }
 
-/// Takes a snapshot on log pressure or on request, until the log is closed.
+/// Takes a snapshot when the log is short of space or on request, until the log is closed.
 pub(crate) async fn run_compaction(
     shard: Shard,
     queue: SnapshotQueue,
@@ -130,7 +130,8 @@ pub(crate) async fn run_compaction(
     }
 }
 
-/// Drops the streams of followers that pin the log whenever it runs low on space. Runs until the log is closed.
+/// Drops the replication streams of followers that pin the log whenever it runs low on space. Runs until the log is
+/// closed.
 pub(crate) async fn cut_off_laggards_if_log_full(
     shard: Shard,
     mut pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
@@ -145,7 +146,7 @@ pub(crate) async fn cut_off_laggards_if_log_full(
     }
 }
 
-/// Waits for a snapshot permit, with priority as soon as `group` is under log pressure. `None`: the log is closed.
+/// Waits for a snapshot permit, with priority as soon as `group` must free log space. `None`: the log is closed.
 pub(crate) async fn acquire_snapshot_permit(
     queue: &SnapshotQueue,
     pressure: &mut watch::LatestValueReceiver<GroupsDueForSnapshot>,
@@ -235,7 +236,7 @@ impl Shard {
     }
 }
 
-/// A node's snapshot queue. Cheap to clone; clones share state.
+/// Makes a node's replicas take turns to load and write snapshots. Cheap to clone; clones share state.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotQueue {
     /// Loading a snapshot takes one permit; writing one takes all.

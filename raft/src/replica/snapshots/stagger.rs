@@ -35,7 +35,8 @@ pub(super) fn time_until_turn(wall_ms: u64, snapshot_bytes: u64, rank: u64, repl
     Some(Duration::from_millis(cycle_ms - since_turn_ms))
 }
 
-/// Waits until `group` should snapshot: at its turn, or as soon as log pressure is urgent. `None`: the log is closed.
+/// Waits until `group` should snapshot: at this replica's turn among the shard's replicas, or as soon as the log
+/// urgently needs space. `None`: the log is closed.
 pub(super) async fn wait_for_turn(
     pressure: &mut watch::LatestValueReceiver<GroupsDueForSnapshot>,
     group: GroupId,

@@ -9,12 +9,14 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::sync::Notify;
 
-/// A full node reclaims 1/N of its reserve with each budget.
+/// Each time a full node divides its memory among its replicas, it reclaims 1/N of what it lacks of the memory that it
+/// aims to keep free.
 const RECLAIM_DIVISOR: u64 = 8;
-/// Warm replicas may exceed the node's memory limit by 1/N of it, plus one entry, until cold replicas have evicted.
+/// Replicas with recently used keys may exceed the node's memory limit by 1/N of it, plus one entry, until replicas
+/// with long unused keys have evicted.
 const OVERDRAFT_DIVISOR: u64 = 16;
-/// A replica is as cold as the coldest if its keys have been unused for 1/N as long. Idle times are rough estimates,
-/// and under an even load all shards should evict.
+/// A replica evicts too if its keys have been unused for 1/N as long as those of the node's idlest replica. Idle times
+/// are rough estimates, and under an even load all shards should evict.
 const NEAR_COLDEST_DIVISOR: u64 = 2;
 /// With eviction on, one key may grow to 1/N of the node's memory limit, because it grows at the cost of other keys.
 const KEY_SIZE_DIVISOR: u64 = 4;
@@ -76,8 +78,8 @@ impl NodeMemoryCapacity {
         is_past && evictable_bytes < growth
     }
 
-    /// Returns by how much a replica with this state may grow on a full node, because it or a colder one evicts as
-    /// much.
+    /// Returns by how much a replica with this state may grow on a full node, because it or one with idler keys evicts
+    /// as much.
     pub(crate) fn evictable_bytes(&self, state: &ShardStateMachine) -> u64 {
         let over = self.used_bytes().saturating_sub(self.0.bytes_max.unwrap_or(u64::MAX));
         let cold = self.0.cold_bytes.load(Ordering::Relaxed).saturating_sub(over);
@@ -107,7 +109,7 @@ impl NodeMemoryCapacity {
         self.0.is_lagging.load(Ordering::Relaxed)
     }
 
-    /// Notes an applied entry, which may call for new budgets.
+    /// Notes an applied entry, which may call for new memory budgets for the node's replicas.
     pub(crate) fn signal_pressure_after_apply(&self, has_grown: bool, has_evicted: bool) {
         let is_short = |(_, max)| has_evicted || has_grown && max < self.used_bytes();
         if self.eviction_limit_if_half_full().is_some_and(is_short) {
@@ -160,7 +162,7 @@ pub(crate) struct ReplicaMemoryUsage {
     pub idle_ms: Option<u64>,
 }
 
-/// What a replica may hold until the next budget.
+/// How much memory a replica may use until the node next divides its memory among its replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaGrowthBudget {
     /// By how many bytes the replica may grow, or must shrink. This is a delta because a replica that is still catching
@@ -170,8 +172,8 @@ pub(crate) struct ReplicaGrowthBudget {
     pub is_warm: bool,
 }
 
-/// Returns the idle time from which a replica counts as cold, and the evictable bytes of the cold replicas. They are
-/// the coldest, all that come near it, and as many more as it takes to free `needed` bytes.
+/// Returns how long a replica's keys must be unused for it to count as cold, and the evictable bytes of the cold
+/// replicas. They are the coldest, all that come near it, and as many more as it takes to free `needed` bytes.
 fn cold_idle_cutoff_and_bytes(replicas: &[ReplicaMemoryUsage], needed: u64) -> (u64, u64) {
     let mut replicas: Vec<_> = replicas.iter().filter_map(|it| Some((it.idle_ms?, it.evictable_bytes))).collect();
     replicas.sort_unstable_by(|a, b| b.cmp(a));
@@ -185,7 +187,7 @@ fn cold_idle_cutoff_and_bytes(replicas: &[ReplicaMemoryUsage], needed: u64) -> (
     (cold_idle_ms, cold_bytes)
 }
 
-/// Returns what the node may hold while cold replicas evict for warm ones.
+/// Returns the bytes that the node may hold while replicas with idle keys evict to make room for busier ones.
 fn limit_with_overdraft(bytes_max: u64) -> u64 {
     bytes_max.saturating_add(bytes_max / OVERDRAFT_DIVISOR + limits::ENTRY_BYTES_MAX as u64)
 }

@@ -29,12 +29,12 @@ use super::capacity::ReplicaMemoryUsage;
 use crate::replica::Shard;
 use crate::replica::machine::SharedReplicaState;
 
-/// For how many reporting intervals a node's growth limit is valid.
+/// For how many reporting intervals a node's limit on a shard's growth is valid.
 const BUDGET_VALID_INTERVALS: u32 = 3;
 /// A replica's idle time is that which 1/N of its keys exceed.
 const COLD_KEYS_DIVISOR: usize = 8;
 
-/// A leader's view of memory budgets and recent reads.
+/// What a leader evicts by: each node's limit on the shard's size, and the keys read recently.
 #[derive(Debug)]
 pub(crate) struct EvictionTracker {
     replica: Arc<SharedReplicaState>,
@@ -61,8 +61,8 @@ struct EvictionReports {
 }
 
 impl EvictionReports {
-    /// Forgets the budgets of earlier terms: the shard may have grown under another leader, and would evict all that
-    /// growth.
+    /// Forgets the limits on the shard's size that nodes sent in earlier terms: the shard may have grown under another
+    /// leader, and would evict all that growth.
     fn clear_budgets_if_new_term(&mut self, term: LeaderTerm) {
         if mem::replace(&mut self.term, term) != term {
             self.budgets.clear();

@@ -20,7 +20,7 @@ const RESERVE_DIVISOR: u64 = 16;
 const FILL_TIME: Duration = Duration::from_secs(2);
 /// The longest pause after an entry, so that writes do not time out, and a follower that is elected can soon take over.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// What a command may copy besides its own bytes: a leaf.
+/// What a command may copy besides its own bytes: a tree's leaf that a copy of the state shares.
 const COPIED_BYTES_PER_COMMAND: usize = 2 << 10;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,7 +36,8 @@ impl MemoryHeadroom {
         self.0.is_none_or(|memory| bytes <= usable_bytes(memory))
     }
 
-    /// Returns how long a shard with views must pause after an entry. `part_bytes` is from [`retained_by_part`].
+    /// Returns how long a shard must pause after an entry while copies of its state retain old data. `part_bytes` is
+    /// from [`retained_by_part`].
     pub(crate) fn pause_after(self, entry: &TimestampedLogCommands, part_bytes: usize) -> Option<Duration> {
         let memory = self.0?;
         let usable_bytes =
@@ -49,7 +50,8 @@ impl MemoryHeadroom {
     }
 }
 
-/// Returns what views retain of the prepared part that an entry is about to apply to this state, if it does.
+/// Returns the bytes that copies of the state will retain if `entry` applies the shard's prepared part of a commit
+/// across shards, and else 0.
 pub(crate) fn retained_by_part(state: &ShardStateMachine, entry: &TimestampedLogCommands) -> usize {
     state.part_applied_by(entry).map_or(0, |part| {
         // Each of its commands has at least a step and a byte.

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::replica::content::AppliedReplicaState;
 use crate::replica::types::OpenraftLeaderId;
 
-/// Closes once the outcome of the entry that ends a hold is known.
+/// Closes once the outcome of the entry that ends a pause of the leader's proposals is known.
 type EntryInFlight = oneshot::Receiver<()>;
 
 /// Asks a leader's proposing loop to pause for at most `duration`, and to hand out the state at which it paused.
@@ -38,7 +38,7 @@ pub(crate) struct Hold {
 }
 
 impl HoldRequest {
-    /// Grants the hold, and returns once it has ended.
+    /// Grants the requested pause of proposals, and returns once it has ended.
     pub(super) async fn grant(self, content: AppliedReplicaState, leader: OpenraftLeaderId, stamp: LogTime) {
         let Some(position) = content.position else { return };
         let (end, mut ended) = oneshot::channel();
@@ -64,7 +64,7 @@ impl Hold {
         !self.end.is_closed()
     }
 
-    /// Makes the hold last until the returned sender is dropped. `None`: the hold has lapsed.
+    /// Makes the pause of proposals last until the returned sender is dropped. `None`: the pause has lapsed.
     pub(super) fn extend_for_entry(self) -> Option<oneshot::Sender<()>> {
         let (done, in_flight) = oneshot::channel();
         self.end.send(in_flight).ok().map(|()| done)

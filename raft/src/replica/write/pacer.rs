@@ -42,7 +42,8 @@ use tokio::time::{Instant, timeout_at};
 /// For how long a node counts as busy after a round of many reads or writes.
 const BUSY_PERIOD: Duration = Duration::from_millis(50);
 
-/// The pacer shared by a node's shards. Cheap to clone; clones share state.
+/// Has a node's shards propose their entries together, so that they share a disk sync. Cheap to clone; clones share
+/// state.
 #[derive(Clone, Debug)]
 pub(crate) struct ProposalPacer(Arc<PacerState>);
 
@@ -129,8 +130,8 @@ impl ProposalPacer {
         Some(now + period - Duration::from_nanos_u128(passed_ns))
     }
 
-    /// Waits until the round being collected is released. A shard calls this method when it has a command and no entry
-    /// outstanding.
+    /// Waits until the node's shards are released to propose their next entries together. A shard calls this method
+    /// when it has a command and no entry outstanding.
     pub(crate) async fn linger_for_expected_writes(&self) {
         let number = self.0.round.lock().number;
         let latest = Instant::now() + self.0.wait_max;
@@ -146,8 +147,8 @@ impl ProposalPacer {
         }
     }
 
-    /// Returns the deadline of round `number`, capped at `latest`, or `None` once it is released. Releases it
-    /// if it is due.
+    /// Returns the deadline of round `number` of the shards' joint proposals, capped at `latest`, or `None` once it is
+    /// released. Releases it if it is due.
     fn deadline_or_release(&self, number: u64, latest: Instant) -> Option<Instant> {
         let mut round = self.0.round.lock();
         if number != round.number {

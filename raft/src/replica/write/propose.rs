@@ -59,15 +59,16 @@ use crate::replica::types::{
 };
 use crate::wal::WalReservation;
 
-/// Bytes of an entry besides its commands and its recorded reads.
+/// Bytes of an entry besides its commands and the reads that it records for eviction.
 const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
 
-/// How often a leader with locked slots checks that it still leads.
+/// How often a leader whose slots a commit across shards has locked checks that it still leads.
 const PARKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long pauses for a nearly full log may hold a queued write: half of a Redis write's deadline. Pauses for memory
 /// have no such bound, because nothing else enforces that limit.
 const LOG_PAUSES_TIME_MAX: Duration = Duration::from_secs(2);
-/// How many requests for a hold may wait: the coordinator's, a trial's, and a few whose senders have given up.
+/// How many requests to pause proposals may wait: one for a commit across shards, one for a script's trial run, and a
+/// few whose senders have given up.
 const HOLDS_QUEUED_MAX: usize = 8;
 
 /// Decides who owns a queued command: its client, who may still withdraw it, or the log.
@@ -226,7 +227,7 @@ pub(crate) fn proposal_queue(
 }
 
 impl Proposer {
-    /// Queues a command that has a log reservation, unless a limit is hit.
+    /// Queues a command that has space reserved in the log, unless a limit is hit.
     pub(crate) fn submit(
         &self,
         command: LogCommand,
@@ -282,8 +283,8 @@ impl ProposeLoop {
         }
     }
 
-    /// Waits for work and for the turn to propose it, and takes one entry's worth. An empty batch is a tick; `None`
-    /// means shutdown.
+    /// Waits for work and for the turn to propose it, and takes one entry's worth. An empty batch only advances the
+    /// shard's time; `None` means shutdown.
     async fn next_batch(&mut self) -> Option<Vec<Proposal>> {
         loop {
             let is_locked = self.update_parked();
@@ -321,14 +322,14 @@ impl ProposeLoop {
         }
     }
 
-    /// Whether this replica leads and has a prepared part.
+    /// Whether this replica leads and has prepared its part of an unfinished commit across shards.
     fn is_locked(&self) -> bool {
         let is_prepared = self.replica.read_content().state.prepared_part().is_some();
         is_prepared && self.raft.as_leader().is_ok()
     }
 
-    /// Drops the parked commands whose clients have gone, and unparks the rest unless slots are still locked. Returns
-    /// whether slots are locked.
+    /// Drops the commands that wait for locked slots and whose clients have gone, and releases the rest unless slots
+    /// are still locked. Returns whether slots are locked.
     fn update_parked(&mut self) -> bool {
         let gone = self.parked.extract_if(.., |it| it.waiting.reply.is_closed());
         gone.for_each(|it| self.inflight.release(it.waiting.bytes));
@@ -351,7 +352,8 @@ impl ProposeLoop {
         hold.grant(content, leader, stamp).await;
     }
 
-    /// Dequeues commands, skipping withdrawn ones and parking blocked ones, up to the limits of one entry.
+    /// Dequeues commands, skipping withdrawn ones and setting aside those whose slots are locked, up to the limits of
+    /// one entry.
     fn dequeue_batch(&mut self) -> Vec<Proposal> {
         let mut batch = Vec::with_capacity((self.queue.len() + 1).min(limits::ENTRY_COMMANDS_MAX));
         let (mut bytes, mut dequeued) = (HEADER_BYTES, 0);
@@ -499,8 +501,8 @@ impl ProposeLoop {
         Some(pause.min(LOG_PAUSES_TIME_MAX.checked_sub(waited)?))
     }
 
-    /// For a mutant: replies with the likely result before the entry is proposed. Returns dummy clients for the real
-    /// reply.
+    /// For a bug that fault tests plant: replies with the likely result before the entry is proposed. Returns dummy
+    /// clients for the real reply.
     async fn mutant_reply_early(
         &self,
         entry: &TimestampedLogCommands,

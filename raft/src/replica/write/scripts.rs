@@ -90,8 +90,8 @@ impl ProposeLoop {
         effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
     }
 
-    /// Logs the pieces of a script's writes. Other writes wait, since they would change the state that the script ran
-    /// on. `None`: this replica no longer leads, or its log is full.
+    /// Logs a script's writes that exceed one entry, in pieces. Other writes wait, since they would change the state
+    /// that the script ran on. `None`: this replica no longer leads, or its log is full.
     pub(crate) async fn propose_pieces(
         &self,
         pieces: Vec<WriteRequest>,
@@ -115,7 +115,7 @@ impl ProposeLoop {
 
 impl Shard {
     /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the time limit to
-    /// propose the batch with. `None`: other trials took until the deadline.
+    /// propose the batch with. `None`: other such dry runs took until the deadline.
     pub(crate) async fn dry_run_to_find_slow_scripts(
         &self,
         batch: &WriteRequest,

@@ -24,7 +24,8 @@ use crate::replica::content::AppliedReplicaState;
 use crate::replica::types::{EncodedEntry, OpenraftTypeConfig, ProposalCallback};
 use crate::wal::WalReservation;
 
-/// The entry that ends a hold: a step of a commit across shards, then the commands that must take effect with it.
+/// The entry that ends a pause of the leader's proposals: a step of a commit across shards, then the commands that must
+/// take effect with it.
 #[derive(Debug)]
 pub(crate) struct HeldEntry {
     pub commands: Vec<LogCommand>,
@@ -32,7 +33,7 @@ pub(crate) struct HeldEntry {
 }
 
 impl Shard {
-    /// Proposes a command that has a log reservation, and waits for its reply.
+    /// Proposes a command that has space reserved in the log, and waits for its reply.
     pub(crate) async fn write(
         &self,
         mut command: LogCommand,
@@ -55,8 +56,8 @@ impl Shard {
         }
     }
 
-    /// Waits until no entry is in flight and no part is prepared, and [holds](super::hold) the shard. `None`: this
-    /// replica does not lead.
+    /// Waits until no entry is in flight and no commit across shards is prepared in the shard, and [holds](super::hold)
+    /// the shard. `None`: this replica does not lead.
     pub(crate) async fn hold(&self, duration: Duration, deadline: Instant) -> Option<(Hold, AppliedReplicaState)> {
         let (granted, hold) = oneshot::channel();
         let asked = async {
@@ -66,8 +67,8 @@ impl Shard {
         tokio::time::timeout_at(deadline, asked).await.ok()?
     }
 
-    /// Proposes the next entry after a hold, without removing any key. Returns whether the state accepted the entry's
-    /// step.
+    /// Proposes the next entry after a pause of proposals, without expiring or evicting any key. Returns whether the
+    /// state accepted the entry's step of a commit across shards.
     pub(crate) async fn propose_held(
         &self,
         hold: Hold,

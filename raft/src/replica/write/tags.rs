@@ -10,7 +10,7 @@ use steadfast_state::machine::effects::ScriptOutcome;
 
 use crate::replica::outcomes::WriteOutcomes;
 
-/// A tag, and the only term in which its write may enter the log.
+/// A tag, which identifies one attempt of a write, and the only term in which that write may enter the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TermTag {
     pub(crate) term: LeaderTerm,
@@ -27,7 +27,8 @@ impl TermTag {
     }
 }
 
-/// Returns the tags of an entry's commands. Scripts' results take up to `room_bytes`, which is reduced by their size.
+/// Returns the tags by which senders can look up the outcomes of an entry's commands. Scripts' results take up to
+/// `room_bytes`, which is reduced by their size.
 pub(super) fn tag_commands(
     commands: &[LogCommand],
     tags: impl Iterator<Item = Option<TermTag>>,

@@ -26,13 +26,14 @@ use crate::replica::write::tags::precomputed_result;
 use crate::routing::RequestRouter;
 use crate::routing::request::ServeAttemptError;
 
-/// How long an entry of a commit may take before the commit is aborted, or left in doubt.
+/// How long an entry of a commit across shards may take before the commit is aborted, or left in doubt.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the coordinator waits for a commit's parts to be applied. From then on, their locks keep readers waiting.
+/// How long the coordinator waits for each shard to apply its part of a commit. From then on, their locks keep readers
+/// waiting.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest pause of a shard's writes that a request can ask for.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(10);
-/// How often the coordinator tries again to log an abort.
+/// How often the coordinator tries again to log the abort of a commit across shards.
 const ABORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs and commits the requests across shards, one batch at a time, while this node leads shard 0.
@@ -44,13 +45,14 @@ struct Coordinator<'a> {
     undecided: Option<CommitId>,
 }
 
-/// A request that has written in a batch, and whose sender must still be waiting when the batch is decided.
+/// A request across shards that has written in a batch, and whose sender must still be waiting when the batch is
+/// decided.
 struct UndecidedWrite<'a> {
     queued: &'a QueuedRequest,
     executed: &'a ExecutedRequest,
 }
 
-/// Why a batch was not committed.
+/// Why a batch of requests across shards was not committed.
 enum CommitFailure {
     /// A hold has lapsed, a leader has changed, or a client has given up.
     Aborted,
@@ -60,7 +62,7 @@ enum CommitFailure {
     InDoubt,
 }
 
-/// Coordinates while this node leads shard 0, and sends requests away while it does not.
+/// Coordinates the requests across shards while this node leads shard 0, and sends requests away while it does not.
 pub(crate) async fn run_coordinator(router: Arc<RequestRouter>) {
     let (queue, mut coordinator) = (&router.coordinator, Coordinator { router: &router, sequence: 0, undecided: None });
     loop {
@@ -164,8 +166,8 @@ impl Coordinator<'_> {
         decided
     }
 
-    /// Has a shard log its part of a commit: the first piece under the hold `token`, any others beside its other
-    /// writes.
+    /// Has a shard log its part of a commit: the first piece during the pause of its writes named `token`, any others
+    /// beside its other writes.
     async fn prepare(
         &self,
         shard: ShardId,
@@ -195,7 +197,8 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Logs a decision, with the results that the nodes of `writers` look up should the coordinator die.
+    /// Logs in shard 0 the decision on a commit across shards, with the results that the nodes of `writers` look up
+    /// should the coordinator die.
     async fn decide(
         &self,
         meta: &Shard,
@@ -246,8 +249,8 @@ impl CommitFailure {
     }
 }
 
-/// Returns the room that each part must find on its node. A node stores several shards, so it needs room for all their
-/// parts together. A part that does not grow needs none.
+/// Returns the memory that each shard's part of a commit must find on its node. A node stores several shards, so it
+/// needs room for all their parts together. A part that does not grow needs none.
 fn growth_of_nodes(shards: &BTreeMap<ShardId, ShardRecord>, parts: &[(ShardId, ShardPart)]) -> Vec<u64> {
     let nodes_of = |shard| shards.get(shard).into_iter().flat_map(|it| &it.replicas).map(|replica| replica.node());
     let mut by_node = BTreeMap::<_, i64>::new();

@@ -17,7 +17,8 @@ use crate::routing::RequestRouter;
 use crate::routing::forward::request_tag;
 use crate::routing::request::{AttemptResult, ServeAttemptError, ShardCall, ShardDestination, ShardRequest};
 
-/// How long a shard that is slow to be held may pause the writes of the others. There is one time for each attempt.
+/// How long a shard that is slow to pause for a backup may pause the writes of the others. There is one time for each
+/// attempt.
 const HOLD_TIMES: [Duration; 4] =
     [Duration::from_millis(40), Duration::from_millis(80), Duration::from_millis(160), Duration::from_millis(320)];
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The state of all shards at one instant, in the order of a backup. A grant names the leader that keeps a shard's state.
 pub(crate) type Cut = Vec<(ShardId, HoldGrant)>;
 
-/// Asks the coordinator to have every shard's leader keep its state of one and the same instant, for a backup.
+/// Asks the leader of shard 0 to have every shard's leader keep its state of one and the same instant, for a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::routing) struct BackupCutRequest;
 

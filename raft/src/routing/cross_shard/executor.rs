@@ -26,16 +26,16 @@ use crate::replica::write::scripts::script_runner;
 use crate::routing::RequestRouter;
 use crate::sys::job::{Job, JobCaller, JobEvent};
 
-/// How long a shard may take to grant a hold, or to validate one: about a failover.
+/// How long a shard may take to pause its writes, or to confirm that they stayed paused: about a failover.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for a hold's release that nothing depends on. The hold lapses anyway.
+/// How long to wait for a shard to resume its writes, if nothing depends on that. The pause lapses anyway.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(100);
-/// A batch takes no more requests after this much CPU time.
+/// A batch of requests across shards takes no more requests after this much CPU time.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(20);
-/// A batch takes no more requests after this many round trips to workspaces on other nodes.
+/// A batch takes no more requests across shards after this many round trips to shards' copies on other nodes.
 const BATCH_ROUND_TRIPS_MAX: usize = 256;
 
-/// Runs one batch for the coordinator, and keeps the holds that the batch has taken on its shards.
+/// Runs one batch of requests across shards, and keeps the writes of the batch's shards paused.
 pub(super) struct BatchExecutor<'a> {
     router: &'a RequestRouter,
     pub(super) options: HoldOptions,
@@ -45,7 +45,7 @@ pub(super) struct BatchExecutor<'a> {
     pub(super) held: BTreeMap<ShardId, HoldGrant>,
 }
 
-/// A batch that has run on workspaces, and is not committed yet.
+/// A batch of requests that has run on copies of its shards, and is not committed yet.
 pub(super) struct ExecutedBatch {
     /// The results of the requests that the batch had room for: the first ones, and at least one.
     pub(super) results: Vec<ExecutedRequest>,
@@ -53,7 +53,7 @@ pub(super) struct ExecutedBatch {
     pub(super) shards: CrossShardKeyspace,
 }
 
-/// A request that has run on workspaces. Its result counts only if its batch is committed.
+/// A request that has run on copies of its shards. Its result counts only if its batch is committed.
 pub(super) struct ExecutedRequest {
     pub(super) result: Result<WriteResult, CrossShardError>,
     pub(super) has_written: bool,
@@ -65,7 +65,7 @@ impl ExecutedRequest {
     }
 }
 
-/// A shard that a batch has paused, and the copy of it on which the batch runs.
+/// A shard that a batch of requests across shards has paused, and the copy of it on which the batch runs.
 struct HeldShard {
     grant: HoldGrant,
     workspace: WorkspaceHandle,
@@ -198,13 +198,13 @@ impl<'a> BatchExecutor<'a> {
         }
     }
 
-    /// Ends the holds that are left, so that the shards resume their writes.
+    /// Has the shards that the batch still keeps paused resume their writes.
     pub(super) async fn release(self) {
         self.end_holds(false, RELEASE_TIMEOUT).await;
     }
 
-    /// Ends the holds of a batch that wrote nothing. Returns whether there was an instant at which every shard equalled
-    /// its workspace, so that the batch's replies may be given.
+    /// Resumes the shards of a batch that wrote nothing. Returns whether there was an instant at which every shard
+    /// equalled the copy on which the batch ran, so that the batch's replies may be given.
     pub(super) async fn validate(self) -> bool {
         self.end_holds(true, HOLD_TIMEOUT).await
     }

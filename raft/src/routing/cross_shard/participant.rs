@@ -25,7 +25,8 @@ pub(in crate::routing) struct ParticipantRequest {
     step: ParticipantStep,
 }
 
-/// What the coordinator asks of a shard's leader. A `token` is that of the [`HoldGrant`] that the leader gave.
+/// What the coordinator of a commit across shards asks of a shard's leader. A `token` is that of the [`HoldGrant`] that
+/// the leader gave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ParticipantStep {
     /// Pauses the shard's writes, and opens a workspace.
@@ -78,7 +79,7 @@ layout!(enum ParticipantReply, "reply of a participant" {
 });
 
 impl RequestRouter {
-    /// Waits until a shard could take part in a commit, or fails as a read of that shard does.
+    /// Waits until a shard could take part in a commit across shards, or fails as a read of that shard does.
     pub(crate) async fn probe_shard(&self, shard: ShardId, deadline: Instant) -> Result<(), RequestError> {
         self.ask_participant(shard, ParticipantStep::Probe, deadline).await.map(drop)
     }
@@ -104,7 +105,7 @@ impl ShardRequest for ParticipantRequest {
         ShardDestination::Shard(self.shard)
     }
 
-    /// `Execute` is not safe to resend: a workspace would run a write twice. Every other step is idempotent, or is
+    /// `Execute` is not safe to resend: the shard's copy would run a write twice. Every other step is idempotent, or is
     /// refused the second time.
     fn is_safe_to_resend(&self) -> bool {
         !matches!(self.step, ParticipantStep::Execute { .. })

@@ -21,7 +21,8 @@ use crate::replica::write::propose::ProposalWithdrawalFlag;
 use crate::replica::write::tags::TermTag;
 use crate::routing::request::ServeAttemptError;
 
-/// Longest wait for the clients of the last batch. A commit costs several entries, so a fuller batch is worth a longer wait.
+/// Longest wait for the clients of the last commit across shards to send their next requests. A commit costs several
+/// entries, so a fuller batch is worth a longer wait.
 const BATCH_WAIT_MAX: Duration = limits::ROUND_WAIT_MAX.saturating_mul(4);
 
 /// The requests across shards that wait for a batch while this node is the coordinator.
@@ -60,7 +61,8 @@ pub(in crate::routing) struct RequestOrigin {
     pub(in crate::routing) scheduled_flush: Option<LogTime>,
 }
 
-/// How the coordinator should run a request's next attempt, given why its earlier attempts were aborted.
+/// How the coordinator should run the next attempt of a request across shards, given why its earlier attempts were
+/// aborted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryPlan {
     /// Whether the request gets a batch of its own, so that it neither fails other requests nor fails because of them.
@@ -69,7 +71,7 @@ pub(super) struct RetryPlan {
     pub(super) hold_time: Duration,
 }
 
-/// What became of one attempt of a request in the coordinator's batch.
+/// What became of one attempt of a request across shards in the coordinator's batch.
 #[derive(Clone, Debug)]
 pub(super) enum AttemptOutcome {
     Done(WriteResult),

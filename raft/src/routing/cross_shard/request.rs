@@ -29,12 +29,14 @@ use crate::routing::RequestRouter;
 use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest};
 use crate::routing::write::overloaded_error;
 
-/// The shortest time limit of a hold on a request's shards. A stalled participant delays the others for so long.
+/// The shortest time limit of the pause of writes at a request's shards. A stalled participant delays the others for so
+/// long.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(100);
-/// For how many bytes of a request a millisecond is added to the time for which its shards are held.
+/// For how many bytes of a request a millisecond is added to the time for which its shards' writes are paused.
 const BYTES_PER_HOLD_MS: usize = 4 << 10;
 
-/// A request across shards on its way to the coordinator, to which it travels as a tagged write.
+/// A request across shards on its way to the coordinator, to which it travels with a tag by which its outcome can be
+/// looked up.
 struct CrossShardWrite<'a>(&'a WriteRequest);
 
 /// What a trial run of a request's slow scripts has shown, before the request runs with its shards paused.
@@ -163,8 +165,8 @@ impl RequestRouter {
         }
     }
 
-    /// Waits outside the coordinator's batches until a shard can take part in commits again, or fails with the error
-    /// that a read of the shard would get.
+    /// Waits outside the coordinator's batches until a shard can take part in commits across shards again, or fails
+    /// with the error that a read of the shard would get.
     async fn wait_for_participant(&self, shard: ShardId, deadline: Instant) -> AttemptResult<()> {
         let started = Instant::now();
         // A forwarded probe waits beyond the deadline. The node that took the request would give up first, and could
@@ -178,7 +180,7 @@ impl RequestRouter {
         Ok(())
     }
 
-    /// Runs a request on workspaces while the shards' writes go on, to learn which of its scripts never end.
+    /// Runs a request on copies of its shards while the shards' writes go on, to learn which of its scripts never end.
     async fn try_slow_scripts(
         &self,
         meta: &Shard,

@@ -14,10 +14,10 @@ use crate::backup::{BackupBlock, BackupEncoder, BackupHeader};
 use crate::node::api::RequestError;
 use crate::service::keys::views::{BackupView, PagedReadError};
 
-/// How often the views of shards that are not being read yet are kept alive.
+/// How often a backup's copies of the shards that it is not reading yet are kept alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The bytes of a backup file, produced on demand from views of all shards as of one instant.
+/// The bytes of a backup file, produced on demand from copies of all shards as of one instant.
 #[derive(Debug)]
 pub struct BackupStream {
     encoder: BackupEncoder,

@@ -85,7 +85,8 @@ impl AdminHandle<'_> {
         ))
     }
 
-    /// Ends a held upgrade, after which no node can go back. Returns the release in effect.
+    /// Ends an upgrade that nodes were set to hold back, after which no node can be downgraded. Returns the release in
+    /// effect.
     pub async fn finish_upgrade(self, deadline: Instant) -> Result<ReleaseVersion, MembershipChangeError> {
         self.node.cluster_id().ok_or(MembershipChangeError::NoCluster)?;
         self.inner.membership.finish_upgrade(deadline).await

@@ -30,7 +30,7 @@ use crate::service::settings::send_to_data_shards;
 
 /// The record that an abandoned restore leaves: complete, and of no backup.
 const ABANDONED: RestoreRecord = RestoreRecord { backup: 0, is_complete: true };
-/// The holder of the restore fence while a restore is being abandoned.
+/// The holder of the restore fence, which keeps clients' writes out, while a restore is being abandoned.
 const ABANDONING_HOLDER: u64 = u64::MAX;
 const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
 
@@ -231,8 +231,8 @@ impl AdminHandle<'_> {
         Ok(true)
     }
 
-    /// Offers `fence` to shard 0, and returns whether it was taken. Either way, all shards then have the fence of shard
-    /// 0.
+    /// Offers `fence`, which says which restore may write, to shard 0, and returns whether it was taken. Either way,
+    /// all shards then have the fence of shard 0.
     async fn replace_fence(self, fence: RestoreFence, deadline: Instant) -> Result<bool, RequestError> {
         let (_, is_taken) = self.inner.router.change_map(MetaCommand::RestoreFence(fence), deadline).await?;
         let current = if is_taken { fence } else { self.inner.ctx.with_cluster_map(ClusterMap::restore_fence) };

@@ -98,7 +98,7 @@ impl CommandsHandle<'_> {
         commands::redis_version(self.node.cluster_release())
     }
 
-    /// Checks calls again that may have been validated before a new cluster had recorded its release.
+    /// Checks calls again that may have been validated before a new cluster had recorded which release its nodes run.
     pub(super) fn check_calls_supported<'a>(
         self,
         mut calls: impl Iterator<Item = &'a RedisCall>,

@@ -95,7 +95,8 @@ impl CommandsHandle<'_> {
         shards.into_iter().zip(probes).filter(|(_, probe)| probe.is_err()).map(|(shard, _)| shard).collect()
     }
 
-    /// Whether `keys` are on several shards, or the patterns of `calls` may name keys on several shards.
+    /// Whether `keys` are on several shards, or the key patterns of `calls`, as in `SORT BY`, may name keys on several
+    /// shards.
     pub fn spans_shards<'a>(
         self,
         mut keys: impl Iterator<Item = &'a [u8]>,

@@ -69,8 +69,8 @@ impl KeysHandle<'_> {
         Ok(response)
     }
 
-    /// Counts the reads among a request's calls as their shards would have. They ran on workspaces, so eviction
-    /// learns of the hits by a read of their versions, which nobody waits for.
+    /// Counts the reads among a request's calls as their shards would have. They ran on copies of the shards, so
+    /// eviction learns of the hits by a read of their versions, which nobody waits for.
     fn count_reads_of_commit(self, request: &WriteRequest, result: &WriteResult) {
         let owner_of = owners(self.inner.ctx.routing_table());
         let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();

@@ -33,7 +33,7 @@ pub(crate) const CURSOR_LOOKUP: PeerCall<u64, ResumeKey> = PeerCall::new(PeerReq
     .request_version(1)
     .timeout(Duration::from_secs(1));
 
-/// The key that a cursor stands for, if the node that was asked has the cursor in its cache.
+/// The key that a `SCAN` cursor stands for, if the node that was asked has the cursor in its cache.
 #[derive(Debug)]
 pub(crate) struct ResumeKey(pub(crate) Option<Bytes>);
 
@@ -75,7 +75,7 @@ impl KeysHandle<'_> {
         Ok((keys, next))
     }
 
-    /// Moves a walk to the position that a cursor stands for.
+    /// Moves an iteration over keys to the position that a `SCAN` cursor stands for.
     async fn seek_to_cursor(
         self,
         walk: &mut KeyWalk,
@@ -101,7 +101,7 @@ impl KeysHandle<'_> {
         Ok(())
     }
 
-    /// Returns a cursor's key from the first peer that has it.
+    /// Returns the key at which a `SCAN` cursor resumes, from the first peer that has it.
     async fn fetch_cursor_from_peers(self, cursor: u64) -> Option<Bytes> {
         let mut responses = self.inner.ctx.transport().call_all(CURSOR_LOOKUP, &cursor);
         while let Some(response) = responses.next().await {

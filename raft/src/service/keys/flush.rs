@@ -64,7 +64,7 @@ impl KeysHandle<'_> {
         self.inner.router.change_map(MetaCommand::EndFlush(time), deadline).await.map(drop)
     }
 
-    /// Waits while a flush is due and has not run.
+    /// Waits while a scheduled flush of database 0 is due and has not run.
     pub(super) async fn wait_for_due_flush(self, deadline: Instant) -> Result<(), RequestError> {
         let scheduled = self.inner.ctx.with_cluster_map(ClusterMap::scheduled_flush);
         let Some(time) = scheduled.filter(|time| *time <= self.cluster_time()) else { return Ok(()) };
@@ -72,7 +72,7 @@ impl KeysHandle<'_> {
         ended.or(Err(RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Locks })))
     }
 
-    /// Makes a read wait while a flush is due and has not run, unless the read may be stale.
+    /// Makes a read wait while a scheduled flush of database 0 is due and has not run, unless the read may be stale.
     pub(super) async fn wait_for_due_flush_to_read(
         self,
         consistency: ReadConsistency,

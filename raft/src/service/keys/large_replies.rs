@@ -45,7 +45,8 @@ pub(crate) struct LargeReplyLimiter {
     opening: Mutex<()>,
 }
 
-/// A reply that is too large for memory, read a page at a time. Dropping the stream frees its views.
+/// A reply that is too large for memory, read a page at a time. Dropping the stream frees the copies of the data that
+/// replicas keep for it.
 #[derive(Debug)]
 pub struct ReplyStream {
     views: Vec<ReplyView>,
@@ -86,7 +87,8 @@ impl<'a> KeysHandle<'a> {
         Arc::clone(&self.inner.large_replies.unread_bytes)
     }
 
-    /// Waits for a turn, and raises the limit on a batch's replies. The turn must be held while the batch runs.
+    /// Waits for one of the node's few turns for writes with large replies, and raises the limit on a batch's replies.
+    /// The turn must be held while the batch runs.
     pub(super) async fn allow_large_reply(
         self,
         batch: &mut WriteRequest,
@@ -215,7 +217,7 @@ impl<'a> KeysHandle<'a> {
         Ok(ReplyStream::new(views, [begin].into_iter().chain(keys).chain([ReplyPartSource::Part(ReplyPart::End)])))
     }
 
-    /// Opens replies that are lists. Returns their views, each at its first item, and the lengths of the lists.
+    /// Opens replies that are lists. Returns their readers, each at its first item, and the lengths of the lists.
     async fn open_lists(
         self,
         queries: Vec<PagedShardQuery>,

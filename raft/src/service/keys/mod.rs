@@ -50,7 +50,7 @@ enum LargeReply {
     Refused,
 }
 
-/// Reads and writes keys, with the rights and modifiers of the [`Node`] that lent this handle.
+/// Reads and writes keys, with the user's rights and the write modifiers of the [`Node`] that lent this handle.
 #[derive(Clone, Copy, Debug)]
 pub struct KeysHandle<'a> {
     node: &'a Node,
@@ -189,8 +189,8 @@ impl KeysHandle<'_> {
         }
     }
 
-    /// Rewrites the response to a single command that only its modifiers took across shards, as if the key's shard had
-    /// answered.
+    /// Rewrites the response to a single command that ran across shards only because of its modifiers, such as a
+    /// session, as if the key's shard had answered.
     fn restore_single_shard_response(self, request: &WriteRequest, response: &mut ShardResponse<WriteResult>) {
         let header = &mut response.header;
         header.shard = request.slot().and_then(self.node.commands().slot_to_shard_fn()).unwrap_or(header.shard);

@@ -100,7 +100,8 @@ impl KeysHandle<'_> {
         Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.node.forwarding, deadline)).await
     }
 
-    /// Returns a page that ends before any sequential key that the listing would otherwise skip.
+    /// Returns a page that ends before any sequential key, one that the cluster has numbered, that the listing would
+    /// otherwise skip.
     async fn fetch_page(
         self,
         scan: ScanRequest,

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use steadfast_codec::limits;
 
-/// The keys of a listing that end as sequential keys do, each as its prefix and its number.
+/// The keys of a listing that end in a number like those that the cluster appends to sequential keys, each as its
+/// prefix and its number.
 #[derive(Debug)]
 pub struct ListedSequentialKeys<'a>(BTreeSet<(&'a [u8], &'a [u8])>);
 

@@ -19,13 +19,15 @@ use super::KeysHandle;
 use crate::node::api::{InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
 use crate::sys::runtime;
 
-/// A shard stages this many of the largest uploads, so that an upload whose sender is gone does not hold up the next.
+/// A shard stages this many of the largest uploads (writes that exceed one entry, sent in pieces), so that an upload
+/// whose sender is gone does not hold up the next.
 const STAGED_REQUESTS_MAX: usize = 2;
-/// Pause before asking a shard again for room for an upload.
+/// Pause before asking a shard again for room for a write that is uploaded in pieces.
 const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Time that an upload's commit gets for each argument, besides the request's timeout: a million take seconds to apply.
+/// Time that the commit of a write that was uploaded in pieces gets for each argument, besides the request's timeout: a
+/// million take seconds to apply.
 const COMMIT_TIME_PER_ARG: Duration = Duration::from_micros(10);
-/// Longest wait for the discard of an upload. Pieces that are not discarded expire.
+/// Longest wait for a shard to discard the uploaded pieces of a large write. Pieces that are not discarded expire.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(200);
 
 const NO_ROOM: RequestError =

@@ -52,23 +52,26 @@ use crate::transport::call::{PeerCall, PeerCallError, RawBody};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use crate::transport::link::PeerResponseError;
 
-/// Opens, reads or closes a view at a peer. The type of the response depends on the request.
+/// Opens, reads or closes a view at a peer: a frozen copy of data that is read in pages. The type of the response
+/// depends on the request.
 pub(crate) const VIEW: PeerCall<ViewRequest, RawBody> =
     PeerCall::new(PeerRequestKind::View).since(ReleaseVersion::V0_3).request_version(1);
 
 const VIEWS_MAX: usize = 256;
-/// The collections of a node's views may take 1/N of `memory_max`. A single one may be larger.
+/// The frozen copies of collections that a node keeps for paged reads may take 1/N of `memory_max`. A single one may be
+/// larger.
 const VIEWS_MEMORY_DIVISOR: u64 = 4;
-/// How long a view is kept without a read: longer than a client may stall a response.
+/// How long a frozen copy of data for a paged read is kept without a read: longer than a client may stall a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Interval between checks for idle views.
+/// Interval between checks for views, the frozen copies of data for paged reads, that are idle.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a replica may take to catch up for a view before the next replica is asked.
+/// How long a replica may take to catch up for a paged read before the next replica is asked.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long a node may take to open a view before the next node is asked.
+/// How long a node may take to freeze a copy of data for a paged read before the next node is asked.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The longest pause between attempts to open a reply. The pause doubles, since each attempt may build the reply.
+/// The longest pause between attempts to open a large reply for reading in pages. The pause doubles, since each attempt
+/// may build the reply.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
 /// The lower and upper bounds of the memory limit for a reply that must be built, however much memory the node has.
 const BUILT_BYTES_RANGE: (u64, u64) = (32 << 20, 1 << 30);
@@ -102,7 +105,7 @@ impl From<PagedReadError> for Failure {
     }
 }
 
-/// A reader's reference to a view that some replica keeps. Dropping the handle frees the view.
+/// A reader's reference to a view: a frozen copy of data that some replica keeps. Dropping the handle frees the view.
 #[derive(Debug)]
 struct ViewHandle {
     node: Node,
@@ -135,7 +138,7 @@ pub struct CollectionView {
     next: Option<u64>,
 }
 
-/// What a reader asks of the node that keeps, or is to keep, its view.
+/// What a reader asks of the node that keeps, or is to keep, the frozen copy of data that it reads in pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ViewRequest {
     Open {
@@ -220,7 +223,8 @@ layout!(struct OpenedReply { header, guarantee, view, first });
 layout!(struct OpenedCollection { view, kind, expires_in_ms });
 layout!(struct CollectionItemPage { next, elements: LIST32, field_deadlines: OptionalValueCodec(LIST32) });
 
-/// The views that this node keeps for its own readers and those of its peers, bounded in number and memory.
+/// The views, frozen copies of data for paged reads, that this node keeps for its own readers and those of its peers,
+/// bounded in number and memory.
 pub(crate) struct ViewStore {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
@@ -234,7 +238,7 @@ struct ViewTable {
     has_sweeper: bool,
 }
 
-/// A view at the node that keeps it.
+/// A frozen copy of data for a paged read, at the node that keeps it.
 struct StoredView {
     content: ViewContent,
     /// The most memory that the view keeps alive.
@@ -266,7 +270,7 @@ enum PageSource {
     Shard(Box<ShardCompressor>),
 }
 
-/// The answer of the replica that has agreed to keep a view.
+/// The answer of the replica that has agreed to keep a frozen copy of data for a paged read.
 struct OpenedView<T> {
     holder: (NodeId, GroupId),
     answer: T,

@@ -168,7 +168,8 @@ impl SessionsHandle<'_> {
         })
     }
 
-    /// Runs a command, but drops it once its client has given up: by then it could meet a later claim than was meant.
+    /// Runs a lock command, but drops it once its client has given up: by then it could act on a later claim of the
+    /// same session (a place in the lock's queue) than the client meant.
     async fn unless_given_up<T>(
         self,
         command: impl Future<Output = Result<T, RequestError>>,
@@ -191,8 +192,8 @@ impl SessionsHandle<'_> {
         }
     }
 
-    /// Joins a lock's queue, and abandons the claim unless `kept` confirms it. A task does both, so no cancellation
-    /// comes between.
+    /// Joins a lock's queue, and abandons that place (the claim) unless a message on `kept` confirms it. A task does
+    /// both, so no cancellation comes between.
     async fn claim(
         self,
         request: LockRequest,
@@ -219,8 +220,8 @@ impl SessionsHandle<'_> {
         replied.await.expect("the task replies, unless it has panicked")
     }
 
-    /// Sends the request that abandons a claim, and retries through outages. An unknown outcome is not retried, since
-    /// to abandon a claim twice could take it from another request.
+    /// Sends the request that abandons a session's claim on a lock, and retries through outages. An unknown outcome is
+    /// not retried, since to abandon a claim twice could take it from another request.
     async fn run_through_outages(self, request: SessionRequest<ClaimState>) {
         while let Err(error) = self.send(request.clone(), Instant::now() + limits::TIMEOUT_MAX).await {
             if !is_transient(&error) || self.inner.ctx.tasks.is_stopping() {
@@ -231,7 +232,8 @@ impl SessionsHandle<'_> {
     }
 }
 
-/// Returns the request that leaves a lock's queue. Release 0.3 knows no `ClaimStep`, and so never gives up a grant.
+/// Returns the request that leaves a lock's queue. Release 0.3 knows no `ClaimStep`, and so never gives up a lock that
+/// was granted meanwhile.
 fn leave_request(claim: ClaimId, step: ClaimStep, has_steps: bool) -> SessionRequest<ClaimState> {
     if has_steps { SessionRequest::step(claim, step) } else { SessionRequest::stop_waiting(claim.lock, claim.session) }
 }

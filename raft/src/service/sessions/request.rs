@@ -52,12 +52,13 @@ impl SessionRequest<ClaimState> {
         Self(SessionOperation::InspectClaim { lock, session }, PhantomData)
     }
 
-    /// Acts on one claim, and on no later claim of its session. Needs release 0.4.
+    /// Acts on one claim (a session's place in a lock's queue), and on no later claim of that session. Needs release
+    /// 0.4.
     pub(super) fn step(claim: ClaimId, step: ClaimStep) -> Self {
         Self(SessionOperation::Claim { claim, step }, PhantomData)
     }
 
-    /// Leaves whichever place the session has in the lock's queue, but never gives up a grant.
+    /// Leaves whichever place the session has in the lock's queue, but never gives up a lock that it was granted.
     pub(super) fn stop_waiting(lock: LockName, session: SessionId) -> Self {
         Self(SessionOperation::StopWaiting { lock, session }, PhantomData)
     }
@@ -76,8 +77,8 @@ impl SessionRequest<()> {
 
 impl SessionsHandle<'_> {
     /// Runs a request at the leader of the sessions' shard, on whichever node. A read is logged only while some node
-    /// runs release 0.3. No request waits for a flush that is due: sessions must be kept alive however long the flush
-    /// takes.
+    /// runs release 0.3. No request waits for a delayed memcached `flush_all` that is due: sessions must be kept alive
+    /// however long the flush takes.
     pub(super) async fn send<R: SessionReply>(
         self,
         SessionRequest(operation, _): SessionRequest<R>,
@@ -96,7 +97,8 @@ impl SessionsHandle<'_> {
         }
     }
 
-    /// Runs an operation as a commit across the shards of its session's ephemeral keys.
+    /// Runs a session operation as one two-phase commit on the shard that stores the sessions and on the shards that
+    /// hold the session's ephemeral keys.
     pub(super) async fn commit_with_keys(
         self,
         operation: SessionOperation,

@@ -17,15 +17,18 @@ use crate::replica::Shard;
 use crate::routing::request::ShardDestination;
 use crate::service::NodeInner;
 
-/// Most sessions that are closed at once, and so share a commit across shards.
+/// Most sessions that are closed at once, so that one two-phase commit deletes the ephemeral keys of them all.
 const CONCURRENT_CLOSES_MAX: usize = 128;
-/// Most sessions that are pruned at once: each may look at a thousand keys while the commits of clients wait.
+/// Most sessions whose lists of ephemeral keys are pruned at once: each pruning may look at a thousand keys while the
+/// cross-shard commits of clients wait.
 const CONCURRENT_PRUNES_MAX: usize = 8;
 const PRUNE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const PRUNE_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The pause after pruning the sessions' lost keys is this many times as long as the pruning.
+/// Pruning makes sessions forget ephemeral keys that were deleted or overwritten. The pause after a round of pruning is
+/// this many times as long as the round.
 const PRUNE_PAUSE_FACTOR: u32 = 50;
-/// A table of sessions that has grown by this much is pruned without waiting for the end of the pause between prunings.
+/// Once the table of sessions has grown by this much, deleted and overwritten ephemeral keys are pruned from it without
+/// waiting for the next regular round.
 const PRUNE_GROWTH_BYTES: u64 = limits::SESSION_TABLE_BYTES_MAX / 16;
 
 impl NodeInner {
@@ -103,7 +106,8 @@ impl SessionsHandle<'_> {
         }
     }
 
-    /// Has sessions forget the keys that they have lost. A session is left alone if local replicas vouch for its keys.
+    /// Has sessions forget their ephemeral keys that were deleted or overwritten. A session is skipped if local
+    /// replicas show that it still owns all its keys.
     pub(crate) async fn run_key_pruning(self) {
         let (mut due_at, mut due_bytes) = (Instant::now(), 0);
         loop {
@@ -126,7 +130,8 @@ impl SessionsHandle<'_> {
         }
     }
 
-    /// Runs an operation across the shards of a session's keys. After a failure, the next round finds the same work.
+    /// Runs a session operation across the shards of the session's ephemeral keys. A failure is only logged: the
+    /// calling loop finds the same work in its next round.
     async fn try_with_keys(self, operation: SessionOperation) {
         if let Err(error) = self.commit_with_keys(operation.clone(), next_deadline()).await {
             tracing::debug!(?operation, %error, "a session was left as it is");

@@ -201,8 +201,8 @@ impl SettingsHandle<'_> {
     }
 }
 
-/// Frees memory if this node is nearly full, and brings lagging shards up to the cluster map's namespaces and restore
-/// fence.
+/// Keeps evicting keys while this node is nearly full, and copies to lagging shards the cluster map's namespaces and
+/// restore fence, which blocks clients' writes while a backup is restored.
 pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
     let mut tables = inner.ctx.watch_routing_table();
     loop {
@@ -233,8 +233,8 @@ async fn push_namespaces_to_led_shards(inner: &NodeInner) {
     }
 }
 
-/// Copies the restore fence to the shards that this node leads and that lack it, so that no shard stays closed behind a
-/// node that failed.
+/// Copies the restore fence, which blocks clients' writes while a backup is restored, to the shards that this node
+/// leads and that lack its latest change, so that no shard stays blocked because another node failed.
 async fn push_restore_fence_to_led_shards(inner: &NodeInner) {
     let fence = inner.ctx.with_cluster_map(ClusterMap::restore_fence);
     let mut behind = inner.replicas.all();

@@ -70,7 +70,7 @@ impl StatusHandle<'_> {
         self.inner.monitor.why_not_ready().or_else(|| is_restoring().then(|| RESTORING_REASON.to_owned()))
     }
 
-    /// Returns where keys are, as this node knows it, without asking anyone.
+    /// Returns which shards and nodes serve which keys, as this node knows it, without asking anyone.
     pub fn routing_info(self) -> ClientRoutingTable {
         let inner = self.inner;
         let table = inner.ctx.routing_table();

@@ -17,12 +17,12 @@ use crate::node::api::RequestError;
 use crate::service::{Node, NodeInner};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the Sentinel master may be missed before it is replaced. By then a broken connection is made again, and a
-/// node that stops has answered its last commands.
+/// How long the node that Sentinel clients are sent to may be absent before it is replaced. By then a broken connection
+/// is made again, and a node that stops has answered its last commands.
 const ABSENCE_MAX: Duration = Duration::from_millis(300);
 
 impl StatusHandle<'_> {
-    /// Returns the Sentinel master in this node's cluster map. There is none until all nodes run 0.4.
+    /// Returns the node that Sentinel clients are sent to, by this node's cluster map. `None` until all nodes run 0.4.
     pub fn sentinel_master(self) -> Option<SentinelMaster> {
         self.inner.ctx.routing_table().cluster_map().sentinel_master()
     }

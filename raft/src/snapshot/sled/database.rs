@@ -10,8 +10,9 @@ use steadfast_codec::limits::SLED_CACHE_BYTES;
 
 use crate::snapshot::SnapshotReadFailure;
 
-/// Each of the 256 shards of sled's cache evicts only after 64 lookups. At one lookup per row and eight rows per page, a
-/// reader would hold 64 MiB more than the cache's size; at eight, each page evicts the one before it.
+/// Each of the 256 shards of sled's cache evicts only after 64 lookups. At one lookup per row (a piece of a snapshot's
+/// chunk) and eight rows per page, a reader would hold 64 MiB more than the cache's size; at eight, each page evicts
+/// the one before it.
 const LOOKUPS_PER_ROW: usize = 8;
 
 /// A sled database, with sled's panics turned into errors.

@@ -78,10 +78,11 @@ use crate::sys::disk::{Disk, RealDisk, WriteProtectedDisk};
 /// The key of the manifest. It sorts after all chunks.
 const MANIFEST_KEY: &[u8] = b"manifest";
 
-/// How many later keys are inserted before a row's value is: more than sled keeps in a page.
+/// A row (a piece of a chunk) is first inserted empty, and gets its value once this many later rows have been inserted:
+/// more than sled keeps in a page.
 const ROWS_BEHIND: usize = 17;
 
-/// Returns the key of a row of a chunk. Rows sort by chunk, then by number.
+/// Returns the sled key of one piece (row) of a snapshot's chunk. Rows sort by chunk, then by number.
 fn row_key(chunk: u64, row: u32) -> Vec<u8> {
     let mut key = chunk.to_be_bytes().to_vec();
     if 0 < row {

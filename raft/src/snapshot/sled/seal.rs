@@ -44,7 +44,7 @@ pub(super) fn write_checksum_file_and_sync(disk: &dyn Disk, directory: &Path) ->
     Ok(hash)
 }
 
-/// Copies the sealed database at `from` into a new directory, if it is as it was sealed.
+/// Copies the database at `from` into a new directory, if its files still match its checksum file.
 pub(super) fn copy_verified(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), SnapshotReadFailure> {
     let sealed = decode_seal(read_snapshot_file(disk, &from.join(SEAL_FILE), SEAL_FILE_BYTES)?)?;
     let found = SledFileList::scan_dir(disk, from)?;
@@ -59,8 +59,8 @@ pub(super) fn copy_verified(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(
     Ok(())
 }
 
-/// Copies the sealed database at `from` to `to`, its seal included, and syncs nothing: what a mutant
-/// does instead of renaming it.
+/// Copies the database at `from` to `to`, with its checksum file, and syncs nothing. This deliberate bug replaces the
+/// rename in builds that check whether the fault tests catch it.
 pub(super) fn mutant_copy_unsynced(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     let found = SledFileList::scan_dir(disk, from)?;
     for path in &found.directories {

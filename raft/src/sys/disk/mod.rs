@@ -120,7 +120,7 @@ impl DiskIoThreadMode {
         }
     }
 
-    /// Drops `value` on this mode's thread, without waiting. For values that are slow to drop: a state has an
+    /// Drops `value` on this mode's thread, without waiting. For values that are slow to drop: a shard's state has an
     /// allocation per key, and an open snapshot has files to remove.
     pub(crate) fn drop_in_background<T: Send + 'static>(self, value: T) {
         match (self, Handle::try_current()) {

@@ -145,7 +145,8 @@ fn physical_block_bytes(device: u64) -> Option<usize> {
     (bytes.is_power_of_two() && SECTOR_BYTES_MIN <= bytes).then_some(bytes)
 }
 
-/// Returns the result of a sync, except in the mutant that retries a failed one.
+/// Returns the result of a sync. With the deliberate bug `FsyncErrorIgnored`, which the fault tests must catch, it
+/// retries a failed sync and reports success.
 fn mutant_ignore_fsync_error(synced: io::Result<()>, again: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     if synced.is_err() && Mutant::FsyncErrorIgnored.is_enabled() {
         drop(again());

@@ -12,20 +12,20 @@ use super::args::parse_integer;
 use crate::entry::call::RedisCall;
 use crate::keyspace::Keyspace;
 
-/// The estimate for work that only the limits of a call bound.
+/// The estimated work of a command that nothing bounds but the limits on every call, in steps of about a microsecond.
 const UNBOUNDED_STEPS: u64 = u32::MAX as u64;
 
-/// Accounted bytes of a collection for each step of visiting all its items.
+/// Visiting all items of a collection is estimated at one step (about a microsecond) per this many of its bytes.
 const COLLECTION_BYTES_PER_STEP: u64 = 32;
-/// Bytes of a string that one step copies or counts.
+/// Bytes of a string that are copied or counted in one step of work, about a microsecond.
 const STRING_BYTES_PER_STEP: u64 = 4 << 10;
-/// Steps for the longest string of release 0.2.
+/// Estimated work, in steps of about a microsecond, for the longest string that release 0.2 allows.
 const STRING_STEPS_MAX: u64 = limits::VALUE_BYTES_MAX as u64 / STRING_BYTES_PER_STEP;
-/// Steps for decoding and merging a HyperLogLog.
+/// Estimated work, in steps of about a microsecond, for decoding and merging a HyperLogLog.
 const SKETCH_STEPS: u64 = 32;
 /// Most arguments of a call that counts as constant in time.
 const FEW_ARGS_MAX: usize = 16;
-/// Steps for filling the largest table of subsequence lengths in `LCS`.
+/// Estimated work, in steps of about a microsecond, for filling the largest table of subsequence lengths in `LCS`.
 const LCS_STEPS: u64 = 1 << 14;
 
 /// What an operation declares of its work and its reply. [`CommandCost::KEYS`] is safe for most; a closer one is faster.
@@ -37,7 +37,7 @@ pub struct CommandCost {
     reports_time: bool,
 }
 
-/// What the steps of a call depend on besides its arguments.
+/// What the estimated work of a call depends on besides its arguments.
 #[derive(Clone, Copy, Debug)]
 enum CommandWorkFormula {
     Fixed(u64),
@@ -125,7 +125,7 @@ impl RedisCall {
         CommandSpec::by_number(self.operation).map_or(CommandCost::KEYS, |operation| operation.cost)
     }
 
-    /// Returns the estimated steps of work that the call takes when its log entry is applied.
+    /// Returns the estimated work, in steps of about a microsecond, that the call takes when its log entry is applied.
     pub(crate) fn estimated_work_steps(&self, keyspace: &Keyspace) -> u64 {
         let string = |key| keyspace.string_bytes(self.db, key) / STRING_BYTES_PER_STEP;
         let collection = |key| keyspace.collection_bytes(self.db, key) / COLLECTION_BYTES_PER_STEP;
@@ -165,8 +165,8 @@ impl RedisCall {
         bytes.min(limits::LARGE_VALUE_BYTES_MAX as u64)
     }
 
-    /// Returns the call's steps of scanning strings, which its budget of items does not bound. A read with very many
-    /// arguments has enough to run in the background.
+    /// Returns the call's estimated work of scanning strings, which the limit on visited items does not bound. A read
+    /// with very many arguments gets an estimate high enough to run in the background.
     pub(super) fn string_scan_work_estimate(&self) -> u64 {
         let CommandWorkFormula::Scan { steps, steps_per_word } = self.cost().work else {
             return if limits::QUICK_VISITS_MAX < self.args.len() { limits::QUICK_VISITS_MAX as u64 + 1 } else { 0 };
@@ -187,7 +187,7 @@ impl RedisCall {
         }
     }
 
-    /// Whether the call takes a few steps, whatever its keys hold.
+    /// Whether the call takes only a few tree lookups, whatever its keys hold.
     pub fn is_constant_time(&self) -> bool {
         matches!(self.cost().work, CommandWorkFormula::Fixed(0)) && self.args.len() <= FEW_ARGS_MAX
     }

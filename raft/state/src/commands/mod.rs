@@ -376,7 +376,7 @@ impl KeySpec {
     pub const ALL: Self = Self::range(1, -1, 1);
     pub(crate) const ALL_BUT_LAST: Self = Self::range(1, -2, 1);
     pub(crate) const ALL_FROM_SECOND: Self = Self::range(2, -1, 1);
-    /// Every other argument is a key, from the first on.
+    /// Every second argument is a key, from the first on.
     pub(crate) const PAIRS: Self = Self::range(1, -1, 2);
     /// The first argument says how many keys follow it.
     pub(crate) const COUNTED: Self = Self { numkeys_at: 1, ..Self::NONE };
@@ -409,7 +409,8 @@ pub enum CommandHandler {
 pub type ReadCommandResult = Result<ReadReply, Failure>;
 pub type WriteCommandResult = Result<WriteReply, Failure>;
 
-/// The body of a nondeterministic operation. It writes through other operations, which are what is logged.
+/// The body of a nondeterministic operation, which runs on a copy of the keyspace. It writes through other operations,
+/// which are what is logged.
 pub type ScratchKeyspaceCommandFn = Box<dyn FnOnce(&mut ScriptScratchKeyspace) -> Result<RedisReply, Failure>>;
 
 impl From<Failure> for RedisReply {

@@ -37,7 +37,7 @@ const PIECE_BYTES_MAX: usize = 3 << 15;
 
 type Parts = Box<dyn Iterator<Item = ReplyPart> + Send>;
 
-/// A step through a reply.
+/// One piece of a Redis reply that is produced a page at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplyPart {
     Whole(RedisReply),
@@ -70,7 +70,7 @@ layout!(enum ReplyShape, "shape of a reply" {
     1 => List, 2 => Set, 3 => Map, 4 => Pairs, 5 => Named, 6 => Text, 7 => Binary,
 });
 
-/// What is left of a reply. A list always comes in parts, however short it is.
+/// What is left of a read's reply that is produced a page at a time. A list always comes in parts, however short it is.
 pub struct PagedReply {
     /// The replies that have begun, the innermost last.
     open: Vec<Parts>,

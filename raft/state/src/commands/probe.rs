@@ -11,7 +11,8 @@ use super::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::permissions::AclCategory;
 
-/// The numbers of the probe's two operations in the log: the highest that a call can hold. Since release 0.3.
+/// The logged numbers of the linearizability probe's read and increment: the highest that a call can hold. Since
+/// release 0.3.
 const READ_NUMBER: u16 = 0xffe;
 const INCREMENT_NUMBER: u16 = 0xfff;
 
@@ -47,7 +48,7 @@ pub(super) fn by_number(number: u16) -> Option<&'static CommandSpec> {
 }
 
 impl RedisCall {
-    /// Returns a call of the probe. The key only selects the shard.
+    /// Returns a call that reads or increments the linearizability probe's counter. The key only selects the shard.
     pub fn probe(key: Bytes, increments: bool) -> Self {
         let operation = if increments { INCREMENT_NUMBER } else { READ_NUMBER };
         Self { operation, db: Database::default(), args: vec![key] }

@@ -47,7 +47,7 @@ impl WriteRequest {
         slot.or_else(|| self.calls().find_map(RedisCall::slot)).or_else(|| Some(self.upload.as_ref()?.0.slot))
     }
 
-    /// Whether a condition, or a command other than a call, has a key that needs release 0.3.
+    /// Whether a condition, or a command other than a Redis call, has a key of a kind that release 0.2 lacks.
     pub fn has_extended_key(&self) -> bool {
         let tested = self.conditions.iter().map(|condition| &condition.key);
         tested.chain(self.all_commands().filter_map(KeyCommand::key)).any(Key::is_extended)

@@ -83,7 +83,8 @@ impl<'a> ScannedCollection<'a> {
     }
 }
 
-/// Parses a collection scan. `value` renders the value of each returned name, unless the option `names_only` is given.
+/// Parses `HSCAN`, `SSCAN` or `ZSCAN`. `value` renders the value of each returned field or member, unless the option
+/// `names_only` is given.
 pub(crate) fn parse_collection_scan(
     args: &mut RedisArgParser<'_>,
     names_only: Option<&str>,
@@ -109,7 +110,7 @@ pub(crate) fn parse_collection_scan(
     })
 }
 
-/// Parses a request for one or more random names. With `option`, `value` renders their values.
+/// Parses a request for one or more random fields or members. With `option`, `value` renders their values.
 pub(crate) fn parse_random_member(
     args: &mut RedisArgParser<'_>,
     option: &'static str,

@@ -409,14 +409,15 @@ impl ScriptScratchKeyspace {
         )))
     }
 
-    /// Notes that the script needs more than its scope. `why` is a failure of the kind `Limit`, so that the script
-    /// cannot catch it.
+    /// Notes that the script needs keys outside the slot or shard that it may use. `why` is a failure of the kind
+    /// `Limit`, so that the script cannot catch it.
     fn out_of_scope(&mut self, why: Failure) -> Failure {
         self.unmet_need = matches!(self.key_scope, ScriptKeyScope::Shard(_)).then_some(NEEDS_OTHER_SHARDS);
         why
     }
 
-    /// Notes that the script needs locked keys, and returns a failure of the kind `Limit`, which ends the script.
+    /// Notes that the script needs keys that a cross-shard commit has locked, and returns a failure of the kind
+    /// `Limit`, which ends the script.
     fn locked_out(&mut self) -> Failure {
         self.unmet_need = Some(NEEDS_LOCKED_KEYS);
         Failure::limit_exceeded("the key is locked")

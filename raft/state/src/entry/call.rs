@@ -46,7 +46,7 @@ pub enum ScriptTimeLimit {
 }
 
 impl ScriptTimeLimit {
-    /// Returns the error that the call at this position got in a trial.
+    /// Returns the error that the script at this position in its batch got in an earlier trial run.
     pub(crate) fn trial_run_failure_of_call(&self, position: usize) -> Option<&Failure> {
         let Self::AfterTrial(failed) = self else { return None };
         failed.iter().find(|(failed, _)| *failed == position).map(|(_, why)| why)

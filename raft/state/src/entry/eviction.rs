@@ -135,7 +135,8 @@ impl FromStr for EvictionPolicy {
     }
 }
 
-/// A leader's order to evict keys, with the reads that its replicas could not see.
+/// A leader's order to evict keys, with the keys that clients have read, which replicas cannot learn from other
+/// entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvictionRequest {
     /// The policy for a full node. Namespaces over their quota evict by their own policies in any case.

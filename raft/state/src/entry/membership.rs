@@ -39,7 +39,7 @@ pub enum MembershipRequest {
     },
 }
 
-/// A change of the cluster map that is valid for only one version of it.
+/// A change of the cluster map that is valid for only one version of the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipOperationStep {
     /// Begins an operation, numbered by the map version that this creates.

@@ -100,7 +100,7 @@ pub struct RestoreFence {
     pub holder: Option<u64>,
 }
 
-/// Why a fence refuses a write.
+/// Why the fence that guards the restore of a backup refuses a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreRefusal {
     #[error(
@@ -151,8 +151,8 @@ pub struct SentinelMaster {
     pub node: NodeId,
 }
 
-/// The first map of a cluster. It says where everything is, rather than how to compute it: an
-/// entry must mean the same in every release (decision 2).
+/// The first map of a cluster's nodes and shards. It lists their placement, rather than how to compute it: an entry
+/// must mean the same in every release (decision 2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialClusterMap {
     pub cluster: ClusterId,

@@ -45,7 +45,7 @@ pub struct Idempotency {
     pub table_bytes_max: u64,
 }
 
-/// What a shard remembers of a request.
+/// What a shard remembers of a request with an idempotency key, to answer a repeat with the same result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyRecord {
     pub(crate) id: u128,

@@ -20,7 +20,7 @@ use super::session::{self, SessionCommand};
 
 /// Commands that run in order and without interleaving if all conditions hold.
 ///
-/// What concerns a request as a whole, such as a fence, belongs in its modifiers.
+/// What concerns a request as a whole, such as a lock's fencing token, belongs in its modifiers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRequest {
     /// Evaluated in apply, before any command.
@@ -52,7 +52,7 @@ pub enum Atomicity {
 }
 
 impl Atomicity {
-    /// The mode of the commit of an uploaded transaction.
+    /// The mode of the request that commits a transaction which was too large for one entry, and was logged in pieces.
     pub(super) const EMPTY_TRANSACTION: Self = Self::Transaction { otherwise: Vec::new(), read_bytes_max: 0 };
 }
 
@@ -136,7 +136,8 @@ pub enum Predicate {
     },
 }
 
-/// Names an [upload](super::upload), and the slot that routes its steps.
+/// Names an [upload](super::upload), a request too large for one entry that is logged in pieces, and the slot that
+/// routes its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Upload {
     pub id: u64,
@@ -250,7 +251,7 @@ impl WriteRequest {
         }
     }
 
-    /// Returns the upload step, if the request is one.
+    /// Returns the step, if the request is one piece or other step of a larger request that is logged in pieces.
     pub fn upload_step(&self) -> Option<&UploadStep> {
         self.upload.as_deref().map(|(_, step)| step)
     }

@@ -128,7 +128,8 @@ pub struct ClaimId {
     pub token: u64,
 }
 
-/// A change to a claim. A claim counts the requests that asked for it, since each may tell a client it holds the lock.
+/// A change to a claim, which is a session's place in a lock's queue. A claim counts the requests that asked for it,
+/// since each may tell a client it holds the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimStep {
     Release,
@@ -208,7 +209,7 @@ pub struct LockClaim {
     pub value: String,
 }
 
-/// Why a command or a fenced write changed nothing.
+/// Why a session or lock command, or a write with a fencing token, changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
     #[error("the session has ended, or never existed")]
@@ -256,7 +257,8 @@ impl SessionQuery {
 }
 
 impl SessionOperation {
-    /// Whether a late repeat of the operation could touch another claim than the one that it was meant for.
+    /// Whether a late repeat of the operation could touch another place in a lock's queue than the one that it was
+    /// meant for.
     pub fn takes_idempotency_key(&self) -> bool {
         matches!(self, Self::Acquire { .. } | Self::Release { .. } | Self::Claim { step: ClaimStep::Release, .. })
     }

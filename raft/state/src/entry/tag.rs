@@ -36,7 +36,7 @@ pub struct WriteTag {
     pub older_pending: u32,
 }
 
-/// The tag of one command of an entry.
+/// The tag of one command of a log entry, by which the command's sender finds out whether it was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaggedCommand {
     pub position: u16,
@@ -44,7 +44,7 @@ pub struct TaggedCommand {
     pub result: TaggedResult,
 }
 
-/// What the client of a tagged command is told.
+/// What the client is told once its command, which a tag in the log entry identifies, is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaggedResult {
     /// What applying the command returns.

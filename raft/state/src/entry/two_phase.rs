@@ -42,7 +42,7 @@ pub enum TwoPhaseStep {
     Finish { id: CommitId, is_committed: bool },
 }
 
-/// One shard's part of a commit, without its writes.
+/// One shard's share of a two-phase commit, without its writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartHeader {
     pub id: CommitId,
@@ -61,7 +61,7 @@ pub struct PartHeader {
     pub steps: u64,
 }
 
-/// Some slots, or all of them: what a prepared part locks.
+/// Some slots, or all of them: what a shard locks while it is prepared for a two-phase commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotSet {
     has_all: bool,

@@ -14,7 +14,7 @@ use steadfast_codec::limits;
 use super::request::{Atomicity, Upload, UploadPiece, UploadStep, WriteRequest};
 
 impl Upload {
-    /// Returns the requests that stage an encoded request, in order.
+    /// Returns the requests that log, piece by piece and in order, an encoded request that is too large for one entry.
     pub fn pieces(self, encoded: Bytes, staged_bytes_max: u32) -> impl Iterator<Item = WriteRequest> {
         let narrow = |bytes| u32::try_from(bytes).expect("a request is bounded");
         (0..encoded.len()).step_by(limits::PIECE_BYTES).map(move |offset| {
@@ -25,8 +25,8 @@ impl Upload {
         })
     }
 
-    /// Returns the commit of `request`. It has the same mode, which decides how its result is forwarded, and the
-    /// options that a leader needs for scripts.
+    /// Returns the small request that runs `request` once all its pieces are logged. It has the same mode, which
+    /// decides how its result is forwarded, and the options that a leader needs for scripts.
     pub fn commit(self, request: &WriteRequest) -> WriteRequest {
         let mode = match &request.mode {
             Atomicity::Transaction { .. } => Atomicity::EMPTY_TRANSACTION,

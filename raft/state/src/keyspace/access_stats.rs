@@ -24,9 +24,9 @@ use super::sketch::{COUNT_MAX, FrequencySketch, SketchDecayMode};
 use crate::entry::eviction::EvictionAlgorithm;
 use crate::values::sequence::ItemSequence;
 
-/// Counters for each key that is stored.
+/// How many counters the sketch that estimates key usage has for each stored key.
 const COUNTERS_PER_KEY: usize = 8;
-/// Counters for each stored key under S3-FIFO, which must distinguish one use from none.
+/// Counters of the usage sketch for each stored key under S3-FIFO, which must distinguish one use from none.
 const FIFO_COUNTERS_PER_KEY: usize = 24;
 /// LFU: uses per stored key after which all counts are halved.
 const LFU_HALVING_USES: u64 = 16;
@@ -34,7 +34,7 @@ const LFU_HALVING_USES: u64 = 16;
 const LRU_DECAYS: u64 = 2;
 /// S3-FIFO: decays of a sketch while as many keys are promoted, or become ghosts, as are stored.
 const FIFO_DECAYS: u64 = 4;
-/// Decays after which a ghost is forgotten.
+/// S3-FIFO: decays of the sketch of recently evicted keys (ghosts) after which such a key is forgotten.
 const GHOST_DECAYS: u8 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct EvictionAccessStats {
     pub small_queue: ItemSequence,
 }
 
-/// Returns the hash that identifies a key in the sketches: that of its name, whatever its database.
+/// Returns the hash that identifies a key in the sketches that count uses: that of its name, whatever its database.
 #[expect(clippy::cast_possible_truncation, reason = "half of a hash is enough")]
 pub fn key_hash(key: &[u8]) -> u32 {
     xxh3_64(key) as u32
@@ -90,7 +90,8 @@ impl EvictionAccessStats {
         }
     }
 
-    /// S3-FIFO: a new key joins the small queue, unless it is a ghost. Writing an existing key counts as a use.
+    /// S3-FIFO: a new key joins the small queue, unless it was evicted recently. Writing an existing key counts as a
+    /// use.
     pub(super) fn record_s3_fifo_write(&mut self, event: &KeyEvent, keys: usize) {
         let KeyEffect::Put { created, .. } = event.effect else { return };
         let hash = key_hash(event.key.as_bytes());

@@ -58,7 +58,7 @@ impl KeyEffect {
 }
 
 impl AppliedKeyChanges {
-    /// Records the expiry or eviction of `removed`, unless it is a lease.
+    /// Records the expiry or eviction of `removed`, unless it is only a client's lease to fill a missing key.
     pub(super) fn record_removal(&mut self, removed: &StoredKeyValue, effect: KeyEffect, revision: Revision) {
         if !removed.is_miss_lease() {
             let key = removed.to_key();

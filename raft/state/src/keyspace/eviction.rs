@@ -32,14 +32,14 @@ use crate::keyspace::stored::StoredKeyValue;
 
 const SAMPLE_POSITIONS: usize = 8;
 const KEYS_PER_POSITION: usize = 8;
-/// Most keys scanned from each position to find those with a deadline.
+/// Most keys scanned from each random position of an eviction sample, in search of keys that may be evicted.
 const VISITS_PER_POSITION: usize = 64;
 const VICTIMS_PER_SAMPLE_MAX: usize = 8;
-/// One key in this many is spared as recently written.
+/// LFU spares recently written keys: those of the shard's last writes, one write for every this many keys.
 const SPARED_DIVISOR: u64 = 10;
 /// Consecutive samples without an evictable key after which eviction gives up.
 const EMPTY_SAMPLES_MAX: u32 = 8;
-/// Minimum key count assumed when aging a shard's counts.
+/// Minimum key count assumed when aging a shard's counts of key usage.
 const AGING_KEYS_MIN: u64 = 1_024;
 /// S3-FIFO evicts from the small queue while that holds more than one key in this many. While memory is free it may
 /// hold twice as many, because values differ in size.
@@ -149,7 +149,8 @@ impl Keyspace {
             || self.totals.has_ephemeral_keys_in(goal.policy.scope())
     }
 
-    /// Whether a key is unlocked, and was last written when the shard had the revision `before` or earlier.
+    /// Whether a key is not locked by a cross-shard commit, and was last written when the shard had the revision
+    /// `before` or earlier.
     fn is_settled(&self, stored: &StoredKeyValue, before: Revision) -> bool {
         stored.revision() <= before && !self.is_locked(stored.key())
     }
@@ -294,7 +295,7 @@ impl Keyspace {
         sample
     }
 
-    /// Returns a sample of the keys that namespaces and sessions leave to choose from.
+    /// Returns a sample of evictable keys, for when namespaces or ephemeral keys rule out some of the shard's keys.
     fn sample_narrowed(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
         let segments = if self.namespaces.is_empty() {
             let scope = goal.policy.scope();

@@ -9,7 +9,7 @@ use super::Keyspace;
 use crate::entry::two_phase::PartHeader;
 
 impl Keyspace {
-    /// Returns the prepared part of a commit across shards, which holds the slot locks, if there is one.
+    /// Returns this shard's share of a prepared two-phase commit, which holds the slot locks, if there is one.
     pub(crate) fn prepared_part(&self) -> Option<&Arc<PartHeader>> {
         self.prepared.as_ref()
     }
@@ -18,7 +18,8 @@ impl Keyspace {
         self.prepared.as_ref().is_some_and(|part| part.slots.contains_key(name))
     }
 
-    /// Locks the slots of a commit's part. Other writes skip the part's revisions, so those are known in advance.
+    /// Locks the slots of this shard's part of a two-phase commit. Other writes skip the part's revisions, so those are
+    /// known in advance.
     pub(crate) fn lock(&mut self, part: Arc<PartHeader>) {
         self.upgrade_release(part.release);
         self.applied = self.applied.max(part.revision_after);
@@ -29,8 +30,9 @@ impl Keyspace {
         self.prepared = None;
     }
 
-    /// Runs the writes of the prepared part at its time, with its revisions and by its release's rules. The writes have
-    /// passed the limits of namespaces, and must not fail now. Returns the revision that they end with.
+    /// Runs the writes of this shard's prepared part of a two-phase commit at its time, with its revisions and by its
+    /// release's rules. The writes have passed the limits of namespaces, and must not fail now. Returns the revision
+    /// that they end with.
     pub(crate) fn replay_prepared_part(&mut self, write: impl FnOnce(&mut Self)) -> Revision {
         let part = self.prepared.as_ref().expect("a part is prepared");
         let (now, applied, release) = (self.now, self.applied, std::mem::replace(&mut self.release, part.release));

@@ -228,12 +228,12 @@ impl Keyspace {
         self.stored.get(key.sort_key()).filter(|stored| stored.exists_at(self.now))
     }
 
-    /// Returns the revision that conditions compare with: that of the key, or of a lease on it.
+    /// Returns the revision that conditions compare with: that of the key, or of a lease to fill it if it is missing.
     pub(crate) fn key_or_miss_lease_revision(&self, key: &Key) -> Option<Revision> {
         self.get(key).or_else(|| self.unexpired_miss_lease(key)).map(StoredKeyValue::revision)
     }
 
-    /// Returns the lease on `key`, if there is one. The key does not exist then.
+    /// Returns a client's lease to fill the missing `key`, if there is one. The key does not exist then.
     pub(crate) fn unexpired_miss_lease(&self, key: &Key) -> Option<&StoredKeyValue> {
         let stored = self.stored.get(key.sort_key())?;
         (stored.is_miss_lease() && stored.is_unexpired_at(self.now)).then_some(stored)
@@ -252,7 +252,7 @@ impl Keyspace {
         stored.map_or(0, accounted_bytes)
     }
 
-    /// Brings what these sort keys hold into the processor's cache.
+    /// Brings what is stored under these sort keys (database and name) into the processor's cache.
     pub(crate) fn prefetch<'a>(&self, sort_keys: impl Iterator<Item = Cow<'a, [u8]>>) {
         self.stored.prefetch(sort_keys);
     }
@@ -525,7 +525,7 @@ impl KeyspaceWriteView<'_> {
         self.keyspace.unexpired_miss_lease(key)
     }
 
-    /// Grants a lease on a missing key, and returns its revision.
+    /// Grants one client the right to fill a missing key (a lease), and returns the lease's revision.
     pub(crate) fn grant_miss_lease(&mut self, key: &Key, deadline: LogTime) -> Revision {
         let revision = self.mark_changed(key);
         self.store_and_emit_event(key, StoredKeyValue::new_miss_lease(key, revision, deadline));
@@ -623,7 +623,7 @@ impl KeyspaceWriteView<'_> {
         Ok(reply)
     }
 
-    /// Removes a key, or the lease on it. Returns whether the key existed.
+    /// Removes a key, or a client's lease to fill it. Returns whether the key existed.
     pub fn remove(&mut self, key: &Key) -> bool {
         let stored = self.keyspace.stored.get(key.sort_key());
         let Some(stored) = stored.filter(|it| it.is_unexpired_at(self.now())) else { return false };
@@ -696,8 +696,9 @@ impl<'a> KeyspaceReadView<'a> {
         self.deferred.is_some()
     }
 
-    /// Offers to read these items of a key's collection later. If that is accepted, the command returns an empty reply
-    /// of the right kind. A few items are not deferred, since some commands sort them.
+    /// Offers to read these items of a key's collection later, as the reply is sent page by page. If that is accepted,
+    /// the command returns an empty reply of the right kind. A few items are not deferred, since some commands sort
+    /// them.
     pub(crate) fn defer_items(&self, key: &Key, indexes: Range<usize>, is_reversed: bool, form: ItemForm) -> bool {
         let Some(deferred) = self.deferred.filter(|_| ORDERED_NAMES_MAX < indexes.len()) else { return false };
         let Some(collection) = self.get(key).and_then(StoredKeyValue::as_collection) else { return false };

@@ -41,7 +41,7 @@ pub struct NamespaceEvictionState {
     pub access_stats: EvictionAccessStats,
 }
 
-/// The keys of one segment that may be evicted.
+/// The keys that may be evicted in one namespace, or in one range of keys outside all namespaces.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EvictableKeyRange {
     pub(super) scope: EvictableKeyClass,
@@ -100,7 +100,7 @@ impl ShardNamespaces {
         self.settings.binary_search_by_key_prefix(key).ok().map(|index| &self.settings.list()[index])
     }
 
-    /// Changes the totals of the segment of `key`.
+    /// Changes the totals of the namespace of `key`, or of the range outside all namespaces that `key` is in.
     pub(super) fn update_usage(&mut self, key: &[u8], change: impl FnOnce(KeyTotals) -> KeyTotals) {
         if !self.is_empty() {
             let segment =

@@ -31,7 +31,7 @@ impl Keyspace {
         self.applied.0 += u64::from(self.set_owner(key, session));
     }
 
-    /// Removes all keys that have an owner, without events.
+    /// Removes all keys that a session owns, without events for watchers.
     pub(crate) fn remove_ephemeral_keys(&mut self) {
         let owned = self.iter().filter(|stored| stored.owner().is_some()).take(self.totals.ephemeral_keys);
         for stored in owned.cloned().collect::<Vec<_>>() {

@@ -52,8 +52,8 @@ impl Keyspace {
 }
 
 impl KeyspaceWriteView<'_> {
-    /// Returns up to `count_max` existing or leased keys with `prefix`, ascending, scanning at most `visits_max` stored
-    /// keys, and whether there may be more.
+    /// Returns up to `count_max` keys with `prefix` that exist or that a client has leased after a miss, ascending,
+    /// scanning at most `visits_max` stored keys, and whether there may be more.
     pub(crate) fn keys_with_prefix(
         &self,
         db: Database,
@@ -73,8 +73,8 @@ impl KeyspaceWriteView<'_> {
         (keys, false)
     }
 
-    /// Removes all keys with `prefix` without visiting them, and so without events. Returns their number, which
-    /// includes leases and keys that have just expired.
+    /// Removes all keys with `prefix` without visiting them, and so without events for watchers. Returns their number,
+    /// which includes leases on missing keys, and keys that have just expired.
     pub(crate) fn remove_prefix(&mut self, db: Database, prefix: &[u8]) -> usize {
         self.keyspace.removals = RemovedKeyTable::with_floor(self.keyspace.applied);
         (self.keyspace.applied, self.changed) = (self.revision_for_this_write(), true);

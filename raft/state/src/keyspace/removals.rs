@@ -17,7 +17,7 @@ use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeErro
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of pages in the table of removed keys. A page is allocated on first use, and copied alone when it changes
-/// while a view shares it.
+/// while a clone of the table shares it.
 const PAGES: usize = 32;
 const PAGE_BUCKETS: usize = 32;
 const BUCKET_KEYS: usize = 8;

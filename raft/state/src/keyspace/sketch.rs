@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-/// Bytes of a page of the sketch. Each byte holds two counters.
+/// Bytes of a page of the frequency sketch. Each byte holds two counters.
 pub const PAGE_BYTES: usize = 4_096;
 pub(crate) const COUNT_MAX: u8 = 15;
 
@@ -20,7 +20,7 @@ pub(super) enum SketchDecayMode {
     Decrement,
 }
 
-/// Counts, by the hash of a key.
+/// Approximate counts of how often keys are used, by the hash of a key, as in TinyLFU.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FrequencySketch {
     /// Empty, or a power of two in length.
@@ -46,7 +46,7 @@ impl FrequencySketch {
         &self.pages
     }
 
-    /// Returns which page ages next, and the ticks since one last aged.
+    /// Returns which page of counters decays next, and the ticks since a page last decayed.
     pub(crate) fn aging_state(&self) -> (u32, u64) {
         (self.next, self.ticks)
     }

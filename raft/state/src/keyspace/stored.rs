@@ -122,7 +122,7 @@ impl StoredKeyValue {
         Self::Collection(Arc::new(StoredCollection { sort_key, revision, deadline, collection, owner: None }))
     }
 
-    /// Returns a lease on a key that does not exist: a collection without items, which no key holds.
+    /// Returns a client's lease to fill a missing key. It is stored as a collection without items, which no key holds.
     pub(crate) fn new_miss_lease(key: &Key, revision: Revision, deadline: LogTime) -> Self {
         Self::from_collection(key, List::default().into(), revision, Some(deadline))
     }
@@ -241,7 +241,7 @@ impl StoredKeyValue {
         }
     }
 
-    /// Returns the session that the key ends with. Release 0.3 named none: only the table of sessions knows its keys.
+    /// Returns the session that owns the key, if it is ephemeral. Release 0.3 stored owners only in the session table.
     pub fn owner(&self) -> Option<SessionId> {
         match self {
             Self::String(plain) => plain.owner(),
@@ -258,8 +258,8 @@ impl StoredKeyValue {
         self
     }
 
-    /// Changes the key's deadline; with a new revision the key loses its owner. A string is copied if it is shared, or
-    /// gains or loses a field of its layout.
+    /// Changes the key's deadline; with a new revision the key no longer belongs to a session. A string is copied if it
+    /// is shared, or gains or loses a field of its layout.
     pub(super) fn set_deadline(&mut self, deadline: Option<LogTime>, revision: Revision) {
         let owner = self.owner().filter(|_| revision == self.revision());
         match self {
@@ -309,7 +309,7 @@ const DEADLINE_BYTES: usize = 8;
 const METADATA_BYTES: usize = 6;
 const OWNER_BYTES: usize = 8;
 
-/// What ends a key besides a write.
+/// What ends a key besides a write: its deadline, and the session that owns it.
 struct Lifetime {
     deadline: Option<LogTime>,
     owner: Option<SessionId>,

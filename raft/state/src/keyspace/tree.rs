@@ -40,7 +40,7 @@ use super::stored::StoredKeyValue;
 use super::usage::KeyTotals;
 use crate::entry::eviction::EvictableKeyClass;
 
-/// Most members of a node. Wider nodes take less memory and more time to copy.
+/// Most items of a leaf, or children of a branch. Wider nodes take less memory and more time to copy.
 pub(crate) const FANOUT: usize = 64;
 const CAPACITY_STEP: usize = 8;
 /// About as many cache misses as a core can have outstanding.
@@ -147,8 +147,8 @@ impl<O: TreeOrder> KeyTree<O> {
         }
     }
 
-    /// Brings the items at `places` into the processor's cache. Several lookups descend together, so that their cache
-    /// misses overlap instead of adding up.
+    /// Brings the items with the sort keys `places` into the processor's cache. Several lookups descend together, so
+    /// that their cache misses overlap instead of adding up.
     pub(crate) fn prefetch<'a>(&self, places: impl Iterator<Item = Cow<'a, [u8]>>) {
         let mut lookups = places.map(|place| (place, &*self.root));
         loop {
@@ -188,7 +188,7 @@ impl<O: TreeOrder> KeyTree<O> {
         }
     }
 
-    /// Corrects the totals above `place`, after what is there was changed.
+    /// Corrects the totals in the branches above the sort key `place`, after the item there was changed.
     pub(crate) fn update_usage(&mut self, place: &[u8], before: KeyTotals, after: KeyTotals) {
         if before == after {
             return;
@@ -354,7 +354,7 @@ impl<O: TreeOrder> KeyTree<O> {
         self.collapse_root();
     }
 
-    /// Replaces a root branch that has fewer than two children, which restores invariant 2.
+    /// Replaces a root branch that has fewer than two children, since a root branch must have at least two.
     fn collapse_root(&mut self) {
         while let KeyTreeNode::Branch(children) = &*self.root {
             match &children[..] {
@@ -457,7 +457,7 @@ impl KeyTreeNode {
         }
     }
 
-    /// Appends the members of the right neighbour, whose place in the parent was `from`.
+    /// Appends the items or children of the right neighbour, whose separator key in the parent was `from`.
     fn append(&mut self, right: Self, from: Arc<[u8]>) {
         match (self, right) {
             (Self::Leaf(leaf), Self::Leaf(more)) => leaf.append(more),
@@ -543,7 +543,7 @@ fn short_hash(place: &[u8]) -> u16 {
     u16::from_le_bytes([low, high])
 }
 
-/// Returns the child that `place` belongs to. The first child is skipped: its `from` means nothing.
+/// Returns the child that the sort key `place` belongs to. The first child's separator key is ignored.
 fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
     let [_, second, ..] = children else { return 0 };
     let (prefix, rest) = place.split_at(second.skip.min(place.len()));
@@ -557,7 +557,7 @@ fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
     }
 }
 
-/// Recomputes `skip` and `head` of a branch's children after it got new ones, which restores invariant 6.
+/// Recomputes the abbreviated separator keys (`skip` and `head`) of a branch's children, after it got new ones.
 fn recompute_separator_prefixes(children: &mut [KeyTreeChild]) {
     let Some(children) = children.get_mut(1..).filter(|it| !it.is_empty()) else { return };
     let (low, high) = (&children[0].from, &children[children.len() - 1].from);

@@ -77,7 +77,7 @@ impl Keyspace {
         }
     }
 
-    /// Begins a savepoint in an entry with these changes so far.
+    /// Begins a savepoint within a log entry that has made `changes` so far.
     pub fn savepoint(&self, changes: &AppliedKeyChanges) -> Savepoint {
         // All fields are named: whatever a write records there must be undone with it. Only a deletion by prefix leaves
         // them incomplete, and only a session command has wake-ups: neither is ever undone.
@@ -86,7 +86,7 @@ impl Keyspace {
         Savepoint { undo: self.begin_undo_log(), changed_keys: keys.len(), events: events.len() }
     }
 
-    /// Undoes the writes since a savepoint, and their events.
+    /// Undoes the writes since a savepoint, and their events for watchers.
     pub fn roll_back_to(&mut self, savepoint: Savepoint, changes: &mut AppliedKeyChanges) {
         self.roll_back(savepoint.undo, changes);
         changes.keys.truncate(savepoint.changed_keys);

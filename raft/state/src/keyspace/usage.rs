@@ -41,7 +41,7 @@ impl KeyTotals {
         }
     }
 
-    /// Counts in `keys` and `bytes` only what a policy of this scope may evict.
+    /// Counts in `keys` and `bytes` only what an eviction policy for the keys in `scope` may evict.
     pub fn in_scope(self, scope: EvictableKeyClass) -> Self {
         match scope {
             EvictableKeyClass::Nothing => Self::default(),
@@ -52,7 +52,7 @@ impl KeyTotals {
         }
     }
 
-    /// Whether a policy of this scope must spare some keys because they are ephemeral.
+    /// Whether an eviction policy for the keys in `scope` must spare some of them because they are ephemeral.
     pub(super) fn has_ephemeral_keys_in(self, scope: EvictableKeyClass) -> bool {
         match scope {
             EvictableKeyClass::Nothing => false,
@@ -63,7 +63,7 @@ impl KeyTotals {
 }
 
 impl StoredKeyValue {
-    /// Whether a policy of this scope may evict this key. No policy may evict an ephemeral key.
+    /// Whether an eviction policy for the keys in `scope` may evict this key. No policy may evict an ephemeral key.
     pub fn is_in_scope(&self, scope: EvictableKeyClass) -> bool {
         (scope == EvictableKeyClass::All || scope == EvictableKeyClass::Expiring && self.deadline().is_some())
             && self.owner().is_none()

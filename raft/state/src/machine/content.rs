@@ -169,7 +169,7 @@ struct SnapshotChunkEncoder<'a, U> {
     uses: U,
 }
 
-/// A part of the access stats, which follow the keys in a snapshot.
+/// A part of the access statistics for eviction, which follow the keys in a snapshot.
 enum AccessStatsPart<'a> {
     Page(&'a SketchPage),
     Queued(&'a [u8]),
@@ -237,7 +237,7 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
     }
 }
 
-/// Rebuilds a state from its content stream.
+/// Rebuilds a shard's state from a snapshot's stream of bytes.
 #[derive(Debug, Default)]
 pub struct SnapshotStateLoader {
     /// The bytes received of the next part. At most a chunk and the header, or a chunk and one key with its value, or
@@ -304,7 +304,7 @@ struct SnapshotKeyHeader {
     key: Key,
 }
 
-/// Why a content stream is invalid. Another snapshot may still be usable.
+/// Why a snapshot's stream of bytes is invalid. Another snapshot may still be usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateLoadError {
     #[error("the content cannot be read: {0}")]
@@ -502,7 +502,7 @@ fn decode_release_and_removals(input: &mut &[u8], keyspace: &mut Keyspace) -> Re
     Ok(())
 }
 
-/// Appends the access stats header.
+/// Appends the header of the access statistics that eviction uses.
 fn encode_access_stats_header(out: &mut BytesMut, uses: &EvictionAccessStats, version: u8) {
     encode_sketch_header(out, &uses.counts);
     if CONTENT_VERSION_SETTINGS < version {
@@ -526,7 +526,7 @@ fn decode_namespace_evict_state(
     Ok((NamespaceEvictionState { evicted, access_stats }, left))
 }
 
-/// Decodes the access stats header from `input`.
+/// Decodes from `input` the header of the access statistics that eviction uses.
 fn decode_access_stats_header(
     input: &mut &[u8],
     version: u8,
@@ -540,7 +540,7 @@ fn decode_access_stats_header(
     Ok((uses, left))
 }
 
-/// Decodes a sketch's header from `input`, and returns its page count.
+/// Decodes a frequency sketch's header from `input`, and returns its page count.
 fn decode_sketch_header(input: &mut &[u8]) -> Result<(FrequencySketch, u32), DecodeError> {
     let (next, ticks, pages): (u32, u64, u32) = input.read()?;
     // Zero, or a power of two that a hash can address.

@@ -12,15 +12,15 @@ use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::{AppliedKeyChanges, KEY_OVERHEAD_BYTES};
 
 const STRING_KEY_BYTES_MAX: u64 = (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
-/// Steps for a command or condition that is not a call.
+/// Estimated steps of work for a condition, or for a command that is not a Redis call.
 const ITEM_STEPS: u64 = 2;
-/// Steps for joining or applying an upload: enough to do it off the runtime.
+/// Estimated steps of work to join or apply an upload (a request sent in pieces): enough to do it off the runtime.
 const UPLOAD_STEPS: u64 = limits::QUICK_STEPS_MAX + 1;
-/// Steps for staging a piece of an upload other than the last.
+/// Estimated steps of work to stage a piece, other than the last, of a request that is logged in pieces.
 const PIECE_STEPS: u64 = 256;
-/// Bytes of a prepared part that take one step to decode.
+/// Bytes of a shard's prepared writes in a two-phase commit that take one step of work to decode.
 const PART_BYTES_PER_STEP: u64 = 64;
-/// Steps for choosing and evicting a key.
+/// Estimated steps of work to choose and evict a key.
 const EVICTION_STEPS: u64 = 4;
 
 impl ShardStateMachine {
@@ -101,8 +101,8 @@ impl ShardStateMachine {
     }
 }
 
-/// Returns the most that storing all of a request's arguments adds. Unbounded if a call copies other data, or if the
-/// arguments are in an upload.
+/// Returns the most bytes that storing all of a request's arguments adds. Unbounded if a call copies other data, or if
+/// the arguments were logged earlier, as an upload in pieces.
 fn stored_bytes_max(request: &WriteRequest) -> u64 {
     if request.upload.is_some() {
         return if request.is_read_only() { 0 } else { u64::MAX };

@@ -184,7 +184,7 @@ impl ShardStateMachine {
         Ok(PagedReply::open(call, &self.keyspace, now, context))
     }
 
-    /// Checks that a listing would be right: the shard has its slots, and none is locked.
+    /// Checks that the shard can list its keys: it has its slots, and no two-phase commit has locked any.
     pub fn check_listable(&self) -> Result<(), SlotUnavailable> {
         if self.epoch == SlotMapEpoch(0) {
             return Err(SlotUnavailable::NotOwner { epoch: self.epoch });
@@ -241,12 +241,12 @@ impl ShardStateMachine {
         self.keyspace.revision()
     }
 
-    /// Returns the slot map version that assigned the shard its slots. 0: none has yet.
+    /// Returns the version of the cluster map that assigned the shard its slots. 0: none has yet.
     pub fn epoch(&self) -> SlotMapEpoch {
         self.epoch
     }
 
-    /// Returns the cluster's map. Outside the meta shard it has only namespaces and the restore fence.
+    /// Returns the cluster map. Outside shard 0 it has only namespaces and the fence that blocks writes in a restore.
     pub fn cluster_map(&self) -> &Arc<ClusterMap> {
         &self.meta
     }
@@ -297,7 +297,7 @@ impl ShardStateMachine {
         request.conditions_hold(&self.keyspace)
     }
 
-    /// Returns the earliest deadline of any stored key or upload. It has passed if some wait for their removal.
+    /// Returns the earliest deadline of any stored key or partly logged request. It has passed if some await removal.
     pub fn next_deadline(&self) -> Option<LogTime> {
         self.keyspace.next_deadline().into_iter().chain(self.uploads.next_deadline()).min()
     }
@@ -354,7 +354,7 @@ impl ShardStateMachine {
         self.reply_with(LogCommandResult::Write(result))
     }
 
-    /// Returns the reply to a request that its idempotency key or a restore keeps from running.
+    /// Returns the reply to a request that must not run: its idempotency key is known, or a backup is being restored.
     fn replay_or_refuse(&self, request: &WriteRequest) -> Option<LogCommandReply> {
         let refusal = || self.check_restore_fence(request).err().map(LogCommandResult::Restore);
         self.replay(request).or_else(|| Some(self.reply_with(refusal()?)))
@@ -371,7 +371,7 @@ impl ShardStateMachine {
         })
     }
 
-    /// Returns the record of a request that has just run, from the revision `before`.
+    /// Returns what to keep under the idempotency key of a request that has just run, from the revision `before`.
     fn idempotency_record(
         &self,
         request: &WriteRequest,

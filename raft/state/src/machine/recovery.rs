@@ -29,8 +29,8 @@ impl ShardStateMachine {
         state
     }
 
-    /// Drops the shard's sessions with their keys, and its unfinished commits and uploads. `ephemeral` names the keys
-    /// that release 0.3 has stored for sessions, on any shard.
+    /// Drops the shard's sessions with their keys, its unfinished two-phase commits and its partly logged requests.
+    /// `ephemeral` names the keys that release 0.3 has stored for sessions, on any shard.
     pub fn end_sessions_and_commits(&mut self, ephemeral: &[EphemeralKey]) {
         self.finish_prepared_part(false, &mut AppliedKeyChanges::default());
         (self.two_phase, self.uploads) = Default::default();

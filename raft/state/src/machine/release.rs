@@ -8,7 +8,7 @@ use crate::entry::meta::MetaCommand;
 use crate::entry::request::WriteRequest;
 use crate::entry::two_phase::TwoPhaseStep;
 
-/// A command is of a later release.
+/// A log command needs a later release of steadfast than this build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandTooNewError {
     /// The command names this release, which this build does not know.

@@ -13,7 +13,8 @@ impl ShardStateMachine {
         self.meta.restore_fence()
     }
 
-    /// Gives a shard of a recovered cluster the fence of its shard 0, which may have been read at another moment.
+    /// Copies the fence that blocks writes during a restore from shard 0 of a recovered cluster, which may have been
+    /// read at another moment than this shard.
     pub fn copy_restore_fence(&mut self, meta: &Self) {
         Arc::make_mut(&mut self.meta).restore_fence = meta.restore_fence();
     }
@@ -25,7 +26,7 @@ impl ShardStateMachine {
         }
     }
 
-    /// Returns the command to apply, which for `ByRestore` is the inner one, unless the restore fence refuses it.
+    /// Returns the command to apply, which for `ByRestore` is the inner one, unless a backup's restore blocks it.
     pub(super) fn admit_meta_command<'a>(&self, command: &'a MetaCommand) -> Result<&'a MetaCommand, RestoreRefusal> {
         if let MetaCommand::ByRestore { attempt, command } = command {
             return self.restore_fence().admit(Some(*attempt)).map(|()| &**command);

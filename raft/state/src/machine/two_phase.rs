@@ -52,7 +52,7 @@ impl TwoPhaseState {
         self.writes.iter().map(Bytes::len).sum()
     }
 
-    /// Appends a copy of `writes` to the prepared part. A slice would pin the buffer that their log entry came in.
+    /// Appends a copy of `writes` to the shard's prepared writes. A slice would pin the buffer of their log entry.
     pub(super) fn append(&mut self, writes: &[u8]) {
         Arc::make_mut(&mut self.writes).push(Bytes::copy_from_slice(writes));
     }
@@ -63,27 +63,28 @@ impl ShardStateMachine {
         self.keyspace.prepared_part().map(Arc::as_ref)
     }
 
-    /// Returns the prepared part, if this entry applies it.
+    /// Returns the header of the shard's prepared part of a two-phase commit, if this entry applies that part.
     pub fn part_applied_by(&self, entry: &TimestampedLogCommands) -> Option<&PartHeader> {
         let finish = |part: &PartHeader| LogCommand::TwoPhase(TwoPhaseStep::Finish { id: part.id, is_committed: true });
         self.prepared_part().filter(|part| entry.commands.contains(&finish(part)))
     }
 
-    /// Returns whether `shard` must apply the part that it has prepared. `self` is a state of shard 0, whose last entry
-    /// is of `term`. `None`: the commit is not decided yet.
+    /// Returns whether `shard` must apply its prepared part of the two-phase commit `id`. `self` is a state of shard 0,
+    /// whose last entry is of `term`. `None`: the commit is not decided yet.
     pub fn decision_for(&self, shard: ShardId, id: CommitId, term: LeaderTerm) -> Option<bool> {
         let is_committed = self.two_phase.committed.get(&shard) == Some(&id);
         (is_committed || id <= self.two_phase.last_id || id.term < term).then_some(is_committed)
     }
 
-    /// Applies the prepared part of this copy of `shard`, if `meta` has committed it. For a cluster that has stopped.
+    /// Applies the writes that this copy of `shard` has prepared, if shard 0 (`meta`) has committed them. For a cluster
+    /// that has stopped.
     pub fn apply_part_if_committed(&mut self, shard: ShardId, meta: &Self) {
         if self.prepared_part().is_some_and(|part| meta.two_phase.committed.get(&shard) == Some(&part.id)) {
             self.finish_prepared_part(true, &mut AppliedKeyChanges::default());
         }
     }
 
-    /// Whether a command must wait until the prepared part is finished.
+    /// Whether a command must wait until the shard's prepared part of a two-phase commit is applied or aborted.
     pub fn is_blocked(&self, command: &LogCommand) -> bool {
         match command {
             LogCommand::Write(request) => self.is_write_blocked(request),

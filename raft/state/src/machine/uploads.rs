@@ -17,7 +17,7 @@ use steadfast_codec::{Decode, layout, limits};
 use crate::entry::LogCommand;
 use crate::entry::request::{UploadPiece, WriteRequest};
 
-/// The uploads that a shard has staged, by id. A clone takes constant time.
+/// The uploads (large requests that are logged in pieces) that a shard holds, by id. A clone takes constant time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StagedUploads(Arc<BTreeMap<u64, StagedUpload>>);
 
@@ -31,7 +31,7 @@ struct StagedUpload {
     request: Option<Arc<WriteRequest>>,
 }
 
-/// A piece as a snapshot holds it.
+/// A piece of a large request that is logged in pieces, as a snapshot holds it.
 #[derive(Debug)]
 pub(super) struct StagedPiece {
     id: u64,
@@ -47,7 +47,7 @@ impl StagedUploads {
         self.0.is_empty()
     }
 
-    /// Stages a piece. Returns whether the upload has it now: not if there is no room, or if earlier pieces are gone.
+    /// Keeps a piece of a large request. Returns whether it is kept: not without room, or if earlier pieces are gone.
     pub(super) fn stage(&mut self, id: u64, piece: &UploadPiece, now: LogTime) -> bool {
         let UploadPiece { offset, total_bytes, staged_bytes_max, bytes } = piece;
         let deadline = LogTime(now.0.saturating_add(limits::UPLOAD_IDLE_MS_MAX));
@@ -65,7 +65,7 @@ impl StagedUploads {
         true
     }
 
-    /// Adds the next piece of an upload. With the last piece the request is decoded, which leaves less for the commit.
+    /// Adds the next piece of a large request. The last piece decodes the request, which leaves less for its commit.
     pub(super) fn append(&mut self, StagedPiece { id, total_bytes, deadline, bytes }: StagedPiece) {
         let upload = Arc::make_mut(&mut self.0).entry(id).or_default();
         (upload.total_bytes, upload.deadline) = (total_bytes, deadline);
@@ -82,7 +82,7 @@ impl StagedUploads {
         }
     }
 
-    /// Returns the request of an upload that is complete.
+    /// Returns the large request with this upload id, if all of its pieces have arrived.
     pub(super) fn request(&self, id: u64) -> Option<Arc<WriteRequest>> {
         self.0.get(&id)?.request.clone()
     }

@@ -24,11 +24,11 @@ use crate::entry::session::{
 
 pub(crate) mod records;
 
-/// A longer gap between two checks for expiry counts as an outage.
+/// A longer gap between two checks for expired sessions counts as an outage, after which their TTLs start again.
 const OUTAGE_MS_MIN: u64 = 1_000;
 /// A session lasts 1/N longer than its TTL, since log time may run 5 % fast (decision 5).
 const CLOCK_MARGIN_DIVISOR: u64 = 16;
-/// Most sessions that one check ends.
+/// Most sessions that one check for expiry ends.
 const EXPIRED_PER_CHECK_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl SessionTable {
         self.records.bytes()
     }
 
-    /// Returns the sessions whose time is up, and that a coordinator must close because they have ephemeral keys.
+    /// Returns the expired sessions that have ephemeral keys, and so must be closed by a commit across shards.
     pub fn expired_with_keys(&self) -> impl Iterator<Item = SessionId> {
         self.records.has_keys().then(|| self.expired()).into_iter().flatten().filter(|id| self.has_keys(*id))
     }
@@ -345,7 +345,7 @@ impl SessionTable {
         wakeups.push(if claim.is_granted { lock_wakeup_key(lock) } else { session_wakeup_key(claim.session) });
     }
 
-    /// Grants the lock to the next waiters that can share it, after a claim was removed (invariant 3).
+    /// Grants the lock to the next waiters that can share it, after a holder or a waiter was removed.
     fn grant_next(&mut self, lock: &LockName, wakeups: &mut Vec<Key>) {
         let (mut holders, waiters) = self.holders_and_waiters(lock);
         while let Some(next) = self.first_claim(holders.end..waiters.end)

@@ -70,7 +70,7 @@ impl SessionRecords {
         self.put((SESSION, session), (SESSION, session.id).encoded_len());
     }
 
-    /// Removes a session, whose claims and keys must already be gone.
+    /// Removes a session, whose claims on locks and ephemeral keys must already be gone.
     pub(super) fn remove_session(&mut self, id: SessionId) {
         self.remove((SESSION, id));
     }
@@ -91,7 +91,7 @@ impl SessionRecords {
         self.find((CLAIM_OF_LOCK, lock, token)).map(|(_, _, claim): (u8, LockName, _)| claim)
     }
 
-    /// Returns the positions of a lock's claims, for [`SessionRecords::claims_at`].
+    /// Returns the positions of the claims that hold or await a lock, for [`SessionRecords::claims_at`].
     pub(super) fn queue_of(&self, lock: &LockName) -> Range<usize> {
         self.index_of((CLAIM_OF_LOCK, lock))..self.index_of((CLAIM_OF_LOCK, lock, u64::MAX))
     }
@@ -112,7 +112,7 @@ impl SessionRecords {
         self.set_repeats(claim.token, 0);
     }
 
-    /// Returns how many requests besides the first have asked for a claim, and have not abandoned it.
+    /// Returns how many requests besides the first have asked for the lock claim `token`, and have not abandoned it.
     pub(super) fn repeats(&self, token: u64) -> u64 {
         self.find((REPEATS_OF_CLAIM, token)).map_or(0, |(_, _, repeats): (u8, u64, _)| repeats)
     }

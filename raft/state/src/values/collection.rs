@@ -76,7 +76,7 @@ impl ValueType {
         }
     }
 
-    /// Whether an export can have this item: those of streams and filters have a format.
+    /// Whether an export of this type can have `item`: the items of streams and Bloom filters have a format.
     pub fn accepts_item(self, item: &[u8]) -> bool {
         match self {
             Self::Stream => stream::is_valid_record(item),

@@ -15,12 +15,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::sequence::{ItemSequence, SequenceItemRef, SequenceIter};
 
-/// Most names returned in name order: as many as Redis keeps in insertion order.
+/// Most fields or members that are returned in name order: as many as Redis keeps in insertion order.
 pub(crate) const ORDERED_NAMES_MAX: usize = 128;
-/// Hash bits in a cursor: as many as survive in clients that parse it as a float.
+/// Hash bits in a scan's cursor: as many as survive in clients that parse it as a float.
 const CURSOR_BITS: u32 = 52;
 const HASH_BYTES: usize = 8;
-/// Set in a length that takes four bytes.
+/// The flag in a length prefix that takes four bytes instead of one.
 const IS_LONG: u32 = 1 << 31;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl FieldMap {
         &self.entries
     }
 
-    /// Returns and clears the changed flag.
+    /// Returns whether the map has changed since the last call.
     pub(crate) fn take_changed(&mut self) -> bool {
         self.entries.take_changed()
     }

@@ -77,7 +77,7 @@ pub(crate) struct SequenceChild {
     pub(crate) node: SequenceNode,
 }
 
-/// Where a child begins.
+/// The boundary at which a child of a B+tree branch begins.
 #[derive(Clone, Default)]
 pub(crate) struct Separator {
     /// The [first bytes](head_of) decide most comparisons, without a cache miss for the rest.
@@ -110,7 +110,7 @@ impl ItemSequence {
         self.bytes
     }
 
-    /// Returns and clears the changed flag.
+    /// Returns whether the sequence has changed since the last call.
     pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
@@ -262,7 +262,7 @@ impl ItemSequence {
         self.collapse_root();
     }
 
-    /// Replaces a root branch that has fewer than two children, which restores invariant 1.
+    /// Replaces a root branch that has fewer than two children, since a root branch must have at least two.
     fn collapse_root(&mut self) {
         while let SequenceNode::Branch(children) = &self.root
             && children.len() < 2
@@ -435,7 +435,7 @@ impl SequenceChild {
     }
 }
 
-/// Returns the index of the child that holds `position`, and the position within it. The first `from` is ignored.
+/// Returns the index of the child that holds `position`, and the position within that child.
 fn find_child<'a>(children: &[SequenceChild], position: ItemSequenceLocator<'a>) -> (usize, ItemSequenceLocator<'a>) {
     match position {
         ItemSequenceLocator::Prefix(place) => {

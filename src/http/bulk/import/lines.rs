@@ -27,7 +27,7 @@ use crate::http::kv::ops;
 use crate::http::problem::ErrorCode;
 use crate::items::{shift_field_deadline, words_per_item};
 
-/// Bytes that an import may read for a window without a permit.
+/// Bytes of lines that an import may buffer without one of the permits that bound the memory of all imports.
 const SMALL_BYTES: usize = 2 << 10;
 
 type RawImportLine = LineOf<PackedStrings>;
@@ -68,8 +68,8 @@ impl ImportLineReader {
         Self { line_bytes_max: limits.import_line_bytes_max(), ..self }
     }
 
-    /// Lets other imports go first, now that all lines returned so far are written. The start of a
-    /// long line keeps the permit.
+    /// Lets other imports go first, now that all lines returned so far are written. While the start of a long line is
+    /// buffered, the reader keeps its memory permit.
     pub(super) fn release_permit_if_buffer_small(&mut self) {
         self.held_bytes = self.buffer.len();
         if self.held_bytes <= BUFFER_BYTES_MAX {
@@ -79,8 +79,8 @@ impl ImportLineReader {
         }
     }
 
-    /// Returns the next line without its line end, which the last line may lack. Waiting for a permit extends the
-    /// deadline. Cancelling the call loses nothing.
+    /// Returns the next line without its line end, which the last line may lack. Waiting for a memory permit extends
+    /// the deadline. Cancelling the call loses nothing.
     pub(super) async fn next_line(&mut self, mut deadline: Instant) -> Result<Option<Bytes>, Box<Problem>> {
         loop {
             if SMALL_BYTES < self.held_bytes && self.permit.is_none() {

@@ -39,10 +39,10 @@ mod store;
 
 const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjson";
 
-/// How long a window waits for more lines: a slow sender must not keep other imports waiting.
+/// How long an import waits for more lines to fill a batch: a slow sender must not keep other imports waiting.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
 const GROUP_KEYS_MAX: usize = 256;
-/// Most bytes of a key and its value that are written in a group, so that the group fits into a log entry.
+/// Most bytes of a key and its value that share a request with other keys, so that the request fits into a log entry.
 const GROUPED_KEY_BYTES_MAX: usize = 2 << 10;
 
 #[derive(Debug)]
@@ -86,7 +86,7 @@ struct ImportJob<'a> {
     last: Option<OpenImportCollection>,
 }
 
-/// The collection of the line before.
+/// The collection that the previous line of an import was about, to which the next line may add items.
 #[derive(Clone, Debug)]
 struct OpenImportCollection {
     key: Key,
@@ -105,7 +105,7 @@ struct ImportLineBatch {
     last_line: u64,
 }
 
-/// The winning line for one key in a window, the only one that is written.
+/// Of the lines for one key in an import's batch, the one that would win if they ran in order. Only it is written.
 #[derive(Debug)]
 struct ImportWinningLineForKey {
     put: ImportRecord,
@@ -209,7 +209,7 @@ impl ImportJob<'_> {
         Ok(())
     }
 
-    /// Reads lines until the window is full, or there are no more.
+    /// Reads lines until the batch is full, or there are no more.
     async fn read_lines_into_batch(
         &mut self,
         window: &mut ImportLineBatch,
@@ -334,8 +334,8 @@ impl ImportJob<'_> {
         }
     }
 
-    /// Builds the error for a failed window: the first line that may be missing, and the state of
-    /// later ones.
+    /// Builds the error for a failed batch of lines: the first line that may not be imported, and the state of later
+    /// ones.
     fn batch_failures_to_problem(
         &mut self,
         failed: &BTreeMap<u64, ImportStoreError>,

@@ -91,7 +91,7 @@ pub struct PortFacts {
     pub redis_cluster: Option<u16>,
 }
 
-/// The size of one shard's table.
+/// The size of one shard's table of sessions, or of its table of idempotency records.
 #[derive(Clone, Copy, Debug)]
 pub struct TableUsage {
     /// The shard.

@@ -61,7 +61,7 @@ impl HealthFacts {
         chosen.flat_map(|(check, rule)| rule.judge(check, self).unwrap_or_default()).collect()
     }
 
-    /// Returns the warnings that a node puts into its view.
+    /// Returns the warnings that a node reports in its `ClusterView`.
     pub fn warnings(&self) -> Vec<Warning> {
         let warning = |it: Finding| Warning { code: it.code, nodes: it.nodes, what: it.what, next: it.fix };
         self.findings(&[Scope::Warning]).into_iter().map(warning).collect()
@@ -90,8 +90,8 @@ impl HealthFacts {
     }
 }
 
-/// Turns a node's warning into a finding. A warning of a later release has no rule here, and goes under the first
-/// check.
+/// Turns a node's warning into a finding. A warning of a later release matches no health rule of this release, and goes
+/// under the first of `CHECKS`.
 fn relay(warning: &Warning) -> Finding {
     let Warning { code, nodes, what, next } = warning.clone();
     let known = |check: &Check| Some((check.name, check.rules.iter().find(|rule| rule.code == code)?.severity));

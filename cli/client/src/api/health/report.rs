@@ -30,7 +30,7 @@ pub(super) const CERTIFICATE_DAYS_MIN: u64 = 30;
 /// Maximum age of a leader's quorum confirmation: many heartbeats.
 const CONFIRMED_MS_MAX: u64 = 3_000;
 
-/// An endpoint's view, or why it gave none.
+/// The cluster as the node at one endpoint sees it, or why that node did not say.
 #[derive(Clone, Debug)]
 pub struct EndpointStatusResult {
     /// Where the node was asked.
@@ -167,12 +167,12 @@ pub struct UnresponsiveEndpoint {
 }
 
 impl ClusterReport {
-    /// Merges the views of the nodes that responded.
+    /// Merges into one report what the nodes that responded say of the cluster.
     pub fn from_endpoint_reports(witnesses: Vec<EndpointStatusResult>) -> Self {
         Self::from_status_and_peer_reports(witnesses, &[])
     }
 
-    /// Merges the views with second-hand reports on the shards of nodes that did not respond.
+    /// Merges what the responding nodes say of the cluster with `heard`, their reports on the other nodes' shards.
     pub fn from_status_and_peer_reports(witnesses: Vec<EndpointStatusResult>, heard: &[ShardsView]) -> Self {
         let mut silent = Vec::new();
         let mut views = BTreeMap::new();
@@ -212,7 +212,7 @@ impl ClusterReport {
         Self { verdict, cluster, can_lose, warnings, notices, nodes, shards, silent, paused, newest }
     }
 
-    /// Adds the reasons and progress of recent operations, given oldest first.
+    /// Adds the reasons and progress of recent membership operations, given oldest first.
     pub fn add_operation_notices(&mut self, operations: &[Operation]) {
         self.notices = collect_notices(&self.nodes, self.paused, operations);
     }
@@ -381,7 +381,7 @@ fn replica_from_peer_reports(
     })
 }
 
-/// Merges the replicas of one shard. Without any, only the map's placement (`placed`) is known.
+/// Merges the replicas of one shard. Without any, only `placed` is known: where the cluster map puts the shard.
 fn summarize_shard(
     id: u32,
     replicas: &[(u32, ShardView)],
@@ -455,7 +455,7 @@ pub struct OngoingOperationNotice {
     pub undoes: bool,
 }
 
-/// Returns all notices. `operations`, oldest first, supplies reasons and progress.
+/// Returns notices of membership changes and drained nodes. `operations`, oldest first, supplies reasons and progress.
 fn collect_notices(nodes: &[NodeSummary], paused: bool, operations: &[Operation]) -> Vec<OngoingOperationNotice> {
     let running = operations.iter().filter(|it| it.state == State::Running);
     let is_told = |id: u32| running.clone().any(|it| [it.node, it.replaces].contains(&Some(id)));

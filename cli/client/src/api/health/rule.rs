@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::facts::{HealthFacts, NodeFacts};
 use crate::api::diagnostics::Diagnostics;
 
-/// The rules about one subject.
+/// The health rules about one subject, such as disks.
 #[derive(Clone, Copy, Debug)]
 pub struct Check {
     /// The subject, such as `disk`.
@@ -38,7 +38,7 @@ pub struct Rule {
     pub(super) examine: fn(&HealthFacts) -> Vec<Evidence>,
 }
 
-/// Where a rule's findings appear.
+/// Where the problems that a health rule finds are reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// In the console, as what makes the verdict other than `healthy`. Doctor sums these up as `cluster-unhealthy`.
@@ -65,7 +65,7 @@ pub enum Severity {
     Serious,
 }
 
-/// A rule that applies.
+/// A problem that a health rule has found in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The rule's code.
@@ -84,7 +84,7 @@ pub struct Finding {
     pub fix: String,
 }
 
-/// One observation. A rule's observations with equal values make one finding.
+/// One observation of a fault. A health rule reports its observations with equal `values` as one problem.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evidence {
     /// Empty where the rule's own text says all.
@@ -109,7 +109,7 @@ impl Evidence {
         Self { nodes: nodes.into_iter().collect(), ..self }
     }
 
-    /// Puts a node's name before the text.
+    /// Puts a node's name before the text of the evidence.
     pub(super) fn at(self, node: &NodeFacts) -> Self {
         Self { text: format!("{}: {}", node.name(), self.text), ..self }.about(node.view.node)
     }
@@ -135,7 +135,7 @@ impl Evidence {
 }
 
 impl Rule {
-    /// Returns the findings, or `None` if there is evidence, but all of it matters only in production.
+    /// Applies the rule to `facts`. `None`: the rule sees a fault, but only one that matters in production alone.
     pub(super) fn judge(&self, check: &Check, facts: &HealthFacts) -> Option<Vec<Finding>> {
         let matters = |it: &Evidence| facts.is_production || !it.is_production_only && self.scope != Scope::Production;
         let (mut rest, left_out): (Vec<_>, Vec<_>) = (self.examine)(facts).into_iter().partition(matters);

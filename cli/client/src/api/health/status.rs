@@ -31,7 +31,7 @@ pub struct ClusterProblem {
 }
 
 impl ClusterReport {
-    /// Adds the headline and the problems. `node` is the node that has asked the others.
+    /// Adds a one-sentence verdict and a list of problems to the report. `node` is the node that has asked the others.
     pub fn into_status(self, node: Option<u32>) -> ClusterStatus {
         let facts = HealthFacts { status: self, ..HealthFacts::default() };
         let (findings, report) = (facts.findings(&[Scope::Problem]), facts.status);

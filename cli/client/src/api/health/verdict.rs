@@ -25,7 +25,8 @@ pub enum ClusterWaitGoal {
     Leader,
 }
 
-/// Repeats a survey for a moment while a leader may be changing, so that a routine transfer raises no alarm.
+/// Repeats `survey`, which asks all nodes for their status, for a moment while a leader may be changing, so that a
+/// routine transfer raises no alarm.
 pub async fn survey_until_settled<F, E>(mut survey: impl FnMut() -> F) -> Result<ClusterReport, E>
 where
     F: Future<Output = Result<ClusterReport, E>>,

@@ -22,8 +22,8 @@ use crate::command::import::limits::{TTL_MS_MAX, VALUE_BYTES_MAX};
 use crate::memcached_text::{MemcachedValueHeader, parse_number};
 use crate::output::skipped::SkippedImportKeys;
 
-/// Bytes of requests past which a batch gets no more. They fit into a socket's buffer, so sending never waits for a
-/// server that waits for its replies to be read.
+/// Bytes of pipelined memcached requests past which no more are added. They fit into a socket's buffer, so sending
+/// never waits for a server that waits for its replies to be read.
 const BATCH_BYTES_MAX: usize = 16 << 10;
 /// Longest key in a request, in base64 too.
 const KEY_BYTES_MAX: usize = 250;
@@ -151,7 +151,7 @@ impl MemcachedServerReader {
         Ok(requests)
     }
 
-    /// Reads `VA bytes f.. t.. c..` and the value.
+    /// Reads the reply to memcached's `mg`: `VA bytes f.. t.. c..` and the value.
     fn read_meta_reply(&mut self, token: &[u8]) -> io::Result<MemcachedLookup> {
         let line = self.connection.read_line()?;
         let Some(fields) = line.strip_prefix(b"VA ") else { return lookup_without_value("mg", &line) };

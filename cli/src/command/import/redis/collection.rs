@@ -20,14 +20,14 @@ use crate::command::import::limits::VALUE_BYTES_MAX;
 /// Memory limit for one collection, and the overhead counted per element.
 pub(super) const COLLECTION_BYTES_MAX: u64 = 2 << 30;
 const ELEMENT_OVERHEAD_BYTES: u64 = 64;
-/// Maximum bytes of a field and its value together, so that their line fits.
+/// Maximum bytes of a hash field and its value together, so that they fit into one line of an import.
 const PAIR_BYTES_MAX: usize = VALUE_BYTES_MAX + (64 << 10);
-/// A line takes no more items once it counts for this much.
+/// A line of an import takes no more of a collection's items once they and their overhead have this many bytes.
 const LINE_BYTES_MAX: u64 = 256 << 10;
 /// Latest time at which a field may expire, in Unix milliseconds.
 const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 
-/// The first byte of a stream's record.
+/// The first byte of each record that a Redis stream is imported as, which tells the record's kind.
 const RECORD_HEADER: u8 = 0;
 const RECORD_GROUP: u8 = 1;
 const RECORD_CONSUMER: u8 = 2;
@@ -126,7 +126,7 @@ impl RdbCollectionConverter {
         self.serial
     }
 
-    /// Adds a record of a stream. Every record is numbers, then strings, then numbers.
+    /// Adds one of the records that a Redis stream is imported as. Each is numbers, then strings, then numbers.
     fn push_stream_record(&mut self, kind: u8, before: &[u64], strings: &[Vec<u8>], after: &[u64]) {
         let mut record = vec![kind];
         record.extend(before.iter().flat_map(|number| number.to_be_bytes()));

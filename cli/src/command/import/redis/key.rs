@@ -40,7 +40,7 @@ impl RedisValue {
 }
 
 impl ImportedRedisEntry {
-    /// Returns the import lines, or counts the key as skipped.
+    /// Returns the key as lines in the export format, or counts it as skipped.
     pub(super) fn into_lines(self, database: u64, skipped: &mut SkippedImportKeys) -> Option<Vec<Line>> {
         let Some(db) = u8::try_from(database).ok().filter(|db| *db < DATABASES) else {
             skipped.add(&format!("of database {database}"), &self.name.head);

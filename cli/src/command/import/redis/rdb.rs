@@ -38,7 +38,7 @@ impl RdbImportSource {
         Ok(Self { file, has_ended: false, importing_slots, libraries, skipped, error: None })
     }
 
-    /// Returns the lines of the next key that is not left out.
+    /// Returns the next key that is not left out, as lines in the export format.
     pub(crate) fn next_key_lines(&mut self) -> Option<Vec<Line>> {
         if self.has_ended {
             return None;

@@ -26,7 +26,7 @@ use crate::output::skipped::SkippedImportKeys;
 const PASSWORD_ENV: &str = "REDISCLI_AUTH";
 /// The `COUNT` of each `SCAN`: small enough not to block the server.
 const SCAN_COUNT: &[u8] = b"1000";
-/// Bytes of values after which a fetch requests no more.
+/// Bytes of values after which one pipeline of reads from the Redis server requests no more.
 const VALUES_BYTES_MAX: u64 = 4 << 20;
 /// The assumed size of a value if the server does not report it.
 const UNKNOWN_SIZE_BYTES: u64 = 1 << 20;
@@ -78,7 +78,7 @@ pub(crate) struct RedisScanPosition {
 }
 
 impl RedisScanPosition {
-    /// Whether both positions belong to the same scan order.
+    /// Whether both positions are from the same run of the Redis server, and so from the same `SCAN` order.
     pub(crate) fn has_same_server_run_id(&self, other: &Self) -> bool {
         !self.run.is_empty() && self.run == other.run
     }
@@ -153,7 +153,7 @@ impl RedisServerScanner {
         Ok(if let RedisReplyPart::Error(said) = self.connection.read_reply_part()? { Err(said) } else { Ok(()) })
     }
 
-    /// Returns where the next page begins.
+    /// Returns where the next `SCAN` begins.
     pub(crate) fn start_position(&self) -> RedisScanPosition {
         let (database, cursor) = (self.databases.front().copied().unwrap_or(0), self.cursor.clone());
         RedisScanPosition { run: self.run_id.clone(), database, cursor, left: self.skipped.clone() }
@@ -207,7 +207,7 @@ impl RedisServerScanner {
         self.pages.front().cloned()
     }
 
-    /// Returns the lines of the next key that is not skipped, which come after `lines`.
+    /// Returns the next key that is not skipped, as lines in the export format. `lines` lines came before them.
     pub(crate) fn next_key_lines(&mut self, lines: u64) -> Result<Option<Vec<Line>>, CliError> {
         loop {
             if let Some(entry) = self.entries.pop_front() {
@@ -399,7 +399,7 @@ fn skipped_key(name: StringHead, value: RedisValue) -> ImportedRedisEntry {
     ImportedRedisEntry { name, value, expiry: RedisExpiry::Never }
 }
 
-/// The reason for a key that the server refused. Only the error's prefix is kept, so keys group together.
+/// Returns why a key that Redis refused to read is skipped. Only the error's prefix is kept, so keys group together.
 fn unimportable_from_error_reply(said: &str) -> RedisValue {
     let code = said.split(' ').next().unwrap_or_default();
     RedisValue::Unimportable(format!("that the server does not return ({code})"))

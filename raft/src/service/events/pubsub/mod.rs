@@ -96,8 +96,8 @@ impl EventsHandle<'_> {
         Ok(self.inner.channels.publish(to, channel, payload, false).await.local)
     }
 
-    /// Sends a message to all subscribers of a channel, and has the other nodes count their subscribers too, unless
-    /// clients ask each node themselves. The next message need not wait for that count.
+    /// Sends a message to all subscribers of a channel, and has the other nodes count their subscribers too, unless the
+    /// client routes to each node itself, as in Redis Cluster. The next message need not wait for that count.
     pub async fn publish_and_count(
         self,
         to: SubscriptionKind,

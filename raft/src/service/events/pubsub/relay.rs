@@ -30,7 +30,7 @@ use crate::transport::call::{RawBody, Repeated};
 use crate::transport::frame::PeerRequestRefusal;
 
 const VERSION: u8 = 1;
-/// Bytes past which a frame takes no further message.
+/// Bytes past which a frame of published messages for a peer takes no further message.
 const FRAME_BYTES: usize = 256 << 10;
 /// How long publishers wait for a peer that takes nothing. After that, the peer loses messages.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);

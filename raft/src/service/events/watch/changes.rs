@@ -26,7 +26,7 @@ use crate::service::events::EventsHandle;
 const CHANGED_KEYS_BYTES_MAX: usize = 1 << 20;
 const KEY_OVERHEAD_BYTES: usize = 8;
 
-/// The keys that have changed since a near cache last asked, and the position that it asks from next.
+/// The keys that have changed since a client-side cache last asked, and the position that it asks from next.
 #[derive(Debug)]
 pub struct ConfirmedChanges {
     /// The changed keys. `None`: any key may have changed.

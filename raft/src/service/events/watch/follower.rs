@@ -13,10 +13,11 @@ use super::remote::HistoryMirror;
 use super::{ChangeFeed, WatchStalledError};
 use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
 
-/// How long a `ShardFollower` waits at one history, before it checks whether to read another history instead.
+/// How long a `ShardFollower` waits at one source of a shard's events, before it checks whether to read another
+/// instead.
 const HISTORY_RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The keys that a cache must drop.
+/// The keys that a client-side cache must drop.
 #[derive(Debug)]
 pub enum InvalidatedKeys {
     /// A key for each event, so a key may repeat. The keys in `flushed` were removed by a flush or a deletion by
@@ -41,7 +42,8 @@ impl ShardFollower {
         Self { shard, cursor, mirror: None }
     }
 
-    /// Returns the history to read now, the local replica's or a mirror's: replicas come, go and fall behind.
+    /// Returns the shard's recent events, from the local replica or as copied from another node: replicas come, go and
+    /// fall behind.
     pub(super) fn history(&mut self, feed: &Arc<ChangeFeed>) -> Result<Arc<ShardEventHistory>, WatchStalledError> {
         if let Some(history) = self.local_history(feed) {
             self.mirror = None;
@@ -64,8 +66,8 @@ impl ShardFollower {
         }
     }
 
-    /// Returns the next changes of keys with `prefix`, for a single request, which is not worth a mirror. The shard
-    /// must have committed beyond the cursor.
+    /// Returns the next changes of keys with `prefix`, for a single request, which is not worth a running copy of the
+    /// shard's events. The shard must have committed beyond the cursor.
     pub(super) async fn fetch_changes(&mut self, feed: &ChangeFeed, prefix: &Bytes) -> InvalidatedKeys {
         loop {
             if let Some(history) = self.local_history(feed)
@@ -84,7 +86,7 @@ impl ShardFollower {
         feed.replicas.get(self.shard)?.watch_history_if_fresh()
     }
 
-    /// Moves to the end of a page, and returns what has changed on the way.
+    /// Moves to the end of a page of events, and returns what has changed on the way.
     fn advance(&mut self, mut page: WatchEventPage) -> InvalidatedKeys {
         if std::mem::replace(&mut self.cursor, page.end) < page.start {
             return InvalidatedKeys::All;

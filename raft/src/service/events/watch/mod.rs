@@ -47,7 +47,7 @@ pub mod tail;
 
 pub use follower::InvalidatedKeys;
 
-/// A node's access to the histories of all shards, at its own replicas or through mirrors of others.
+/// A node's access to the recent changes of keys in all shards, at its own replicas or as copied from other nodes.
 pub(crate) struct ChangeFeed {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,

@@ -68,7 +68,7 @@ async fn replica_head(replica: &Shard, request: &HistoryRequest) -> Option<Watch
 }
 
 impl ChangeFeed {
-    /// Returns the mirror of a shard. A new mirror begins at `start`.
+    /// Returns this node's running copy of a shard's events. A new copy begins at `start`.
     pub(super) fn get_or_start_mirror(self: &Arc<Self>, shard: ShardId, start: WatchEventCursor) -> Arc<HistoryMirror> {
         let mut mirrors = self.mirrors.lock();
         if let Some(mirror) = mirrors.get(&shard).and_then(Weak::upgrade) {
@@ -96,7 +96,7 @@ impl ChangeFeed {
         }
     }
 
-    /// Fetches events that are older than this node's history from other replicas, for one watch.
+    /// Fetches events that are older than those that this node keeps from other replicas, for one watch.
     pub(super) async fn backfill(
         &self,
         shard: ShardId,

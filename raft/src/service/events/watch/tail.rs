@@ -27,9 +27,10 @@ use crate::replica::history::WatchEventCursor;
 use crate::service::events::EventsHandle;
 use crate::sys::runtime::watch;
 
-/// How long a shard may stay unconfirmed, before all keys count as changed.
+/// How long a shard may go without a quorum confirming that its changes are all reported, before all keys count as
+/// changed.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How often a `InvalidationFeed` confirms that it has reported all that a shard has committed.
+/// How often an `InvalidationFeed` confirms that it has reported all that a shard has committed.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reports every key that changes from now on, in all shards, to caches that must never stay stale.
@@ -39,7 +40,7 @@ pub struct InvalidationFeed {
     shards: Vec<TailedShard>,
 }
 
-/// How far a [`InvalidationFeed`] has come in one shard.
+/// How far an [`InvalidationFeed`] has come in one shard.
 #[derive(Debug)]
 struct TailedShard {
     shard: ShardId,
@@ -50,7 +51,7 @@ struct TailedShard {
 }
 
 impl EventsHandle<'_> {
-    /// Returns a tail of all keys, whatever the caller's rights. The tail does nothing until it is
+    /// Returns a feed of the changes of all keys, whatever the caller's rights. The feed does nothing until it is
     /// [run](InvalidationFeed::run).
     pub fn tail_changes(self) -> Result<InvalidationFeed, RequestRefusal> {
         let tailed = |shard| TailedShard {
@@ -98,7 +99,8 @@ impl InvalidationFeed {
         }
     }
 
-    /// Keeps reporting that all keys may have changed while a shard is unconfirmed, because reads may still succeed.
+    /// Keeps reporting that all keys may have changed while no quorum confirms a shard's position, because reads may
+    /// still succeed.
     async fn report_silence(&self, report: &impl Fn(InvalidatedKeys)) {
         loop {
             let confirmed_at = |it: &TailedShard| *it.confirmed_at.lock();

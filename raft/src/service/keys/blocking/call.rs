@@ -97,7 +97,8 @@ impl BlockingCall {
         }
     }
 
-    /// Uses a turn, and returns the reply. `None`: the call goes on waiting. Cancelling the future may lose an item.
+    /// Uses the blocked client's turn to pop, and returns the reply. `None`: the call goes on waiting. Cancelling the
+    /// future may lose an item.
     pub async fn retry_on_turn(
         &mut self,
         place: &QueuePlace,

@@ -45,11 +45,11 @@ use crate::service::Node;
 use crate::service::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
 use crate::sys::runtime::{Task, spawn};
 
-/// How often a queue's watcher checks its key when no local replica sees changes, or after a failed check.
+/// How often a key that clients are blocked on is checked when no local replica sees changes, or after a failed check.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time after which a queue's watcher checks its key anyway: the replica may have moved to another node.
+/// Time after which a key that clients are blocked on is checked anyway: the replica may have moved to another node.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// How often a queue's watcher checks a key whose items may become available by time alone.
+/// How often a key that clients are blocked on is checked, if its items may become available by time alone.
 const RIPENING_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Most concurrent checks of keys by queue watchers that were asked to check. As many routine checks may run besides.
 const CONCURRENT_CHECKS_MAX: usize = 128;
@@ -146,7 +146,7 @@ impl BlockedClientQueues {
         }
     }
 
-    /// Gives turns to the earliest waiters, one per item.
+    /// Gives turns to pop to the clients that have been blocked the longest, one per item.
     fn wake_one_waiter_per_item(&self, awaited: &AwaitedKey, items: usize) {
         let mut all = self.state.lock();
         let BlockedClientTable { key_queues, turns, turns_given, busy, .. } = &mut *all;
@@ -302,7 +302,7 @@ impl QueuePlace {
         done
     }
 
-    /// Ends a turn that found nothing.
+    /// Ends a client's turn to pop that found no item.
     pub(super) fn end_turn(&self) {
         self.queues.state.lock().end_turn(self.number);
     }
@@ -318,7 +318,7 @@ impl Drop for QueuePlace {
     }
 }
 
-/// Gives turns to a queue's clients for as long as the queue exists.
+/// Gives turns to pop to the clients blocked on a key, for as long as their queue exists.
 async fn wake_waiters_as_items_arrive(
     queues: Arc<BlockedClientQueues>,
     awaited: AwaitedKey,

@@ -36,7 +36,7 @@ use crate::service::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
 
 /// How often a waiting read polls its key when this node has no replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Limits polling reads to as many as may register at replicas.
+/// Limits the reads that poll for a key's change to as many as may wait for one at local replicas.
 static POLLERS: Semaphore = Semaphore::const_new(limits::KEY_WAITS_MAX);
 /// The leases that this node has granted to refresh stale values: each key's revision, and when its lease ends.
 static REFRESH_LEASES: Mutex<BTreeMap<Key, (Revision, Instant)>> = Mutex::new(BTreeMap::new());
@@ -228,8 +228,8 @@ impl<S: Future<Output = ()>> KeyWaiter for FillWaiter<'_, S> {
     }
 }
 
-/// Asks the key's shard for a lease. Returns the lease's revision, or the negated milliseconds that another client's
-/// lease has left; `None` if the key exists.
+/// Asks the key's shard for a lease: the sole right to fetch the missing value. Returns the lease's revision, or the
+/// negated milliseconds that another client's lease has left; `None` if the key exists.
 async fn request_cache_fill_lease(
     node: &Node,
     key: &Key,

@@ -10,13 +10,13 @@ use std::time::Duration;
 use steadfast_codec::layout;
 use steadfast_codec::types::{NodeId, ShardId};
 
-/// Most operations in the probe's history: about eight minutes of three nodes.
+/// Most operations in the linearizability probe's history: about eight minutes of three nodes.
 const OPERATIONS_MAX: usize = 4_096;
 /// Clocks are assumed to run at the same rate, give or take 1/N.
 const CLOCK_DRIFT_DIVISOR: u64 = 10;
 
-/// An acknowledged read or increment of the probe's counter in one shard. Times are in microseconds, on the clock of
-/// the process that made the operation.
+/// An acknowledged read or increment of the counter that the linearizability probe keeps in one shard. Times are in
+/// microseconds, on the clock of the process that made the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProbeOperation {
     pub(crate) shard: ShardId,
@@ -28,7 +28,7 @@ pub(crate) struct ProbeOperation {
 
 layout!(struct ProbeOperation { shard, increments, value, started_us, ended_us });
 
-/// What a node's probe read on its own clock when it reported to a peer.
+/// What a node's linearizability probe read on its own clock when it reported to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClockReading {
     /// Tells the starts of a node apart.
@@ -38,7 +38,7 @@ pub(crate) struct ClockReading {
 
 layout!(struct ClockReading { run, now_us });
 
-/// The operations that a node's probe has made since its last report, with times on that node's clock.
+/// The operations that a node's linearizability probe has made since its last report, with times on that node's clock.
 #[derive(Debug)]
 pub(crate) struct ProbeReport {
     pub(crate) clock: ClockReading,
@@ -47,7 +47,8 @@ pub(crate) struct ProbeReport {
 
 layout!(struct ProbeReport { clock, operations: steadfast_codec::LIST32 });
 
-/// The recent operations of the probes of this node and its peers, against which each new one is checked.
+/// The recent operations of the linearizability probes of this node and its peers, against which each new one is
+/// checked.
 #[derive(Debug, Default)]
 pub(super) struct ProbeHistory {
     /// The operations, with times on this node's clock, each after the peer that made it. `None`: this node made it.

@@ -34,9 +34,9 @@ pub(crate) const PROBE_HISTORY: PeerCall<ClockReading, ProbeReport> = PeerCall::
     .request_version(1)
     .timeout(Duration::from_millis(500));
 
-/// The pause between the probe's rounds, each of which uses one shard and asks one peer.
+/// The pause between the linearizability probe's rounds, each of which uses one shard and asks one peer.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A probe operation that takes longer has failed. A failover takes less.
+/// An operation of the linearizability probe that takes longer has failed. A failover takes less.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's running check that the cluster is linearizable: what it has seen, and its counts.
@@ -48,7 +48,7 @@ pub(crate) struct Probe {
     stats: Mutex<ProbeStats>,
 }
 
-/// What a node's probe has seen since the node started.
+/// What a node's linearizability probe has seen since the node started.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeStats {
     /// The latency of the probe's operations that were acknowledged.
@@ -59,7 +59,7 @@ pub struct ProbeStats {
 }
 
 impl StatusHandle<'_> {
-    /// Starts the probe, which runs once all nodes have release 0.3.
+    /// Starts the linearizability probe, which runs once all nodes have release 0.3.
     pub fn start_probe(self) {
         self.inner.probe.origin.get_or_init(|| (runtime::task_rng().random(), Instant::now()));
         let node = self.node.clone();
@@ -73,7 +73,7 @@ impl StatusHandle<'_> {
         }));
     }
 
-    /// Returns what this node's probe has seen. `None`: the probe is off.
+    /// Returns what this node's linearizability probe has seen. `None`: the probe is off.
     pub fn probe_stats(self) -> Option<ProbeStats> {
         self.inner.probe.origin.get().map(|_| self.inner.probe.stats.lock().clone())
     }

@@ -62,7 +62,7 @@ fn find_link<'m, V>(links: impl IntoIterator<Item = (&'m (String, String), V)>, 
     links.into_iter().find(|(link, _)| link.0 == from && link.1 == to).map(|(_, value)| value)
 }
 
-/// A link that sends one segment after the other.
+/// A link that sends one TCP segment after the other.
 struct SimLinkBandwidth {
     bytes_per_second: u32,
     /// When the last segment sent so far will have left the link.
@@ -109,7 +109,7 @@ impl SimNetwork {
         SimHostNetwork { fabric: self.clone(), host: name.into() }
     }
 
-    /// Sets the bounds between which the latency of each segment is drawn.
+    /// Sets the bounds between which the latency of each TCP segment is drawn.
     pub fn set_latency(&self, min: Duration, max: Duration) {
         let mut state = self.0.state.lock();
         (state.latency_min, state.latency_max) = (min, max);
@@ -119,7 +119,7 @@ impl SimNetwork {
         self.0.state.lock().names.insert(name.clone(), addresses);
     }
 
-    /// Adds `delay` to segments sent from now on, on the link from one host to another, in that direction.
+    /// Adds `delay` to TCP segments sent from now on, on the link from one host to another, in that direction.
     pub fn set_link_delay(&self, from: &str, to: &str, delay: Duration) {
         self.0.state.lock().delays.insert((from.into(), to.into()), delay);
     }
@@ -196,7 +196,7 @@ impl SimNetwork {
         state.random.random_range(min..=max) + delay
     }
 
-    /// Returns when a segment of `bytes` that is sent now will have left its sender.
+    /// Returns when a TCP segment of `bytes` that is sent now will have left its sender.
     fn departure_time(&self, from: &str, to: &str, bytes: usize) -> Instant {
         let now = Instant::now();
         let mut state = self.0.state.lock();

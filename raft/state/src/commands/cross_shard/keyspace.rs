@@ -31,21 +31,21 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::values::collection::KeyContent;
 
-/// The failure of a call that could not reach its shard. It is a limit, so that no script catches it.
+/// The failure of a call that could not reach its shard. Its kind is `Limit`, so that no script catches it.
 const INTERRUPTED: Failure = Failure::from_static(FailureKind::Limit, "a shard could not be reached");
 
 /// By how much the times of two shards may differ and still count as the same, so that with right clocks a key keeps
 /// its exact deadline.
 const CLOCK_TOLERANCE_MS: u64 = 50;
 
-/// The coordinator's way to the shards that take part in a batch. Its methods may block.
+/// How the coordinator of cross-shard requests reaches the shards that they use. Its methods may block.
 pub trait ParticipantClient: Send {
     fn owner_of(&self, slot: Slot) -> ShardId;
 
-    /// Holds a shard and opens a workspace of it. After a success, it is not called again for that shard.
+    /// Pauses a shard's writes and opens a private copy of it. After a success, it is not called again for that shard.
     fn open(&mut self, shard: ShardId) -> Result<WorkspaceHandle, Interruption>;
 
-    /// Has [`Workspace::handle_encoded`] called on a workspace that is on another node.
+    /// Has [`Workspace::handle_encoded`] called on a shard's private copy that is on another node.
     fn send(&mut self, shard: ShardId, request: Bytes) -> Result<Bytes, Interruption>;
 }
 
@@ -109,7 +109,8 @@ pub struct ShardPart {
     pub grown_key_bytes: u64,
 }
 
-/// The keys of all shards as one batch sees them: it runs requests on the shards' workspaces, and records their writes.
+/// The keys of all shards as a batch of cross-shard requests sees them. It runs the requests on private copies of the
+/// shards (workspaces), and records their writes.
 pub struct CrossShardKeyspace {
     client: Box<dyn ParticipantClient>,
     cursors: Arc<ShardScanCursors>,
@@ -138,14 +139,16 @@ pub(super) struct TrafficBudget {
     pub(super) copied_bytes: u64,
 }
 
-/// A shard that the batch uses: its workspace, the slots that were read or written, and the writes that stand.
+/// A shard that a batch of cross-shard requests uses: its private copy, the slots that were read or written, and the
+/// writes that were not rolled back.
 struct Participant {
     workspace: WorkspaceHandle,
     slots: SlotSet,
     writes: Vec<RecordedWrite>,
 }
 
-/// A write that has changed a workspace, and goes into the shard's part unless its savepoint is rolled back.
+/// A write that has changed a shard's private copy. The shard logs it at the two-phase commit, unless it is rolled back
+/// before.
 struct RecordedWrite {
     savepoint: u32,
     encoded: Bytes,
@@ -170,7 +173,7 @@ impl ParticipantClient for PlaceholderClient {
 }
 
 impl CrossShardKeyspace {
-    /// Starts a batch without participants. `cursors` are the `SCAN` cursors of all shards.
+    /// Starts a batch of cross-shard requests that uses no shard yet. `cursors` are the `SCAN` cursors of all shards.
     pub fn new(
         client: Box<dyn ParticipantClient>,
         cursors: Arc<ShardScanCursors>,
@@ -204,12 +207,12 @@ impl CrossShardKeyspace {
         self.written_bytes
     }
 
-    /// Returns how many messages went to workspaces on other nodes.
+    /// Returns how many messages went to shards' private copies on other nodes.
     pub fn round_trips(&self) -> usize {
         self.round_trips
     }
 
-    /// Returns the part of each shard that was used.
+    /// Returns, for each shard that was used, what it must log to prepare the two-phase commit `id`.
     pub fn into_parts(self, id: CommitId) -> Vec<(ShardId, ShardPart)> {
         let part = |Participant { workspace, slots, writes }| {
             let effects = || writes.iter().map(|write| write.effect);
@@ -254,13 +257,14 @@ impl CrossShardKeyspace {
         self.client.owner_of(slot)
     }
 
-    /// Returns the revision and the time that a participant's workspace has now.
+    /// Returns the revision and the time that the private copy of `shard` has now.
     pub(super) fn revision_and_time(&self, shard: ShardId) -> (Revision, LogTime) {
         let Participant { workspace, writes, .. } = &self.participants[&shard];
         (writes.last().map_or(workspace.revision, |write| write.effect.revision), workspace.time)
     }
 
-    /// Returns by how much the time of the shard `to` is ahead of the time of `from`. Both must be participants.
+    /// Returns by how much the time of the shard `to` is ahead of the time of `from`. Both must be in use by this
+    /// batch.
     pub(super) fn clock_offset_ms(&self, from: ShardId, to: ShardId) -> i64 {
         let [from, to] = [from, to].map(|shard| &self.participants[&shard].workspace.time_at_start);
         let gap_ms = to.start().max(from.start()).0.saturating_sub(to.end().min(from.end()).0);
@@ -343,7 +347,8 @@ impl CrossShardKeyspace {
         }
     }
 
-    /// Runs a request without commands on `shard`, and returns whether its conditions and its fence hold.
+    /// Runs a request without commands on `shard`, and returns whether its conditions and its lock's fencing token
+    /// hold.
     pub(super) fn check_on_shard(&mut self, shard: ShardId, check: WriteRequest) -> Result<bool, CrossShardStepError> {
         match self.run_on_shard(shard, check) {
             Err(CrossShardStepError::OverLimit(_)) => Ok(false),

@@ -62,7 +62,8 @@ impl CrossShardKeyspace {
         Ok(result)
     }
 
-    /// Runs a request with its modifiers. A request that is aborted, also by a session's refusal, leaves no writes.
+    /// Runs a request with its modifiers, such as a fencing token or an owning session. A request that is aborted, also
+    /// because its session or lock refuses it, leaves no writes.
     fn run_or_abort(
         &mut self,
         request: &WriteRequest,
@@ -106,7 +107,8 @@ impl CrossShardKeyspace {
         }
     }
 
-    /// Runs a single command on its key's shard. Only the request's modifiers concern another shard.
+    /// Runs a single command on its key's shard. Only the request's modifiers, such as a fencing token, concern another
+    /// shard.
     fn run_single(&mut self, request: &WriteRequest) -> Result<WriteResult, CrossShardStepError> {
         let shard = self.owner_of(request.keys().next().expect("it has a key"));
         let result = self.run_on_shard(shard, WriteRequest { modifiers: None, ..request.clone() })?;

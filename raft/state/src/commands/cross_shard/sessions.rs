@@ -17,7 +17,7 @@ use crate::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use crate::entry::session::{self, EphemeralKey, Fence, SessionCommand, SessionError, SessionOperation, SessionResult};
 
-/// A request whose fence holds and whose sequential key has its number, so that its commands can run.
+/// A request whose fencing token is valid and whose sequential key has got its numeric suffix, so its commands can run.
 pub(super) struct ResolvedRequest<'a> {
     pub(super) request: Cow<'a, WriteRequest>,
     /// The number that the request's sequential key ends with.
@@ -107,7 +107,8 @@ impl CrossShardKeyspace {
         Ok(())
     }
 
-    /// Forgets the keys that a session has lost, and marks the session's keys from release 0.3 with their owner.
+    /// Makes a session forget its ephemeral keys that were deleted or overwritten, and writes the owner into those that
+    /// release 0.3 stored without one.
     fn prune_keys(&mut self, owner: &KeyOwner) -> Result<(), CrossShardStepError> {
         let SessionKeys { unmarked, lost, .. } = self.list_keys(owner)?;
         for (shard, keys) in self.group_by_shard(unmarked, Key::as_bytes) {
@@ -180,12 +181,13 @@ impl KeyOwner {
     }
 }
 
-/// Returns the entry that removes a key from its session's list.
+/// Returns the entry that removes a key from its session's list of ephemeral keys.
 fn forget(key: &Key) -> EphemeralKey {
     EphemeralKey { key: key.clone(), revision: Revision(0) }
 }
 
-/// Returns the key that a sequential put has stored. All suffixes are equally long, so keys sort as their numbers do.
+/// Returns the key of a put that appends a sequence number to `prefix`. All suffixes are equally long, so keys sort as
+/// their numbers do.
 pub fn sequential_key(prefix: &Key, number: u64) -> Key {
     let suffix = format!("{number:0digits$}", digits = limits::SEQUENTIAL_SUFFIX_BYTES);
     let name = Bytes::from([prefix.as_bytes(), suffix.as_bytes()].concat());

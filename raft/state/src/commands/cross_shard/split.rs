@@ -72,7 +72,7 @@ impl RedisCall {
 }
 
 impl ReplyMerge {
-    /// Whether a part's reply is that of the whole call.
+    /// Whether one shard's reply to its share of a split call is already the reply of the whole call.
     pub(super) fn ends_at(&self, reply: &RedisReply) -> bool {
         match self {
             _ if reply.failure().is_some() => true,

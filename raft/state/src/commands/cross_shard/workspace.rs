@@ -31,8 +31,8 @@ pub struct Workspace {
     undo: Vec<(u32, UndoLog)>,
 }
 
-/// A step of a request across shards that concerns one shard. It runs on the shard's workspace first. If it changes
-/// anything there, it is logged in the shard's part, and runs again on the real data when the part is committed.
+/// A step of a request across shards that concerns one shard. It runs on a private copy of the shard first. If it
+/// changes anything there, the shard logs it when it prepares, and runs it again on the real data at the commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PartWrite {
     /// A request with keys of this shard only: a transaction, or at most one call.
@@ -70,7 +70,7 @@ pub(crate) struct ExpiringValue {
     pub(super) deadline: Option<LogTime>,
 }
 
-/// What the coordinator asks of a shard's workspace while a request runs.
+/// What the coordinator of a cross-shard request asks of a shard's private copy while the request runs.
 #[derive(Debug)]
 pub(super) enum WorkspaceRequest {
     /// Runs writes in order, until their replies exceed `reply_bytes_max` together.
@@ -97,7 +97,7 @@ pub(super) enum WorkspaceRequest {
     Ownerships(Vec<Key>),
 }
 
-/// A workspace's answer to a [`WorkspaceRequest`].
+/// The answer of a shard's private copy to a [`WorkspaceRequest`].
 #[derive(Debug)]
 pub(super) enum WorkspaceReply {
     Ran(Vec<PartWriteResult>),
@@ -115,7 +115,7 @@ pub(super) enum WorkspaceReply {
     Ownerships(Vec<KeyOwnership>),
 }
 
-/// What came of running one [`PartWrite`] on a workspace.
+/// What came of running one [`PartWrite`] on a shard's private copy.
 #[derive(Debug)]
 pub(super) enum PartWriteResult {
     Ran {
@@ -128,7 +128,7 @@ pub(super) enum PartWriteResult {
     OverLimit(NamespaceViolation),
 }
 
-/// What one write has done to a workspace, and so will do to the shard.
+/// What one write has done to a shard's private copy, and so will do to the shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteEffect {
     /// The shard's revision after the write.
@@ -472,7 +472,8 @@ impl CustomFieldCodec<WriteRequest> for RequestCodec {
     }
 }
 
-/// Refuses an owned write within another, whose depth nothing would bound.
+/// Encodes a write that is made on behalf of a session. Refuses one such write nested in another, since nothing would
+/// bound the depth.
 struct OwnedWriteCodec;
 
 impl CustomFieldCodec<Box<PartWrite>> for OwnedWriteCodec {

@@ -45,7 +45,8 @@ pub const KEYVERSION: CommandSpec = CommandSpec {
 };
 
 /// Hashes what reads can see of a key, and what can change without a new revision: fields that have expired and are
-/// still stored, the deadline and marks that memcached's commands set, and whether a miss lease has run out.
+/// still stored, the deadline and marks that memcached's commands set, and whether a client's lease to fill the missing
+/// key has run out.
 fn unrevised_state(view: &KeyspaceReadView<'_>, key: &Key) -> u64 {
     let stored = view.get(key).or_else(|| view.stored_keyspace().unexpired_miss_lease(key));
     let Some(stored) = stored.filter(|_| ReleaseVersion::V0_4 <= view.release()) else { return 0 };

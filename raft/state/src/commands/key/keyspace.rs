@@ -22,7 +22,7 @@ use crate::keyspace::Keyspace;
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 use crate::values::collection::ValueType;
 
-/// The steps of matching a pattern that count as one visit.
+/// How many steps of matching a glob pattern count as one item against a call's limit on visited items.
 const GLOB_STEPS_PER_VISIT: usize = 4 << 10;
 /// How many keys `RANDOMKEY` draws in search of one that has not expired.
 const DRAWS_MAX: usize = 100;

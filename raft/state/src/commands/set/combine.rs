@@ -80,7 +80,7 @@ pub(crate) const SINTERCARD: CommandSpec = CommandSpec {
     }),
 };
 
-/// Parses the options of `SINTERCARD` and `ZINTERCARD`.
+/// Parses the `LIMIT` option of `SINTERCARD` and `ZINTERCARD`.
 pub(crate) fn parse_limit(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     let mut limit = 0;
     while let Some(option) = args.next_word_uppercased() {

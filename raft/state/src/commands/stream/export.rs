@@ -41,12 +41,13 @@ pub(crate) const XLOAD: CommandSpec = CommandSpec {
     }),
 };
 
-/// Flags a cursor that points at an entry, counted among all entries ever added.
+/// Flags a cursor of a stream's export that points at an entry, counted among all entries ever added.
 const IS_ENTRY: u64 = 1 << 62;
 
 impl Stream {
-    /// Returns about `count` records or `bytes` bytes, omitting derived records, and the next cursor. Cursor 0 is both
-    /// start and end. An entry that exists throughout the scan is returned, whatever is added or trimmed meanwhile.
+    /// Returns a page of the stream's export, and the next cursor: about `count` of its stored records or `bytes`
+    /// bytes, without the records that an import can rebuild. Cursor 0 is both start and end. An entry that exists
+    /// throughout the scan is returned, whatever is added or trimmed meanwhile.
     pub(crate) fn export_page(
         &self,
         place: u64,

@@ -64,7 +64,7 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
     }),
 };
 
-/// Default number of entries of each kind that `FULL` returns.
+/// Default number of entries of each kind that `XINFO STREAM FULL` returns.
 const FULL_COUNT_DEFAULT: usize = 10;
 
 /// Parses `FULL`, and returns how many entries to list.
@@ -91,7 +91,7 @@ fn integer_or_nil(known: Option<u64>) -> RedisReply {
     known.map_or(RedisReply::Nil, integer_reply)
 }
 
-/// Returns the fields that are common to replies with and without `FULL`.
+/// Returns the fields that are common to replies of `XINFO STREAM` with and without `FULL`.
 fn common_info_fields(stream: &Stream) -> Vec<(&'static str, RedisReply)> {
     let (head, len) = (stream.metadata(), stream.len());
     let first = stream.first_entry().map_or(StreamEntryId::ZERO, |it| it.id);

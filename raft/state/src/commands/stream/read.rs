@@ -108,9 +108,10 @@ pub(crate) const XUNREAD: CommandSpec = CommandSpec {
     }),
 };
 
-/// Most entries per stream in one delivery: their pending records stay below the value size limit.
+/// Most entries per stream that one `XREADGROUP` delivers: their records as pending entries stay below the value size
+/// limit.
 const DELIVERED_MAX: usize = 10_000;
-/// Most pending entries, from the lowest id, among which `CLAIM` looks for idle ones. It does so on every read.
+/// Most pending entries, from the lowest id, among which `XREADGROUP CLAIM` looks for idle ones on every read.
 const CLAIM_VISITS_MAX: usize = 10_000;
 const EVERY_ID: RangeInclusive<StreamEntryId> = StreamEntryId::ZERO..=StreamEntryId::MAX;
 

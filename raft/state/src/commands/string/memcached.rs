@@ -332,7 +332,8 @@ fn claim(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Resu
     Ok(ItemOutcome::Stored(cas))
 }
 
-/// Returns the outcome for a missing key: an item without a value if it has an unexpired `lease`, else not found.
+/// Returns the outcome for a missing key: an item without a value if a client has an unexpired `lease` to fill the key,
+/// else not found.
 fn lease_outcome(lease: Option<&StoredKeyValue>, now: LogTime) -> ItemOutcome {
     lease.filter(|lease| lease.is_unexpired_at(now)).map_or(ItemOutcome::NotFound, |lease| {
         let metadata = ValueMetadata { is_claimed: true, ..ValueMetadata::default() };

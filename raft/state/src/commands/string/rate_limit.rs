@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::permissions::AclCategory;
 
 const NS_PER_MS: u64 = 1_000_000;
-/// The longest time in which a bucket may refill: ten years, so that times fit into 63 bits.
+/// The longest time in which a rate limit's token bucket may refill: ten years, so that times fit into 63 bits.
 const REFILL_NS_MAX: u64 = 10 * 365 * 24 * 60 * 60 * 1_000 * NS_PER_MS;
 
 pub(crate) const RATELIMIT: CommandSpec = CommandSpec {

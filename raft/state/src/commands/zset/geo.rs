@@ -245,7 +245,7 @@ const COORDINATE_BITS: u32 = 26;
 const LONGITUDES: Range<f64> = -180.0..180.0;
 const LATITUDES: Range<f64> = -85.051_128_78..85.051_128_78;
 const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
-/// Most cells per side of the search rectangle: fewer, larger cells hold more places that are too far.
+/// Most geohash cells per side of the search rectangle: fewer, larger cells hold more members that are too far.
 const CELLS_MAX: u64 = 4;
 /// Most arguments of one call that stores places.
 const STORED_AT_ONCE: usize = 4_096;
@@ -269,7 +269,7 @@ impl GeoPoint {
         Err(why.into())
     }
 
-    /// Returns the middle of the smallest cell with this score.
+    /// Returns the middle of the smallest geohash cell with this score.
     fn from_score(score: f64) -> Self {
         let bits = saturating_u64(score);
         let middle = |bits, range: Range<f64>| {
@@ -474,7 +474,7 @@ struct GeoSearchArgs {
     stores_distance: bool,
 }
 
-/// What is returned for each place besides its name.
+/// What is returned for each member that a geo search finds, besides its name.
 #[derive(Clone, Copy, Debug, Default)]
 struct GeoReplyFields {
     distance: bool,

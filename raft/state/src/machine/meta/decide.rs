@@ -10,7 +10,7 @@ use crate::entry::membership::{MembershipOperationStep, MembershipRequest, NodeA
 use crate::entry::meta::GroupCreationPhase;
 
 impl ClusterMap {
-    /// Whether a decision is valid and would change anything.
+    /// Whether a step of a membership operation is valid and would change the cluster map.
     pub(super) fn is_valid_decision(&self, decision: &MembershipOperationStep) -> bool {
         match decision {
             MembershipOperationStep::Begin { request, .. } => self.is_valid_request(request),
@@ -62,7 +62,7 @@ impl ClusterMap {
             && !now.eq(nodes.iter().copied())
     }
 
-    /// Whether a leaving node has nothing left, or a node never joined.
+    /// Whether `node` is leaving and has no replicas left, or has not finished joining.
     fn can_remove_node(&self, node: NodeId) -> bool {
         match self.nodes.get(&node).map(|record| record.phase) {
             Some(NodePhase::Joining) => true,
@@ -110,7 +110,7 @@ impl ClusterMap {
         }
     }
 
-    /// Starts a requested operation, and returns the node that it concerns.
+    /// Starts a requested membership operation, and returns the node that it concerns.
     fn apply_membership_request(&mut self, request: &MembershipRequest) -> Option<NodeId> {
         match request {
             MembershipRequest::Add { addresses, zone } => Some(self.add_joining_node(addresses, zone)),
@@ -199,7 +199,7 @@ impl ClusterMap {
         }
     }
 
-    /// Forgets the oldest operations that have ended, beyond `kept`.
+    /// Forgets the oldest membership operations that have ended, beyond `kept`.
     fn prune_operations(&mut self, kept: usize) {
         let ended = self.operations.iter().filter(|(_, it)| it.ended.is_some());
         let ended: Vec<MembershipOperationId> = ended.map(|(id, _)| *id).collect();

@@ -93,7 +93,7 @@ pub enum NodePhase {
     Leaving { replacement: Option<NodeId> },
 }
 
-/// An operator's request and its progress.
+/// An operator's request to change the cluster's membership, and its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipOperationRecord {
     pub request: MembershipRequest,
@@ -109,7 +109,7 @@ pub struct MembershipOperationRecord {
 }
 
 impl ClusterMap {
-    /// Returns the number of changes so far. 0: the cluster is not bootstrapped yet.
+    /// Returns the number of changes to the cluster map so far. 0: the cluster is not bootstrapped yet.
     pub fn version(&self) -> SlotMapEpoch {
         self.version
     }
@@ -150,8 +150,8 @@ impl ClusterMap {
         self.replica_count.map_or_else(at_bootstrap, usize::from)
     }
 
-    /// Returns when database 0 is to be emptied. `None` while the fence of a restore is up: the fence would refuse the
-    /// flush while requests wait for it.
+    /// Returns when database 0 is to be emptied. `None` while the restore of a backup blocks other writes: the flush
+    /// would be refused while requests wait for it.
     pub fn scheduled_flush(&self) -> Option<LogTime> {
         self.scheduled_flush.filter(|_| !self.restore_fence.is_up())
     }
@@ -173,7 +173,8 @@ impl ClusterMap {
         self.restore_fence
     }
 
-    /// Whether a restore has begun, and has neither ended nor been abandoned. Restores in release 0.3 have no fence.
+    /// Whether a restore of a backup has begun, and has neither ended nor been abandoned. In release 0.3 a restore does
+    /// not block other writes.
     pub fn has_unfinished_restore(&self) -> bool {
         self.restore_fence.is_up() || self.restore.is_some_and(|record| !record.is_complete)
     }

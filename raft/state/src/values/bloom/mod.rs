@@ -32,10 +32,10 @@ const ADDRESS_BYTES: usize = 8;
 
 const INDEX_BITS: u32 = 48;
 
-/// Largest block: two fit into a leaf.
+/// Largest block of a filter's bits: two fit into a leaf of the B+tree that stores them.
 const BLOCK_BYTES_MAX: u64 = 1_000;
 
-/// Smallest block. In fewer bytes the error rate would depend on luck.
+/// Smallest block of a filter's bits. In fewer bytes the error rate would depend on luck.
 const BLOCK_BYTES_MIN: u64 = 64;
 
 /// Largest capacity of the first layer, and largest factor from one layer to the next, as in Redis.
@@ -46,7 +46,7 @@ pub(crate) const EXPANSION_MAX: u16 = 1 << 15;
 /// Largest capacity of any layer.
 const LAYER_CAPACITY_MAX: u64 = 1 << 40;
 
-/// Most layers. A lookup reads a block of each.
+/// Most layers (Redis's sub-filters) of a filter. A lookup reads a block of each.
 const LAYERS_MAX: u8 = 64;
 
 /// Most bits that an item sets: its hash has no more.
@@ -154,7 +154,7 @@ impl Bloom {
         self.0.take_changed()
     }
 
-    /// Appends a record. Returns whether it is valid and in order.
+    /// Appends the filter's header or a block of its bits. Returns whether the record is valid and in order.
     pub(crate) fn load_record(&mut self, record: &[u8]) -> bool {
         let last = self.0.len().checked_sub(1).and_then(|last| self.0.get(last));
         let is_next = |at| last.map_or(at == 0, |last| record_address(last.bytes()) < at);
@@ -222,7 +222,7 @@ impl Bloom {
     }
 }
 
-/// Whether these bytes are a header or a block.
+/// Whether these bytes are a filter's header or a block of its bits.
 pub(crate) fn is_valid_record(record: &[u8]) -> bool {
     let bytes = record.len().saturating_sub(ADDRESS_BYTES) as u64;
     let is_block = (BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&bytes)

@@ -12,7 +12,7 @@ use crate::values::map::{length_prefixed_range, put_length_prefixed};
 use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::{CONSUMER, CONSUMER_PENDING, GROUP, PENDING, Stream, StreamMetadata};
 
-/// The delivery time of an entry that was given back, so that it is idle enough for any claim.
+/// The delivery time of a pending entry that its consumer gave back, so that it is idle enough for any claim.
 pub(crate) const NEVER: LogTime = LogTime(0);
 
 #[derive(Clone, Copy, Debug)]
@@ -143,7 +143,7 @@ impl Stream {
         all
     }
 
-    /// Returns the consumers of a group that clients have created: all but the holder of released entries.
+    /// Returns the consumers that clients have created in a group: all but the nameless holder of entries given back.
     pub(crate) fn listed_consumers(&self, group: ConsumerGroup) -> Vec<(SequenceItemRef<'_>, StreamConsumer)> {
         let mut all = self.consumers(group);
         all.retain(|(name, consumer)| !name.bytes().is_empty() || consumer.seen_at != NEVER);

@@ -29,10 +29,10 @@ const BY_PRODUCER: u8 = 2;
 const BY_AGE: u8 = 3;
 const SETTINGS_BYTES: usize = 24;
 const NOTE_BYTES: usize = 48 + ID_BYTES;
-/// Most expired message notes that a new note removes. More than one, so that they cannot pile up.
+/// Most expired messages that are forgotten when `XADD IDMP` remembers a new one. More than one, so none pile up.
 const EXPIRED_AT_ONCE: usize = 4;
 
-/// How long a stream remembers messages, and how many of each producer.
+/// How long a stream remembers the messages of `XADD IDMP` to detect resends, and how many of each producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProducerSettings {
     pub duration_s: u64,
@@ -108,12 +108,12 @@ pub(crate) fn is_producer_record(record: &[u8]) -> bool {
 }
 
 impl Stream {
-    /// Returns the stream's producer settings, once it has been given some or has noted a message.
+    /// Returns the stream's settings for `XADD IDMP`, once it has been given some or has remembered a message.
     pub(crate) fn producer_settings(&self) -> Option<ProducerSettings> {
         ProducerSettings::decode(self.0.find(&place(SETTINGS, &[]))?.bytes())
     }
 
-    /// Replaces the stream's producer settings. As in Redis, the stream then forgets all noted messages.
+    /// Replaces the stream's settings for `XADD IDMP`. As in Redis, the stream then forgets all remembered messages.
     pub(crate) fn reset_producers(&mut self, settings: ProducerSettings) {
         for index in [BY_MESSAGE, BY_PRODUCER, BY_AGE] {
             self.0.remove(self.prefix_range(&place(index, &[])));
@@ -127,18 +127,18 @@ impl Stream {
         self.0.upsert_sorted(&record, record.len() - SETTINGS_BYTES);
     }
 
-    /// Returns how many messages the stream has notes of, some of which may have expired.
+    /// Returns how many messages of `XADD IDMP` the stream remembers, some of which may have expired.
     pub(crate) fn noted_messages(&self) -> usize {
         self.prefix_range(&place(BY_AGE, &[])).len()
     }
 
-    /// Returns the id that a message got, if it is still remembered.
+    /// Returns the entry id that a message of `XADD IDMP` got, if the message is still remembered.
     pub(crate) fn entry_of_message(&self, message: MessageId, now: LogTime) -> Option<StreamEntryId> {
         let (note, settings) = (self.first_note(&message.place())?, self.producer_settings()?);
         (!note.is_expired(settings, now)).then_some(note.entry)
     }
 
-    /// Remembers a message that was just added.
+    /// Remembers a message that `XADD IDMP` has just added, to detect a resend.
     pub(crate) fn note_message(&mut self, of: MessageId, entry: StreamEntryId, now: LogTime) {
         let settings = self.producer_settings().unwrap_or_default();
         self.forget(self.first_note(&of.place()));
@@ -153,7 +153,7 @@ impl Stream {
         self.set_producer_settings(ProducerSettings { added: settings.added.saturating_add(1), ..settings });
     }
 
-    /// Replaces the times at which the stream's noted messages were added.
+    /// Replaces the times at which the remembered messages of `XADD IDMP` were added.
     pub(crate) fn shift_message_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
         let before = self.clone();
         let records = before.0.range(before.prefix_range(&place(BY_AGE, &[])));
@@ -162,12 +162,12 @@ impl Stream {
         }
     }
 
-    /// Returns the position after the stream's last producer record.
+    /// Returns the position after the stream's last record for `XADD IDMP`.
     pub(crate) fn producer_records_end(&self) -> usize {
         self.prefix_range(&PREFIX).end
     }
 
-    /// Imports an exported producer record. Any one of a message note's three records restores all of them.
+    /// Imports an exported record for `XADD IDMP`. Any one of a remembered message's three records restores all three.
     pub(crate) fn import_producer_record(&mut self, record: &[u8]) {
         let before = self.producer_settings().unwrap_or_default();
         let mut settings = before;

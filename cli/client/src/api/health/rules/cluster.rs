@@ -157,7 +157,8 @@ pub(super) const CLOCKS: Check = Check {
     }],
 };
 
-/// Returns the earliest and latest that each node's clock may have shown when the collection began, ascending.
+/// Returns the earliest and latest that each node's clock may have shown when the gathering of `facts` began,
+/// ascending.
 fn clock_bounds(facts: &HealthFacts) -> Vec<([u64; 2], &NodeFacts)> {
     let bounds = |node: &NodeFacts, it: &Diagnostics| {
         [node.asked_ms.end(), node.asked_ms.start()].map(|ms| it.now_ms.saturating_sub(*ms))

@@ -309,12 +309,12 @@ fn ill_health(facts: &HealthFacts, verdict: ClusterHealthVerdict) -> Vec<Evidenc
     lines.into_iter().map(|line| Evidence::new(line).about(unwell.clone())).collect()
 }
 
-/// Returns the nodes whose reports match.
+/// Returns the nodes whose reported health satisfies `matches`.
 fn reporting(facts: &HealthFacts, matches: impl Fn(u32, &NodeHealth) -> bool) -> Vec<u32> {
     facts.reports.iter().filter(|(id, node)| matches(**id, node)).map(|(id, _)| *id).collect()
 }
 
-/// Returns evidence against the nodes that match, with the lowest of their limits.
+/// Returns evidence against the nodes that satisfy `matches`, with the lowest of their memory limits.
 fn low_on_memory(facts: &HealthFacts, matches: impl Fn(u32, &NodeHealth) -> bool) -> Option<Evidence> {
     let nodes = reporting(facts, matches);
     let bytes = nodes.iter().filter_map(|id| facts.reports[id].memory_bytes_max).min()?;

@@ -235,7 +235,7 @@ pub(super) const DISK: Check = Check {
 };
 
 /// Returns the free disk space that a node should have. A new snapshot is written before an old one is deleted, and a
-/// start copies it.
+/// starting node copies its snapshot.
 fn disk_bytes_wanted(node: &Diagnostics) -> u64 {
     DISK_FREE_BYTES_MIN.max(node.memory.data_bytes.saturating_mul(2))
 }

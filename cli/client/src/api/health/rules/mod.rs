@@ -7,7 +7,7 @@ mod health;
 mod machine;
 mod security;
 
-/// All rules, by check.
+/// All health rules, grouped by subject.
 pub const CHECKS: &[Check] = &[
     health::HEALTH,
     cluster::REACHABILITY,

@@ -117,7 +117,8 @@ fn expiring_tokens(facts: &HealthFacts) -> impl Iterator<Item = (&str, &str, u64
     facts.tokens.ending().filter(|(_, _, left_ms)| *left_ms < TOKEN_LEFT_MS_MIN)
 }
 
-/// Returns the nodes whose token the most peers refuse. Refusal tends to be mutual, and these are the odd ones out.
+/// Returns the nodes whose cluster token the most peers refuse. Refusal tends to be mutual, and these are the odd ones
+/// out.
 fn nodes_with_refused_token(facts: &HealthFacts) -> Vec<u32> {
     let known = facts.reports.iter().map(|(id, node)| (*id, &node.token_fingerprints)).filter(|(_, it)| !it.is_empty());
     let refusals = |own: &[u64]| known.clone().filter(|(_, accepted)| !accepted.contains(&own[0])).count();

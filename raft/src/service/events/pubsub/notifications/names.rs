@@ -7,7 +7,7 @@ use steadfast_state::keyspace::event::{FIELD_EXPIRY, KeyEffect, KeyEvent};
 /// A keyspace notification: the letter of its class in `notify-keyspace-events`, and Redis's name for it.
 type EventName = (u8, Cow<'static, str>);
 
-/// Returns the notifications of an event, in order.
+/// Returns the keyspace notifications for a change of a key, in order.
 pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = EventName> {
     let operation = &*event.operation;
     let names = match event.effect {

@@ -19,7 +19,7 @@ use crate::failure::{Failure, FailureKind};
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
-/// The rank of a hash whose bits above the index are all zero.
+/// The highest value (rank) of a register: that of a hash whose bits above the register's index are all zero.
 const RANK_MAX: u8 = 51;
 const RANK_BITS: usize = 6;
 const RANK_MASK: u8 = (1 << RANK_BITS) - 1;
