@@ -7,39 +7,39 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} is down, and another failure may lose quorum. Run steadfast cluster status."
+          summary: "{{ $labels.instance }} does not answer, and another failure may stop the cluster. Run steadfast cluster status."
           runbook: docs/operate/runbooks.md#nodedown
       - alert: ShardWithoutLeader
         expr: max by (job, shard) (steadfast_shard_leads) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "The keys of shard {{ $labels.shard }} are unavailable. Run steadfast cluster status."
+          summary: "Shard {{ $labels.shard }} has no leader, so requests to it fail. Run steadfast cluster status."
           runbook: docs/operate/runbooks.md#shardwithoutleader
       - alert: PeerUnreachable
         expr: steadfast_peer_connected == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}. Run steadfast node list."
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}. Run steadfast doctor."
           runbook: docs/operate/runbooks.md#peerunreachable
       - alert: PeerConnectionUnstable
         expr: increase(steadfast_peer_reconnects_total[15m]) > 5
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} keeps losing node {{ $labels.peer }}. Check that node and the network."
+          summary: "{{ $labels.instance }} keeps losing its connection to node {{ $labels.peer }}. Check that node and the network."
           runbook: docs/operate/runbooks.md#peerconnectionunstable
       - alert: LeadersMove
         expr: sum by (job, shard) (increase(steadfast_shard_leader_changes_total[15m])) > 10
         labels: { severity: warning }
         annotations:
-          summary: "Shard {{ $labels.shard }} keeps changing its leader. Check the nodes and the network."
+          summary: "Shard {{ $labels.shard }} keeps changing its leader. Run steadfast doctor."
           runbook: docs/operate/runbooks.md#leadersmove
       - alert: ProbeViolation
         expr: increase(steadfast_probe_violations_total[1h]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "The probe on {{ $labels.instance }} saw a stale read or a lost write. Keep the logs of all nodes, and report it."
+          summary: "{{ $labels.instance }} saw a stale read or a lost write. Save the logs of all nodes before any restart."
           runbook: docs/operate/runbooks.md#probeviolation
       - alert: ProbeFailing
         expr: rate(steadfast_probe_failures_total[5m]) / rate(steadfast_probe_operations_total[5m]) > 0.05
@@ -53,7 +53,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The log of {{ $labels.instance }} is full, or its disk nearly so. Free some space."
+          summary: "{{ $labels.instance }} has a nearly full disk or a full write-ahead log. Delete nothing in its data directory."
           runbook: docs/operate/runbooks.md#writesrefused
       - alert: SnapshotsFail
         expr: increase(steadfast_shard_snapshots_failed_total[15m]) > 0
@@ -67,7 +67,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} syncs slowly, and every write waits for a sync on a quorum."
+          summary: "The disk of {{ $labels.instance }} syncs slowly, which can delay writes. Run steadfast doctor."
           runbook: docs/operate/runbooks.md#slowdisk
       - alert: ReplicaDamaged
         expr: |
@@ -75,7 +75,7 @@ groups:
             + increase(steadfast_scrub_damaged_snapshots_total[2h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "A disk or the memory of {{ $labels.instance }} is failing. See its log."
+          summary: "{{ $labels.instance }} found damaged data, so its disk or memory may be failing. Read its log."
           runbook: docs/operate/runbooks.md#replicadamaged
       # Omit it with eviction, where full memory is normal.
       - alert: DataNearMemoryMax
@@ -115,5 +115,5 @@ groups:
         expr: time() - max by (job) (steadfast_last_backup_timestamp_seconds) > 3 * 3600
         labels: { severity: warning }
         annotations:
-          summary: "Three hourly backups are missing. Run steadfast backup, and check its timer."
+          summary: "No backup has been taken for three hours. Check the backup job, and run steadfast backup."
           runbook: docs/operate/runbooks.md#backuptooold
