@@ -6,7 +6,7 @@
 #
 # Python's requests, httpx and aiohttp, fetch in Node.js and in a page, and Java's client. Needs nginx, haproxy,
 # chromium, node, java, curl, and a Python with these three libraries. The balancers have the settings of
-# docs/use/connect.md. WAYS and CLIENTS choose among the ways and the clients.
+# docs/operate/load-balancers.md, without TLS. WAYS and CLIENTS choose among the ways and the clients.
 set -euo pipefail
 . "$(dirname "$0")/lib/nodes.sh"
 cd "$(dirname "$0")"
@@ -21,8 +21,9 @@ direct=("http://$(http 1)" "http://$(http 2)" "http://$(http 3)")
 start_cluster
 
 # --- the balancers, each of which serves the page, too ----------------------------------------
-settings() { # of the manual, from this line to the end of its block
+settings() { # of the manual, from this line to the end of its block, without TLS
     sed -n "/^$1/,/^\`\`\`/{ /^\`\`\`/!p }" ../../docs/operate/load-balancers.md |
+        sed -E '/^ *(proxy_)?ssl_/d; s/ (ssl|verifyhost) .*//; s/ ssl;/;/; s/https:/http:/' |
         sed "s/db1.example:7301/$(http 1)/; s/db2.example:7301/$(http 2)/; s/db3.example:7301/$(http 3)/"
 }
 { echo '<!doctype html><title>load</title><script>'; cat clients/load.js; echo '</script>'; } >"$work/page.html"
@@ -31,18 +32,12 @@ daemon off; master_process off; pid $work/nginx.pid; error_log stderr; events {}
 http {
     access_log off;
     $(for part in client_body proxy fastcgi uwsgi scgi; do echo "${part}_temp_path $work/nginx-$part;"; done)
-    $(settings "upstream steadfast" | sed "s|listen 7300;|listen $nginx; location = /page.html { root $work; }|")
+    $(settings "upstream steadfast" | sed "s|listen 7301;|listen $nginx; location = /page.html { root $work; }|")
 }
 END
 cat >"$work/haproxy.cfg" <<END
-defaults
-    mode http
-    timeout client 65s
-frontend load
-    bind $haproxy
+$(settings defaults | sed "s|bind :7301|bind $haproxy|")
     http-request return status 200 content-type text/html file $work/page.html if { path /page.html }
-    default_backend steadfast
-$(settings "backend steadfast")
 END
 nginx -e stderr -c "$work/nginx.conf" 2>"$work/nginx.log" &
 pids+=($!)
