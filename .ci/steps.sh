@@ -5,6 +5,7 @@ declare -A inputs=(
     [benchmark_scripts]="bench .ci/bench-scripts"
     [browser]="tests/console src/http/console"
     [generated_clients]="docs/openapi.json .ci/clients"
+    [manual_clients]="docs/use/connect.md docs/use/lock-clients.md tests/manual"
     [mutants]="raft/src/mutant.rs jepsen/src/mutants.rs jepsen/src/checker"
     [older_upgrades]="tests/cluster/compat raft/codec raft/state/src/entry/codec raft/src/transport"
 )
@@ -42,6 +43,11 @@ run_browser() {
 
 run_generated_clients() {
     .ci/clients
+}
+
+run_manual_clients() {
+    # .ci/install puts Go there if the system's is missing or too old.
+    PATH=$tools/go/bin:$PATH tests/manual/run "$steadfast"
 }
 
 run_mutants() {

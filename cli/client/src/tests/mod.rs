@@ -133,6 +133,14 @@ fn client_program_in_the_docs_matches_the_compiled_example() {
     assert!(document.contains(&format!("```rust\n{program}```\n")), "docs/use/rust-client.md is old");
 }
 
+#[test]
+fn tls_program_in_the_docs_matches_the_compiled_example() {
+    let example = include_str!("../../examples/connect.rs");
+    let (_, program) = example.split_once("it did\")]\n\n").expect("lints are set first");
+    let document = include_str!("../../../../docs/use/connect.md");
+    assert!(document.contains(&format!("```rust client\n{program}```\n")), "docs/use/connect.md is old");
+}
+
 #[tokio::test]
 async fn connecting_to_the_peer_port_is_diagnosed() {
     let peer = spawn_mock_node("STEADFST\0\u{5} binary, and so on").await;
