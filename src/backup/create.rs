@@ -24,7 +24,7 @@ use super::file::BackupReader;
 use super::stopped::StoppedCluster;
 
 pub(crate) const HELP: &str = "\
-Saves the whole cluster as of one instant, while it serves: keys, users, functions and settings.
+Saves keys, users, functions and cluster-wide settings as of one instant, while the cluster serves.
 
 Examples:
   steadfast backup -f today.backup

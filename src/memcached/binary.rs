@@ -22,29 +22,29 @@ const NO_CREATION: u32 = u32::MAX;
 const INVALID: MemcachedError = MemcachedError::Invalid("Invalid arguments");
 
 /// Each command's opcode, that of its quiet form, and the bytes of its extras.
-const OPCODES: [(u8, Option<u8>, Command, usize); 22] = [
-    (0x00, Some(0x09), Command::Get, 0),
-    (0x01, Some(0x11), Command::Store(StoreMode::Set), 8),
-    (0x02, Some(0x12), Command::Store(StoreMode::Add), 8),
-    (0x03, Some(0x13), Command::Store(StoreMode::Replace), 8),
-    (0x04, Some(0x14), Command::Delete, 0),
-    (0x05, Some(0x15), Command::Increment, 20),
-    (0x06, Some(0x16), Command::Decrement, 20),
-    (0x07, Some(0x17), Command::Quit, 0),
-    (0x08, Some(0x18), Command::Flush, 0),
-    (0x08, Some(0x18), Command::Flush, 4),
-    (0x0a, None, Command::Noop, 0),
-    (0x0b, None, Command::Version, 0),
-    (0x0c, Some(0x0d), Command::Get, 0),
-    (0x0e, Some(0x19), Command::Store(StoreMode::Append), 0),
-    (0x0f, Some(0x1a), Command::Store(StoreMode::Prepend), 0),
-    (0x10, None, Command::Stats, 0),
-    (0x1c, None, Command::Touch, 4),
-    (0x1d, Some(0x1e), Command::Get, 4),
-    (0x20, None, Command::ListMechanisms, 0),
-    (0x21, None, Command::Authenticate, 0),
-    (0x22, None, Command::Authenticate, 0),
-    (0x23, Some(0x24), Command::Get, 4),
+const OPCODES: [(u8, Option<u8>, MemcachedCommand, usize); 22] = [
+    (0x00, Some(0x09), MemcachedCommand::Get, 0),
+    (0x01, Some(0x11), MemcachedCommand::Store(StoreMode::Set), 8),
+    (0x02, Some(0x12), MemcachedCommand::Store(StoreMode::Add), 8),
+    (0x03, Some(0x13), MemcachedCommand::Store(StoreMode::Replace), 8),
+    (0x04, Some(0x14), MemcachedCommand::Delete, 0),
+    (0x05, Some(0x15), MemcachedCommand::Increment, 20),
+    (0x06, Some(0x16), MemcachedCommand::Decrement, 20),
+    (0x07, Some(0x17), MemcachedCommand::Quit, 0),
+    (0x08, Some(0x18), MemcachedCommand::Flush, 0),
+    (0x08, Some(0x18), MemcachedCommand::Flush, 4),
+    (0x0a, None, MemcachedCommand::Noop, 0),
+    (0x0b, None, MemcachedCommand::Version, 0),
+    (0x0c, Some(0x0d), MemcachedCommand::Get, 0),
+    (0x0e, Some(0x19), MemcachedCommand::Store(StoreMode::Append), 0),
+    (0x0f, Some(0x1a), MemcachedCommand::Store(StoreMode::Prepend), 0),
+    (0x10, None, MemcachedCommand::Stats, 0),
+    (0x1c, None, MemcachedCommand::Touch, 4),
+    (0x1d, Some(0x1e), MemcachedCommand::Get, 4),
+    (0x20, None, MemcachedCommand::ListMechanisms, 0),
+    (0x21, None, MemcachedCommand::Authenticate, 0),
+    (0x22, None, MemcachedCommand::Authenticate, 0),
+    (0x23, Some(0x24), MemcachedCommand::Get, 4),
 ];
 /// The reads whose responses repeat the key.
 const OPCODES_WITH_KEY: [u8; 4] = [0x0c, 0x0d, 0x23, 0x24];
@@ -71,7 +71,7 @@ pub(super) fn parse(input: &mut BytesMut) -> Option<RequestHead> {
     let extras_bytes = usize::from(header.get_u8());
     header.advance(3);
     let (body_bytes, opaque, cas) = (header.get_u32() as usize, header.get_u32(), header.get_u64());
-    let mut request = MemcachedRequest::new(Command::Noop, Format::Binary { opcode, opaque });
+    let mut request = MemcachedRequest::new(MemcachedCommand::Noop, Format::Binary { opcode, opaque });
     let value_bytes = body_bytes.checked_sub(extras_bytes + key_bytes);
     let Some(value_bytes) = value_bytes.filter(|_| magic == REQUEST_MAGIC && key_bytes <= KEY_BYTES_MAX) else {
         return Some(RequestHead::Fatal(request.refused(INVALID)));
@@ -88,7 +88,7 @@ pub(super) fn parse(input: &mut BytesMut) -> Option<RequestHead> {
     parse_extras(&mut request, &extras[..extras_bytes]);
     input.advance(HEADER_BYTES + extras_bytes);
     request.key = input.split_to(key_bytes).freeze();
-    Some(if value_bytes == 0 && !matches!(command, Command::Store(_)) {
+    Some(if value_bytes == 0 && !matches!(command, MemcachedCommand::Store(_)) {
         RequestHead::Whole(request)
     } else {
         RequestHead::BeforeValue(request, value_bytes)
@@ -97,13 +97,15 @@ pub(super) fn parse(input: &mut BytesMut) -> Option<RequestHead> {
 
 /// Whether a command takes a key and a value of these lengths.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others take a key alone")]
-fn fits(command: Command, key_bytes: usize, value_bytes: usize) -> bool {
+fn fits(command: MemcachedCommand, key_bytes: usize, value_bytes: usize) -> bool {
     match command {
-        Command::Store(_) | Command::Authenticate => 0 < key_bytes,
-        Command::Stats => value_bytes == 0,
-        Command::Flush | Command::Version | Command::ListMechanisms | Command::Noop | Command::Quit => {
-            key_bytes + value_bytes == 0
-        }
+        MemcachedCommand::Store(_) | MemcachedCommand::Authenticate => 0 < key_bytes,
+        MemcachedCommand::Stats => value_bytes == 0,
+        MemcachedCommand::Flush
+        | MemcachedCommand::Version
+        | MemcachedCommand::ListMechanisms
+        | MemcachedCommand::Noop
+        | MemcachedCommand::Quit => key_bytes + value_bytes == 0,
         _ => 0 < key_bytes && value_bytes == 0,
     }
 }
@@ -111,14 +113,14 @@ fn fits(command: Command, key_bytes: usize, value_bytes: usize) -> bool {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others have at most an expiry")]
 fn parse_extras(request: &mut MemcachedRequest, mut extras: &[u8]) {
     match request.command {
-        Command::Increment | Command::Decrement => {
+        MemcachedCommand::Increment | MemcachedCommand::Decrement => {
             (request.delta, request.initial) = (extras.get_u64(), extras.get_u64());
             request.expiry_on_miss = Some(extras.get_u32()).filter(|it| *it != NO_CREATION).map(|it| Expiry(it.into()));
         }
-        Command::Store(StoreMode::Set | StoreMode::Add | StoreMode::Replace) => {
+        MemcachedCommand::Store(StoreMode::Set | StoreMode::Add | StoreMode::Replace) => {
             request.flags = extras.get_u32();
             if request.cas.is_some() {
-                request.command = Command::Store(StoreMode::Set);
+                request.command = MemcachedCommand::Store(StoreMode::Set);
             }
         }
         _ => {}
@@ -148,12 +150,12 @@ pub(super) fn render(
         out.put_raw(value);
     };
     let key = if OPCODES_WITH_KEY.contains(&opcode) { &request.key[..] } else { b"" };
-    let is_read = request.command == Command::Get;
+    let is_read = request.command == MemcachedCommand::Get;
     match (response, request.command) {
         (MemcachedResponse::NotFound, _) if request.is_quiet && is_read => {}
         (MemcachedResponse::Found { .. } | MemcachedResponse::Stored(_) | MemcachedResponse::Done, _)
             if request.is_quiet && !is_read => {}
-        (MemcachedResponse::Found { item, value_bytes, .. }, Command::Get | Command::Touch) => {
+        (MemcachedResponse::Found { item, value_bytes, .. }, MemcachedCommand::Get | MemcachedCommand::Touch) => {
             let extras = &item.metadata.flags.to_be_bytes();
             put(Packet { status: status::OK, cas: item.cas.0, extras, key, value_bytes: *value_bytes }, b"");
             return is_read;
@@ -169,17 +171,18 @@ pub(super) fn render(
             }
             put(Packet::default(), b"");
         }
-        (MemcachedResponse::Done, Command::Version) => put(Packet::default(), MEMCACHED_VERSION.as_bytes()),
-        (MemcachedResponse::Done, Command::ListMechanisms) => put(Packet::default(), b"PLAIN"),
-        (MemcachedResponse::Done, Command::Authenticate) => put(Packet::default(), b"Authenticated"),
+        (MemcachedResponse::Done, MemcachedCommand::Version) => put(Packet::default(), MEMCACHED_VERSION.as_bytes()),
+        (MemcachedResponse::Done, MemcachedCommand::ListMechanisms) => put(Packet::default(), b"PLAIN"),
+        (MemcachedResponse::Done, MemcachedCommand::Authenticate) => put(Packet::default(), b"Authenticated"),
         (MemcachedResponse::Done, _) => put(Packet::default(), b""),
         (MemcachedResponse::NotFound, _) if !key.is_empty() => {
             put(Packet { status: status::NOT_FOUND, key, ..Packet::default() }, b"")
         }
-        (MemcachedResponse::NotFound, _) | (MemcachedResponse::NotStored, Command::Store(StoreMode::Replace)) => {
+        (MemcachedResponse::NotFound, _)
+        | (MemcachedResponse::NotStored, MemcachedCommand::Store(StoreMode::Replace)) => {
             put(Packet::failed(status::NOT_FOUND), b"Not found");
         }
-        (MemcachedResponse::Exists, _) | (MemcachedResponse::NotStored, Command::Store(StoreMode::Add)) => {
+        (MemcachedResponse::Exists, _) | (MemcachedResponse::NotStored, MemcachedCommand::Store(StoreMode::Add)) => {
             put(Packet::failed(status::EXISTS), b"Data exists for key.");
         }
         (MemcachedResponse::NotStored, _) => put(Packet::failed(status::NOT_STORED), b"Not stored."),

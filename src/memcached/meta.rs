@@ -20,26 +20,26 @@ const OPAQUE_BYTES_MAX: usize = 32;
 const BAD_TOKEN: MemcachedError = MemcachedError::Invalid("bad token in command line format");
 
 /// Returns the command of this name, if the meta protocol has one.
-pub(super) fn command_by_name(name: &[u8]) -> Option<Command> {
+pub(super) fn command_by_name(name: &[u8]) -> Option<MemcachedCommand> {
     Some(match name {
-        b"mg" => Command::Get,
-        b"ms" => Command::Store(StoreMode::Set),
-        b"md" => Command::Delete,
-        b"ma" => Command::Increment,
-        b"me" => Command::Describe,
-        b"mn" => Command::Noop,
+        b"mg" => MemcachedCommand::Get,
+        b"ms" => MemcachedCommand::Store(StoreMode::Set),
+        b"md" => MemcachedCommand::Delete,
+        b"ma" => MemcachedCommand::Increment,
+        b"me" => MemcachedCommand::Describe,
+        b"mn" => MemcachedCommand::Noop,
         _ => return None,
     })
 }
 
 /// Parses what follows a command's name on its line.
-pub(super) fn parse(command: Command, mut rest: Bytes) -> RequestHead {
+pub(super) fn parse(command: MemcachedCommand, mut rest: Bytes) -> RequestHead {
     let key = take_word(&mut rest).unwrap_or_default();
-    let has_value = matches!(command, Command::Store(_));
+    let has_value = matches!(command, MemcachedCommand::Store(_));
     let value_bytes = has_value.then(|| parse_number::<u32>(&take_word(&mut rest)?));
     let mut request =
         MemcachedRequest { key, delta: 1, ..MemcachedRequest::new(command, Format::Meta { flags: rest.clone() }) };
-    if command != Command::Noop {
+    if command != MemcachedCommand::Noop {
         request.error = parse_key_and_flags(&mut request, &rest).err();
     }
     match value_bytes {
@@ -66,8 +66,9 @@ fn parse_key_and_flags(request: &mut MemcachedRequest, flags: &[u8]) -> Result<(
         seen |= 1 << flag;
     }
     // Of these commands, 0 means no condition.
-    if let Command::Increment | Command::Decrement | Command::Store(StoreMode::Append | StoreMode::Prepend) =
-        request.command
+    if let MemcachedCommand::Increment
+    | MemcachedCommand::Decrement
+    | MemcachedCommand::Store(StoreMode::Append | StoreMode::Prepend) = request.command
     {
         request.cas = request.cas.filter(|cas| *cas != 0);
     }
@@ -96,17 +97,17 @@ fn parse_flag(request: &mut MemcachedRequest, flag: u8, token: &[u8]) -> Result<
     Ok(())
 }
 
-fn parse_mode(command: Command, mode: &[u8]) -> Result<Command, MemcachedError> {
+fn parse_mode(command: MemcachedCommand, mode: &[u8]) -> Result<MemcachedCommand, MemcachedError> {
     Ok(match (command, mode) {
-        (Command::Store(_), b"S") => Command::Store(StoreMode::Set),
-        (Command::Store(_), b"E") => Command::Store(StoreMode::Add),
-        (Command::Store(_), b"R") => Command::Store(StoreMode::Replace),
-        (Command::Store(_), b"A") => Command::Store(StoreMode::Append),
-        (Command::Store(_), b"P") => Command::Store(StoreMode::Prepend),
-        (Command::Store(_), _) => return Err(MemcachedError::Invalid("invalid mode for ms M token")),
-        (Command::Increment | Command::Decrement, b"I" | b"+") => Command::Increment,
-        (Command::Increment | Command::Decrement, b"D" | b"-") => Command::Decrement,
-        (Command::Increment | Command::Decrement, _) => {
+        (MemcachedCommand::Store(_), b"S") => MemcachedCommand::Store(StoreMode::Set),
+        (MemcachedCommand::Store(_), b"E") => MemcachedCommand::Store(StoreMode::Add),
+        (MemcachedCommand::Store(_), b"R") => MemcachedCommand::Store(StoreMode::Replace),
+        (MemcachedCommand::Store(_), b"A") => MemcachedCommand::Store(StoreMode::Append),
+        (MemcachedCommand::Store(_), b"P") => MemcachedCommand::Store(StoreMode::Prepend),
+        (MemcachedCommand::Store(_), _) => return Err(MemcachedError::Invalid("invalid mode for ms M token")),
+        (MemcachedCommand::Increment | MemcachedCommand::Decrement, b"I" | b"+") => MemcachedCommand::Increment,
+        (MemcachedCommand::Increment | MemcachedCommand::Decrement, b"D" | b"-") => MemcachedCommand::Decrement,
+        (MemcachedCommand::Increment | MemcachedCommand::Decrement, _) => {
             return Err(MemcachedError::Invalid("invalid mode for ma M token"));
         }
         _ => command,
@@ -120,7 +121,7 @@ pub(super) fn render(
     response: &MemcachedResponse,
     out: &mut ReplyBuffer,
 ) -> bool {
-    let is_read = matches!(request.command, Command::Get | Command::Describe);
+    let is_read = matches!(request.command, MemcachedCommand::Get | MemcachedCommand::Describe);
     let has_flag = |flag: &[u8]| words(flags).any(|word| word == flag);
     let mut has_value = false;
     match response {
@@ -128,13 +129,13 @@ pub(super) fn render(
             out.put_raw(error.to_line().as_bytes());
             return false;
         }
-        MemcachedResponse::Found { item, value_bytes, .. } if request.command == Command::Describe => {
+        MemcachedResponse::Found { item, value_bytes, .. } if request.command == MemcachedCommand::Describe => {
             out.put_raw(b"ME ");
             put_key(&request.key, has_flag(b"b"), out);
             out.put_raw(format!(" exp={} cas={} size={value_bytes}\r\n", item.ttl_s, item.cas).as_bytes());
             return false;
         }
-        MemcachedResponse::Done if request.command == Command::Noop => {
+        MemcachedResponse::Done if request.command == MemcachedCommand::Noop => {
             out.put_raw(b"MN\r\n");
             return false;
         }
@@ -178,16 +179,19 @@ pub(super) fn render(
 }
 
 /// Returns the number that a flag asks for, if the response has it.
-fn returned_number(flag: u8, command: Command, response: &MemcachedResponse) -> Option<i64> {
+fn returned_number(flag: u8, command: MemcachedCommand, response: &MemcachedResponse) -> Option<i64> {
     Some(match (flag, command, response) {
         (b'c', _, MemcachedResponse::Found { item: Item { cas, .. }, .. } | MemcachedResponse::Stored(cas)) => {
             cas.0.cast_signed()
         }
         (b't', _, MemcachedResponse::Found { item, .. }) => item.ttl_s,
-        (b'f', Command::Get, MemcachedResponse::Found { item, .. }) => item.metadata.flags.into(),
-        (b's', Command::Get, MemcachedResponse::Found { value_bytes, .. }) => i64::try_from(*value_bytes).ok()?,
+        (b'f', MemcachedCommand::Get, MemcachedResponse::Found { item, .. }) => item.metadata.flags.into(),
+        (b's', MemcachedCommand::Get, MemcachedResponse::Found { value_bytes, .. }) => {
+            i64::try_from(*value_bytes).ok()?
+        }
         // A refused store has no CAS value. Reads leave no trace in an item, and some clients always ask for `h` and `l`.
-        (b'c', Command::Store(_), _) | (b'h' | b'l', Command::Get, MemcachedResponse::Found { .. }) => 0,
+        (b'c', MemcachedCommand::Store(_), _)
+        | (b'h' | b'l', MemcachedCommand::Get, MemcachedResponse::Found { .. }) => 0,
         _ => return None,
     })
 }

@@ -26,20 +26,20 @@ const ARGS_MAX: usize = 8;
 pub(super) fn parse(name: &[u8], rest: Bytes) -> RequestHead {
     let command = match name {
         b"get" | b"gets" | b"gat" | b"gats" => return parse_get(name, rest),
-        b"set" | b"cas" => Command::Store(StoreMode::Set),
-        b"add" => Command::Store(StoreMode::Add),
-        b"replace" => Command::Store(StoreMode::Replace),
-        b"append" => Command::Store(StoreMode::Append),
-        b"prepend" => Command::Store(StoreMode::Prepend),
-        b"delete" => Command::Delete,
-        b"incr" => Command::Increment,
-        b"decr" => Command::Decrement,
-        b"touch" => Command::Touch,
-        b"flush_all" => Command::Flush,
-        b"stats" => Command::Stats,
-        b"version" => Command::Version,
-        b"verbosity" | b"cache_memlimit" => Command::Tune,
-        b"quit" => Command::Quit,
+        b"set" | b"cas" => MemcachedCommand::Store(StoreMode::Set),
+        b"add" => MemcachedCommand::Store(StoreMode::Add),
+        b"replace" => MemcachedCommand::Store(StoreMode::Replace),
+        b"append" => MemcachedCommand::Store(StoreMode::Append),
+        b"prepend" => MemcachedCommand::Store(StoreMode::Prepend),
+        b"delete" => MemcachedCommand::Delete,
+        b"incr" => MemcachedCommand::Increment,
+        b"decr" => MemcachedCommand::Decrement,
+        b"touch" => MemcachedCommand::Touch,
+        b"flush_all" => MemcachedCommand::Flush,
+        b"stats" => MemcachedCommand::Stats,
+        b"version" => MemcachedCommand::Version,
+        b"verbosity" | b"cache_memlimit" => MemcachedCommand::Tune,
+        b"quit" => MemcachedCommand::Quit,
         _ => {
             let unknown = MemcachedRequest::default().refused(MemcachedError::UnknownCommand);
             // A page in a browser may send a request here, with commands in its body.
@@ -51,14 +51,14 @@ pub(super) fn parse(name: &[u8], rest: Bytes) -> RequestHead {
     let mut args: SmallVec<[&[u8]; ARGS_MAX]> = words(&rest).take(ARGS_MAX).collect();
     // A key may be named so.
     let first_option = match command {
-        Command::Flush | Command::Tune => 0,
-        Command::Stats | Command::Version | Command::Quit => ARGS_MAX,
+        MemcachedCommand::Flush | MemcachedCommand::Tune => 0,
+        MemcachedCommand::Stats | MemcachedCommand::Version | MemcachedCommand::Quit => ARGS_MAX,
         _ => 1,
     };
     request.is_quiet = first_option < args.len() && args[args.len() - 1] == b"noreply";
     args.truncate(args.len() - usize::from(request.is_quiet));
     request.key = args.first().map(|key| rest.slice_ref(key)).unwrap_or_default();
-    if let Command::Store(_) = command {
+    if let MemcachedCommand::Store(_) = command {
         return parse_store(request, &args, name == b"cas");
     }
     request.error = parse_args(&mut request, &args).err();
@@ -66,7 +66,7 @@ pub(super) fn parse(name: &[u8], rest: Bytes) -> RequestHead {
 }
 
 fn parse_get(name: &[u8], mut rest: Bytes) -> RequestHead {
-    let mut request = MemcachedRequest::new(Command::Get, Format::Text);
+    let mut request = MemcachedRequest::new(MemcachedCommand::Get, Format::Text);
     if name.starts_with(b"gat")
         && let Some(word) = take_word(&mut rest)
     {
@@ -98,16 +98,18 @@ fn parse_store(mut request: MemcachedRequest, args: &[&[u8]], has_cas: bool) -> 
 
 fn parse_args(request: &mut MemcachedRequest, args: &[&[u8]]) -> Result<(), MemcachedError> {
     match (request.command, args) {
-        (Command::Delete, [_, time] | [_, time, _]) if args.len() == 3 || *time != b"0" => return Err(BAD_DELETE),
-        (Command::Increment | Command::Decrement, [_, delta]) => {
+        (MemcachedCommand::Delete, [_, time] | [_, time, _]) if args.len() == 3 || *time != b"0" => {
+            return Err(BAD_DELETE);
+        }
+        (MemcachedCommand::Increment | MemcachedCommand::Decrement, [_, delta]) => {
             request.delta = parse_number(delta).ok_or(BAD_DELTA)?
         }
-        (Command::Touch, [_, expiry]) => request.expiry = Some(Expiry::parse(expiry).ok_or(BAD_EXPIRY)?),
-        (Command::Flush, [delay]) => request.expiry = Some(Expiry::parse(delay).ok_or(BAD_EXPIRY)?),
-        (Command::Tune, [level]) => drop(parse_number::<u32>(level).ok_or(BAD_FORMAT)?),
-        (Command::Delete, [_] | [_, _])
-        | (Command::Flush, [])
-        | (Command::Stats | Command::Version | Command::Quit, _) => {}
+        (MemcachedCommand::Touch, [_, expiry]) => request.expiry = Some(Expiry::parse(expiry).ok_or(BAD_EXPIRY)?),
+        (MemcachedCommand::Flush, [delay]) => request.expiry = Some(Expiry::parse(delay).ok_or(BAD_EXPIRY)?),
+        (MemcachedCommand::Tune, [level]) => drop(parse_number::<u32>(level).ok_or(BAD_FORMAT)?),
+        (MemcachedCommand::Delete, [_] | [_, _])
+        | (MemcachedCommand::Flush, [])
+        | (MemcachedCommand::Stats | MemcachedCommand::Version | MemcachedCommand::Quit, _) => {}
         _ => return Err(MemcachedError::UnknownCommand),
     }
     if KEY_BYTES_MAX < request.key.len() { Err(BAD_FORMAT) } else { Ok(()) }
@@ -122,7 +124,7 @@ pub(super) fn render(
     let line = match (response, request.command) {
         _ if request.is_quiet => return None,
         (MemcachedResponse::Error(error), _) => &error.to_line(),
-        (MemcachedResponse::Found { item, value_bytes, .. }, Command::Get) => {
+        (MemcachedResponse::Found { item, value_bytes, .. }, MemcachedCommand::Get) => {
             out.put_raw(b"VALUE ");
             out.put_raw(&request.key);
             let cas = request.returns_cas.then_some(item.cas.0);
@@ -133,22 +135,24 @@ pub(super) fn render(
             out.put_raw(b"\r\n");
             return Some(if request.has_more { b"\r\n" } else { b"\r\nEND\r\n" });
         }
-        (MemcachedResponse::Found { .. }, Command::Touch) => "TOUCHED\r\n",
+        (MemcachedResponse::Found { .. }, MemcachedCommand::Touch) => "TOUCHED\r\n",
         (MemcachedResponse::Found { .. }, _) => return Some(b"\r\n"),
-        (MemcachedResponse::NotFound, Command::Get) if request.has_more => return None,
-        (MemcachedResponse::Done, Command::Quit) => return None,
-        (MemcachedResponse::NotFound, Command::Get) | (MemcachedResponse::Done, Command::Noop) => "END\r\n",
+        (MemcachedResponse::NotFound, MemcachedCommand::Get) if request.has_more => return None,
+        (MemcachedResponse::Done, MemcachedCommand::Quit) => return None,
+        (MemcachedResponse::NotFound, MemcachedCommand::Get) | (MemcachedResponse::Done, MemcachedCommand::Noop) => {
+            "END\r\n"
+        }
         (MemcachedResponse::NotFound, _) => "NOT_FOUND\r\n",
-        (MemcachedResponse::Stored(_), _) | (MemcachedResponse::Done, Command::Store(_)) => "STORED\r\n",
+        (MemcachedResponse::Stored(_), _) | (MemcachedResponse::Done, MemcachedCommand::Store(_)) => "STORED\r\n",
         (MemcachedResponse::Exists, _) => "EXISTS\r\n",
         (MemcachedResponse::NotStored, _) => "NOT_STORED\r\n",
         (MemcachedResponse::Stats(stats), _) => {
             stats.iter().for_each(|(name, value)| out.put_raw(format!("STAT {name} {value}\r\n").as_bytes()));
             "END\r\n"
         }
-        (MemcachedResponse::Done, Command::Delete) => "DELETED\r\n",
-        (MemcachedResponse::Done, Command::Stats) => "RESET\r\n",
-        (MemcachedResponse::Done, Command::Version) => &format!("VERSION {MEMCACHED_VERSION}\r\n"),
+        (MemcachedResponse::Done, MemcachedCommand::Delete) => "DELETED\r\n",
+        (MemcachedResponse::Done, MemcachedCommand::Stats) => "RESET\r\n",
+        (MemcachedResponse::Done, MemcachedCommand::Version) => &format!("VERSION {MEMCACHED_VERSION}\r\n"),
         (MemcachedResponse::Done, _) => "OK\r\n",
     };
     out.put_raw(line.as_bytes());
