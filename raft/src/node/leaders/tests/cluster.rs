@@ -239,7 +239,6 @@ fn write_resumes_as_soon_as_the_new_leader_accepts_it() {
     with_stable_cluster(|hosts, fabric| async move {
         fabric.set_latency(Duration::from_millis(1), Duration::from_millis(1));
         let longest = max_latency_during_transfers(&hosts).await;
-        println!("{longest:?}");
         assert!(longest.iter().all(|latency| *latency < Duration::from_millis(30)), "{longest:?}");
     });
 }
