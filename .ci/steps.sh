@@ -10,7 +10,7 @@ declare -A inputs=(
     [older_upgrades]="tests/cluster/compat raft/codec raft/state/src/entry/codec raft/src/transport"
 )
 
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none CARGO_PROFILE_DEV_OPT_LEVEL=${CARGO_PROFILE_DEV_OPT_LEVEL:-1}
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none
 # A fixed seed, so that a failure is caused by the change under test.
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 # What is kept outside the repository. Without the releases' programs, the tests build them from their commits.
