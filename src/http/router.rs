@@ -143,7 +143,7 @@ impl PathRoutes {
     }
 }
 
-/// Handles and measures a request, and renders its problem or its panic.
+/// Handles and measures a request, and turns an error or a panic of its handler into an error response.
 async fn dispatch_and_measure(
     resource: PathRoutes,
     app: &HttpSharedState,

@@ -253,7 +253,8 @@ impl MemcachedSession {
         }
     }
 
-    /// Appends a response, with as much of its value as it has. Returns what follows the value, if the value is sent.
+    /// Appends a response to `out`, up to the end of the item's bytes that have been read so far. If the response carries
+    /// the item's value, returns the terminator that must follow that value.
     fn begin_response(
         &mut self,
         request: &MemcachedRequest,

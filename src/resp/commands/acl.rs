@@ -288,7 +288,7 @@ pub(super) fn normalize_command_rule(table: ConnectionCommandTable, rule: &str) 
     Err(AclChangeError::Invalid(why))
 }
 
-/// Returns what a subcommand needs, if it is one that no rule can change.
+/// Returns the access that a subcommand requires, if no ACL rule can change it: any login, or an administrator's.
 fn access_if_login_or_admin_only(
     table: ConnectionCommandTable,
     command: &str,

@@ -236,7 +236,7 @@ impl DataDirectory {
         releasing.await
     }
 
-    /// Notes, durably, that no release before `needed` can read what the directory will hold.
+    /// Notes, durably, that no release before `needed` can read what this data directory will hold.
     pub(crate) async fn persist_min_required_release(self: &Arc<Self>, needed: ReleaseVersion) -> io::Result<()> {
         let noting =
             move |directory: &Self| directory.change_identity(|identity| identity.persist_min_required_release(needed));

@@ -51,7 +51,7 @@ pub enum ReplyPart {
     End,
 }
 
-/// The kind of [`RedisReply`] that comes in parts. The two halves of a pair come one after the other.
+/// The kind of [`RedisReply`] that comes in parts. Maps and lists of pairs come as flat lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyShape {
     List,
