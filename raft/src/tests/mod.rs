@@ -84,6 +84,8 @@ type UnreadableShardSetting = Arc<Mutex<Option<(ShardId, io::ErrorKind)>>>;
 #[derive(Debug)]
 struct FaultySnapshotStore {
     plain: PlainSnapshotStore,
+    /// The OS schedules blocking threads, so with them a seed does not fix the run. Only tests of threads have them.
+    thread: DiskIoThreadMode,
     unreadable: UnreadableShardSetting,
     keeps: Arc<AtomicBool>,
     writers: Arc<SnapshotWriterCounter>,
@@ -141,9 +143,8 @@ impl SnapshotWriter for CountedSnapshotWriter {
 }
 
 impl SnapshotStore for FaultySnapshotStore {
-    /// The OS schedules real threads, so a seed no longer fixes the run. Only writers that wait for each other get them.
     fn io_thread_mode(&self) -> DiskIoThreadMode {
-        if self.writers.patience.is_zero() { DiskIoThreadMode::Runtime } else { DiskIoThreadMode::Blocking }
+        self.thread
     }
 
     fn remove_unpublished(&self) -> io::Result<()> {
@@ -263,6 +264,7 @@ async fn start_host_with_options(
     let open = || PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
     let plain = plain.expect("there is room");
+    let thread = if patience.is_zero() { disk.io_thread_mode() } else { DiskIoThreadMode::Blocking };
     let seams = NodeIo {
         memory: odd.memory,
         threads: RuntimeHandlePool::default(),
@@ -271,6 +273,7 @@ async fn start_host_with_options(
         net: Arc::new(fabric.host_network(&format!("m{host}"))),
         snapshots: Arc::new(FaultySnapshotStore {
             plain,
+            thread,
             unreadable: Arc::clone(&unreadable),
             keeps: Arc::clone(&keeps_snapshots),
             writers: Arc::clone(&writers),
