@@ -83,7 +83,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is about to refuse writes. Delete keys, raise memory_max, or enable eviction."
+          summary: "{{ $labels.instance }} is about to refuse writes. Delete keys, raise memory_limit, or enable eviction."
           runbook: docs/operate/runbooks.md#datanearmemorymax
       - alert: ReservedMemoryNearFull
         expr: steadfast_memory_bytes{part=~"sessions|idempotency"} / steadfast_memory_budget_bytes > 0.9
