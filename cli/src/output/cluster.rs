@@ -122,9 +122,11 @@ pub(super) fn write_shard_replicas(shard: &ShardSummary, style: TerminalStyle, o
     }
     for (node, replica) in &shard.replicas {
         let follows = replica.leader.filter(|leader| leader != node);
+        // In Raft, a leader keeps its role until it hears of a later term, even without a majority.
+        let is_unconfirmed = replica.role == Role::Leader && shard.leader != Some(*node);
         let row = vec![
             format!("n{node}"),
-            role_name(replica.role).to_owned(),
+            if is_unconfirmed { "unconfirmed" } else { role_name(replica.role) }.to_owned(),
             number(shard.behind.get(node).copied()),
             number(replica.applied_index),
             number(replica.last_index),
@@ -139,7 +141,7 @@ pub(super) fn write_shard_replicas(shard: &ShardSummary, style: TerminalStyle, o
         ];
         rows.insert(*node, row);
     }
-    let header = ["NODE", "ROLE", "BEHIND", "APPLIED", "LAST", "KEYS", "BYTES", "TERM", "WORD"];
+    let header = ["NODE", "ROLE", "BEHIND", "APPLIED", "LAST", "KEYS", "BYTES", "TERM", "NOTE"];
     let numbers = ["BEHIND", "APPLIED", "LAST", "KEYS", "BYTES", "TERM"];
     writeln!(out, "\n{}", table_fitted_to_width(&header, rows.into_values().collect(), &numbers, style))
 }

@@ -241,6 +241,15 @@ fn cli_shard_view_shows_what_each_replica_reports_of_itself() {
 }
 
 #[test]
+fn cli_shard_view_calls_no_replica_leader_while_the_shard_has_none() {
+    let mut shard = cluster_report(&[1, 2], 2).shards.swap_remove(1);
+    shard.leader = None;
+    let text = render_to_string(&CliCommandResult::Shard(shard), PIPE);
+    let row = text.lines().find(|line| line.trim_start().starts_with("n2")).expect("a row");
+    assert_eq!(row.split_whitespace().nth(1), Some("unconfirmed"), "{text}");
+}
+
+#[test]
 fn cluster_wait_timeout_output_says_what_is_missing() {
     let waited = |goal, nodes: &[u32]| CliCommandResult::Waited {
         goal,
