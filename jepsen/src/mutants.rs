@@ -273,9 +273,22 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
     ("unconfirmed-release", LAPSED_HOLD_IS_RARE, "a_batch_runs_again_if_one_hold_lapses_before_the_next"),
 ];
 
+/// Faults of release 0.3, which the random simulation must find unaided. The harness does not hunt them.
+pub(crate) const CAUGHT_BY_SIMULATION: &[&str] = &[
+    "script-ignores-locks",
+    "deadline-not-shifted",
+    "pipeline-reordered",
+    "release-runs-again",
+    "ephemeral-keys-not-pruned",
+    "tracking-ignores-database",
+    "restore-refuses-producers",
+    "error-text-reruns-write",
+];
+
 pub fn mutant_names() -> BTreeSet<&'static str> {
     let hunted = MUTANT_SCENARIOS.iter().map(|cell| cell.mutant);
-    hunted.chain(CAUGHT_BY_UNIT_TEST.iter().map(|(name, ..)| *name)).collect()
+    let unit_tested = CAUGHT_BY_UNIT_TEST.iter().map(|(name, ..)| *name);
+    hunted.chain(unit_tested).chain(CAUGHT_BY_SIMULATION.iter().copied()).collect()
 }
 
 #[cfg(test)]
@@ -317,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mutant_has_a_scenario_or_a_unit_test() {
-        assert_eq!(mutant_names().len(), 32);
+    fn every_mutant_has_a_scenario_or_another_test() {
+        assert_eq!(mutant_names().len(), 40);
     }
 }

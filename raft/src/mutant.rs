@@ -73,6 +73,15 @@ mutants! {
     IdempotencyKeyIgnored "idempotency-key-ignored" "a write that is repeated with its idempotency key runs again"
     UnconfirmedChanges "unconfirmed-changes" "a node tells a near cache what has changed without asking a majority"
     NearCacheIgnoresConfirmation "near-cache-ignores-confirmation" "the harness's near caches serve without confirmation"
+    // Faults that release 0.3 had.
+    ScriptIgnoresLocks "script-ignores-locks" "on a single shard, a script uses keys that a commit has locked"
+    DeadlineNotShifted "deadline-not-shifted" "a key that changes shards keeps its deadline, whatever their clocks"
+    PipelineReordered "pipeline-reordered" "the commands of a pipeline keep their order only within each shard"
+    ReleaseRunsAgain "release-runs-again" "a lock's release that is repeated with its idempotency key runs again"
+    EphemeralKeysNotPruned "ephemeral-keys-not-pruned" "deleted ephemeral keys keep their room in the table"
+    TrackingIgnoresDatabase "tracking-ignores-database" "tracking names keys of databases closed to the user"
+    RestoreRefusesProducers "restore-refuses-producers" "a restore refuses a stream with the state of XADD IDMP"
+    ErrorTextRerunsWrite "error-text-reruns-write" "a write runs again if its first error reads like a size limit"
 }
 
 /// Why a process cannot run as the requested mutant. It must not start then: the caller would mistake a correct node
@@ -119,7 +128,7 @@ impl Mutant {
 
     /// Whether the environment selects this mutant. The environment is read once.
     #[cfg(feature = "mutants")]
-    pub(crate) fn is_enabled(self) -> bool {
+    pub fn is_enabled(self) -> bool {
         static CHOSEN: std::sync::LazyLock<Option<Mutant>> =
             std::sync::LazyLock::new(|| Mutant::from_env().unwrap_or(None));
         *CHOSEN == Some(self)

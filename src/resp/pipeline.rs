@@ -19,6 +19,7 @@ use futures_util::future::join_all;
 use smallvec::{SmallVec, smallvec};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
+use steadfast_raft::mutant::Mutant;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::commands::placement::CallPlacement;
 use steadfast_raft::service::keys::large_replies::MgetItem;
@@ -296,7 +297,7 @@ impl CommandPipeline {
         let planner = RoundPlanner {
             place: |command: &PipelinedCall| place(&command.call, command.slot),
             // Beside release 0.2 no batch can cross shards, and a round for each command would outlast clients' timeouts.
-            order: if can_cross { port.order } else { PipelineOrder::Shard },
+            order: if can_cross && !Mutant::PipelineReordered.is_enabled() { port.order } else { PipelineOrder::Shard },
             scripts_cross: can_cross,
             may_gather: can_cross && self.may_gather,
         };

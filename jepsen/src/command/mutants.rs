@@ -17,7 +17,8 @@ use super::{JepsenError, check, print_stderr, print_stdout};
 use crate::checker::{CheckerResults, CheckerVerdict};
 use crate::env::JepsenEnvironmentKind;
 use crate::mutants::{
-    CAUGHT_BY_UNIT_TEST, MUTANT_ENV_VAR, MUTANT_SCENARIOS, MutantExpectation, MutantScenario, mutant_names,
+    CAUGHT_BY_SIMULATION, CAUGHT_BY_UNIT_TEST, MUTANT_ENV_VAR, MUTANT_SCENARIOS, MutantExpectation, MutantScenario,
+    mutant_names,
 };
 use crate::nemesis::FaultKind;
 use crate::probe::HarnessSetup;
@@ -217,6 +218,10 @@ impl MutantsCliArgs {
         for (mutant, why, test) in CAUGHT_BY_UNIT_TEST.iter().filter(|(name, ..)| meant(name)) {
             let said = format!("not hunted: {why}; the test {test} fails for it");
             rows.push(MutantReportRow::not_run(mutant, "-".to_owned(), Some(true), &said));
+        }
+        for mutant in CAUGHT_BY_SIMULATION.iter().copied().filter(|name| meant(name)) {
+            let said = "not hunted: the simulation catches it";
+            rows.push(MutantReportRow::not_run(mutant, "-".to_owned(), Some(true), said));
         }
         let usable = cells.iter().filter(|cell| cell.why_unsupported(setup).is_none());
         for (number, cell) in usable.cycle().take(self.control).enumerate() {

@@ -14,6 +14,8 @@ use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResu
 use steadfast_state::entry::tag::{TaggedCommand, TaggedResult, WriteId, WriteTag};
 use tokio::time::Instant;
 
+use crate::mutant::Mutant;
+
 /// What became of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WriteOutcome<T> {
@@ -64,6 +66,11 @@ impl WriteOutcomes {
                 (TaggedResult::Precomputed(result), found) if found.is_accepted() => Some(WriteResult::clone(result)),
                 (TaggedResult::TooLarge, found) if found.is_accepted() => None,
                 (TaggedResult::OfCommand, LogCommandResult::Write(result)) => Some(result.clone()),
+                (TaggedResult::Precomputed(result), LogCommandResult::Locked)
+                    if Mutant::ScriptIgnoresLocks.is_enabled() =>
+                {
+                    Some(WriteResult::clone(result))
+                }
                 // It was refused, and may be sent again.
                 _ => continue,
             };

@@ -102,6 +102,9 @@ impl Node {
         if command.release.is_none() || !command.operation.takes_idempotency_key() {
             return Ok(None);
         }
+        if Mutant::ReleaseRunsAgain.is_enabled() && matches!(command.operation, SessionOperation::Release { .. }) {
+            return Ok(None);
+        }
         self.idempotency(|| session_fingerprint(command.operation.clone()))
     }
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::types::Key;
+use steadfast_codec::types::{Database, Key};
+use steadfast_raft::mutant::Mutant;
 use steadfast_state::commands::{CommandHandler, KeySpec, OPERATIONS};
 use steadfast_state::entry::access::{RolePermissions, UserRights};
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
@@ -24,7 +25,10 @@ impl VisibleKeys {
     }
 
     pub(super) fn contains(&self, key: &Key) -> bool {
-        self.0.as_ref().is_none_or(|rights| covers(&rights.in_db(key.db()), key.as_bytes()))
+        self.0.as_ref().is_none_or(|rights| {
+            let db = if Mutant::TrackingIgnoresDatabase.is_enabled() { Database::ZERO } else { key.db() };
+            covers(&rights.in_db(db), key.as_bytes())
+        })
     }
 }
 

@@ -34,7 +34,7 @@ use openraft::{Raft, ServerState};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
 use steadfast_state::entry::eviction::EVICTION_BYTES;
-use steadfast_state::entry::reply::LogCommandReply;
+use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::entry::tag::encode_tagged_entry;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
@@ -581,6 +581,12 @@ fn send_replies(
             let script_replies = script_replies.into_iter().chain(std::iter::repeat(None));
             for ((client, reply), of_script) in clients.into_iter().zip(replies).zip(script_replies) {
                 let reply = match of_script {
+                    Some(of_script)
+                        if Mutant::ScriptIgnoresLocks.is_enabled() && reply.result == LogCommandResult::Locked =>
+                    {
+                        let result = LogCommandResult::Write(WriteResult::executed([]));
+                        of_script.substitute_result_in(&LogCommandReply { result, ..reply })
+                    }
                     Some(of_script) => of_script.substitute_result_in(&reply),
                     None => reply,
                 };

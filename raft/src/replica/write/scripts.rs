@@ -18,13 +18,16 @@ use steadfast_codec::types::LogTime;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptRunnerFn, ScriptScratchKeyspace};
 use steadfast_state::entry::call::{RedisReply, ScriptTimeLimit};
 use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::propose::ProposeLoop;
+use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::replica::types::{self, EncodedEntry, OpenraftLeaderId, ProposalCallback};
 use crate::wal::WalReservation;
@@ -60,6 +63,9 @@ impl ProposeLoop {
     ) -> Option<ResolvedEntry> {
         self.wait_until_current(leader?).await?;
         let mut state = self.replica.read_content().state.clone();
+        if Mutant::ScriptIgnoresLocks.is_enabled() {
+            mutant_unlock_copy(&mut state, &entry);
+        }
         let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
         let evictable_bytes = capacity.evictable_bytes(&state);
         let cursors = Arc::clone(&self.replica.cursors);
@@ -138,6 +144,25 @@ impl Shard {
         let replies = trial.await.expect("a panic in a trial is one of its request");
         Some(time_after_trial(replies.iter().flatten().flat_map(ScriptOutcome::call_replies)))
     }
+}
+
+/// For a bug that fault tests plant: unlocks the copy of the state on which the scripts of `entry` run, unless that
+/// would change more than what those scripts may touch. A script that may not cross shards gets beyond the slot of its
+/// declared keys only in a cluster of one shard.
+fn mutant_unlock_copy(state: &mut ShardStateMachine, entry: &TimestampedLogCommands) {
+    let Some(id) = state.prepared_part().map(|part| part.id) else { return };
+    let heeds_lock = |command: &LogCommand| {
+        let options = command.as_write_request().and_then(WriteRequest::batch_options);
+        matches!(command, LogCommand::TwoPhase(_))
+            || state.is_blocked(command)
+            || options.is_some_and(|it| it.may_cross_shards)
+    };
+    let stamp = entry.stamp.max(state.now());
+    if entry.commands.iter().any(heeds_lock) || state.next_deadline().is_some_and(|due| due <= stamp) {
+        return;
+    }
+    let commands = vec![LogCommand::TwoPhase(TwoPhaseStep::Finish { id, is_committed: false })];
+    state.apply(&TimestampedLogCommands { stamp, expired_max: 0, eviction: None, commands });
 }
 
 /// Returns what runs the scripts of one entry or commit, on the calling thread. They share a budget of time.

@@ -18,6 +18,7 @@ use steadfast_state::entry::request::WriteRequest;
 use tokio::time::Instant;
 
 use super::participant::{ParticipantReply, ParticipantStep};
+use crate::mutant::Mutant;
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
@@ -171,7 +172,8 @@ impl<'a> BatchExecutor<'a> {
             coordinator.unavailable_shards().insert(shard);
             return None;
         };
-        let earlier_by = |ms| LogTime(grant.time.0.saturating_sub(ms));
+        let time = if Mutant::DeadlineNotShifted.is_enabled() { LogTime(0) } else { grant.time };
+        let earlier_by = |ms| LogTime(time.0.saturating_sub(ms));
         let time_at_start = earlier_by(elapsed_ms(self.began))..=earlier_by(asked_ms);
         let local = match self.router.replicas.get(shard) {
             Some(here) => here.copy_workspace(grant, self.options.release).await,

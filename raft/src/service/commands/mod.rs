@@ -8,6 +8,7 @@ use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::{Failure, FailureKind};
 
 use super::{Node, NodeInner};
+use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
 
 mod limits;
@@ -52,6 +53,13 @@ impl CommandsHandle<'_> {
             if why.kind() == FailureKind::Limit { why.with_suffix(self.request_limits_hint()) } else { why }
         };
         let spec = commands::validate_call_within(&call, release, request_limits).map_err(explain)?;
+        if Mutant::RestoreRefusesProducers.is_enabled()
+            && spec.name == "XLOAD"
+            && self.node.modifiers.as_ref().is_some_and(|it| it.restore_attempt.is_some())
+            && commands::validate_call_within(&call, ReleaseVersion::V0_3, request_limits).is_err()
+        {
+            return Err("an item is no part of a stream, as ITEMS returns them".into());
+        }
         call.keys().try_for_each(|name| self.check_key_size(name))?;
         if let Some(args) = call.geosearchstore_args() {
             return self.parse_call(db, b"GEOSEARCHSTORE", args);

@@ -12,12 +12,13 @@ use steadfast_state::entry::codec::untyped;
 use steadfast_state::entry::modifiers::RequestModifiers;
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, Predicate, WriteRequest};
-use steadfast_state::failure::FailureKind;
+use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
 
 use super::events::pubsub::SubscriptionKind;
 use super::{Node, NodeInner};
+use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, FoundKey, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use crate::replica::Shard;
 use crate::routing::read::ReadRequest;
@@ -176,7 +177,8 @@ impl KeysHandle<'_> {
             if response.body.was_undone_by(FailureKind::OtherShards) && !spans_shards {
                 self.node.commands().note_rerouted_scripts(request);
                 spans_shards = true;
-            } else if response.body.was_undone_by(FailureKind::ReplyTooLarge)
+            } else if (response.body.was_undone_by(FailureKind::ReplyTooLarge)
+                || Mutant::ErrorTextRerunsWrite.is_enabled() && mutant_reads_as_too_large(request, &response.body))
                 && large_reply == LargeReply::Allowed
                 && large_reply_turn.is_none()
                 && ReleaseVersion::V0_3 <= self.node.cluster_release()
@@ -266,4 +268,17 @@ impl KeysHandle<'_> {
         let response = self.write(request, deadline).await?;
         Ok((sequential_key(&prefix, session_reply(&response)?), response.header.applied))
     }
+}
+
+/// For a bug that fault tests plant: tells by the text of its first reply whether a batch was undone for its size.
+fn mutant_reads_as_too_large(request: &WriteRequest, result: &WriteResult) -> bool {
+    const PHRASES: [&str; 3] =
+        ["the answer would be too large", "are too large together", "the answer of the script is too large"];
+    let is_atomic = request.commands.len() == 1 || request.batch_options().is_some_and(|it| it.is_transaction);
+    let Some(text) = result.call_replies().next().and_then(RedisReply::failure).map(Failure::to_string) else {
+        return false;
+    };
+    is_atomic
+        && matches!(Failure::parse(&text).kind(), FailureKind::Generic | FailureKind::RolledBack)
+        && PHRASES.iter().any(|phrase| text.contains(*phrase))
 }

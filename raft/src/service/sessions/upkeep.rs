@@ -12,6 +12,7 @@ use steadfast_state::sessions::SessionTable;
 use tokio::time::{Instant, sleep};
 
 use super::SessionsHandle;
+use crate::mutant::Mutant;
 use crate::node::api::ForwardingMode;
 use crate::replica::Shard;
 use crate::routing::request::ShardDestination;
@@ -112,7 +113,8 @@ impl SessionsHandle<'_> {
         let (mut due_at, mut due_bytes) = (Instant::now(), 0);
         loop {
             let (table, started) = (self.inner.next_table_as_leader().await, Instant::now());
-            if !self.node.has_release_0_4() || started < due_at && table.bytes() < due_bytes {
+            let may_prune = self.node.has_release_0_4() && !Mutant::EphemeralKeysNotPruned.is_enabled();
+            if !may_prune || started < due_at && table.bytes() < due_bytes {
                 due_bytes = due_bytes.min(table.bytes() + PRUNE_GROWTH_BYTES);
                 continue;
             }
