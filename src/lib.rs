@@ -32,10 +32,12 @@ mod items;
 mod listener;
 mod memcached;
 mod memory;
+mod ports;
 #[cfg(test)]
 mod reference;
 mod resp;
 mod server;
+pub mod simulated;
 mod slow_request;
 mod suggestions;
 mod telemetry;

@@ -9,9 +9,7 @@ use anyhow::{Context, bail};
 use futures_util::future::{join_all, select_all};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
-use steadfast_client::api::activity::ClientProtocol;
 use steadfast_raft::mutant::{self, Mutant};
-use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::node::{NodeConfig, NodeIo};
 use steadfast_raft::service::Node;
 use steadfast_raft::snapshot::SledSnapshotStore;
@@ -20,7 +18,6 @@ use steadfast_raft::sys::disk::RealDisk;
 use steadfast_raft::sys::memory::ProcessMemory;
 use steadfast_raft::sys::net::{PeerAddress, TcpNetwork};
 use steadfast_raft::sys::runtime::{RuntimeHandlePool, spawn, with_seed};
-use steadfast_raft::transport::exchange::ClientPorts;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::Instant;
@@ -28,15 +25,12 @@ use tokio::time::Instant;
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
 use crate::access::token_file::reload_token;
-use crate::config::{PipelineOrder, ServerFlags, ValidatedConfig};
-use crate::diagnostics::DiagnosticsSource;
-use crate::http::{AllowedHosts, FILES_WANTED, HttpSharedState};
-use crate::listener::{CONNECTIONS_MAX, ClientListener};
-use crate::memcached::MemcachedPort;
-use crate::memory::{self, ClientMemoryPools};
+use crate::config::{ServerFlags, ValidatedConfig};
+use crate::listener::ClientListener;
+use crate::ports::{PortResources, PortStates};
 use crate::tls::TlsContext;
 use crate::tls::peers::TlsNet;
-use crate::{directory, resp};
+use crate::{directory, memory};
 
 /// Maximum time for a graceful shutdown. Service managers kill after 10 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(7);
@@ -106,24 +100,6 @@ fn raise_file_limit() -> Option<u64> {
     }
 }
 
-/// Returns the descriptors for HTTP and the node itself, and for each Redis or memcached port: those ports share half.
-fn split_fds_for_http_and_redis(files: u64, redis_ports: u64) -> (u64, u64) {
-    let wanted = recommended_file_limit(redis_ports);
-    if files < wanted {
-        tracing::warn!(
-            "the open file limit of {files} lowers the limit on client connections; raise it to \
-             {wanted} with `ulimit -n` or LimitNOFILE="
-        );
-    }
-    (files / 2).checked_div(redis_ports).map_or((files, 0), |redis| (files / 2, redis))
-}
-
-/// Returns the lowest file limit that lets every port serve its most connections.
-fn recommended_file_limit(redis_ports: u64) -> u64 {
-    let (http, redis) = (FILES_WANTED, redis_ports * u64::from(CONNECTIONS_MAX));
-    if redis_ports == 0 { http } else { 2 * http.max(redis) }
-}
-
 async fn serve_node(
     config: ValidatedConfig,
     tls: Option<TlsContext>,
@@ -133,8 +109,8 @@ async fn serve_node(
 ) -> anyhow::Result<()> {
     let mut stop = StopSignals::new()?;
     ignore_sighup()?;
-    let gate = Arc::new(Authenticator::new(open_audit_log(&config)?));
-    let (http, memory) = (config.http, ClientMemoryPools::new(config.memory_limit));
+    let authenticator = Arc::new(Authenticator::new(open_audit_log(&config)?));
+    let http = config.http;
     let http_socket = TcpListener::bind(http)
         .await
         .with_context(|| format!("cannot listen for clients at {http}; choose another address with --http"))?;
@@ -149,44 +125,18 @@ async fn serve_node(
             return Ok(());
         }
     };
-    node.events().set_channel_budget(memory.pubsub_memory_budget());
-    let redis_cluster_port = redis_cluster.as_ref().map(|(_, number)| *number);
-    node.status().set_advertised_client_ports(ClientPorts { http: http.port(), redis_cluster: redis_cluster_port });
-    let redis_ports = [&redis, &redis_cluster, &memcached].into_iter().flatten().count() as u64;
-    let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, redis_ports)).unzip();
     tls.iter().for_each(TlsContext::spawn_reloader);
-    let (mut listeners, mut ports) = (Vec::new(), resp::RedisPorts::default());
-    let cluster = redis_cluster_port.map(|port| resp::HttpToRedisClusterPortOffset::new(http.port(), port));
-    let settings =
-        resp::RedisPortSettings { cluster: None, files: redis_files, memory: &memory, timeout: config.redis_timeout() };
-    for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
-        let Some((socket, number)) = bound else { continue };
-        let port = resp::RedisPortState::new(
-            &node,
-            Arc::clone(&gate),
-            number,
-            resp::RedisPortSettings { cluster, ..settings },
-        );
-        let port = configure_redis_port(port, &config, cluster.is_none());
-        listeners.push(ClientListener::start(socket, Arc::clone(&port), tls.clone(), node.threads().clone()));
-        ports.0.push(port);
+    let numbers = [&redis, &redis_cluster, &memcached].map(|bound| bound.as_ref().map(|(_, number)| *number));
+    let resources = PortResources { authenticator, tls: tls.clone(), files, numbers, dev_console_port };
+    let (ports, threads) = (PortStates::start(&node, &config, resources)?, node.threads());
+    let mut listeners = Vec::new();
+    for ((socket, _), port) in redis.zip(ports.redis).into_iter().chain(redis_cluster.zip(ports.redis_cluster)) {
+        listeners.push(ClientListener::start(socket, port, tls.clone(), threads.clone()));
     }
-    if let Some((socket, number)) = memcached {
-        let port =
-            resp::RedisPortState::for_protocol(ClientProtocol::Memcached, &node, Arc::clone(&gate), number, settings);
-        let server = Arc::new(MemcachedPort(configure_redis_port(port, &config, false)));
-        ports.0.push(Arc::clone(&server.0));
-        listeners.push(ClientListener::start(socket, server, tls.clone(), node.threads().clone()));
+    if let Some(((socket, _), port)) = memcached.zip(ports.memcached) {
+        listeners.push(ClientListener::start(socket, port, tls.clone(), threads.clone()));
     }
-    let mut app = HttpSharedState::new(node.clone(), gate, tls.clone(), (files, memory), ports);
-    app.hosts = Arc::new(AllowedHosts { names: config.host_names(), console_port: dev_console_port });
-    app.diagnostics = Arc::new(DiagnosticsSource::new(&config, recommended_file_limit(redis_ports)));
-    let app = Arc::new(if dev_console_port.is_some() { app.linked_to_dev()? } else { app });
-    let _sampler = app.start_monitoring();
-    listeners.push(ClientListener::start(http_socket, app, tls, node.threads().clone()));
-    if config.correctness_probe {
-        node.status().start_probe();
-    }
+    listeners.push(ClientListener::start(http_socket, ports.http, tls, threads.clone()));
     tracing::info!(%http, data = %config.data.display(), threads = config.threads, "serving");
     if node.cluster_id().is_none() {
         tracing::info!("{}", bootstrap_hint(&config));
@@ -203,26 +153,6 @@ async fn start_node(
     let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
     let node = Node::start(node_config(config.clone()), seams).await;
     node.with_context(|| format!("the node on {} did not start", config.data.display()))
-}
-
-fn configure_redis_port(
-    mut port: resp::RedisPortState,
-    config: &ValidatedConfig,
-    is_plain: bool,
-) -> Arc<resp::RedisPortState> {
-    port.splits_multi_key = config.redis_split_multi_key;
-    if config.order_per_shard {
-        port.order = PipelineOrder::Shard;
-    }
-    port.consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
-    if let Some(address) = config.advertise_redis.as_ref().filter(|_| is_plain) {
-        port.start_sentinel(&config.sentinel_name, &address.0);
-    }
-    let port = Arc::new(port);
-    if is_plain {
-        port.answer_peers();
-    }
-    port
 }
 
 async fn serve_until_stopped(
@@ -297,11 +227,11 @@ fn bootstrap_hint(config: &ValidatedConfig) -> String {
 
 /// Shuts down gracefully: stops accepting, transfers leadership, finishes requests. The node stops
 /// last, so it can forward those requests to the new leaders.
-async fn shutdown(listeners: Vec<ClientListener>, node: &Node) {
+pub(crate) async fn shutdown(listeners: Vec<ClientListener>, node: &Node) {
     let started = Instant::now();
     let (idle_until, drained) = (started + IDLE_TIMEOUT, started + DRAIN_TIMEOUT);
     let closed = join_all(listeners.into_iter().map(|it| it.shutdown(idle_until, drained)));
-    tokio::join!(closed, node.hand_over_leadership(drained));
+    tokio::join!(biased; closed, node.hand_over_leadership(drained));
     node.shutdown(started + STOP_TIMEOUT).await;
     tracing::info!("stopped");
 }
@@ -383,17 +313,5 @@ impl StopSignals {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_advised_file_limit_is_the_least_that_serves_all_connections() {
-        assert_eq!([0, 1, 2].map(recommended_file_limit), [10_576, 21_152, 40_000]);
-        let shares = [0, 1, 2].map(|ports| split_fds_for_http_and_redis(recommended_file_limit(ports), ports));
-        assert_eq!(shares, [(10_576, 0), (10_576, 10_576), (20_000, 10_000)]);
     }
 }

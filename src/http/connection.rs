@@ -70,8 +70,7 @@ impl ClientProtocolServer for HttpSharedState {
         let (phase, remote, local) = (socket.phase.clone(), socket.remote.ip(), socket.local);
         if let Some((stream, lacks_tls)) = socket.configure_and_handshake(HEAD_TIMEOUT, slot.wait_for_eviction()).await
         {
-            let plain =
-                matches!(stream, MaybeTlsStream::Plain(_)).then_some(PlainConnection { remote, local, lacks_tls });
+            let plain = stream.is_plaintext().then_some(PlainConnection { remote, local, lacks_tls });
             serve_requests(stream, plain, &self, phase, &slot).await;
         }
         self.metrics.connections.dec();
@@ -143,6 +142,7 @@ async fn serve_requests(
     }
     let mut reader = reader.clone();
     tokio::select! {
+        biased;
         _ = timeout(LINGER_TOTAL_MAX, drain_before_close(&mut reader, u64::MAX)) => {}
         () = slot.wait_for_eviction() => {}
     }

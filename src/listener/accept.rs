@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
+use steadfast_raft::sys::net::PeerListener;
 use steadfast_raft::sys::runtime::{RuntimeHandlePool, Task, spawn};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -44,7 +45,7 @@ pub(crate) trait ClientProtocolServer: Send + Sync + 'static {
 /// A connection before its TLS handshake.
 #[derive(Debug)]
 pub(crate) struct AcceptedSocket {
-    stream: TcpStream,
+    stream: MaybeTlsStream,
     tls: Option<TlsContext>,
     pub(crate) remote: SocketAddr,
     pub(crate) local: SocketAddr,
@@ -78,10 +79,11 @@ impl AcceptedSocket {
         cancelled: impl Future<Output = ()>,
     ) -> Option<(MaybeTlsStream, bool)> {
         let opening = async {
-            self.stream.set_nodelay(true)?;
-            SockRef::from(&self.stream).set_tcp_keepalive(&KEEPALIVE)?;
-            let Some(tls) = &self.tls else { return Ok((MaybeTlsStream::Plain(self.stream), false)) };
-            let stream = timeout(time_max, tls.accept_tls_or_plaintext(self.stream, TlsPortKind::Clients)).await??;
+            let MaybeTlsStream::Plain(stream) = self.stream else { return Ok((self.stream, false)) };
+            stream.set_nodelay(true)?;
+            SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+            let Some(tls) = &self.tls else { return Ok((MaybeTlsStream::Plain(stream), false)) };
+            let stream = timeout(time_max, tls.accept_tls_or_plaintext(stream, TlsPortKind::Clients)).await??;
             let lacks_tls = stream.is_plaintext() && !tls.allows_plaintext();
             io::Result::Ok((stream, lacks_tls))
         };
@@ -108,6 +110,18 @@ impl ClientListener {
         let connections = Arc::clone(protocol.connections());
         let acceptor = Acceptor { protocol, tls, threads, phase, warned_at: None };
         Self { protocol: P::NAME, accepting: spawn(acceptor.run(socket)), connections, phase: sender }
+    }
+
+    /// Starts to serve a protocol on a simulated network, as if at the address `local`.
+    pub(crate) fn start_simulated<P: ClientProtocolServer>(
+        socket: Box<dyn PeerListener>,
+        local: SocketAddr,
+        protocol: Arc<P>,
+    ) -> Self {
+        let (sender, phase) = watch::channel(ShutdownPhase::Serving);
+        let connections = Arc::clone(protocol.connections());
+        let accepting = spawn(accept_simulated(socket, local, protocol, phase));
+        Self { protocol: P::NAME, accepting, connections, phase: sender }
     }
 
     /// Resolves with a message if the accept loop stops unexpectedly.
@@ -202,7 +216,7 @@ impl<P: ClientProtocolServer> Acceptor<P> {
         let (tls, phase) = (self.tls.clone(), self.phase.clone());
         let handed = stream.local_addr().and_then(|local| {
             self.threads.spawn_connection(stream, |stream| {
-                let socket = AcceptedSocket { stream, tls, remote, local, phase };
+                let socket = AcceptedSocket { stream: MaybeTlsStream::Plain(stream), tls, remote, local, phase };
                 Arc::clone(&self.protocol).serve(socket, slot)
             })
         });
@@ -210,6 +224,37 @@ impl<P: ClientProtocolServer> Acceptor<P> {
             tracing::debug!(%error, "a connection closed at once");
         }
     }
+}
+
+/// Each connection gets a channel of its own for the phase, because tokio wakes the waiters of one in a random order.
+async fn accept_simulated<P: ClientProtocolServer>(
+    mut socket: Box<dyn PeerListener>,
+    local: SocketAddr,
+    protocol: Arc<P>,
+    mut shared_phase: watch::Receiver<ShutdownPhase>,
+) {
+    let mut phases = Vec::new();
+    for port in 1..=u16::MAX {
+        let accepted = tokio::select! {
+            biased;
+            () = ShutdownPhase::Refusing.wait_until_reached(&mut shared_phase) => break,
+            accepted = socket.accept() => accepted,
+        };
+        let Ok((stream, _)) = accepted else { break };
+        let Some(permit) = protocol.connections().try_acquire_permit() else { continue };
+        let ((sender, phase), remote) = (watch::channel(ShutdownPhase::Serving), SocketAddr::new(local.ip(), port));
+        phases.push(sender);
+        let (stream, slot) =
+            (MaybeTlsStream::Simulated(stream.into()), protocol.connections().register(local.ip(), permit));
+        drop(spawn(Arc::clone(&protocol).serve(AcceptedSocket { stream, tls: None, remote, local, phase }, slot)));
+    }
+    protocol.begin_draining();
+    drop(spawn(async move {
+        while shared_phase.changed().await.is_ok() {
+            let now = *shared_phase.borrow();
+            phases.iter().for_each(|phase| phase.send_modify(|phase| *phase = now));
+        }
+    }));
 }
 
 /// Closes the socket and returns its backlog, which the kernel would otherwise reset.
@@ -238,7 +283,7 @@ mod tests {
         let _client = TcpStream::connect(local).await.unwrap();
         let (stream, remote) = listener.accept().await.unwrap();
         let (_sender, phase) = watch::channel(ShutdownPhase::Serving);
-        let accepted = AcceptedSocket { stream, tls: None, remote, local, phase };
+        let accepted = AcceptedSocket { stream: MaybeTlsStream::Plain(stream), tls: None, remote, local, phase };
         let opened = accepted.configure_and_handshake(Duration::from_secs(1), pending()).await;
         let Some((MaybeTlsStream::Plain(stream), false)) = opened else { panic!("{opened:?}") };
         let socket = SockRef::from(&stream);

@@ -82,6 +82,7 @@ pub(crate) struct RedisPortState {
 }
 
 impl RedisPortState {
+    #[cfg(test)]
     pub(crate) fn new(
         node: &Node,
         authenticator: Arc<Authenticator>,

@@ -109,7 +109,7 @@ enum LazyHandshakeStream {
 impl LazyHandshakeStream {
     fn socket(&mut self) -> Option<&mut TcpStream> {
         match self {
-            Self::Open(stream) => Some(stream.socket()),
+            Self::Open(stream) => stream.socket(),
             Self::Handshaking(_) => None,
         }
     }

@@ -1,45 +1,48 @@
-//! One type for plaintext and TLS connections, so the code above it is compiled once and plaintext
-//! costs only a branch.
+//! One type for plaintext, TLS and simulated connections, so the code above it is compiled once and plaintext costs only
+//! a branch.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
+use steadfast_raft::sys::net::PeerStream;
 use tokio::io::{self as tokio_io, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::TlsStream;
 
-type BoxedTlsStream = Box<TlsStream<MaybeTlsStream>>;
-
 #[derive(Debug)]
 pub(crate) enum MaybeTlsStream {
     Plain(TcpStream),
-    Encrypted(BoxedTlsStream),
+    Encrypted(Box<TlsStream<Self>>),
+    /// The lock is never taken: it makes the stream `Sync`.
+    Simulated(Mutex<PeerStream>),
 }
 
 #[derive(Debug)]
 pub(crate) enum MaybeTlsReadHalf {
     Plain(OwnedReadHalf),
-    /// With a byte that was peeked.
-    Encrypted(tokio_io::ReadHalf<BoxedTlsStream>, Option<u8>),
+    /// The half of any other stream, with a byte that was peeked.
+    Shared(tokio_io::ReadHalf<MaybeTlsStream>, Option<u8>),
 }
 
 #[derive(Debug)]
 pub(crate) enum MaybeTlsWriteHalf {
     Plain(OwnedWriteHalf),
-    Encrypted(tokio_io::WriteHalf<BoxedTlsStream>),
+    Shared(tokio_io::WriteHalf<MaybeTlsStream>),
 }
 
 impl MaybeTlsStream {
     pub(crate) fn is_plaintext(&self) -> bool {
-        matches!(self, Self::Plain(_))
+        !matches!(self, Self::Encrypted(_))
     }
 
-    pub(super) fn socket(&mut self) -> &mut TcpStream {
+    pub(super) fn socket(&mut self) -> Option<&mut TcpStream> {
         match self {
-            Self::Plain(socket) => socket,
+            Self::Plain(socket) => Some(socket),
             Self::Encrypted(stream) => stream.get_mut().0.socket(),
+            Self::Simulated(_) => None,
         }
     }
 
@@ -49,9 +52,9 @@ impl MaybeTlsStream {
                 let (reader, writer) = stream.into_split();
                 (MaybeTlsReadHalf::Plain(reader), MaybeTlsWriteHalf::Plain(writer))
             }
-            Self::Encrypted(stream) => {
-                let (reader, writer) = tokio_io::split(stream);
-                (MaybeTlsReadHalf::Encrypted(reader, None), MaybeTlsWriteHalf::Encrypted(writer))
+            Self::Encrypted(_) | Self::Simulated(_) => {
+                let (reader, writer) = tokio_io::split(self);
+                (MaybeTlsReadHalf::Shared(reader, None), MaybeTlsWriteHalf::Shared(writer))
             }
         }
     }
@@ -64,8 +67,8 @@ impl MaybeTlsReadHalf {
         let mut buffer = ReadBuf::new(&mut byte);
         match self {
             Self::Plain(reader) => reader.poll_peek(context, &mut buffer).map_ok(|read| 0 < read),
-            Self::Encrypted(_, Some(_)) => Poll::Ready(Ok(true)),
-            Self::Encrypted(reader, ahead) => {
+            Self::Shared(_, Some(_)) => Poll::Ready(Ok(true)),
+            Self::Shared(reader, ahead) => {
                 ready!(Pin::new(reader).poll_read(context, &mut buffer))?;
                 *ahead = buffer.filled().first().copied();
                 Poll::Ready(Ok(ahead.is_some()))
@@ -78,7 +81,7 @@ impl AsyncRead for MaybeTlsReadHalf {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(reader) => Pin::new(reader).poll_read(context, buffer),
-            Self::Encrypted(reader, ahead) => {
+            Self::Shared(reader, ahead) => {
                 if 0 < buffer.remaining()
                     && let Some(byte) = ahead.take()
                 {
@@ -96,6 +99,7 @@ impl AsyncRead for MaybeTlsStream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             Self::Encrypted(stream) => Pin::new(stream).poll_read(context, buffer),
+            Self::Simulated(stream) => Pin::new(&mut stream.get_mut().reader).poll_read(context, buffer),
         }
     }
 }
@@ -119,14 +123,14 @@ fn write_coalesced(
     }
 }
 
-/// Implements `AsyncWrite` by delegating to either variant.
+/// Implements `AsyncWrite` by delegating to each variant. Those but `Plain` are listed, each with its writer.
 macro_rules! writes {
-    ($type:ty) => {
+    ($type:ty, $($variant:ident($stream:ident) => $writer:expr),*) => {
         impl AsyncWrite for $type {
             fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
                 match self.get_mut() {
                     Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-                    Self::Encrypted(stream) => Pin::new(stream).poll_write(context, bytes),
+                    $(Self::$variant($stream) => Pin::new($writer).poll_write(context, bytes),)*
                 }
             }
 
@@ -137,33 +141,30 @@ macro_rules! writes {
             ) -> Poll<io::Result<usize>> {
                 match self.get_mut() {
                     Self::Plain(stream) => write_coalesced(Pin::new(stream), context, slices),
-                    Self::Encrypted(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+                    $(Self::$variant($stream) => Pin::new($writer).poll_write_vectored(context, slices),)*
                 }
             }
 
             fn is_write_vectored(&self) -> bool {
-                match self {
-                    Self::Plain(stream) => stream.is_write_vectored(),
-                    Self::Encrypted(stream) => stream.is_write_vectored(),
-                }
+                true
             }
 
             fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
                 match self.get_mut() {
                     Self::Plain(stream) => Pin::new(stream).poll_flush(context),
-                    Self::Encrypted(stream) => Pin::new(stream).poll_flush(context),
+                    $(Self::$variant($stream) => Pin::new($writer).poll_flush(context),)*
                 }
             }
 
             fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
                 match self.get_mut() {
                     Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-                    Self::Encrypted(stream) => Pin::new(stream).poll_shutdown(context),
+                    $(Self::$variant($stream) => Pin::new($writer).poll_shutdown(context),)*
                 }
             }
         }
     };
 }
 
-writes!(MaybeTlsStream);
-writes!(MaybeTlsWriteHalf);
+writes!(MaybeTlsStream, Encrypted(stream) => stream, Simulated(stream) => &mut stream.get_mut().writer);
+writes!(MaybeTlsWriteHalf, Shared(half) => half);

@@ -2,15 +2,17 @@
 //! the second sends them. `--check` is the same without the second.
 
 use std::io::{self, Read};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use steadfast_cli::command::stderr::{print_stderr, progress_bar};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_client::ClientError;
-use steadfast_client::api::backup::{CheckRestoreRequest, RestoreTarget};
+use steadfast_client::api::backup::{CheckRestoreRequest, FinishRestoreRequest, RestoreTarget, StartRestoreRequest};
 use steadfast_client::api::problem::code;
 use steadfast_codec::types::LogTime;
 use steadfast_raft::backup::BackupFileError;
@@ -71,6 +73,29 @@ pub(super) struct SurveyedBackup {
     pub(super) checked: CheckedBackup,
     pub(super) request: CheckRestoreRequest,
     pub(super) footprint: Footprint,
+}
+
+/// The bodies of the requests that restore a backup, in their order.
+#[derive(Debug)]
+pub struct RestoreRequests {
+    pub check: CheckRestoreRequest,
+    pub start: StartRestoreRequest,
+    pub imports: Vec<Bytes>,
+    /// It has yet to name the attempt that `start` returns.
+    pub finish: FinishRestoreRequest,
+}
+
+impl RestoreRequests {
+    /// Makes both passes over a backup in memory, for a caller that has no real network to send the requests over.
+    pub fn new(mut backup: &[u8]) -> io::Result<Self> {
+        let SurveyedBackup { checked, request: check, .. } = survey(&mut &*backup, LogTime(0))?;
+        let (mut reader, mut imports) = (BackupReader::new(true), Vec::new());
+        while let Some(keys) = reader.read_keys(&mut backup)? {
+            imports.extend(transfer::import_bodies(&keys));
+        }
+        let start = transfer::start_request(&checked, NonZeroU64::MIN);
+        Ok(Self { check, start, imports, finish: transfer::finish_request(&checked, 0) })
+    }
 }
 
 impl RestoreFlags {

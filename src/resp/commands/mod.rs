@@ -203,6 +203,11 @@ const fn unsubscribe_handler(name: &'static str, interest: SubscriptionKind) -> 
     Subscription(SubscriptionCommand { name, interest, subscribes: false })
 }
 
+/// Returns the name and the synopsis of each command of the table.
+pub(crate) fn connection_command_synopses() -> Vec<(&'static str, &'static str)> {
+    COMMANDS.0.iter().map(|command| (command.name, command.synopsis)).collect()
+}
+
 /// Returns the stored form of an ACL rule about commands, if it is valid.
 pub(crate) fn normalize_acl_command_rule(rule: &str) -> Result<String, AclChangeError> {
     acl::normalize_command_rule(COMMANDS, rule)

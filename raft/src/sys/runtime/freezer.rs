@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+use tokio::task::{AbortHandle, JoinHandle};
 
 tokio::task_local! {
     static FREEZER: SimProcessFreezer;
@@ -25,6 +26,8 @@ struct SimProcessFreezerState {
     frozen: bool,
     /// The tasks woken while the process was frozen, in order.
     held: Vec<Waker>,
+    /// The tasks of the process, some of which may have ended.
+    tasks: Vec<AbortHandle>,
 }
 
 impl SimProcessFreezer {
@@ -44,6 +47,22 @@ impl SimProcessFreezer {
                 },
             );
         FREEZER.scope(self, running).await
+    }
+
+    /// Counts a task as one of the process, which [`SimProcessFreezer::kill`] ends.
+    pub(super) fn adopt<T>(&self, task: JoinHandle<T>) -> JoinHandle<T> {
+        let tasks = &mut self.0.lock().tasks;
+        if tasks.len() == tasks.capacity() {
+            tasks.retain(|task| !task.is_finished());
+        }
+        tasks.push(task.abort_handle());
+        task
+    }
+
+    /// Ends the tasks that the simulated process has spawned.
+    pub fn kill(&self) {
+        let tasks = std::mem::take(&mut self.0.lock().tasks);
+        tasks.iter().for_each(AbortHandle::abort);
     }
 
     /// Stops the simulated process, between two polls of its tasks.

@@ -68,7 +68,7 @@ where
     F::Output: Send + 'static,
 {
     match SimProcessFreezer::current() {
-        Some(freezer) => SeededTokio::spawn(freezer.run(future)),
+        Some(freezer) => freezer.adopt(SeededTokio::spawn(freezer.clone().run(future))),
         None => SeededTokio::spawn(future),
     }
 }

@@ -1,0 +1,117 @@
+//! The states of a node's client ports, as its settings make them. Who calls this listens for their clients.
+
+use std::sync::Arc;
+
+use steadfast_client::api::activity::ClientProtocol;
+use steadfast_raft::node::api::ReadConsistency;
+use steadfast_raft::service::Node;
+use steadfast_raft::transport::exchange::ClientPorts;
+
+use crate::access::Authenticator;
+use crate::config::{PipelineOrder, ValidatedConfig};
+use crate::diagnostics::DiagnosticsSource;
+use crate::http::{AllowedHosts, FILES_WANTED, HttpSharedState};
+use crate::listener::CONNECTIONS_MAX;
+use crate::memcached::MemcachedPort;
+use crate::memory::ClientMemoryPools;
+use crate::resp::{HttpToRedisClusterPortOffset, RedisPortSettings, RedisPortState, RedisPorts};
+use crate::tls::TlsContext;
+
+/// What the process has for its ports, besides its settings.
+#[derive(Debug)]
+pub(crate) struct PortResources {
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) tls: Option<TlsContext>,
+    /// The open-file limit, if finite.
+    pub(crate) files: Option<u64>,
+    /// The numbers of the Redis, Redis Cluster and memcached ports that are open.
+    pub(crate) numbers: [Option<u16>; 3],
+    /// Only under `steadfast dev`.
+    pub(crate) dev_console_port: Option<u16>,
+}
+
+#[derive(Debug)]
+pub(crate) struct PortStates {
+    pub(crate) http: Arc<HttpSharedState>,
+    pub(crate) redis: Option<Arc<RedisPortState>>,
+    pub(crate) redis_cluster: Option<Arc<RedisPortState>>,
+    pub(crate) memcached: Option<Arc<MemcachedPort>>,
+}
+
+impl PortStates {
+    /// Makes the states, and starts the tasks that watch the node for its clients.
+    pub(crate) fn start(node: &Node, config: &ValidatedConfig, resources: PortResources) -> anyhow::Result<Self> {
+        let PortResources { authenticator, tls, files, numbers, dev_console_port } = resources;
+        let ([redis, redis_cluster, memcached], memory) = (numbers, ClientMemoryPools::new(config.memory_limit));
+        node.events().set_channel_budget(memory.pubsub_memory_budget());
+        node.status().set_advertised_client_ports(ClientPorts { http: config.http.port(), redis_cluster });
+        let count = numbers.into_iter().flatten().count() as u64;
+        let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, count)).unzip();
+        let start = |protocol, number, cluster: Option<HttpToRedisClusterPortOffset>| {
+            let settings =
+                RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout: config.redis_timeout() };
+            let port = RedisPortState::for_protocol(protocol, node, Arc::clone(&authenticator), number, settings);
+            configure_redis_port(port, config, protocol == ClientProtocol::Redis && cluster.is_none())
+        };
+        let offset = |number| Some(HttpToRedisClusterPortOffset::new(config.http.port(), number));
+        let redis = redis.map(|number| start(ClientProtocol::Redis, number, None));
+        let redis_cluster = redis_cluster.map(|number| start(ClientProtocol::Redis, number, offset(number)));
+        let memcached = memcached.map(|number| start(ClientProtocol::Memcached, number, None));
+        let all = RedisPorts([&redis, &redis_cluster, &memcached].into_iter().flatten().cloned().collect());
+        let mut http = HttpSharedState::new(node.clone(), authenticator, tls, (files, memory), all);
+        http.hosts = Arc::new(AllowedHosts { names: config.host_names(), console_port: dev_console_port });
+        http.diagnostics = Arc::new(DiagnosticsSource::new(config, recommended_file_limit(count)));
+        let http = Arc::new(if dev_console_port.is_some() { http.linked_to_dev()? } else { http });
+        drop(http.start_monitoring());
+        if config.correctness_probe {
+            node.status().start_probe();
+        }
+        Ok(Self { http, redis, redis_cluster, memcached: memcached.map(|port| Arc::new(MemcachedPort(port))) })
+    }
+}
+
+fn configure_redis_port(mut port: RedisPortState, config: &ValidatedConfig, is_plain: bool) -> Arc<RedisPortState> {
+    port.splits_multi_key = config.redis_split_multi_key;
+    if config.order_per_shard {
+        port.order = PipelineOrder::Shard;
+    }
+    port.consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
+    if let Some(address) = config.advertise_redis.as_ref().filter(|_| is_plain) {
+        port.start_sentinel(&config.sentinel_name, &address.0);
+    }
+    let port = Arc::new(port);
+    if is_plain {
+        port.answer_peers();
+    }
+    port
+}
+
+/// Returns the descriptors for HTTP and the node itself, and for each Redis or memcached port: those ports share half.
+fn split_fds_for_http_and_redis(files: u64, redis_ports: u64) -> (u64, u64) {
+    let wanted = recommended_file_limit(redis_ports);
+    if files < wanted {
+        tracing::warn!(
+            "the open file limit of {files} lowers the limit on client connections; raise it to \
+             {wanted} with `ulimit -n` or LimitNOFILE="
+        );
+    }
+    (files / 2).checked_div(redis_ports).map_or((files, 0), |redis| (files / 2, redis))
+}
+
+/// Returns the lowest file limit that lets every port serve its most connections.
+fn recommended_file_limit(redis_ports: u64) -> u64 {
+    let (http, redis) = (FILES_WANTED, redis_ports * u64::from(CONNECTIONS_MAX));
+    if redis_ports == 0 { http } else { 2 * http.max(redis) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_file_limit_is_the_least_that_serves_all_connections() {
+        assert_eq!([0, 1, 2].map(recommended_file_limit), [10_576, 21_152, 40_000]);
+        let shares = [0, 1, 2].map(|ports| split_fds_for_http_and_redis(recommended_file_limit(ports), ports));
+        assert_eq!(shares, [(10_576, 0), (10_576, 10_576), (20_000, 10_000)]);
+    }
+}
