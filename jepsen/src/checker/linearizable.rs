@@ -305,7 +305,7 @@ fn to_register_op(
         JepsenOpOutcome::Ok(_, response) => (Some(&**response), to_register_step(operation, Some(response))?),
         JepsenOpOutcome::Open(..) => (None, to_register_step(operation, None)?),
         JepsenOpOutcome::Fail(_, _, told) => {
-            let response = told.as_deref()?;
+            let response = told.as_deref().filter(|_| operation.function == JepsenOpFunction::Cas)?;
             (Some(response), failed_cas_as_read_step(operation, response, versions)?)
         }
     };

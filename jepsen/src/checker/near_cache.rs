@@ -6,7 +6,7 @@
 //! Revisions say which write is later, and `certificate` checks them. A write of unknown outcome has none, and may be the
 //! latest. One process has the clients and the history, so no allowance is made for clocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checker::{CheckerFinding, CheckerVerdict, Violation, check_each_key};
 use crate::history::JepsenOpFunction::{NearRead, Write};
@@ -15,7 +15,9 @@ use crate::history::{HistoryValue, JepsenClientOperation, JepsenOpOutcome, Opera
 pub(super) fn check_near_caches(history: &OperationHistory) -> Option<CheckerFinding> {
     let reads = || history.operations.iter().filter(|it| it.function == NearRead);
     reads().next()?;
-    let (mut verdict, keys) = check_each_key(history, &[NearRead, Write], check_key)?;
+    let (mut verdict, _) = check_each_key(history, &[NearRead, Write], check_key)?;
+    // Other workloads of the same run may write too.
+    let keys = reads().map(|it| it.key).collect::<BTreeSet<_>>().len();
     let answers = || reads().filter_map(JepsenClientOperation::ok_payload);
     let hits = answers().filter(|answer| answer.staleness_ms.is_some()).count();
     if hits == 0 {
