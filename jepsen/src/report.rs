@@ -377,6 +377,7 @@ pub(crate) fn describe_operation(history: &OperationHistory, operation: &JepsenC
             let seen = operation.response().map(|(_, response)| format_accounts(&response.accounts));
             format!("balances of {key}: {}", seen.unwrap_or("?".to_owned()))
         }
+        JepsenOpFunction::Backup | JepsenOpFunction::Restore => operation.function.as_str().to_owned(),
         JepsenOpFunction::Fault | JepsenOpFunction::Heal | JepsenOpFunction::Compare | JepsenOpFunction::End => {
             String::new()
         }
@@ -397,7 +398,8 @@ pub(crate) fn describe_operation(history: &OperationHistory, operation: &JepsenC
         JepsenOpOutcome::Fail(_, why, _) => format!("refused: {why}"),
         JepsenOpOutcome::Open(_, why) => format!("unknown: {why}"),
     };
-    let line = format!("{began} to {ended} ms  client {}  {what}  {outcome}", operation.process);
+    let backup = operation.backup.map(|number| format!(" (backup {number})")).unwrap_or_default();
+    let line = format!("{began} to {ended} ms  client {}  {what}{backup}  {outcome}", operation.process);
     line.trim_end().to_owned()
 }
 

@@ -7,7 +7,8 @@
 //! faults must have overlapped one. Any shortfall makes the verdict unknown. A history cannot show
 //! what it lacks, so the run stores its requirements beside it in `judge.json`: the requested
 //! faults, the shards, the read modes, the nodes with replicas, and whether there must be an end
-//! mark.
+//! mark. In the `mixed` workload, no part may make up for another: each needs acknowledged operations
+//! of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,9 @@ use crate::history::{
     FaultInterval, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ObservedTerm,
     OperationHistory, ReadMode, collect_fault_intervals,
 };
+
+/// The phase of a run from its first fault to its last healing.
+const UNDER_FAULTS: &str = "under faults";
 
 /// The minimum coverage required.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +40,8 @@ pub(crate) struct JepsenCoverageMinimums {
     pub(crate) shards: u32,
     /// In which modes clients read: there must be an answer to a read in each.
     pub(crate) modes: BTreeSet<ReadMode>,
+    /// The parts of the `mixed` workload. Each needs an acknowledged operation under faults, and `ok_per_function`.
+    pub(crate) parts: BTreeSet<String>,
     /// Nodes whose replicas must report a state hash after the last heal.
     pub(crate) nodes: BTreeSet<u32>,
     /// Whether the history must have the mark of its end.
@@ -62,6 +68,7 @@ impl Default for JepsenCoverageMinimums {
             ok_per_shard: 1,
             shards: 0,
             modes: BTreeSet::new(),
+            parts: BTreeSet::new(),
             nodes: BTreeSet::new(),
             ended: false,
             leader_changes: 0,
@@ -80,9 +87,18 @@ struct JepsenCoverageCounts {
     phases: BTreeMap<&'static str, u64>,
     shards: BTreeMap<u32, u64>,
     modes: BTreeMap<ReadMode, u64>,
+    parts: BTreeMap<String, PartCoverageCounts>,
     /// How often each node reported a hash after the last heal.
     hashes: BTreeMap<u32, u64>,
     terms: BTreeSet<(u32, ObservedTerm)>,
+}
+
+/// The acknowledged operations of one part of the `mixed` workload.
+#[derive(Debug, Default)]
+struct PartCoverageCounts {
+    functions: BTreeMap<JepsenOpFunction, u64>,
+    /// Those that began under faults; in a run without faults, all.
+    under_faults: u64,
 }
 
 #[derive(Debug, Default)]
@@ -117,6 +133,7 @@ pub(crate) fn check_coverage(history: &OperationHistory, minima: &JepsenCoverage
         let count = counts.modes.get(mode).copied().unwrap_or_default();
         least(format!("answered {mode:?} reads").to_lowercase(), count, 1);
     }
+    counts.demand_each_part(minima, &mut least);
     for node in &minima.nodes {
         let count = counts.hashes.get(node).copied().unwrap_or_default();
         least(format!("hashes of states told by n{node} in the end"), count, 1);
@@ -148,12 +165,13 @@ pub(crate) fn check_coverage(history: &OperationHistory, minima: &JepsenCoverage
         CheckerVerdict::Unknown(format!("{}{rest}", missed.join("; ")))
     };
     let evidence = format!(
-        "{} acknowledged of {}, by {} shards, {leader_changes} changes of leader, {} faults{}",
+        "{} acknowledged of {}, by {} shards, {leader_changes} changes of leader, {} faults{}{}",
         counts.ok,
         history.operations.len(),
         counts.shards.len(),
         faults.len(),
-        changes.summary()
+        changes.summary(),
+        counts.part_summary()
     );
     CheckerFinding { checker: "coverage", verdict, evidence }
 }
@@ -206,10 +224,15 @@ impl JepsenCoverageCounts {
             let call_ns = operation.call.time_ns;
             let phase = match (broken_ns, healed_ns) {
                 (_, Some(healed_ns)) if healed_ns <= call_ns => "after the healing",
-                (Some(broken_ns), _) if broken_ns <= call_ns => "under faults",
+                (Some(broken_ns), _) if broken_ns <= call_ns => UNDER_FAULTS,
                 _ => "before the first fault",
             };
             let of_phase = counts.phases.entry(phase).or_default();
+            if let Some(name) = &operation.part {
+                let (part, ok) = (counts.parts.entry(name.clone()).or_default(), operation.ok_payload().is_some());
+                *part.functions.entry(operation.function).or_default() += u64::from(ok);
+                part.under_faults += u64::from(ok && (phase == UNDER_FAULTS || broken_ns.is_none()));
+            }
             let JepsenOpOutcome::Ok(_, response) = &operation.outcome else { continue };
             counts.ok += 1;
             *of_function += 1;
@@ -234,6 +257,23 @@ impl JepsenCoverageCounts {
             counts.terms.extend(terms.map(|(_, term)| (shard, term)));
         }
         counts
+    }
+
+    /// Calls `least` with what is counted, its count and its minimum, for each demand on a part.
+    fn demand_each_part(&self, minima: &JepsenCoverageMinimums, mut least: impl FnMut(String, u64, u64)) {
+        for name in &minima.parts {
+            let part = self.parts.get(name);
+            least(format!("acknowledged {UNDER_FAULTS} in part {name}"), part.map_or(0, |it| it.under_faults), 1);
+            for (function, count) in part.iter().flat_map(|it| &it.functions) {
+                least(format!("acknowledged {} in part {name}", function.as_str()), *count, minima.ok_per_function);
+            }
+        }
+    }
+
+    fn part_summary(&self) -> String {
+        let fewest = self.parts.iter().map(|(name, part)| (part.under_faults, name)).min();
+        let parts = self.parts.len();
+        fewest.map(|(count, name)| format!("; {parts} parts, of which {name} did least: {count}")).unwrap_or_default()
     }
 
     /// Counts the changes of leader: each term of a shard beyond its first is one.

@@ -21,6 +21,8 @@ pub(super) enum Dependency {
     WriteRead(u64),
     /// The first operation read a version from before the second's write.
     ReadWrite(u64),
+    /// The first operation was sent before the second, in one pipeline.
+    Pipeline,
     /// The first operation ended before the second began.
     RealTime,
 }
@@ -163,6 +165,7 @@ fn describe_cycle(operations: &[JepsenClientOperation], cycle: &[Edge], noun: &s
             Dependency::WriteWrite(key) => format!("ww({noun} {key})"),
             Dependency::WriteRead(key) => format!("wr({noun} {key})"),
             Dependency::ReadWrite(key) => format!("rw({noun} {key})"),
+            Dependency::Pipeline => "pipeline".to_owned(),
             Dependency::RealTime => "real time".to_owned(),
         };
         write!(text, "T{} -{why}-> ", number(edge.from)).expect("text takes text");

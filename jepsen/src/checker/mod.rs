@@ -14,11 +14,12 @@
 //!   bank           no money is made or lost, and each read of a bank is a snapshot
 //!   append         appends and reads of a list are linearizable
 //!   queue          each item is delivered once and in order, unless a pop had an unknown outcome
-//!   txn            transactions on lists are strictly serializable
+//!   txn            transactions on lists are strictly serializable, and pipelines keep their order
 //!     dependencies   a cycle of ww, wr, rw and real-time edges    O(n log n), decides
 //!   lock           one holder at a time, each with a greater token, and observers see that one
 //!   ephemeral      keys exist as long as their session, and vanish together
 //!   near-cache     no read is older than its bound, and a client reads its own writes
+//!   backup         each backup can be restored, and holds one instant
 //!   failover       a client of a surviving node learns the outcome of each write
 //!   replicas       those of a shard that applied the same entries have the same state
 //!   liveness       after the last heal, every shard serves again
@@ -45,6 +46,7 @@ use serde_json::{Value, json};
 
 use crate::history::{HistoryValue, JepsenClientOperation, JepsenOpFunction, OperationHistory};
 
+mod backups;
 mod bank;
 mod counter;
 pub(crate) mod coverage;
@@ -235,6 +237,7 @@ pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> 
     findings.extend(locks::check_locks(history));
     findings.extend(ephemeral::check_ephemeral_keys(history));
     findings.extend(near_cache::check_near_caches(history));
+    findings.extend(backups::check_backups(history));
     findings.extend(settings.failover.then(|| failover::check_failovers(history)));
     findings.extend(check_replica_agreement(history));
     findings.extend(check_liveness(history, Duration::from_millis(settings.patience_ms)));
@@ -296,6 +299,8 @@ fn operation_json(history: &OperationHistory, operation: &JepsenClientOperation)
     };
     set("value", json!(operation.value));
     set("steps", json!(Some(operation.steps_with_results()).filter(|steps| !steps.is_empty())));
+    set("follows", json!(operation.follows));
+    set("backup", json!(operation.backup));
     set("mode", json!(operation.mode));
     set("ttl_ms", json!(operation.ttl_ms));
     set("end", json!(operation.end_time().map(|end| end.index)));

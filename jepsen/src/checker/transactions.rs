@@ -7,6 +7,9 @@
 //! 3. a transaction sees its own steps in their order, and each append returns its item's position;
 //! 4. the [dependencies](super::dependencies) between transactions have no cycle.
 //!
+//! Each command of a pipeline is a transaction of its own, which depends on the command before it. A command without
+//! effect has no other dependency, so it only passes that order on.
+//!
 //! A transaction of unknown outcome has committed if any of its items was read, and is left out otherwise. An
 //! acknowledged item that no read shows comes after the last read of its list: that is a cycle, or else the verdict is
 //! unknown.
@@ -61,8 +64,12 @@ pub(crate) fn check_transactions(history: &OperationHistory) -> Option<CheckerFi
     all.index_steps();
     let checked = all.order_versions().and_then(|()| transactions(operations).try_for_each(|it| all.add_steps(it)));
     let unknown = transactions(operations).filter(|(_, it)| matches!(it.outcome, JepsenOpOutcome::Open(..))).count();
+    let pipelined = match all.add_pipeline_order() {
+        0 => String::new(),
+        pairs => format!(", {pairs} of them in pipelines"),
+    };
     let evidence = format!(
-        "{count} transactions on {} lists, {unknown} of unknown outcome, {} dependencies",
+        "{count} transactions on {} lists, {unknown} of unknown outcome, {} dependencies{pipelined}",
         all.lists.len(),
         all.graph.edge_count()
     );
@@ -101,6 +108,19 @@ impl TransactionHistory<'_> {
                 }
             }
         }
+    }
+
+    /// Orders the neighbours in each pipeline, and returns how many pairs there are.
+    fn add_pipeline_order(&mut self) -> usize {
+        let (mut latest_by_process, mut pairs) = (BTreeMap::new(), 0);
+        for (place, operation) in transactions(self.operations) {
+            if let Some(&before) = operation.follows.and_then(|process| latest_by_process.get(&process)) {
+                self.graph.add(before, place, Dependency::Pipeline);
+                pairs += 1;
+            }
+            latest_by_process.insert(operation.process, place);
+        }
+        pairs
     }
 
     fn order_versions(&mut self) -> Result<(), Violation> {

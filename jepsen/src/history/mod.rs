@@ -107,6 +107,15 @@ pub struct HistoryEventPayload {
     /// The steps of a transaction on lists; on an answer, with their results.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<ListStep>,
+    /// On an `invoke` of the `mixed` workload: the part of it that the operation belongs to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part: Option<String>,
+    /// On an `invoke` of a pipelined command: the process of the command before it in the pipeline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub follows: Option<u64>,
+    /// On an `invoke`: the number of the backup that the operation takes, restores or reads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<u64>,
 }
 
 /// An append or read in a transaction on lists. A list is named by the number in its key.
@@ -271,6 +280,10 @@ pub enum JepsenOpFunction {
     Close,
     /// Reads a key through a near cache. The answer to a local hit has its staleness bound.
     NearRead,
+    /// Takes a backup of the cluster. It succeeds if the response arrives to its end.
+    Backup,
+    /// Restores a backup into a new node, and reads that node. It fails only if the backup is rejected.
+    Restore,
     /// Injects a fault, until [`JepsenOpFunction::Heal`].
     Fault,
     /// Repairs what was broken.
@@ -325,6 +338,8 @@ impl JepsenOpFunction {
             Self::LookUp => "look-up",
             Self::Close => "close",
             Self::NearRead => "near-read",
+            Self::Backup => "backup",
+            Self::Restore => "restore",
             Self::Fault => "fault",
             Self::Heal => "heal",
             Self::Compare => "compare",

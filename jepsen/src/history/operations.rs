@@ -51,6 +51,12 @@ pub struct JepsenClientOperation {
     pub(crate) accounts: Vec<BankAccount>,
     /// The steps of a transaction, as it was invoked.
     pub(crate) steps: Vec<ListStep>,
+    /// The part of the `mixed` workload that the operation belongs to.
+    pub(crate) part: Option<String>,
+    /// The process of the command before this one in a pipeline.
+    pub(crate) follows: Option<u64>,
+    /// The number of the backup that the operation takes, restores or reads.
+    pub(crate) backup: Option<u64>,
     pub(crate) call: EventPosition,
     pub(crate) outcome: JepsenOpOutcome,
 }
@@ -232,7 +238,8 @@ impl InvokeCompletionPairer {
             },
         }
         let key = event.key.map(|name| self.intern_key(name)).transpose()?;
-        let HistoryEventPayload { value, mode, ttl_ms, node, revision, accounts, steps, .. } = event.answer;
+        let HistoryEventPayload { value, mode, ttl_ms, node, revision, accounts, steps, part, follows, backup, .. } =
+            event.answer;
         self.history.operations.push(JepsenClientOperation {
             process,
             function: event.function,
@@ -244,6 +251,9 @@ impl InvokeCompletionPairer {
             expected_version: revision,
             accounts,
             steps,
+            part,
+            follows,
+            backup,
             call: EventPosition { index: event.index, time_ns: event.time_ns },
             outcome: JepsenOpOutcome::Open(None, "no end was noted".into()),
         });

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::checker::coverage::JepsenCoverageMinimums;
+use crate::checker::coverage::{JepsenCoverageMinimums, check_coverage};
 use crate::checker::{CheckerFinding, CheckerSettings, CheckerVerdict, check_history};
 use crate::history::{HistoryEvent, InvokeCompletionPairer, OperationHistory, ReadMode};
 
@@ -476,6 +476,25 @@ fn valid_verdict_needs_enough_operations_and_effective_faults() {
     settings.minima.leader_changes = 1;
     let whole = check_history(&worked(r#"{"name":"kill","bit":true}"#).build(), &settings);
     assert!(matches!(whole.verdict, CheckerVerdict::Unknown(_)), "{whole:?}");
+}
+
+#[test]
+fn coverage_demands_operations_of_each_part_under_faults() {
+    let of = |operation: &str, part: &str| format!(r#"{operation},"part":"{part}""#);
+    let coverage = |under_faults: fn(HistoryBuilder, &str) -> HistoryBuilder| {
+        let broken = new_history().ok_op(&of(READ, "b"), "").fault("fault", r#"{"name":"kill","bit":true}"#);
+        let script = under_faults(broken.ok_op(&of(WRITE_1, "a"), ""), &of(READ, "b"));
+        let parts = ["a", "b"].map(str::to_owned).into();
+        let minima = JepsenCoverageMinimums { ok: 1, parts, ..JepsenCoverageMinimums::default() };
+        check_coverage(&script.fault("heal", r#"{"name":"kill"}"#).build(), &minima).verdict
+    };
+    let unknown = |what: &str| CheckerVerdict::Unknown(format!("acknowledged {what}: 0 where 1 are the least"));
+    assert_eq!(coverage(|script, read| script.ok_op(read, "")), CheckerVerdict::Valid);
+    assert_eq!(coverage(|script, _| script), unknown("under faults in part b"));
+    let open_write = |script: HistoryBuilder, read: &str| {
+        script.ok_op(read, "").event(&format!(r#""process":2,"type":"invoke",{WRITE_2},"part":"b""#))
+    };
+    assert_eq!(coverage(open_write), unknown("write in part b"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests the checkers against each other, brute force, a third-party checker, and histories with
 //! known verdicts.
 
+mod backups;
 mod banks;
 mod histories;
 mod lists;

@@ -54,6 +54,46 @@ fn parse_history(text: &str) -> HistoryBuilder {
     script
 }
 
+/// The commands of `pipeline`, marked as in [`parse_history`], overlap the transaction `other`. `last` follows both.
+fn pipeline_history(pipeline: &str, other: &str, last: &str) -> HistoryBuilder {
+    let parse = |text: &str| text.split_whitespace().map(parse_step).collect::<Vec<_>>();
+    let (other, last) = (parse(other), parse(last));
+    let mut script = add_event(new_history(), 100, "invoke", &without_results(&other));
+    let mut ends = vec![(100, "ok", other)];
+    for (process, command) in pipeline.split_whitespace().enumerate() {
+        let steps = parse(command.trim_end_matches(['?', '!']));
+        let (follows, asked) = (json!(process.checked_sub(1)), json!(without_results(&steps)));
+        script = script
+            .event(&format!(r#""process":{process},"type":"invoke","f":"txn","follows":{follows},"steps":{asked}"#));
+        ends.push(match command.chars().last() {
+            Some('?') => (process, "info", Vec::new()),
+            Some('!') => (process, "fail", Vec::new()),
+            _ => (process, "ok", steps),
+        });
+    }
+    script = ends.iter().fold(script, |script, (process, kind, steps)| add_event(script, *process, kind, steps));
+    add_event(add_event(script, 100, "invoke", &without_results(&last)), 100, "ok", &last)
+}
+
+#[test]
+fn txn_checker_demands_that_a_pipeline_takes_effect_in_order() {
+    for (pipeline, other, last, verdict) in [
+        ("1+7 2+8", "1=7 2=", "1=7 2=8", "valid"),
+        ("1+7 2+8", "1= 2=8", "1=7 2=8", "invalid"),
+        ("1= 2=8", "1+7 2+8", "1=7 2=8", "valid"),
+        ("1=7 2=", "1+7 2+8", "1=7 2=8", "invalid"),
+        ("1+7 1=", "2=", "1=7", "invalid"),
+        // A command that took no effect excuses only itself.
+        ("1+7! 2+8", "1= 2=8", "1= 2=8", "valid"),
+        ("1+7? 2+8?", "1= 2=8", "1= 2=8", "valid"),
+        ("1+7 3+9! 2+8", "1= 2=8", "1=7 2=8", "invalid"),
+        ("1+7? 2+8?", "1= 2=8", "1=7 2=8", "invalid"),
+    ] {
+        let why = if verdict == "valid" { "" } else { "-pipeline->" };
+        pipeline_history(pipeline, other, last).assert_verdict("txn", verdict, why);
+    }
+}
+
 #[test]
 fn txn_checker_names_the_cycle_of_each_anomaly() {
     for (history, cycle) in [
