@@ -14,7 +14,6 @@ use crate::env::{
     TestEnvironmentError, clean_up_earlier_runs, clock, env_error,
 };
 use crate::nemesis::FaultKind;
-use crate::workload::WorkloadProtocol;
 
 /// The environment, its unsupported faults, and the server binary.
 #[derive(Clone, Debug)]
@@ -88,7 +87,7 @@ async fn probe_privileged_faults(found: &mut UnsupportedFaultReasons) -> Result<
         program: "true".into(),
         environment: Vec::new(),
         journal_commit_s: None,
-        protocol: WorkloadProtocol::Http,
+        protocols: Vec::new(),
     };
     let tried = match TestEnvironment::create(&plan).await {
         Ok(env) => {

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   clean up earlier runs -> environment up -> bootstrap the cluster -> start clients
-//!     -> 5 s without faults -> faults -> heal, until all nodes serve -> final reads
-//!     -> stop nodes -> environment down
+//!     -> 5 s without faults -> faults -> heal, until all nodes serve -> restore backups, if any
+//!     -> final reads -> stop nodes -> environment down
 //! ```
 //!
 //! The command `check` writes the results into the same folder.
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use steadfast_cli::api::cluster::{InitRequest, NodeView, REPLICAS_DEFAULT};
@@ -50,9 +51,11 @@ pub(crate) mod folder {
     pub(crate) const RESULTS_FILE: &str = "results.json";
     pub(crate) const REPORT_FILE: &str = "report.html";
     pub(crate) const EDN_FILE: &str = "history.edn";
+    /// A backup, in a folder `backup-1` and so on, beside the log of the node that it was restored into.
+    pub(crate) const BACKUP_FILE: &str = "cluster.backup";
 }
 
-use folder::{HISTORY_FILE, RUN_FILE, SCHEDULE_FILE, SETTINGS_FILE};
+use folder::{BACKUP_FILE, HISTORY_FILE, RUN_FILE, SCHEDULE_FILE, SETTINGS_FILE};
 
 /// Why a run did not come to its end. Nothing was checked.
 #[derive(Debug, thiserror::Error)]
@@ -168,6 +171,14 @@ impl TestRunOptions {
         u64::try_from(self.time.as_millis()).unwrap_or(u64::MAX)
     }
 
+    fn protocols(&self) -> Vec<WorkloadProtocol> {
+        if self.workload == WorkloadKind::Mixed {
+            WorkloadProtocol::value_variants().to_vec()
+        } else {
+            vec![self.protocol]
+        }
+    }
+
     /// Returns the schedule that was asked for, or draws one.
     fn given_or_generated_schedule(&self, nemeses: &[FaultKind], nodes: u32, shards: u32) -> FaultSchedule {
         let draw = || {
@@ -196,6 +207,7 @@ impl TestRunOptions {
             minima.changes_hit = minima.changes_hit.max(u64::from(others.iter().any(asks_for)));
         }
         minima.modes.extend(self.workload.read_modes(self.protocol));
+        minima.parts = self.workload.part_names();
         let evicts = self.workload.allows_eviction();
         minima.evictions = minima.evictions.max(u64::from(evicts));
         minima.ended = true;
@@ -209,9 +221,10 @@ impl TestRunOptions {
 
     fn to_json(&self) -> serde_json::Value {
         let nemeses: Vec<_> = self.nemeses.iter().map(|nemesis| nemesis.name()).collect();
+        let protocols: Vec<_> = self.protocols().into_iter().map(WorkloadProtocol::name).collect();
         serde_json::json!({
             "workload": self.workload.name(),
-            "protocol": format!("{:?}", self.protocol).to_lowercase(),
+            "protocol": protocols.join(","),
             "nemesis": nemeses,
             "nodes": self.nodes,
             "shards": self.shards,
@@ -247,19 +260,7 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
     print_progress(options.quiet, &format!("{} nodes and {} shards are up", options.nodes, options.shards));
     let recorder = create_recorder(&options.folder)?;
     let machines = client_machines(&env, options.nodes);
-    let shared = WorkloadContext::new(
-        Arc::clone(&recorder),
-        machines.clone(),
-        "r".to_owned(),
-        options.seed,
-        options.workload.key_pool(options.shards, options.protocol),
-    );
-    #[cfg(feature = "mutants")]
-    let shared = shared.with_mutant(
-        options.environment.iter().find(|it| it.0 == crate::mutants::MUTANT_ENV_VAR).map(|it| it.1.clone()),
-    );
-    let shared =
-        Arc::new(shared.with_workload(options.workload, options.protocol, None).with_patience(options.failover));
+    let shared = Arc::new(workload_context(options, &recorder, &machines));
     let compare = ReplicaHashPoller::new(&shared.machines, &recorder, None).map_err(|error| cluster_error(&error))?;
     let testbed = NemesisTestbed::new(env, machines.clone(), observer.clone(), options.shards);
     if schedule.fault_kinds().contains(&FaultKind::OldDirectory) {
@@ -279,6 +280,7 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
         // Nodes being ready does not mean that every shard has served a client yet.
         tokio::time::sleep(options.fault_free_start).await;
         WorkloadKind::stop_clients(&shared, clients).await;
+        restore_backups(options, &shared).await?;
         print_progress(options.quiet, "all is healed; every key is read through every node");
         run_final_reads(options, &shared, served.is_some()).await;
         let compared = compare.record_hashes_until_caught_up(&observer, &left).await;
@@ -301,6 +303,46 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
     outcome.faults = driver.fault_counts().clone();
     tear_down_and_save(driver.testbed.env, options, &shared, &mut outcome).await?;
     Ok(outcome)
+}
+
+fn workload_context(
+    options: &TestRunOptions,
+    recorder: &Arc<HistoryRecorder>,
+    machines: &[JepsenNodeEndpoints],
+) -> WorkloadContext {
+    let keys = options.workload.key_pool(options.shards, options.protocol);
+    let shared = WorkloadContext::new(Arc::clone(recorder), machines.to_vec(), "r".to_owned(), options.seed, keys);
+    #[cfg(feature = "mutants")]
+    let shared = shared.with_mutant(
+        options.environment.iter().find(|it| it.0 == crate::mutants::MUTANT_ENV_VAR).map(|it| it.1.clone()),
+    );
+    let shared = shared.with_workload(options.workload, options.protocol, None).with_patience(options.failover);
+    if options.workload == WorkloadKind::Mixed { shared.with_mixed_parts(options.time) } else { shared }
+}
+
+/// Restores each backup into a new node, and reads it there. The final reads come later, so they must find all that a
+/// backup holds.
+async fn restore_backups(options: &TestRunOptions, shared: &WorkloadContext) -> Result<(), TestRunError> {
+    for backup in shared.take_backups() {
+        let folder = options.folder.join(format!("backup-{}", backup.number));
+        let file = folder.join(BACKUP_FILE);
+        let saved = fs::create_dir(&folder).and_then(|()| fs::write(&file, &backup.bytes));
+        saved.map_err(|why| TestRunError::File { path: file.clone(), why })?;
+        let plan = JepsenEnvironmentSpec {
+            kind: JepsenEnvironmentKind::Local,
+            nodes: 1,
+            folder,
+            program: options.setup.program.clone(),
+            environment: Vec::new(),
+            journal_commit_s: None,
+            protocols: vec![WorkloadProtocol::Redis],
+        };
+        let mut env = TestEnvironment::create(&plan).await?;
+        start_and_init_cluster(&mut env, 1, 1).await?;
+        backup.restore_and_read(shared, &plan.program, &file, &client_machines(&env, 1)[0]).await;
+        env.tear_down(false)?;
+    }
+    Ok(())
 }
 
 async fn enable_eviction(env: &TestEnvironment) -> Result<(), TestRunError> {
@@ -369,7 +411,7 @@ async fn create_environment(
         program: options.setup.program.clone(),
         environment,
         journal_commit_s: options.journal_commit_s,
-        protocol: options.protocol,
+        protocols: options.protocols(),
     };
     let mut env = TestEnvironment::create(&plan).await?;
     if schedule.fault_kinds().into_iter().any(FaultKind::needs_fake_clock) {

@@ -27,6 +27,7 @@ Examples:
   steadfast jepsen run --workload register --nemesis kill,partition,pause --time 60s --seed 1
   sudo steadfast jepsen run --workload set --nemesis power-cut,power-cut-all
   steadfast jepsen run --protocol redis --workload counter --failover
+  steadfast jepsen run --workload mixed --shards 1 --nemesis kill,partition,pause,clock-jump
   steadfast jepsen run --schedule jepsen-runs/register-1-1/schedule.json
   steadfast jepsen run --endpoint http://db1.example:7301 --time 30s     an existing cluster, without faults
   steadfast jepsen run --endpoint http://db1.example:7301 --token-file ./token     with authentication
@@ -71,7 +72,7 @@ pub struct JepsenRunCliArgs {
     #[arg(long, value_name = "COUNT", default_value = "6", value_parser = clap::value_parser!(u32).range(1..=256))]
     shards: u32,
 
-    /// Number of clients
+    /// Number of clients; `mixed` runs at least three for each of its parts
     #[arg(long, value_name = "COUNT", default_value = "15", value_parser = clap::value_parser!(u16).range(1..=1000))]
     concurrency: u16,
 
@@ -138,6 +139,10 @@ impl JepsenRunCliArgs {
     }
 
     fn checked_protocol(&self, ours: bool) -> Result<WorkloadProtocol, String> {
+        if self.workload == WorkloadKind::Mixed && (self.protocol.is_some() || !ours) {
+            let with = if ours { "--protocol" } else { "--endpoint" };
+            return Err(format!("{with} --workload mixed: its clients speak all protocols at once"));
+        }
         let protocol =
             self.protocol.unwrap_or(if ours { self.workload.default_protocol() } else { WorkloadProtocol::Http });
         if let Some(why) = self.workload.why_unsupported(protocol) {
@@ -150,8 +155,7 @@ impl JepsenRunCliArgs {
             return Err(format!("{with} --workload {}: {why}", self.workload.name()));
         }
         if !ours && protocol != WorkloadProtocol::Http {
-            let name = format!("{protocol:?}").to_lowercase();
-            return Err(format!("--protocol {name}: with --endpoint clients speak HTTP"));
+            return Err(format!("--protocol {}: with --endpoint clients speak HTTP", protocol.name()));
         }
         Ok(protocol)
     }

@@ -45,6 +45,8 @@ make `nightly` inconclusive.";
 const ATTEMPTS_MAX: u32 = 2;
 /// Few clients are enough, and they share the machine with three nodes.
 const CONCURRENCY: usize = 9;
+/// The number of shards, unless a scenario has its own.
+const SHARDS: u32 = 4;
 
 /// Runs many.
 #[derive(Clone, Debug, clap::Args)]
@@ -195,7 +197,7 @@ impl JepsenSuiteContext {
         Ok(TestRunOptions {
             protocol: cell.protocol,
             nemeses: cell.nemeses.clone(),
-            shards: 4,
+            shards: cell.shards,
             concurrency: CONCURRENCY,
             time: cell.time,
             failover: cell.failover,
@@ -245,13 +247,14 @@ struct JepsenScenario {
     protocol: WorkloadProtocol,
     nemeses: Vec<FaultKind>,
     time: Duration,
+    shards: u32,
     failover: bool,
 }
 
 impl JepsenScenario {
     fn new(workload: WorkloadKind, nemeses: &[FaultKind], seconds: u64) -> Self {
         let (nemeses, time) = (nemeses.to_vec(), Duration::from_secs(seconds));
-        Self { workload, protocol: workload.default_protocol(), nemeses, time, failover: false }
+        Self { workload, protocol: workload.default_protocol(), nemeses, time, shards: SHARDS, failover: false }
     }
 
     fn failover(workload: WorkloadKind, seconds: u64) -> Self {
@@ -276,6 +279,9 @@ impl JepsenScenario {
         };
         for nemesis in &self.nemeses {
             name = name + "-" + nemesis.name();
+        }
+        if self.shards != SHARDS {
+            name = format!("{name}-shards-{}", self.shards);
         }
         if self.failover { name + "-failover" } else { name }
     }
@@ -331,6 +337,10 @@ impl JepsenSuiteProfile {
                     }
                     if workload.why_unsupported(WorkloadProtocol::Memcached).is_none() {
                         cells.push(JepsenScenario::new(workload, &[Kill, Partition, Pause], 60).over_memcached());
+                    }
+                    if workload == WorkloadKind::Mixed {
+                        let all = JepsenScenario::new(workload, &[Kill, Partition, Pause, ClockJump], 60);
+                        cells.extend([1, 6].map(|shards| JepsenScenario { shards, ..all.clone() }));
                     }
                     cells.push(JepsenScenario::failover(workload, 60));
                     cells.push(JepsenScenario::new(workload, &[Membership, Kill, Partition], 90));
@@ -471,7 +481,8 @@ mod tests {
                 let own = [JepsenSuiteProfile::Cache, JepsenSuiteProfile::Lists, JepsenSuiteProfile::Sessions];
                 let has_own = own.iter().flat_map(|it| it.scenarios()).any(|cell| cell.workload == *workload);
                 let is_in_both = [WorkloadKind::Txn, WorkloadKind::Lock, WorkloadKind::Ephemeral].contains(workload);
-                let is_elsewhere = profile == JepsenSuiteProfile::Ci && has_own && !is_in_both
+                let is_too_slow = *workload == WorkloadKind::Mixed;
+                let is_elsewhere = profile == JepsenSuiteProfile::Ci && (has_own && !is_in_both || is_too_slow)
                     // And this one must fail.
                     || *workload == WorkloadKind::UnfencedLock;
                 let is_here = cells.iter().any(|cell| cell.workload == *workload);
@@ -487,7 +498,7 @@ mod tests {
             for cell in &cells {
                 let ms = u64::try_from(cell.time.as_millis()).expect("a cell is short");
                 for seed in 0..200 {
-                    let kinds = FaultSchedule::generate(&cell.nemeses, 3, 4, ms, seed).fault_kinds();
+                    let kinds = FaultSchedule::generate(&cell.nemeses, 3, cell.shards, ms, seed).fault_kinds();
                     assert_eq!(kinds.len(), cell.nemeses.len(), "{} with seed {seed}", cell.name());
                 }
             }

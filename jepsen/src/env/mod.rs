@@ -76,7 +76,8 @@ pub(crate) struct JepsenEnvironmentSpec {
     pub(crate) environment: Vec<(String, String)>,
     /// Seconds between two commits of a disk's journal; `None`: as the system does.
     pub(crate) journal_commit_s: Option<u32>,
-    pub(crate) protocol: WorkloadProtocol,
+    /// What clients speak. HTTP is served in any case.
+    pub(crate) protocols: Vec<WorkloadProtocol>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -305,11 +306,13 @@ impl JepsenEnvironmentSpec {
     fn redis_ports_for(&self, http: SocketAddr) -> Option<RedisAddresses> {
         let at = |distance| SocketAddr::new(http.ip(), http.port() + distance);
         let ports = RedisAddresses { any: at(REDIS_PORT_OFFSET), cluster: at(REDIS_CLUSTER_PORT_OFFSET) };
-        (self.protocol == WorkloadProtocol::Redis).then_some(ports)
+        self.protocols.contains(&WorkloadProtocol::Redis).then_some(ports)
     }
 
     fn memcached_port_for(&self, http: SocketAddr) -> Option<SocketAddr> {
-        (self.protocol == WorkloadProtocol::Memcached).then(|| (http.ip(), http.port() + MEMCACHED_PORT_OFFSET).into())
+        self.protocols
+            .contains(&WorkloadProtocol::Memcached)
+            .then(|| (http.ip(), http.port() + MEMCACHED_PORT_OFFSET).into())
     }
 
     fn log_path(&self, id: u32) -> PathBuf {

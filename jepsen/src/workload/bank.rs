@@ -52,13 +52,13 @@ struct AccountChange {
 
 #[derive(Debug)]
 pub(super) struct Bank {
-    name: String,
+    pub(super) name: String,
     /// The keys of the bank's accounts.
     pub(super) accounts: Vec<String>,
     /// The shard of its name, and of its first account.
     shard: u32,
     /// Whether its accounts are on successive shards instead of in one slot.
-    is_spread: bool,
+    pub(super) is_spread: bool,
 }
 
 enum TransferReply {
@@ -71,7 +71,7 @@ enum TransferReply {
 pub(super) async fn run_bank_client(mut session: WorkloadClient) {
     // What this client saw last of a bank.
     let mut held: BTreeMap<u64, Vec<BankAccount>> = BTreeMap::new();
-    while !session.shared.is_stopped() {
+    while session.wait_for_turn().await {
         let number = session.choose_key_number();
         let bank = Bank::new(&session.shared, number);
         if bank.is_spread && !session.may_span_shards() {
@@ -117,9 +117,11 @@ impl Bank {
 
     fn named(keys: &RotatingKeyPool, prefix: &str, number: u64, is_spread: bool) -> Self {
         let name = keys.key_name(prefix, number);
+        // A hash tag in the name would put all accounts into its slot.
+        let untagged = name.split('{').next().unwrap_or_default();
         let key = |account: u32| {
             if is_spread {
-                return keys.key_name(&format!("{name}/"), number + u64::from(account));
+                return keys.key_name(&format!("{untagged}/"), number + u64::from(account));
             }
             // The braces put it into the slot of the bank's own name, wherever they stand.
             format!("{name}{{{name}}}{account}")
@@ -314,7 +316,7 @@ fn account_read_ops(bank: &Bank) -> Vec<Op> {
 }
 
 /// Parses the reply to an `MGET` of all accounts, which has no revisions.
-fn payload_from_values(values: Vec<Option<String>>) -> HistoryEventPayload {
+pub(super) fn payload_from_values(values: Vec<Option<String>>) -> HistoryEventPayload {
     let found = (0..ACCOUNTS_PER_BANK).zip(values).filter_map(|(account, value)| {
         let (balance, by) = parse_account(&value?);
         Some(BankAccount { account, balance, by, revision: 0, replaces: None })
@@ -373,6 +375,14 @@ mod tests {
             let mut all = local.accounts.iter().chain(&spread.accounts);
             assert!(all.all(|key| key.starts_with(&local.name)), "what is left is named like the run");
         }
+    }
+
+    #[test]
+    fn accounts_in_shared_slots_are_still_in_one_slot_or_on_successive_shards() {
+        let keys = RotatingKeyPool::new(4, 1, 1).in_shared_slots(1, 0);
+        let [local, spread] = [false, true].map(|is_spread| Bank::named(&keys, "bank/", 2, is_spread));
+        assert!(local.accounts.iter().all(|key| slot::of(key.as_bytes()) == slot::of(local.name.as_bytes())));
+        assert_eq!(spread.accounts.iter().map(|key| keys.shard_of_key(key)).collect::<Vec<_>>(), [3, 4, 1, 2, 3]);
     }
 
     #[test]

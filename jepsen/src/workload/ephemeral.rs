@@ -22,7 +22,7 @@ const PAUSE_ONE_IN: u32 = 20;
 const LATEST_GROUPS: u64 = 16;
 
 pub(super) async fn run_ephemeral_client(mut client: WorkloadClient) {
-    while !client.shared.is_stopped() {
+    while client.wait_for_turn().await {
         let latest = client.shared.next_unique_value();
         let Some(session) = client.register(latest).await else { continue };
         let other = latest.saturating_sub(client.random.random_range(0..LATEST_GROUPS)).max(1);

@@ -24,7 +24,7 @@ const QUEUE_WEIGHTS: &[(ListWorkloadAction, u32)] =
     &[(ListWorkloadAction::Enqueue, 48), (ListWorkloadAction::BlockingPop, 42), (ListWorkloadAction::Pop, 10)];
 
 pub(super) async fn run_list_client(mut session: WorkloadClient, workload: WorkloadKind) {
-    while !session.shared.is_stopped() {
+    while session.wait_for_turn().await {
         let key = session.choose_key();
         let act = session.pick_action(if workload == WorkloadKind::Queue { QUEUE_WEIGHTS } else { APPEND_WEIGHTS });
         perform_list_action(&mut session, act, &key).await;

@@ -21,7 +21,7 @@ const PAUSE_ONE_IN: u32 = 60;
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run_lock_client(mut client: WorkloadClient, workload: WorkloadKind) {
-    while !client.shared.is_stopped() {
+    while client.wait_for_turn().await {
         let name = client.choose_key();
         if workload == WorkloadKind::Election && client.random.random_bool(0.5) {
             client.observe(&name).await;

@@ -18,6 +18,7 @@
 //! | `ephemeral` | store keys of several shards under a session, close it or let it expire, and read them at once | they exist as long as their session, and vanish together |
 //! | `near-cache` | read through near caches, and write | no read is older than its bound, and each client reads its own writes |
 //! | `set` | add elements, each a key of its own, and list them; at the end all through every node | an element that was acknowledged is in the set, one that certainly failed is not |
+//! | `mixed` | run most of the above at once on a few slots, send pipelines, and take backups | all of their claims; pipelines keep their order; a backup is whole, and of one instant |
 //!
 //! Values come from one counter, so each identifies its write. Each client has one request in
 //! flight; some pick any node, some stick to one, and some route to the leader themselves. After an
@@ -25,13 +26,15 @@
 //!
 //! ```text
 //!   registers  single-key workloads                     bank, set, transactions   multi-key workloads
-//!   locks, ephemeral   workloads of sessions
+//!   locks, ephemeral   workloads of sessions            mixed, backups   many workloads at once
 //!   session    one client: its routing, and what it records
 //!   connection HTTP requests and their outcomes         redis       the same for the Redis protocol
 //!   socket     TCP for the other two protocols          memcached   the same for memcached's
 //! ```
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -46,12 +49,14 @@ use tokio::task::JoinSet;
 
 use crate::history::{HistoryRecorder, ReadMode};
 
+mod backups;
 mod bank;
 mod connection;
 mod ephemeral;
 mod lists;
 mod locks;
 mod memcached;
+mod mixed;
 mod near_cache;
 mod redis;
 mod registers;
@@ -61,6 +66,7 @@ mod set;
 mod socket;
 mod transactions;
 
+use backups::TakenBackup;
 use session::WorkloadClient;
 
 /// How long one final read may take, and how often it is tried.
@@ -77,6 +83,8 @@ const SESSION_TTL: Duration = Duration::from_secs(2);
 const CLIENT_PAUSE: Duration = Duration::from_secs(3);
 /// How many clients per node read the keys back at the end of a run.
 const FINAL_READERS: usize = 8;
+/// `mixed` uses one slot of each shard, but at least this many, so that requests span slots on one shard too.
+const SHARED_SLOTS_MIN: u32 = 3;
 
 /// What clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -113,6 +121,8 @@ pub(crate) enum WorkloadKind {
     Ephemeral,
     /// Reads through the near cache of the Rust client.
     NearCache,
+    /// Most other workloads at once on a few slots, in all protocols, with pipelines and backups.
+    Mixed,
 }
 
 /// What clients speak.
@@ -125,6 +135,16 @@ pub(crate) enum WorkloadProtocol {
     Redis,
     /// The text protocol of memcached, with gets and cas.
     Memcached,
+}
+
+impl WorkloadProtocol {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Redis => "redis",
+            Self::Memcached => "memcached",
+        }
+    }
 }
 
 impl WorkloadKind {
@@ -146,6 +166,7 @@ impl WorkloadKind {
             Self::Election => "election",
             Self::Ephemeral => "ephemeral",
             Self::NearCache => "near-cache",
+            Self::Mixed => "mixed",
         }
     }
 
@@ -158,6 +179,9 @@ impl WorkloadKind {
     }
 
     pub(crate) fn why_unsupported(self, protocol: WorkloadProtocol) -> Option<&'static str> {
+        if self == Self::Mixed {
+            return (protocol != self.default_protocol()).then_some("its clients speak all protocols at once");
+        }
         if protocol == WorkloadProtocol::Memcached {
             let is_supported = matches!(self, Self::Register | Self::Cas | Self::Counter);
             return (!is_supported).then_some("only `register`, `cas` and `counter` speak the memcached protocol");
@@ -172,6 +196,11 @@ impl WorkloadKind {
         }
         let needs_versions = matches!(self, Self::Ttl | Self::Cache) && protocol == WorkloadProtocol::Redis;
         needs_versions.then_some("it is checked by versions and log times, which answers over Redis do not name")
+    }
+
+    /// Returns the names of the parts that the history must show, if the workload has parts.
+    pub(crate) fn part_names(self) -> BTreeSet<String> {
+        if self == Self::Mixed { mixed::part_names() } else { BTreeSet::new() }
     }
 
     fn uses_sessions(self) -> bool {
@@ -194,7 +223,7 @@ impl WorkloadKind {
     }
 
     pub(crate) fn read_modes(self, protocol: WorkloadProtocol) -> &'static [ReadMode] {
-        let in_all = matches!(self, Self::Register | Self::Cas | Self::Ttl | Self::Cache);
+        let in_all = matches!(self, Self::Register | Self::Cas | Self::Ttl | Self::Cache | Self::Mixed);
         if in_all && protocol == WorkloadProtocol::Http {
             &[ReadMode::Linearizable, ReadMode::Lease, ReadMode::Stale]
         } else if self.reads_keys() {
@@ -220,7 +249,7 @@ impl WorkloadKind {
             // Keys stay in use while their readers are cut off.
             Self::NearCache => (shards.saturating_mul(2), 5000),
             Self::Cache => (CACHE_KEYS, 1000),
-            Self::Set | Self::Ephemeral => (1, 1),
+            Self::Set | Self::Ephemeral | Self::Mixed => (1, 1),
         };
         // Without versions an order has to be searched for, which takes long where there is much to order.
         let is_searched = protocol != WorkloadProtocol::Http && matches!(self, Self::Register | Self::Cas);
@@ -229,7 +258,16 @@ impl WorkloadKind {
 
     pub(crate) fn spawn_clients(self, shared: &Arc<WorkloadContext>, concurrency: usize) -> JoinSet<()> {
         let mut clients = JoinSet::new();
-        for number in 0..concurrency {
+        if self == Self::Mixed {
+            mixed::spawn_clients(shared, concurrency, &mut clients);
+        } else {
+            self.spawn_numbered_clients(shared, 0..concurrency, &mut clients);
+        }
+        clients
+    }
+
+    fn spawn_numbered_clients(self, shared: &Arc<WorkloadContext>, numbers: Range<usize>, clients: &mut JoinSet<()>) {
+        for number in numbers {
             let session = WorkloadClient::new(shared, number);
             match self {
                 Self::Set => clients.spawn(set::run_set_client(session)),
@@ -244,9 +282,9 @@ impl WorkloadKind {
                 Self::Register | Self::Cas | Self::Counter | Self::Retry | Self::Ttl | Self::Cache => {
                     clients.spawn(registers::run_register_client(session, registers::action_weights(self)))
                 }
+                Self::Mixed => unreachable!("only its parts have clients"),
             };
         }
-        clients
     }
 
     /// Stops the clients, and waits for their pending operations.
@@ -257,6 +295,10 @@ impl WorkloadKind {
 
     /// Reads every key through every node.
     pub(crate) async fn run_final_reads(self, shared: &Arc<WorkloadContext>) {
+        if self == Self::Mixed { mixed::read_all_parts(shared).await } else { self.read_all_keys(shared).await }
+    }
+
+    async fn read_all_keys(self, shared: &Arc<WorkloadContext>) {
         match self {
             Self::Register | Self::Cas | Self::Ttl | Self::Cache => registers::read_all_registers(self, shared).await,
             Self::Counter | Self::Retry | Self::Lock | Self::UnfencedLock => {
@@ -269,6 +311,7 @@ impl WorkloadKind {
             Self::Bank => bank::read_all_banks(shared).await,
             Self::Txn => transactions::read_all_lists(shared).await,
             Self::Append | Self::Queue => lists::read_all_lists(self, shared).await,
+            Self::Mixed => unreachable!("only its parts have keys"),
         }
     }
 
@@ -304,13 +347,13 @@ pub(crate) struct WorkloadContext {
     pub(crate) recorder: Arc<HistoryRecorder>,
     /// The machines that the clients use, not all of which need be members.
     pub(crate) machines: Vec<JepsenNodeEndpoints>,
-    pub(crate) counts: OkFailInfoCounters,
+    pub(crate) counts: Arc<OkFailInfoCounters>,
     seed: u64,
     prefix: String,
     protocol: WorkloadProtocol,
     token: Option<Token>,
-    stop: AtomicBool,
-    processes: AtomicU64,
+    stop: Arc<AtomicBool>,
+    processes: Arc<AtomicU64>,
     values: AtomicU64,
     /// The minimum size of a value.
     value_bytes: usize,
@@ -319,6 +362,14 @@ pub(crate) struct WorkloadContext {
     /// Whether the workload is all about requests across shards, so that no client routes to leaders itself.
     always_spans_shards: bool,
     keys: RotatingKeyPool,
+    /// The name of the part of `mixed` that these clients are.
+    part: Option<String>,
+    /// In `mixed`: the workloads that run together, each with keys and values of its own.
+    parts: Vec<(WorkloadKind, Arc<Self>)>,
+    /// In `mixed`: the pause after each backup.
+    backup_interval: Duration,
+    /// The backups that are still to be restored.
+    backups: Mutex<Vec<TakenBackup>>,
     /// The mutant that the nodes are told of, which may be one of clients.
     #[cfg(feature = "mutants")]
     mutant: Option<String>,
@@ -336,17 +387,21 @@ impl WorkloadContext {
         Self {
             recorder,
             machines,
-            counts: OkFailInfoCounters::default(),
+            counts: Arc::default(),
             seed,
             prefix,
             protocol: WorkloadProtocol::Http,
             token: None,
-            stop: AtomicBool::new(false),
-            processes: AtomicU64::new(0),
+            stop: Arc::default(),
+            processes: Arc::default(),
             values: AtomicU64::new(1),
             value_bytes: 0,
             is_patient: false,
             always_spans_shards: false,
+            part: None,
+            parts: Vec::new(),
+            backup_interval: Duration::ZERO,
+            backups: Mutex::default(),
             #[cfg(feature = "mutants")]
             mutant: None,
             keys,
@@ -371,6 +426,11 @@ impl WorkloadContext {
 
     pub(crate) fn with_patience(self, is_patient: bool) -> Self {
         Self { is_patient, ..self }
+    }
+
+    /// Returns the backups that were completed, in order. Each must be restored, or its reads stay open.
+    pub(crate) fn take_backups(&self) -> Vec<TakenBackup> {
+        std::mem::take(&mut self.backups.lock())
     }
 
     /// Returns the indexes of the machines known to be cluster members.
@@ -450,6 +510,8 @@ pub(crate) struct RotatingKeyPool {
     shards: u32,
     /// Operations after which a key retires.
     operations_per_key: u64,
+    /// The hash tags that keys take in turn. Without any, keys spread over all slots.
+    tags: Vec<String>,
 }
 
 impl RotatingKeyPool {
@@ -458,11 +520,24 @@ impl RotatingKeyPool {
         let count = u64::from(count.max(1));
         let active = (0..count).map(|number| (number, 0)).collect();
         let next = AtomicU64::new(count);
-        Self { active: Mutex::new(active), next, shards: shards.max(1), operations_per_key }
+        Self { active: Mutex::new(active), next, shards: shards.max(1), operations_per_key, tags: Vec::new() }
+    }
+
+    /// Returns a pool with `count` active keys, in the few slots that all such pools share. Its first key is in slot
+    /// number `first` of those.
+    fn in_shared_slots(self, count: u32, first: usize) -> Self {
+        let slots = 0..self.shards.max(SHARED_SLOTS_MIN);
+        let mut tags: Vec<_> = slots.map(|number| self.key_name("", number.into())).collect();
+        let first = first % tags.len();
+        tags.rotate_left(first);
+        Self { tags, ..Self::new(self.shards, count, self.operations_per_key) }
     }
 
     /// Returns the name of a key. What follows the number puts it into its shard.
     fn key_name(&self, prefix: &str, number: u64) -> String {
+        if let Some(index) = number.checked_rem(self.tags.len() as u64) {
+            return format!("{prefix}{number}{{{}}}", self.tags[usize::try_from(index).unwrap_or_default()]);
+        }
         let shard = u32::try_from(number % u64::from(self.shards)).unwrap_or_default() + 1;
         let name = |more: u32| format!("{prefix}{number}.{more}");
         let is_there = |name: &String| self.shard_of_key(name) == shard;

@@ -37,7 +37,7 @@ pub(super) async fn run_near_cache_client(mut client: WorkloadClient, number: us
         near.ignore_confirmations();
     }
     let mut connection = WorkloadConnection::Http(http);
-    while !client.shared.is_stopped() {
+    while client.wait_for_turn().await {
         let key = client.choose_key();
         if writes && client.random.random_ratio(1, WRITE_ONE_IN) {
             client.write_through(&mut connection, &key).await;

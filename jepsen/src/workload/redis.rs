@@ -128,16 +128,11 @@ impl WorkloadRedisConnection {
         &mut self,
         form: ListStepsForm,
         keys: &[String],
-        mut steps: Vec<ListStep>,
+        steps: Vec<ListStep>,
     ) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
-        let item =
-            |step: &ListStep| if let ListStep::Append { item, .. } = step { item.to_string() } else { String::new() };
-        let items: Vec<_> = steps.iter().map(item).collect();
+        let items: Vec<_> = steps.iter().map(item_to_append).collect();
         let pairs = keys.iter().zip(&items).map(|(key, item)| [key.as_str(), item.as_str()]);
-        let commands = pairs.clone().map(|[key, item]| match item {
-            "" => encode_command(&["LRANGE", key, "0", "-1"]),
-            _ => encode_command(&["RPUSH", key, item]),
-        });
+        let commands = pairs.clone().map(|[key, item]| encode_list_step(key, item));
         let request = match form {
             ListStepsForm::Command => commands.collect(),
             ListStepsForm::Multi => {
@@ -156,6 +151,30 @@ impl WorkloadRedisConnection {
             (_, OwnedFrame::Array(replies)) if replies.len() == steps.len() => replies,
             (_, other) => return Err(classify_error_reply(other)),
         };
+        self.list_steps_result(steps, replies)
+    }
+
+    /// Sends appends and reads of lists in one write, each on its key, and returns the result of each.
+    pub(super) async fn pipeline_list_steps(
+        &mut self,
+        keys: &[String],
+        steps: Vec<ListStep>,
+    ) -> Vec<Result<WorkloadOpSuccess, WorkloadOpFailure>> {
+        let commands = keys.iter().zip(&steps).map(|(key, step)| encode_list_step(key, &item_to_append(step)));
+        match self.send_encoded(&commands.collect::<Vec<_>>()).await {
+            Ok(replies) => {
+                let pairs = steps.into_iter().zip(replies);
+                pairs.map(|(step, reply)| self.list_steps_result(vec![step], vec![reply])).collect()
+            }
+            Err(failure) => vec![Err(failure); steps.len()],
+        }
+    }
+
+    fn list_steps_result(
+        &self,
+        mut steps: Vec<ListStep>,
+        replies: Vec<OwnedFrame>,
+    ) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         for (step, reply) in steps.iter_mut().zip(replies) {
             match (step, reply) {
                 (ListStep::Append { length, .. }, OwnedFrame::Integer(len)) => {
@@ -346,6 +365,15 @@ fn classify_error_reply(reply: OwnedFrame) -> WorkloadOpFailure {
         leader: leader.map(LeaderHintFromReply::At),
         ..WorkloadOpFailure::new(HistoryEventType::Fail, why)
     }
+}
+
+/// Returns the item of an append, and nothing for a read.
+fn item_to_append(step: &ListStep) -> String {
+    if let ListStep::Append { item, .. } = step { item.to_string() } else { String::new() }
+}
+
+fn encode_list_step(key: &str, item: &str) -> String {
+    if item.is_empty() { encode_command(&["LRANGE", key, "0", "-1"]) } else { encode_command(&["RPUSH", key, item]) }
 }
 
 fn encode_command(command: &[&str]) -> String {

@@ -70,7 +70,8 @@ pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkl
         | WorkloadKind::UnfencedLock
         | WorkloadKind::Election
         | WorkloadKind::NearCache
-        | WorkloadKind::Ephemeral => &[],
+        | WorkloadKind::Ephemeral
+        | WorkloadKind::Mixed => &[],
     }
 }
 
@@ -78,7 +79,7 @@ pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkl
 pub(super) async fn run_register_client(mut session: WorkloadClient, mix: &'static [(RegisterWorkloadOpKind, u32)]) {
     // What this client saw last of a key: a value, or that there was none.
     let mut seen: BTreeMap<String, Option<ObservedValue>> = BTreeMap::new();
-    while !session.shared.is_stopped() {
+    while session.wait_for_turn().await {
         let key = session.choose_key();
         let value = session.shared.next_unique_value();
         let saw = match session.pick_action(mix) {

@@ -29,6 +29,8 @@ const REFUSAL_BACKOFF: Duration = Duration::from_millis(10);
 const NON_MEMBER_ONE_IN: u32 = 50;
 /// One in this many increments with an idempotency key is repeated although it has succeeded.
 const NEEDLESS_REPEAT_ONE_IN: u32 = 5;
+/// The longest pause between a client's turns in `mixed`, whose many clients would otherwise saturate a small machine.
+const TURN_PAUSE_MS_MAX: u64 = 50;
 /// Most keys whose leader a client remembers.
 const CACHED_LEADERS_MAX: usize = 1000;
 
@@ -102,6 +104,14 @@ impl WorkloadClient {
             connections: shared.machines.iter().map(connect).collect(),
             route,
         }
+    }
+
+    /// Waits until the client is to act again. Returns `false` once the workload has stopped.
+    pub(super) async fn wait_for_turn(&mut self) -> bool {
+        if self.shared.part.is_some() {
+            tokio::time::sleep(Duration::from_millis(self.random.random_range(0..=TURN_PAUSE_MS_MAX))).await;
+        }
+        !self.shared.is_stopped()
     }
 
     /// Returns whether the client may list keys, which needs forwarding because a page spans all shards.
@@ -253,6 +263,7 @@ impl WorkloadClient {
         request: HistoryEventPayload,
     ) -> Invocation {
         let key = Some(key.to_owned()).filter(|key| !key.is_empty());
+        let request = HistoryEventPayload { part: self.shared.part.clone(), ..request };
         Invocation { process: self.process, function, key, request }
     }
 
@@ -288,21 +299,26 @@ impl WorkloadClient {
 
     /// Chooses a machine, and records the invocation.
     pub(super) fn pick_node_and_record_invoke(&mut self, mut call: Invocation) -> (usize, PendingInvocation) {
+        let reads_anywhere =
+            !self.may_span_shards() && call.function == JepsenOpFunction::Read && self.random.random_bool(0.5);
+        let machine = self.pick_machine(call.key.as_deref().filter(|_| !reads_anywhere));
+        call.request.node = self.shared.machines[machine].node_id();
+        (machine, self.shared.recorder.invoke(call))
+    }
+
+    /// Chooses a machine. A client that routes to leaders itself takes that of `key`, if it knows it.
+    pub(super) fn pick_machine(&mut self, key: Option<&str>) -> usize {
         let machine = match &self.route {
             WorkloadNodeChoice::Fixed(machine) => Some(*machine),
             WorkloadNodeChoice::Any => None,
             WorkloadNodeChoice::Leader(leaders) => {
-                let reads_anywhere = call.function == JepsenOpFunction::Read && self.random.random_bool(0.5);
-                let leader = call.key.as_ref().filter(|_| !reads_anywhere);
-                let leader = leader.and_then(|key| leaders.get(key));
+                let leader = key.and_then(|key| leaders.get(key));
                 let leads = |machine: &JepsenNodeEndpoints| machine.node_id().as_ref() == leader;
                 leader.and_then(|_| self.shared.machines.iter().position(leads))
             }
         };
         let machine = machine.unwrap_or_else(|| self.random.random_range(0..self.connections.len()));
-        let machine = self.usually_swap_spare_for_member(machine);
-        call.request.node = self.shared.machines[machine].node_id();
-        (machine, self.shared.recorder.invoke(call))
+        self.usually_swap_spare_for_member(machine)
     }
 
     /// Returns `machine` if its node is a member, otherwise usually a member: unanswerable requests test little.

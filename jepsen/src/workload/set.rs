@@ -33,7 +33,7 @@ const PAGES_MAX: usize = 100_000;
 
 pub(super) async fn run_set_client(mut session: WorkloadClient) {
     let mut one_of = LIST_ONE_IN;
-    while !session.shared.is_stopped() {
+    while session.wait_for_turn().await {
         if session.may_list_keys() && session.random.random_range(0..one_of) == 0 {
             // A page that was refused is in the history, and the list ends there.
             list_all_pages(&mut session, PAGE_KEYS, 1).await;

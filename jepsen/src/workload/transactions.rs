@@ -1,18 +1,24 @@
 //! The `txn` workload: transactions that append to lists of any shards and read them, over the Redis protocol.
 //!
-//! Commands on one key run beside them, because those bypass the coordinator and must respect its locks.
+//! Commands on one key run beside them, because those bypass the coordinator and must respect its locks. In the
+//! `mixed` workload, further clients send such commands in pipelines.
 
 use std::sync::Arc;
 
 use rand::RngExt;
 use tokio::task::JoinSet;
 
-use crate::history::{HistoryEventPayload, JepsenOpFunction, ListStep, ReadMode};
+use crate::history::{HistoryEventPayload, Invocation, JepsenOpFunction, ListStep, ReadMode};
 use crate::workload::redis::ListStepsForm;
 use crate::workload::session::WorkloadClient;
 use crate::workload::{FINAL_READ_ATTEMPTS, WorkloadContext};
 
+/// The part of the `mixed` workload that pipelines count as.
+pub(super) const PIPELINE_PART: &str = "pipeline";
+
 const STEPS_MAX: usize = 4;
+/// Enough that some pipelines change shards too often to run shard after shard, and share a commit instead.
+const PIPELINE_STEPS_MAX: usize = 6;
 /// How many lists one final read covers.
 const FINAL_READ_LISTS: usize = 16;
 
@@ -25,21 +31,19 @@ const FORM_WEIGHTS: [(ListStepsForm, u32); 4] = [
 ];
 
 pub(super) async fn run_transaction_client(mut session: WorkloadClient) {
-    while !session.shared.is_stopped() {
+    while session.wait_for_turn().await {
         let form = session.pick_action(&FORM_WEIGHTS);
         let count = if form == ListStepsForm::Command { 1 } else { session.random.random_range(2..=STEPS_MAX) };
-        // Transactions that only read are not logged, so they take another path.
-        let may_append = session.random.random_bool(0.75);
-        let step = |_| {
-            let list = session.choose_key_number();
-            if may_append && session.random.random_bool(0.6) {
-                ListStep::Append { list, item: session.shared.next_unique_value(), length: None }
-            } else {
-                ListStep::Read { list, items: None }
-            }
-        };
-        let steps = (0..count).map(step).collect();
+        let steps = session.choose_list_steps(count);
         session.run_list_steps(form, steps).await;
+    }
+}
+
+pub(super) async fn run_pipeline_client(mut session: WorkloadClient) {
+    while session.wait_for_turn().await {
+        let count = session.random.random_range(2..=PIPELINE_STEPS_MAX);
+        let steps = session.choose_list_steps(count);
+        session.run_pipeline(steps).await;
     }
 }
 
@@ -63,11 +67,49 @@ pub(super) async fn read_all_lists(shared: &Arc<WorkloadContext>) {
     readers.join_all().await;
 }
 
+fn is_append(step: &ListStep) -> bool {
+    matches!(step, ListStep::Append { .. })
+}
+
 impl WorkloadClient {
+    fn choose_list_steps(&mut self, count: usize) -> Vec<ListStep> {
+        // Transactions that only read are not logged, so they take another path.
+        let may_append = self.random.random_bool(0.75);
+        let step = |_| {
+            let list = self.choose_key_number();
+            if may_append && self.random.random_bool(0.6) {
+                ListStep::Append { list, item: self.shared.next_unique_value(), length: None }
+            } else {
+                ListStep::Read { list, items: None }
+            }
+        };
+        (0..count).map(step).collect()
+    }
+
+    /// Sends the steps in one write. Each has an outcome of its own, so each is recorded as a transaction of a new
+    /// process.
+    async fn run_pipeline(&mut self, steps: Vec<ListStep>) {
+        let keys: Vec<_> = steps.iter().map(|step| self.shared.key_name(step.list())).collect();
+        let machine = self.pick_machine(None);
+        let (node, mut follows, mut begun) = (self.shared.machines[machine].node_id(), None, Vec::new());
+        for step in &steps {
+            let (part, steps) = (Some(PIPELINE_PART.to_owned()), vec![step.clone()]);
+            let request = HistoryEventPayload { node, steps, part, follows, ..HistoryEventPayload::default() };
+            let process = self.shared.allocate_process_id();
+            let call = Invocation { process, function: JepsenOpFunction::Txn, key: None, request };
+            begun.push((self.shared.recorder.invoke(call), is_append(step)));
+            follows = Some(process);
+        }
+        let replies = self.connection(machine).redis_connection().pipeline_list_steps(&keys, steps).await;
+        for (((begun, mutates), key), reply) in begun.into_iter().zip(&keys).zip(replies) {
+            drop(self.complete_operation(begun, key, reply, mutates).await);
+        }
+    }
+
     /// Performs and records one transaction. Returns whether it succeeded.
     async fn run_list_steps(&mut self, form: ListStepsForm, steps: Vec<ListStep>) -> bool {
         let keys: Vec<_> = steps.iter().map(|step| self.shared.key_name(step.list())).collect();
-        let mutates = steps.iter().any(|step| matches!(step, ListStep::Append { .. }));
+        let mutates = steps.iter().any(is_append);
         let mode = (!mutates).then_some(ReadMode::Linearizable);
         let asked = HistoryEventPayload { mode, steps: steps.clone(), ..HistoryEventPayload::default() };
         let (machine, begun) =
