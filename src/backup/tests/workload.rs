@@ -15,7 +15,11 @@ use steadfast_state::entry::request::{BatchExecutionContext, Predicate, WriteReq
 use steadfast_state::permissions::AclCategory;
 use tokio::time::sleep;
 
+use self::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
 use super::deadline;
+
+#[path = "../../../tests/simulation/src/draw/synopsis.rs"]
+mod synopsis;
 
 /// An episode fills fresh keys, runs a few related calls on them, and ends with the operation, whose effect so stays.
 const EPISODES_MIN: usize = 4;
@@ -80,15 +84,6 @@ const WORDS: [&[u8]; 18] = [
     b"-",
     b"+",
 ];
-
-/// A part of a synopsis.
-#[derive(Debug)]
-enum Syntax {
-    Word(&'static str),
-    Optional(Vec<Self>),
-    /// `|`. How many words on either side it chooses between, only the operation's parser knows.
-    Or,
-}
 
 /// What a call is drawn from.
 struct Drawing<'a> {
@@ -284,52 +279,4 @@ impl Drawing<'_> {
         let batch = WriteRequest::batch(Vec::new(), calls, BatchExecutionContext::default());
         Box::pin(self.node.keys().write(batch, deadline())).await.unwrap().body.into_call_replies().unwrap()
     }
-}
-
-/// Whether a word of a synopsis stands for itself.
-fn is_keyword(word: &str) -> bool {
-    !word.starts_with(|c: char| c.is_ascii_lowercase()) && !["[", "]", "|", "..."].contains(&word)
-}
-
-fn tokens(synopsis: &'static str) -> impl Iterator<Item = &'static str> {
-    let parts = synopsis.split(' ').flat_map(|word| word.split_inclusive(['[', ']', '|']));
-    parts
-        .flat_map(|part| <[_; 2]>::from(part.split_at(part.trim_end_matches(['[', ']', '|']).len())))
-        .filter(|it| !it.is_empty())
-}
-
-fn parse_synopsis(tokens: &mut impl Iterator<Item = &'static str>) -> Vec<Syntax> {
-    let mut parts = Vec::new();
-    loop {
-        parts.push(match tokens.next() {
-            None | Some("]") => return parts,
-            Some("[") => Syntax::Optional(parse_synopsis(tokens)),
-            Some("|") => Syntax::Or,
-            Some("...") => continue,
-            Some(word) => Syntax::Word(word),
-        });
-    }
-}
-
-fn draw_words(syntax: &[Syntax], random: &mut StdRng) -> Vec<&'static str> {
-    let (mut drawn, mut skipping) = (Vec::new(), 0);
-    for part in syntax {
-        match part {
-            Syntax::Or => {
-                let count = [1, 1, 1, 1, 2, 2, 3, 4][random.random_range(0..8)];
-                if random.random() {
-                    skipping = count;
-                } else {
-                    drawn.truncate(drawn.len().saturating_sub(count));
-                    skipping = 0;
-                }
-            }
-            _ if 0 < skipping => skipping -= 1,
-            Syntax::Word(word) => drawn.push(vec![*word]),
-            Syntax::Optional(inner) => {
-                drawn.push(if random.random_bool(0.4) { draw_words(inner, random) } else { Vec::new() })
-            }
-        }
-    }
-    drawn.concat()
 }

@@ -1,239 +1,244 @@
-//! Clusters of three or five nodes and up to six shards beside the meta shard, each in one process
-//! on the simulated seams (decision 6).
+//! Whole clusters with their clients, operators and faults, each in one process on the simulated seams (decision 6).
+//! `docs/internals/simulation.md` says how to use this.
 //!
 //! ```text
-//!   clients, probes ----> Node ----> Node <---- founding, faults: crashes, power cuts, cut and
-//!                           \  Node  /          slow links, frozen processes, slow and full disks,
-//!                     SimNet, SimDisk, SimClock  clocks that jump, transfers; traps
-//!                        |
-//!                     history ----> checks
+//!   seed --draw--> script --run--> clients --> ports --> Node <--> Node      faults
+//!                    ^                |                  simulated network, disks and clocks
+//!                    |             history --> model, audit, registers --> violations, coverage
+//!                    +--shrink--------------------------------------------------+
 //! ```
 //!
-//! Time is tokio's, paused; one thread runs everything; all randomness comes from one seed. Histories are checked in
-//! [`checks`], transactions and counters in [`bank`], those across shards in [`ledger`], the cluster in [`cluster`] and
-//! [`leaders`]. A run bootstraps its cluster while nodes die, goes through [`faults`], heals everything, and must then
-//! serve every key at every node, with equal replicas and, on some seeds, stable leadership.
-//!
-//! Random requests rarely hit the few milliseconds in which a broken guarantee would give a wrong reply. So every fifth
-//! fault is a trap, which targets one guarantee and sends [`probes`] where it would break. Not simulated: clocks of
-//! different rates.
-//!
-//! ```text
-//!   SIM_SEEDS=n   runs n seeds instead of the usual few; a single one prints its faults
-//!   SIM_FIRST=k   starts with seed k
-//!   SIM_TRACE=d   writes the trace of each seed to the directory d
-//!   RUST_LOG=...  shows the nodes' logs
-//! ```
-//!
-//! A seed fixes everything: a run of it has the same [`trace`] on any thread, in any process. A seed that failed fails
-//! again the same way, with more output.
+//! Time is tokio's, paused, and one thread runs a script. So a script has the same trace in any process.
 
-mod bank;
-mod checks;
-mod client;
+#![expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other form is compared as it is, and differs")]
+#![expect(clippy::print_stderr, reason = "the runs are reported to whoever has started them")]
+
+mod audit;
+mod clients;
 mod cluster;
+mod coverage;
+mod draw;
 mod faults;
-mod history;
-mod leaders;
-mod ledger;
-mod machine;
-mod membership;
-mod probes;
-mod trace;
+mod model;
+mod names;
+mod registers;
+mod run;
+mod script;
+mod shrink;
+mod value;
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::sync::{Arc, Once};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use steadfast_raft::sys::runtime;
-use tokio::runtime::Runtime;
-use tokio::time::sleep;
+use tokio::time::Instant;
 
-use self::cluster::SimCluster;
-use self::faults::FaultInjector;
-use self::history::HistoryRecord;
-use self::trace::FinishedTrace;
+use self::coverage::PairCounts;
+use self::run::{RunReport, run_script};
+use self::script::Script;
 
-/// How many seeds run by default, besides the one that is run twice.
-const SEEDS: u64 = 2;
-/// How many faults a run has.
-const FAULTS: u32 = 15;
-/// How long a new cluster runs before the first fault.
-const CALM: Duration = Duration::from_secs(6);
-/// Fewest replies for a run to be meaningful.
-const ANSWERS_MIN: usize = 200;
-/// One seed in this many waits for leadership to stabilize, which takes long.
-const CALM_EVERY: u64 = 2;
-/// How many problems of a seed are printed.
-const PROBLEMS_SHOWN: usize = 10;
+/// So many seeds take about two minutes in an unoptimised build.
+const FIXED_SEEDS: u64 = 24;
+/// Of so many fresh seeds, the one runs that promises the rarest meetings.
+const CANDIDATES: usize = 4;
+/// How many violations of a run are printed.
+const VIOLATIONS_SHOWN: usize = 3;
 
-struct SimRunResult {
-    notes: Vec<String>,
-    records: Vec<HistoryRecord>,
-    problems: Vec<String>,
-    /// Snapshots on all disks at the end.
-    snapshots: usize,
-    has_evicted: Option<bool>,
-    traced: FinishedTrace,
-}
-
-thread_local! {
-    /// The panics of this thread, which runs one seed at a time.
-    static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Records panics wherever they are caught: a node's task that panics ends silently. Shows the nodes' logs on request.
-fn install_panic_hook() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let before = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |info| {
-            PANICS.with_borrow_mut(|panics| panics.push(format!("panic: {info}")));
-            before(info);
-        }));
-        if let Ok(filter) = std::env::var("RUST_LOG") {
-            tracing_subscriber::fmt().with_env_filter(filter).without_time().init();
-        }
-    });
-}
-
-fn build_runtime() -> Runtime {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_time().start_paused(true).build().expect("a runtime without I/O")
-}
-
-fn run_and_collect_panics<T>(seed: u64, simulation: impl Future<Output = T>) -> (T, Vec<String>) {
-    install_panic_hook();
-    PANICS.with_borrow_mut(Vec::clear);
-    let runtime = build_runtime();
-    let result = runtime.block_on(runtime::with_seed(seed, simulation));
-    drop(runtime);
-    (result, PANICS.with_borrow_mut(std::mem::take))
-}
-
-/// Runs a seed, and `keeps` the lines of its trace.
-fn run_seed(seed: u64, keeps: bool) -> SimRunResult {
-    let (mut run, panics) = run_and_collect_panics(seed, simulate(seed, keeps));
-    run.problems.extend(panics);
-    run
-}
-
-async fn simulate(seed: u64, keeps: bool) -> SimRunResult {
-    let cluster = Arc::new(SimCluster::new(seed, keeps, 0));
-    Box::pin(membership::bootstrap_cluster(seed, &cluster)).await;
-    cluster.set_eviction().await;
-    let watch = runtime::spawn(Arc::clone(&cluster).poll_forever());
-    let clients = cluster.start_clients();
-    sleep(CALM).await;
-    Box::pin(FaultInjector::new(seed, &cluster).run(FAULTS)).await;
-    cluster.check_all_keys_served().await;
-    if seed.is_multiple_of(CALM_EVERY) {
-        cluster.check_leadership_settles().await;
-    }
-    let records = cluster.finish(clients).await;
-    watch.abort();
-    let mut problems = cluster.violations();
-    problems.extend(checks::check_history(
-        &records,
-        &cluster.ttl_unguaranteed_intervals(),
-        &cluster.keys,
-        cluster.evicts,
-    ));
-    problems.extend(cluster.bank.find_violations());
-    problems.extend(cluster.ledger.find_violations());
-    if count_replies(&records) < ANSWERS_MIN {
-        problems.push("hardly anything was answered".into());
-    }
-    let (notes, snapshots, traced) = (cluster.notes(), cluster.snapshot_count(), cluster.finish_trace());
-    SimRunResult { notes, records, problems, snapshots, has_evicted: cluster.has_evicted(), traced }
-}
-
-fn count_replies(records: &[HistoryRecord]) -> usize {
-    records.iter().filter(|record| record.outcome.position().is_some()).count()
+/// Many runs, and what they add up to.
+#[derive(Debug, Default)]
+struct Campaign {
+    next_seed: u64,
+    seeds_left: u64,
+    /// If it is set, the seeds are fresh ones.
+    deadline: Option<Instant>,
+    runs: u64,
+    simulated_ms: u64,
+    requests: usize,
+    undecided: Vec<u64>,
+    failed: Vec<u64>,
+    pairs: PairCounts,
 }
 
 fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("the variable is a number"))
+    std::env::var(name)
+        .ok()
+        .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a whole number, not {text:?}")))
 }
 
-fn seeds_from_env() -> Vec<u64> {
-    let (first, count) = (env_number("SIM_FIRST"), env_number("SIM_SEEDS"));
-    if (first, count) == (None, None) {
-        return (1..=SEEDS).collect();
+fn package() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Writes a file for whoever has started the runs, and returns its path.
+fn save(name: &str, text: &str) -> PathBuf {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("simulation");
+    fs::create_dir_all(&folder)
+        .and_then(|()| fs::write(folder.join(name), text))
+        .expect("the build's folder is writable");
+    folder.join(name)
+}
+
+impl Campaign {
+    fn from_env() -> Self {
+        let (first, seconds) = (env_number("SIM_FIRST"), env_number("SIM_SECONDS"));
+        let usual = if seconds.is_some() { u64::MAX } else { first.map_or(FIXED_SEEDS, |_| 1) };
+        let next_seed = first.or(seconds.map(|_| u64::from(rand::random::<u32>()) * 1_000_000)).unwrap_or(1);
+        let deadline = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
+        Self { next_seed, seeds_left: env_number("SIM_SEEDS").unwrap_or(usual), deadline, ..Self::default() }
     }
-    let first = first.unwrap_or(1);
-    (first..first + count.unwrap_or(1)).collect()
-}
 
-#[expect(clippy::print_stderr, reason = "a failed seed is told to whoever runs the test")]
-fn print_run_report(seed: u64, run: &SimRunResult) {
-    let (asked, answered) = (run.records.len(), count_replies(&run.records));
-    let FinishedTrace { events, hash, .. } = run.traced;
-    let snapshots = run.snapshots;
-    eprintln!(
-        "seed {seed}: {answered} answers of {asked}, {snapshots} snapshots, {events} events, \
-         trace {hash:016x}; SIM_FIRST={seed} SIM_SEEDS=1 repeats it"
-    );
-    for line in run.notes.iter().chain(run.problems.iter().take(PROBLEMS_SHOWN)) {
-        eprintln!("  {line}");
-    }
-}
-
-/// What is kept of a run once it has been reported.
-struct SimRunSummary {
-    seed: u64,
-    has_problems: bool,
-    snapshots: usize,
-    has_evicted: Option<bool>,
-    hash: u64,
-}
-
-fn run_remaining_seeds(seeds: &Mutex<Vec<u64>>, is_alone: bool) -> Vec<SimRunSummary> {
-    let next = || seeds.lock().pop();
-    let traces = std::env::var_os("SIM_TRACE").map(PathBuf::from);
-    let mut all = Vec::new();
-    while let Some(seed) = next() {
-        let run = run_seed(seed, traces.is_some());
-        let has_problems = !run.problems.is_empty();
-        if is_alone || has_problems {
-            print_run_report(seed, &run);
+    fn next_script(&mut self) -> Option<(u64, Script)> {
+        let has_failed_enough = env_number("SIM_FAILURES").unwrap_or(1) <= self.failed.len() as u64;
+        if has_failed_enough || self.deadline.is_some_and(|deadline| deadline < Instant::now()) {
+            return None;
         }
-        if let Some(directory) = &traces {
-            trace::save_trace(directory, seed, &run.traced);
-        }
-        all.push(SimRunSummary {
-            seed,
-            has_problems,
-            snapshots: run.snapshots,
-            has_evicted: run.has_evicted,
-            hash: run.traced.hash,
-        });
+        self.seeds_left = self.seeds_left.checked_sub(1)?;
+        let seeds = (self.next_seed..).take(if self.deadline.is_some() { CANDIDATES } else { 1 });
+        let scripts: Vec<_> = seeds.map(|seed| (seed, draw::draw_script(seed))).collect();
+        self.next_seed += scripts.len() as u64;
+        let promises = scripts.into_iter().map(|it| (self.deadline.map_or(0.0, |_| self.pairs.promise_of(&it.1)), it));
+        promises.max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, script)| script)
     }
-    all
+}
+
+fn run_campaign(campaign: &Mutex<Campaign>) {
+    let next = || campaign.lock().next_script();
+    while let Some((seed, script)) = next() {
+        let report = run_script(&script, false);
+        let pairs = coverage::met_pairs(&script, &report.history);
+        let mut totals = campaign.lock();
+        totals.runs += 1;
+        totals.simulated_ms += report.simulated_ms;
+        totals.requests += report.history.iter().map(|exchange| exchange.requests.len()).sum::<usize>();
+        totals.undecided.extend(report.undecided.as_ref().map(|_| seed));
+        totals.failed.extend(report.violations.first().map(|_| seed));
+        totals.pairs.add(pairs);
+        drop(totals);
+        if let Some(why) = report.undecided.as_ref().filter(|_| report.violations.is_empty()) {
+            eprintln!("seed {seed} has no verdict on its replies, since {why}");
+        }
+        if !report.violations.is_empty() {
+            report_failure(seed, script, &report);
+        }
+    }
+}
+
+fn violations_text(report: &RunReport) -> String {
+    report.violations.iter().take(VIOLATIONS_SHOWN).map(|violation| format!("{violation}\n")).collect()
+}
+
+fn report_failure(seed: u64, script: Script, report: &RunReport) {
+    eprintln!("seed {seed} fails, and `tests/simulation/run seed {seed}` repeats it: {}", violations_text(report));
+    save(&format!("seed-{seed}-whole.txt"), &script.to_string());
+    if env_number("SIM_SHRINK") == Some(0) {
+        return;
+    }
+    let (kind, mut violations) = (shrink::kind_of(&report.violations[0]), violations_text(report));
+    let script = shrink::shrink(script, |script| {
+        let report = run_script(script, false);
+        let fails = report.violations.first().is_some_and(|it| shrink::kind_of(it) == kind);
+        if fails {
+            violations = violations_text(&report);
+        }
+        fails
+    });
+    let comment: String = violations.lines().map(|line| format!("# {line}\n")).collect();
+    let path = save(&format!("seed-{seed}.txt"), &format!("{comment}{script}"));
+    eprintln!("seed {seed} shrinks to {}, which belongs in tests/simulation/kept:\n{comment}{script}", path.display());
 }
 
 #[test]
-fn no_acknowledged_write_is_lost() {
-    let seeds = seeds_from_env();
-    let is_alone = seeds.len() == 1;
-    let seeds = Mutex::new(seeds);
+fn seeds_pass_all_oracles() {
+    coverage::install_subscriber();
+    let campaign = Mutex::new(Campaign::from_env());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let runs: Vec<SimRunSummary> = std::thread::scope(|scope| {
-        let worker = || run_remaining_seeds(&seeds, is_alone);
-        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
-        let join = |worker: std::thread::ScopedJoinHandle<'_, _>| {
-            worker.join().expect("a seed panicked; it is the last one told")
-        };
-        workers.into_iter().flat_map(join).collect()
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| run_campaign(&campaign)))));
+    let Campaign { runs, simulated_ms, requests, undecided, failed, pairs, .. } = campaign.into_inner();
+    let (coverage, report) = pairs.report(&package().join("../.."));
+    let (hours, path) = (Duration::from_millis(simulated_ms).as_secs_f64() / 3_600.0, save("coverage.txt", &report));
+    eprintln!(
+        "{runs} seeds, {hours:.2} simulated hours, {requests} requests; {} failed, {} had no verdict on their replies",
+        failed.len(),
+        undecided.len()
+    );
+    eprintln!("{coverage}: {}", path.display());
+    assert!(failed.is_empty(), "these seeds fail: {failed:?}");
+    assert!(0 < requests && 10 * undecided.len() as u64 <= runs + 10, "too little was judged");
+}
+
+/// Runs the scripts of `kept`, or else the one that `SIM_SCRIPT` names, with all its requests and replies.
+#[test]
+fn kept_scripts_pass_all_oracles() {
+    coverage::install_subscriber();
+    let named = std::env::var_os("SIM_SCRIPT").map(PathBuf::from);
+    let kept =
+        fs::read_dir(package().join("kept")).expect("it is there").map(|entry| entry.expect("it is readable").path());
+    let mut failed = Vec::new();
+    for path in named.clone().map_or_else(|| kept.collect(), |path| vec![path]) {
+        let text =
+            fs::read_to_string(&path).unwrap_or_else(|error| panic!("{} cannot be read: {error}", path.display()));
+        let report = run_script(&Script::parse(&text), std::env::var_os("SIM_TRACE").is_some());
+        if named.is_some() {
+            print_run(&report);
+        }
+        std::env::var_os("SIM_TRACE")
+            .into_iter()
+            .for_each(|file| fs::write(file, report.trace.join("\n")).expect("SIM_TRACE names a file"));
+        if !report.violations.is_empty() || report.undecided.is_some() {
+            failed.push(format!(
+                "{}: {}{}",
+                path.display(),
+                violations_text(&report),
+                report.undecided.unwrap_or_default()
+            ));
+        }
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
+fn print_run(report: &RunReport) {
+    let mut lines = report.notes.clone();
+    for exchange in &report.history {
+        for (at, request) in exchange.requests.iter().enumerate() {
+            let words: Vec<_> =
+                request.words.iter().map(|word| word[..word.len().min(200)].escape_ascii().to_string()).collect();
+            let reply = exchange.replies.get(at).map_or("no reply".to_owned(), |(_, reply)| reply.to_string());
+            lines.push(format!(
+                "{:>6} {:<9} {}\n{:>20} {reply}",
+                exchange.sent_ms,
+                exchange.client.name,
+                words.join(" "),
+                "->"
+            ));
+        }
+    }
+    lines.sort_by_key(|line| line.split_whitespace().next().and_then(|ms| ms.parse::<u64>().ok()));
+    eprintln!("{}", lines.join("\n"));
+}
+
+/// Another process has other addresses, hash maps and thread numbers.
+#[test]
+fn a_script_has_the_same_trace_in_another_process() {
+    let (script, folder) =
+        (package().join("kept/every-kind-of-fault.txt"), tempfile::tempdir().expect("there is room"));
+    let mut other = Command::new(std::env::current_exe().expect("this program has a name"));
+    other
+        .args(["--exact", "kept_scripts_pass_all_oracles"])
+        .env("SIM_SCRIPT", &script)
+        .env("SIM_TRACE", folder.path().join("trace"));
+    let (here, ended) = std::thread::scope(|scope| {
+        let ended = scope.spawn(|| other.env_remove("RUST_LOG").output().expect("this program starts"));
+        (
+            run_script(&Script::parse(&fs::read_to_string(&script).expect("it is kept")), true),
+            ended.join().expect("it ends"),
+        )
     });
-    let failed: Vec<_> = runs.iter().filter(|run| run.has_problems).map(|run| run.seed).collect();
-    assert!(failed.is_empty(), "seeds with problems: {failed:?}; each says how to repeat it");
-    assert!(is_alone || runs.iter().any(|run| 0 < run.snapshots), "the logs never turned over");
-    // Not each seed: a short run may never fill its nodes.
-    assert!(is_alone || runs.iter().filter_map(|run| run.has_evicted).max() != Some(false), "nothing was evicted");
-    let hashes: BTreeSet<_> = runs.iter().map(|run| run.hash).collect();
-    assert_eq!(hashes.len(), runs.len(), "another seed is another run");
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stdout));
+    let (here, there) =
+        (here.trace.join("\n"), fs::read_to_string(folder.path().join("trace")).expect("it has left its trace"));
+    assert!(10_000 < here.lines().count(), "hardly anything was traced");
+    let parting = here.lines().zip(there.lines()).enumerate().find(|(_, (one, other))| one != other);
+    assert_eq!((parting, here.len()), (None, there.len()));
 }

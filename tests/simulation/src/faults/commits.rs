@@ -16,12 +16,10 @@ use futures_util::future::join_all;
 use steadfast_codec::types::ShardId;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::runtime;
-use tokio::time::Instant;
 
 use super::*;
-use crate::leaders::StableLeadership;
-use crate::ledger::{ACCOUNTS, ClerkRole, LedgerRequest, RequestForm};
-use crate::{membership, run_and_collect_panics, seeds_from_env};
+use crate::cluster::leaders::StableLeadership;
+use crate::registers::ledger::{ACCOUNTS, ClerkRole, LedgerRequest, RequestForm};
 
 /// How long a commit may take to reach a step, with a failover before it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -122,7 +120,7 @@ impl FaultInjector {
 
     async fn strike(&mut self, strike: CommitStrike, victim: usize) {
         match strike {
-            CommitStrike::Crash => self.crash_machine(victim).await,
+            CommitStrike::Crash => self.crash_at_random(victim).await,
             CommitStrike::Isolate | CommitStrike::Snapshot => self.isolate(&[victim]),
             CommitStrike::Freeze => self.freeze_machine(victim),
             CommitStrike::Fill => self.machine(victim).disk.set_free_bytes(0),
@@ -153,7 +151,7 @@ impl FaultInjector {
         self.add_note(&format!("trap: Snapshot of {} for m{} at Deciding", led.shard, lagging + 1));
         self.strike(CommitStrike::Snapshot, coordinator).await;
         self.take_snapshot(led).await;
-        self.crash_machine(led.leader).await;
+        self.crash_at_random(led.leader).await;
         self.start_machine(led.leader).await;
         self.sleep_random_ms(50..100).await;
         // Only this one purges: the log is kept below a single snapshot, and while a leader is sending it.
@@ -163,34 +161,14 @@ impl FaultInjector {
         self.cluster.report_if_error(transfer.await.map(drop).map_err(|error| error.to_string()));
     }
 
+    async fn crash_at_random(&mut self, machine: usize) {
+        let crash = self.random_crash_kind();
+        self.crash_machine(machine, crash).await;
+    }
+
     async fn take_snapshot(&self, led: &StableLeadership) {
         let Some(node) = self.machine(led.leader).node() else { return };
         let taken = node.admin().take_snapshot(led.shard, Instant::now() + STEP_TIMEOUT).await;
         self.add_note(&format!("the snapshot is of {:?}", taken.map(|position| position.index)));
     }
-}
-
-/// The trap alone, which is short enough for thousands of seeds. Those with one shard are left out.
-#[test]
-fn a_commit_across_shards_survives_a_strike_at_any_step() {
-    let mut struck = 0;
-    for seed in seeds_from_env() {
-        let (Some((problems, notes)), panics) = run_and_collect_panics(seed, strike_one_commit(seed)) else { continue };
-        assert_eq!([problems, panics].concat(), [""; 0], "SIM_FIRST={seed} repeats it: {notes:#?}");
-        struck += usize::from(notes.iter().any(|note| note.contains("trap: ") && !note.contains("no trap")));
-    }
-    eprintln!("{struck} commits were struck");
-    assert!(0 < struck);
-}
-
-/// Returns the problems and the notes.
-async fn strike_one_commit(seed: u64) -> Option<(Vec<String>, Vec<String>)> {
-    let cluster = Some(Arc::new(SimCluster::new(seed, false, 0))).filter(|cluster| 1 < cluster.shards)?;
-    Box::pin(membership::bootstrap_cluster(seed, &cluster)).await;
-    let watch = runtime::spawn(Arc::clone(&cluster).poll_forever());
-    Box::pin(FaultInjector::new(seed, &cluster).run(1)).await;
-    cluster.check_all_keys_served().await;
-    cluster.finish(Vec::new()).await;
-    watch.abort();
-    Some(([cluster.violations(), cluster.ledger.find_anomalies()].concat(), cluster.notes()))
 }

@@ -5,8 +5,10 @@ use steadfast_raft::sys::runtime;
 
 use super::commits::{CommitStep, read_metric};
 use super::*;
-use crate::ledger::{LedgerRequest, RequestForm};
-use crate::{build_runtime, membership};
+use crate::cluster::bootstrap::bootstrap_cluster;
+use crate::registers::ledger::{LedgerRequest, RequestForm};
+use crate::run::build_runtime;
+use crate::script::Script;
 
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Longer than a hold lasts and than a participant waits before it asks, shorter than an election timeout.
@@ -26,16 +28,14 @@ struct Stage {
 impl Stage {
     fn run(test: impl AsyncFnOnce(&mut Self)) {
         build_runtime().block_on(async {
-            let mut clusters = (1..).map(|seed| (seed, Arc::new(SimCluster::new(seed, false, 0))));
-            let fits = |(_, it): &(u64, Arc<SimCluster>)| it.machines.len() == 3 && it.shards == 3 && !it.evicts;
-            let (seed, cluster) = clusters.find(fits).expect("seeds do not end");
-            runtime::with_seed(seed, Box::pin(async { test(&mut Self::new(seed, &cluster).await).await })).await;
+            let cluster = SimCluster::new(&Script::parse("0 cluster nodes=3 shards=3 segment_bytes=262144"), false);
+            runtime::with_seed(1, Box::pin(async { test(&mut Self::new(&cluster).await).await })).await;
         });
     }
 
-    async fn new(seed: u64, cluster: &Arc<SimCluster>) -> Self {
-        membership::bootstrap_cluster(seed, cluster).await;
-        let mut faults = FaultInjector::new(seed, cluster);
+    async fn new(cluster: &Arc<SimCluster>) -> Self {
+        bootstrap_cluster(cluster).await;
+        let mut faults = FaultInjector::new(cluster);
         let coordinator = faults.wait_for_stable_leader(ShardId::META).await.expect("all is well").leader;
         let remote = (coordinator + 1) % cluster.machines.len();
         cluster.network.make_fast();
@@ -82,7 +82,7 @@ fn a_participant_stays_prepared_while_its_vote_is_late() {
     Stage::run(async |stage| {
         let Stage { ref faults, coordinator, remote } = *stage;
         stage.send(coordinator, TRANSFER).await;
-        let (before, begun) = (stage.aborts(), tokio::time::Instant::now());
+        let (before, begun) = (stage.aborts(), Instant::now());
         let delay_vote = async {
             faults.wait_for_step(coordinator, CommitStep::Preparing).await;
             faults.slow_link(remote, coordinator, DELAY_MS);

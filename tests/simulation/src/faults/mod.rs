@@ -1,20 +1,20 @@
-//! Faults, drawn from the seed.
+//! The faults of a script. Machines count from 1.
 //!
-//! | fault                   | what it does                                                       |
-//! |-------------------------|--------------------------------------------------------------------|
-//! | kill, power cut         | of one machine, also in the middle of a change to its disk; of all |
-//! | stop                    | a leader hands over and the process ends                           |
-//! | cut                     | one link, one way or both                                          |
-//! | isolate                 | a minority, or the leader of some shard, from all others           |
-//! | ring                    | each machine hears its predecessor and is heard by its successor   |
-//! | freeze                  | the process stands still until it is thawed                        |
-//! | slow link               | one way, so that acknowledgements or requests are late             |
-//! | slow disk, full disk    | syncs that take long; no room for anything new                     |
-//! | jump                    | of a wall clock                                                    |
-//! | transfer                | an operator wants a shard led elsewhere                            |
-//! | trap                    | several of these, made for one promise: [`scenarios`], [`commits`] |
-//!
-//! Dead processes are started again, everything else is healed, some time later.
+//! | Words after `fault` | What happens |
+//! |---|---|
+//! | `kill M`, `power-cut M` | The process dies. A power cut also loses what was not synced. |
+//! | `crash-writing M`, `crash-all` | Either happens in the middle of a change to the disk, or to all machines. |
+//! | `stop M` | The process hands over and ends. |
+//! | `cut M N`, `sever M N` | One link is cut one way, or both ways. |
+//! | `reset M N` | The connections between two machines break. |
+//! | `isolate M`, `isolate-leader M` | A minority, or the leader of some shard, is cut from all others. |
+//! | `ring` | Each machine hears its predecessor and is heard by its successor. |
+//! | `freeze M` | The process stands still, or goes on again. |
+//! | `slow-link M N MS`, `slow-disk M MS`, `fill-disk M BYTES` | Messages or syncs take long, or the disk has little room. |
+//! | `clock M MS` | The wall clock is off by so much. |
+//! | `transfer M` | An operator wants some shard led elsewhere. |
+//! | `trap`, `trap-commit` | Several of these, made for one promise: [`scenarios`], [`commits`]. |
+//! | `heal` | Dead processes start, and all else but the clocks is mended. |
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,30 +23,22 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_raft::sys::disk::sim::TornWriteMode;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::SimCluster;
-use crate::machine::{CrashDiskEffect, SimMachine};
+use crate::cluster::machine::{CrashDiskEffect, SimMachine};
+use crate::script::Line;
 
 mod commits;
 mod late_messages;
-pub(crate) mod operators;
 mod scenarios;
 
 /// How long after its disk was told to fail a process may take to notice.
 const DOOM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most disk changes that a doomed process makes before it dies.
 const DOOMED_CHANGES_MAX: u64 = 60;
-/// Longest sync of a slow disk, in milliseconds.
-const SLOW_SYNC_MS_MAX: u64 = 400;
-/// Longest delay of a slow link, in milliseconds.
-const SLOW_LINK_MS_MAX: u64 = 400;
-/// One fault in this many is a trap.
-const TRAP_EVERY: u32 = 5;
-/// Most bytes that a disk that is about to be full has left.
-const FREE_BYTES_MAX: u64 = 300 << 10;
 
-/// Draws faults and carries them out, one after another.
+/// Carries out faults, one after another.
 #[derive(Debug)]
 pub(crate) struct FaultInjector {
     random: Xoshiro256PlusPlus,
@@ -55,63 +47,58 @@ pub(crate) struct FaultInjector {
 }
 
 impl FaultInjector {
-    pub(crate) fn new(seed: u64, cluster: &Arc<SimCluster>) -> Self {
-        let random = Xoshiro256PlusPlus::seed_from_u64(seed ^ (0xfa17 << 32));
+    pub(crate) fn new(cluster: &Arc<SimCluster>) -> Self {
+        let random = Xoshiro256PlusPlus::seed_from_u64(cluster.seed);
         Self { random, cluster: Arc::clone(cluster), cuts: Vec::new() }
     }
 
-    /// Carries out `steps` faults, every so often a trap, then heals everything. The last strikes a commit across shards.
-    pub(crate) async fn run(mut self, steps: u32) {
-        for step in 1..=steps {
-            let longest_ms = if self.random.random_bool(0.2) { 5_000 } else { 900 };
-            let pause_ms = self.random.random_range(10..longest_ms);
-            sleep(Duration::from_millis(pause_ms)).await;
-            self.check_no_node_failed();
-            if step == steps && 1 < self.cluster.shards {
-                Box::pin(self.interrupt_commit()).await;
-            } else if step.is_multiple_of(TRAP_EVERY) {
-                Box::pin(self.run_random_scenario()).await;
-            } else {
-                Box::pin(self.inject_random_fault()).await;
-            }
+    /// Carries out the faults of a script, then heals everything.
+    pub(crate) async fn run(mut self, lines: Vec<Line>, start: Instant) {
+        for line in lines {
+            sleep_until(start + Duration::from_millis(line.at_ms)).await;
+            // What a fault draws must not depend on the lines that shrinking removes.
+            self.random = Xoshiro256PlusPlus::seed_from_u64(self.cluster.seed ^ line.at_ms << 32);
+            self.cluster.recycle_removed_machines().await;
+            Box::pin(self.inject(&line.words)).await;
         }
+        self.heal_and_start_all().await;
+    }
+
+    async fn inject(&mut self, words: &[String]) {
+        let number = |at: usize| words.get(at).map_or(1, |word| word.parse::<i64>().expect("a fault has numbers"));
+        let count = self.machine_count();
+        let [machine, other] = [1, 2].map(|at| usize::try_from(number(at) - 1).unwrap_or(0) % count);
+        let amount = number(words.len().max(2) - 1).unsigned_abs();
+        match words[0].as_str() {
+            "kill" => self.crash_machine(machine, CrashDiskEffect::Kill).await,
+            "power-cut" => self.crash_machine(machine, CrashDiskEffect::PowerCut).await,
+            "crash-writing" => self.crash_during_disk_write(machine).await,
+            "crash-all" => self.crash_all().await,
+            "stop" => self.stop_gracefully(machine).await,
+            "cut" | "sever" | "reset" | "slow-link" if machine == other => {}
+            "cut" => self.cut_link(machine, other),
+            "sever" => self.cut_both_ways(machine, other),
+            "reset" => self.cluster.network.break_connections(machine, other),
+            "isolate" => self.partition_minority(machine),
+            "isolate-leader" => self.isolate_leader(machine),
+            "ring" => self.cut_ring(),
+            "freeze" => self.freeze_machine(machine),
+            "slow-link" => self.slow_link(machine, other, amount),
+            "slow-disk" => self.machine(machine).disk.set_sync_latency(Duration::from_millis(amount)),
+            "fill-disk" => self.machine(machine).disk.set_free_bytes(amount),
+            "clock" => self.machine(machine).clock.skew_ms.store(number(2), Ordering::Relaxed),
+            "transfer" => self.transfer_random_leader(machine).await,
+            "trap" => Box::pin(self.run_random_scenario()).await,
+            "trap-commit" => Box::pin(self.interrupt_commit()).await,
+            "heal" => self.heal_and_start_all().await,
+            kind => panic!("there is no fault {kind}"),
+        }
+    }
+
+    async fn heal_and_start_all(&mut self) {
         self.heal_all();
         for machine in 0..self.machine_count() {
             self.start_machine(machine).await;
-        }
-    }
-
-    fn check_no_node_failed(&self) {
-        for machine in self.cluster.machines.iter() {
-            if let Some(why) = machine.failure_reason() {
-                self.cluster.report_violation(format!("m{} failed: {why}", machine.index + 1));
-            }
-        }
-    }
-
-    async fn inject_random_fault(&mut self) {
-        let machine = self.random.random_range(0..self.machine_count());
-        if self.machine(machine).process().is_none() && self.random.random_bool(0.7) {
-            return self.start_machine(machine).await;
-        }
-        match self.random.random_range(0..100) {
-            0..10 => self.crash_machine(machine).await,
-            10..21 => self.crash_during_disk_write(machine).await,
-            21..26 => self.crash_all().await,
-            26..33 => self.stop_gracefully(machine).await,
-            33..37 => self.transfer_random_leader(machine).await,
-            37..41 => self.slow_random_link(machine),
-            41..48 => self.cut_random_link(machine, false),
-            48..55 => self.cut_random_link(machine, true),
-            55..60 => self.partition_minority(machine),
-            60..65 => self.isolate_leader(machine),
-            65..68 => self.cut_ring(),
-            68..75 => self.freeze_machine(machine),
-            75..79 => self.slow_disk(machine),
-            79..83 => self.fill_disk(machine),
-            83..94 => self.heal_all(),
-            94..100 => self.skew_clock(machine),
-            _ => unreachable!("the range is 0..100"),
         }
     }
 
@@ -127,11 +114,14 @@ impl FaultInjector {
         self.cluster.add_note(what);
     }
 
-    /// Draws what the crash of a machine does to its disk.
-    fn random_crash_kind(&mut self, machine: usize) -> CrashDiskEffect {
+    fn random_crash_kind(&mut self) -> CrashDiskEffect {
+        if self.random.random_bool(0.5) { CrashDiskEffect::Kill } else { CrashDiskEffect::PowerCut }
+    }
+
+    /// Draws what a power cut makes of the writes that a machine has not synced.
+    fn draw_tearing(&mut self, machine: usize) {
         let tearing = if self.random.random_bool(0.5) { TornWriteMode::Sectors } else { TornWriteMode::Garbage };
         self.machine(machine).disk.set_tearing(tearing);
-        if self.random.random_bool(0.5) { CrashDiskEffect::Kill } else { CrashDiskEffect::PowerCut }
     }
 
     async fn start_machine(&mut self, machine: usize) {
@@ -146,8 +136,8 @@ impl FaultInjector {
         }
     }
 
-    async fn crash_machine(&mut self, machine: usize) {
-        let crash = self.random_crash_kind(machine);
+    async fn crash_machine(&mut self, machine: usize, crash: CrashDiskEffect) {
+        self.draw_tearing(machine);
         self.add_note(&format!("{crash:?} m{}", machine + 1));
         let ended = self.machine(machine).crash(crash).await;
         self.cluster.report_if_error(ended);
@@ -159,7 +149,8 @@ impl FaultInjector {
     /// Makes a process die in the middle of a disk change: soon, or during startup.
     async fn crash_during_disk_write(&mut self, machine: usize) {
         let changes = self.random.random_range(0..DOOMED_CHANGES_MAX);
-        let crash = self.random_crash_kind(machine);
+        let crash = self.random_crash_kind();
+        self.draw_tearing(machine);
         self.add_note(&format!("{crash:?} m{} after {changes} changes", machine + 1));
         let disk = self.machine(machine).disk.clone();
         disk.die_after(changes);
@@ -176,7 +167,7 @@ impl FaultInjector {
 
     /// Cuts the power, or kills the processes, of all machines at once.
     async fn crash_all(&mut self) {
-        let crash = self.random_crash_kind(0);
+        let crash = self.random_crash_kind();
         self.add_note(&format!("{crash:?} all"));
         let cluster = Arc::clone(&self.cluster);
         let nodes: Vec<_> = cluster.machines.iter().map(SimMachine::cut_off_process).collect();
@@ -198,15 +189,6 @@ impl FaultInjector {
         self.cluster.report_if_error(stopped);
         if self.random.random_bool(0.5) {
             self.start_machine(machine).await;
-        }
-    }
-
-    fn cut_random_link(&mut self, machine: usize, both_ways: bool) {
-        let count = self.machine_count();
-        let other = (machine + self.random.random_range(1..count)) % count;
-        self.cut_link(machine, other);
-        if both_ways {
-            self.cut_link(other, machine);
         }
     }
 
@@ -242,7 +224,7 @@ impl FaultInjector {
 
     /// Cuts one direction of each link, all the way round.
     fn cut_ring(&mut self) {
-        for machine in 0..self.machine_count() {
+        for machine in (0..self.machine_count()).filter(|_| 1 < self.cluster.machines.len()).collect::<Vec<_>>() {
             self.cut_link((machine + 1) % self.machine_count(), machine);
         }
     }
@@ -255,25 +237,6 @@ impl FaultInjector {
         } else {
             self.machine(machine).freeze();
         }
-    }
-
-    fn slow_disk(&mut self, machine: usize) {
-        let sync_ms = self.random.random_range(0..SLOW_SYNC_MS_MAX);
-        self.add_note(&format!("syncs of m{} take {sync_ms} ms", machine + 1));
-        self.machine(machine).disk.set_sync_latency(Duration::from_millis(sync_ms));
-    }
-
-    fn fill_disk(&mut self, machine: usize) {
-        let free_bytes = self.random.random_range(0..FREE_BYTES_MAX);
-        self.add_note(&format!("the disk of m{} has {free_bytes} bytes left", machine + 1));
-        self.machine(machine).disk.set_free_bytes(free_bytes);
-    }
-
-    fn slow_random_link(&mut self, machine: usize) {
-        let count = self.machine_count();
-        let other = (machine + self.random.random_range(1..count)) % count;
-        let delay_ms = self.random.random_range(0..SLOW_LINK_MS_MAX);
-        self.slow_link(machine, other, delay_ms);
     }
 
     fn slow_link(&self, from: usize, to: usize, delay_ms: u64) {
@@ -296,6 +259,11 @@ impl FaultInjector {
         }
     }
 
+    fn cut_both_ways(&mut self, one: usize, other: usize) {
+        self.cut_link(one, other);
+        self.cut_link(other, one);
+    }
+
     fn heal_all(&mut self) {
         self.add_note("heal");
         for (from, to) in self.cuts.drain(..) {
@@ -307,15 +275,5 @@ impl FaultInjector {
             machine.disk.set_free_bytes(u64::MAX);
             machine.disk.set_sync_latency(machine.sync_latency);
         }
-    }
-
-    fn skew_clock(&mut self, machine: usize) {
-        let skew_ms = match self.random.random_range(0..4) {
-            0 => 0,
-            1 => self.random.random_range(-3_600_000..3_600_000),
-            _ => self.random.random_range(-2_000..2_000),
-        };
-        self.add_note(&format!("the clock of m{} is off by {skew_ms} ms", machine + 1));
-        self.machine(machine).clock.skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 }

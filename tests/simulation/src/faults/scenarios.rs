@@ -23,10 +23,10 @@
 use steadfast_codec::types::ShardId;
 
 use super::*;
-use crate::client::KEYS;
-use crate::history::SimReadFreshness;
-use crate::leaders::StableLeadership;
-use crate::probes::{ProbeClients, ProbeRequestKind};
+use crate::cluster::leaders::StableLeadership;
+use crate::registers::client::KEYS;
+use crate::registers::history::SimReadFreshness;
+use crate::registers::probes::{ProbeClients, ProbeRequestKind};
 
 /// How long a shard may take to have a leader; it may still be recovering.
 const LED_TIMEOUT: Duration = Duration::from_secs(8);
@@ -70,10 +70,7 @@ impl FaultInjector {
 
     /// Waits until all is well with one shard.
     pub(super) async fn wait_for_stable_leader(&mut self, shard: ShardId) -> Option<StableLeadership> {
-        self.heal_all();
-        for machine in 0..self.machine_count() {
-            self.start_machine(machine).await;
-        }
+        self.heal_and_start_all().await;
         let led = async {
             loop {
                 if let Some(led) = self.cluster.stable_leader(shard) {
@@ -82,7 +79,7 @@ impl FaultInjector {
                 sleep(LOOK_INTERVAL).await;
             }
         };
-        let led = timeout(LED_TIMEOUT, led).await.ok()?;
+        let led = timeout(LED_TIMEOUT, led).await.ok().filter(|led| shard == ShardId::META || led.others.len() == 2)?;
         self.sleep_random_ms(200..1_000).await;
         Some(led)
     }
@@ -259,11 +256,6 @@ impl FaultInjector {
     fn other_voters(&mut self, led: &StableLeadership) -> [usize; 2] {
         let [one, other] = led.others[..] else { unreachable!("data shards have three replicas") };
         if self.random.random_bool(0.5) { [one, other] } else { [other, one] }
-    }
-
-    fn cut_both_ways(&mut self, one: usize, other: usize) {
-        self.cut_link(one, other);
-        self.cut_link(other, one);
     }
 
     fn cut_and_disconnect(&mut self, one: usize, other: usize) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{Key, Revision, ShardId, Slot, TtlMs, Value};
+use steadfast_codec::types::{Database, Key, Revision, ShardId, Slot, TtlMs, Value};
 use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, FreshnessGuarantee, ReadConsistency, RequestError, ResponseHeader, ShardResponse,
 };
@@ -18,10 +18,10 @@ use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::history::{
+use super::history::{
     HistoryPosition, HistoryRecord, SimCondition, SimHistory, SimOutcome, SimReadFreshness, SimRequest,
 };
-use crate::machine::{SimMachine, SimProcess};
+use crate::cluster::machine::{SimMachine, SimProcess};
 
 /// How many clients there are.
 pub(crate) const CLIENTS: usize = 4;
@@ -32,6 +32,11 @@ pub(crate) const KEYS: usize = CLIENTS * KEYS_PER_CLIENT;
 /// How long after its deadline an answer may come: a leader's own verdict at the deadline, asked
 /// for over the network, is worth waiting for.
 const LATE_MAX: Duration = Duration::from_millis(500);
+
+/// Returns the database of these clients and of the clerks. No script uses it.
+pub(super) fn database() -> Database {
+    Database::new(9).expect("there are sixteen")
+}
 
 /// The mark of a reply that is late without an excuse.
 pub(crate) const LATE: &str = "LATE";
@@ -274,7 +279,7 @@ impl SimKeyNames {
     fn find_name(&self, key: usize) -> Key {
         let mut names = (0..u32::MAX).map(|tries| Bytes::from(format!("key-{key}-{tries}")));
         let name = names.find_map(|name| {
-            let name = Key::try_from(name).expect("a short key");
+            let name = Key::new(database(), name).expect("a short key");
             (self.shard_of_slot(Slot::for_key(&name)) == self.shard_of_key(key)).then_some(name)
         });
         name.expect("every shard has slots, and names fall anywhere")

@@ -7,8 +7,8 @@ use steadfast_codec::types::{LeaderTerm, NodeId, ShardId};
 use steadfast_raft::node::api::LocalShardStatus;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{LOOK_INTERVAL, SimCluster};
-use crate::machine::{SimMachine, machine_of_node, node_on_machine};
+use super::machine::{SimMachine, machine_of_node, node_on_machine};
+use super::{LOOK_INTERVAL, SimCluster};
 
 /// How long leaders may take to stabilize once all is well.
 const CALM_DOWN: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@ use std::fmt;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::trace::SimTrace;
+use crate::cluster::trace::SimTrace;
 
 /// A point of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,9 +20,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::client::LATE;
 use super::client::SimKeyNames;
-use crate::client::LATE;
-use crate::history::{HistoryPosition, HistoryRecord, SimCondition, SimOutcome, SimReadFreshness, SimRequest};
+use super::history::{HistoryPosition, HistoryRecord, SimCondition, SimOutcome, SimReadFreshness, SimRequest};
 
 /// Allowed TTL error beyond decision 5's one part in twenty, in milliseconds: a tick, plus the time for exchanges and
 /// leader changes.

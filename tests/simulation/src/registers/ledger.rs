@@ -1,4 +1,4 @@
-//! Clerks: tellers whose accounts are on several shards, in the slots of the first keys of ordinary clients.
+//! Clerks, whose accounts are on several shards, in the slots of the first keys of ordinary clients.
 //!
 //! Each account has a balance and a tally, which only grows. A transfer changes both for two accounts, and reads all
 //! three. Clerks also read all accounts at once, and read or increment one tally, which bypasses the coordinator. Shards'
@@ -19,22 +19,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::Database;
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_state::entry::call::RedisReply;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::client::SimKeyNames;
-use crate::history::SimHistory;
-use crate::machine::{SimMachine, SimProcess};
+use super::client::{SimKeyNames, database};
+use super::history::SimHistory;
+use crate::cluster::machine::{SimMachine, SimProcess};
 
 /// Account `n` is in the slot of key `n`.
 pub(crate) const ACCOUNTS: usize = 3;
 /// How long after its deadline an answer is waited for.
 const LATE_MAX: Duration = Duration::from_millis(500);
-/// Fewest replies for a run to be meaningful.
-const ANSWERS_MIN: usize = 20;
 /// Runs each argument as a command, and returns the last reply.
 const SCRIPT: &str = "local reply for _, line in ipairs(ARGV) do local words = {} \
     for word in string.gmatch(line, '[^ ]+') do words[#words + 1] = word end reply = redis.call(unpack(words)) end \
@@ -215,7 +212,7 @@ impl SimLedger {
         };
         let parse = |words: Vec<&str>| {
             let args = words[1..].iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-            node.commands().parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")
+            node.commands().parse_call(database(), words[0].as_bytes(), args).expect("it is valid")
         };
         if let LedgerRequest::ReadAll(RequestForm::Pipeline) = request {
             let mut gets = self.keys.iter().map(|key| parse(vec!["GET", key])).collect();
@@ -241,12 +238,6 @@ impl SimLedger {
             node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body
         };
         Ok(replies.pop().expect("each command has a reply"))
-    }
-
-    pub(crate) fn find_violations(&self) -> Vec<String> {
-        let answers = self.seen.lock().answers.len();
-        let too_few = (answers < ANSWERS_MIN).then(|| format!("the clerks had only {answers} answers"));
-        self.find_anomalies().into_iter().chain(too_few).collect()
     }
 
     pub(crate) fn find_anomalies(&self) -> Vec<String> {

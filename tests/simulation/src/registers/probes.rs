@@ -11,9 +11,9 @@ use rand::RngExt;
 use steadfast_raft::sys::runtime::{self, Task};
 use tokio::time::sleep;
 
-use crate::client::SimClient;
+use super::client::SimClient;
+use super::history::{SimCondition, SimReadFreshness, SimRequest};
 use crate::cluster::SimCluster;
-use crate::history::{SimCondition, SimReadFreshness, SimRequest};
 
 /// Longest pause between two requests of a probe, in milliseconds.
 const PAUSE_MS_MAX: u64 = 40;
