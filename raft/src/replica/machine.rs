@@ -86,7 +86,7 @@ pub struct ApplyProgress {
     pub applied: Revision,
     /// The state's time.
     pub now: LogTime,
-    /// When the next key expires, if one will.
+    /// When the next key or idempotency record expires, if one will.
     pub next_deadline: Option<LogTime>,
 }
 
@@ -286,11 +286,12 @@ impl Drop for SharedReplicaState {
 
 impl ApplyProgress {
     pub(super) fn from_content(content: &AppliedReplicaState) -> Self {
+        let state = &content.state;
         Self {
             position: content.position,
-            applied: content.state.revision(),
-            now: content.state.now(),
-            next_deadline: content.state.next_deadline(),
+            applied: state.revision(),
+            now: state.now(),
+            next_deadline: state.next_deadline().into_iter().chain(state.idempotency().next_deadline()).min(),
         }
     }
 }

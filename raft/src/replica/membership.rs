@@ -132,12 +132,17 @@ impl Shard {
             if let Some(waits) = self.voter_change_blocker(seen, wanted) {
                 return Ok(waits);
             }
-            // A leader elected during a change that removes it can only finish that change.
-            if seen.voters_unless_joint().is_some() && !wanted.voters.contains(&self.replica_id()) {
-                return self.hand_leadership_to_kept_voter(seen, wanted, deadline).await;
-            }
-            let voters = wanted.voters.iter().map(|replica| replica.0).collect();
-            let what = format!("{} vote", format_replica_ids(&wanted.voters));
+            let next = match seen.voters_unless_joint() {
+                // No voter stays that could take over, as in a cluster of one node. So both sets vote for a while.
+                Some(old) if old.is_disjoint(&wanted.voters) => &old | &wanted.voters,
+                Some(_) if !wanted.voters.contains(&self.replica_id()) => {
+                    return self.hand_leadership_to_kept_voter(seen, wanted, deadline).await;
+                }
+                // A leader elected during a change that removes it can only finish that change.
+                _ => wanted.voters.clone(),
+            };
+            let voters = next.iter().map(|replica| replica.0).collect();
+            let what = format!("{} vote", format_replica_ids(&next));
             return self.change_membership(seen, &what, ChangeMembers::ReplaceAllVoters(voters)).await;
         }
         let spare = &there - &all;

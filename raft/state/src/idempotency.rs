@@ -54,6 +54,10 @@ impl IdempotencyTable {
         self.0.insert_sorted(&(DEADLINE, record.deadline, record.id).to_bytes());
     }
 
+    pub fn next_deadline(&self) -> Option<LogTime> {
+        self.0.get(self.0.len() / 2).map(|item| decode::<(u8, LogTime, u128)>(item.bytes()).1)
+    }
+
     /// Removes expired records, at most as many as one log entry can add.
     pub(crate) fn remove_expired(&mut self, now: LogTime) {
         if self.0.is_empty() {

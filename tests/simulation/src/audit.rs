@@ -186,10 +186,6 @@ impl<'a> Audit<'a> {
 
     async fn find_leftover(&self) -> Option<String> {
         let forgets = self.script.options(SETTINGS).has("idempotency_ttl_ms");
-        if forgets {
-            // Only a shard's next entry removes its old records.
-            self.command("FLUSHALL").await;
-        }
         let is_watched = |line: &&str| {
             EMPTY_METRICS.iter().any(|it| line.starts_with(it))
                 || forgets && line.starts_with("steadfast_memory_bytes{part=\"idempotency\"}")

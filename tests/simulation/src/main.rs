@@ -118,6 +118,7 @@ fn run_campaign(campaign: &Mutex<Campaign>) {
         drop(totals);
         if let Some(why) = report.undecided.as_ref().filter(|_| report.violations.is_empty()) {
             eprintln!("seed {seed} has no verdict on its replies, since {why}");
+            save(&format!("seed-{seed}-whole.txt"), &script.to_string());
         }
         if !report.violations.is_empty() {
             report_failure(seed, script, &report);
@@ -204,11 +205,13 @@ fn print_run(report: &RunReport) {
         for (at, request) in exchange.requests.iter().enumerate() {
             let words: Vec<_> =
                 request.words.iter().map(|word| word[..word.len().min(200)].escape_ascii().to_string()).collect();
-            let reply = exchange.replies.get(at).map_or("no reply".to_owned(), |(_, reply)| reply.to_string());
+            let reply =
+                exchange.replies.get(at).map_or("no reply".to_owned(), |(order, reply)| format!("[{order}] {reply}"));
             lines.push(format!(
-                "{:>6} {:<9} {}\n{:>20} {reply}",
+                "{:>6} {:<9} [{}] {}\n{:>20} {reply}",
                 exchange.sent_ms,
                 exchange.client.name,
+                exchange.sent_at,
                 words.join(" "),
                 "->"
             ));

@@ -26,9 +26,30 @@ pub(crate) const SCRIPT_ERROR_MARK: &str = "(from a script)";
 /// The code of the functions `run` and `read`: it runs its arguments as a command.
 pub(crate) const FUNCTION_BODY: &str = "return redis.call(unpack(ARGV))";
 
+/// The commands by which a session takes a key over even if they change nothing.
+pub(crate) const STORING_COMMANDS: [&str; 15] = [
+    "BF.ADD",
+    "BF.INSERT",
+    "BF.MADD",
+    "BITFIELD",
+    "GEOADD",
+    "HINCRBY",
+    "HINCRBYFLOAT",
+    "HMSET",
+    "HSET",
+    "HSETEX",
+    "LSET",
+    "PFADD",
+    "SADD",
+    "ZADD",
+    "ZINCRBY",
+];
+
 /// A set of the names above: a bit for each of [`all_keys`], and [`SESSIONS`].
 pub(crate) type Footprint = u32;
 pub(crate) const SESSIONS: Footprint = 1 << 31;
+/// Stands for the keys of an operation that has none.
+pub(crate) const NO_KEYS: Footprint = 1 << 30;
 pub(crate) const ALL_KEYS: Footprint = SESSIONS - 1;
 
 pub(crate) fn all_keys() -> impl Iterator<Item = &'static str> {

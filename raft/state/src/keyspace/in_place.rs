@@ -59,11 +59,10 @@ impl KeyspaceWriteView<'_> {
     fn change_deadline(&mut self, key: &Key, deadline: Option<LogTime>, keeps_revision: bool) {
         if let Some(before) = self.get(key).map(StoredKeyValue::revision) {
             let next = self.mark_changed(key);
-            let replaced = self.keyspace.replace_deadline(key, deadline, if keeps_revision { before } else { next });
-            self.record_event(
-                key,
-                KeyEffect::Put { created: false, new_deadline: deadline.is_some() && deadline != replaced },
-            );
+            let revision = if keeps_revision { before } else { next };
+            let replaced = self.keyspace.replace_deadline(key, deadline, revision);
+            let new_deadline = deadline.is_some() && deadline != replaced;
+            self.record_event_with_revision(key, KeyEffect::Put { created: false, new_deadline }, revision);
         }
     }
 }

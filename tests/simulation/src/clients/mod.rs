@@ -36,6 +36,8 @@ use crate::value::Value;
 
 /// How long a bystander listens.
 const LISTENING_TIME: Duration = Duration::from_millis(500);
+/// Each leaves an outcome unknown, and so multiplies the orders that the model must try.
+const HANG_UPS_MAX: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
@@ -155,6 +157,7 @@ impl Clients {
     ) -> (Option<Connection>, Vec<Task<Option<Connection>>>) {
         let patience = Duration::from_millis(client.options.number("patience_ms", 1_500));
         let (mut node, mut connection, mut left) = (client.options.number("node", 1) - 1, None, Vec::new());
+        let mut hang_ups_left = if client.options.has("hangs_up") { HANG_UPS_MAX } else { 0 };
         for line in lines {
             sleep_until(start + Duration::from_millis(line.at_ms)).await;
             let Some(requests) = self.resolve(&client, &line) else { continue };
@@ -181,7 +184,10 @@ impl Clients {
             match timeout(patience, &mut exchange).await {
                 // A panic is reported by its hook.
                 Ok(ended) => connection = ended.ok().flatten(),
-                Err(_late) if client.options.has("hangs_up") => exchange.abort(),
+                Err(_late) if 0 < hang_ups_left => {
+                    hang_ups_left -= 1;
+                    exchange.abort();
+                }
                 Err(_late) => left.push(exchange),
             }
             node += usize::from(connection.is_none());

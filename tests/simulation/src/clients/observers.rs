@@ -117,13 +117,13 @@ impl Observer {
     async fn get(&self, connection: &mut Connection, path: &str, resumes: bool) -> Option<Value> {
         let position = self.seen.lock().position.clone().filter(|_| resumes);
         let after = position.map(|position| format!("&after={position}")).unwrap_or_default();
-        let request = self.clients.parse(&self.client, &format!("GET {path}?db={}{after}", self.client.db))?;
+        let request = self.clients.parse(&self.client, &format!("GET {path}db={}{after}", self.client.db))?;
         let response = timeout(PATIENCE, self.clients.exchange(connection, request, false)).await.ok()??.pop();
         response.filter(|it| matches!(it.get("status"), Value::Int(200 | 404 | 409)))
     }
 
     async fn watch(&self, connection: &mut Connection) -> Option<()> {
-        self.get(connection, "/v1/watch", true).await?;
+        self.get(connection, "/v1/watch?", true).await?;
         let mut input = Vec::new();
         loop {
             input.extend(timeout(PATIENCE, connection.wire.read_chunk()).await.ok()?.filter(|it| !it.is_empty())?);
@@ -153,8 +153,11 @@ impl Observer {
     }
 
     async fn keep_near_cache(&self, connection: &mut Connection) -> Option<()> {
+        // A user may follow only what its role covers whole.
+        let prefix = if self.client.is_restricted() { "k" } else { "" };
         loop {
-            let changes = self.get(connection, "/v1/changes", true).await?.get("body").parse_json();
+            let path = format!("/v1/changes?prefix={prefix}&");
+            let changes = self.get(connection, &path, true).await?.get("body").parse_json();
             let changed = changes.get("keys64").items().iter().map(|key| Value::Text(decode_base64(key.bytes())));
             let changed = Value::List(changed.collect());
             self.clients.check_discretion(&self.client, "", &changed);
@@ -163,10 +166,14 @@ impl Observer {
                 seen.position = Some(changes.get("position").as_str().to_owned());
                 let is_complete = changes.get("complete") == &Value::Int(1);
                 seen.copy.retain(|key, _| is_complete && !changed.items().contains(&Value::text(key)));
-                names::KEYS.into_iter().filter(|key| !seen.copy.contains_key(*key)).take(2).collect()
+                names::KEYS
+                    .into_iter()
+                    .filter(|key| key.starts_with(prefix) && !seen.copy.contains_key(*key))
+                    .take(2)
+                    .collect()
             };
             for key in missing {
-                let response = self.get(connection, &format!("/v1/kv/{key}"), false).await?;
+                let response = self.get(connection, &format!("/v1/kv/{key}?"), false).await?;
                 if response.get("status") != &Value::Int(409) {
                     self.seen.lock().copy.insert(key.to_owned(), response.get("etag").as_int());
                 }

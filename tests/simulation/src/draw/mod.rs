@@ -20,7 +20,7 @@ use steadfast_state::permissions::AclCategory;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cluster::machine::WALL_MS;
-use crate::names::{HIDDEN_KEY, KEYS, LOCKS, LONG_TTL_MS, OTHER_DATABASE_KEY};
+use crate::names::{HIDDEN_KEY, KEYS, LOCKS, LONG_TTL_MS, OTHER_DATABASE_KEY, STORING_COMMANDS};
 use crate::script::{Line, NamedWords, Script, split_words};
 
 /// More than a log entry holds, when two are sent together.
@@ -235,6 +235,8 @@ impl Draw {
             // The model has no permissions, so what is forbidden must fail as a whole.
             is_app && (has(&["DBSIZE"]) || is_about_all && (has_script || has(&["MULTI"]))),
             is_app && text.contains(HIDDEN_KEY) && has_script && has(&["MULTI", "pcall"]),
+            // The model sees what a script changes, but not what it stores again.
+            has_script && has(&["EPHEMERAL", "session"]) && STORING_COMMANDS.iter().any(|it| text.contains(it)),
             has(&["FLUSHALL"]) && self.has_registers(),
         ];
         !faults.contains(&true)

@@ -71,7 +71,10 @@ fn is_valid(words: &[String]) -> bool {
     };
     let (operation, _) = CommandSpec::by_name(words[0].as_bytes()).expect("it is declared");
     let call = RedisCall { operation, db: Database::ZERO, args: words[1..].iter().map(stand_in).collect() };
-    words.iter().any(|it| it == "$item()") || commands::validate_call(&call, ReleaseVersion::LATEST).is_ok()
+    // A wrong count of keys makes a key of an option.
+    let are_keys_known = || call.stored_keys().all(|key| names::all_keys().any(|it| it.as_bytes() == key.as_bytes()));
+    words.iter().any(|it| it == "$item()")
+        || commands::validate_call(&call, ReleaseVersion::LATEST).is_ok() && are_keys_known()
 }
 
 /// Whether a command has the same effect in a transaction as the model's, also when its variables are not what it takes.

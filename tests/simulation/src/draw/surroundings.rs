@@ -61,7 +61,7 @@ impl Draw {
     }
 
     pub(super) fn add_cluster(&mut self) {
-        self.nodes = self.pick(&[1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7]);
+        self.nodes = self.pick(&[1, 1, 1, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7]);
         self.shards = if self.chance(50) { 1 } else { self.number(2..=6) };
         let replicas = if 5 <= self.nodes && self.chance(25) { 5 } else { 3 };
         let clocks: Vec<_> = (0..self.nodes).map(|_| self.clock_error_ms().to_string()).collect();

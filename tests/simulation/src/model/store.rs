@@ -10,7 +10,7 @@ use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, S
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::cross_shard::sessions::sequential_key;
 use steadfast_state::commands::string::memcached::Item;
-use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::increment::IncrementError;
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
@@ -26,7 +26,9 @@ use super::Rules;
 use super::locks::{Joined, LockMode, LockTable, OpenSession};
 use super::replies::{self, Dialect};
 use crate::cluster::machine::WALL_MS;
-use crate::names::{self, BACKUP_TTL_MS_MIN, Footprint, NAMESPACE_PREFIX, SESSIONS, SHORT_TTL_MS_MAX};
+use crate::names::{
+    self, BACKUP_TTL_MS_MIN, Footprint, NAMESPACE_PREFIX, SESSIONS, SHORT_TTL_MS_MAX, STORING_COMMANDS,
+};
 use crate::value::Value;
 
 /// Returns each key of the databases 0 and 1 as its database, name, TTL and content, unless its TTL is below `ARGV[1]`.
@@ -356,6 +358,11 @@ impl<'a> Store<'a> {
         owner.into_iter().for_each(|_| self.set_default_ttl(false));
         let result = self.run(request.clone(), owner);
         owner.into_iter().for_each(|_| self.set_default_ttl(true));
+        let stored = request.calls().zip(result.call_replies()).filter(|(call, reply)| stores_anyway(call, reply));
+        for key in stored.filter_map(|(call, _)| call.stored_keys().next()) {
+            let facts = self.keys.get_mut(&key).filter(|facts| owner.is_some() && facts.revision != 0);
+            facts.into_iter().for_each(|facts| facts.owner = owner);
+        }
         match (&result, owner) {
             (WriteResult::Executed { .. }, Some(owner)) => self.locks.check_session(owner, guards.is_restricted)?,
             (WriteResult::ConditionFailed { .. }, _) if request.batch_options().is_some() => return Err(Value::Nil),
@@ -592,6 +599,18 @@ impl<'a> Store<'a> {
 
 fn entry(command: LogCommand) -> TimestampedLogCommands {
     TimestampedLogCommands { stamp: LogTime(WALL_MS), expired_max: u32::MAX, eviction: None, commands: vec![command] }
+}
+
+/// Whether a call gives its key to the request's session even if the key holds already what the call stores.
+fn stores_anyway(call: &RedisCall, reply: &RedisReply) -> bool {
+    let has = |words: &[&str]| call.args.iter().any(|arg| words.iter().any(|word| arg == word));
+    let has_stored = match call.name() {
+        "HSETEX" => *reply == RedisReply::Integer(1),
+        "BITFIELD" => has(&["SET", "INCRBY"]),
+        "ZADD" | "GEOADD" => !has(&["NX", "XX", "GT", "LT"]),
+        _ => true,
+    };
+    STORING_COMMANDS.contains(&call.name()) && reply.failure().is_none() && has_stored
 }
 
 fn is_short_lived(stored: &StoredKeyValue) -> bool {

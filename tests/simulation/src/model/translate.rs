@@ -14,7 +14,7 @@ use super::replies::Dialect;
 use super::search::Operation;
 use super::store::{self, Action, Guards, SessionAction};
 use crate::clients::{ClientProfile, Exchange, Protocol};
-use crate::names::{self, Footprint, HIDDEN_KEY, SCRIPT_ERROR_MARK, SEQUENCE_PREFIX, SESSIONS};
+use crate::names::{self, Footprint, HIDDEN_KEY, NO_KEYS, SCRIPT_ERROR_MARK, SEQUENCE_PREFIX, SESSIONS};
 use crate::value::Value;
 
 /// What has become of a request.
@@ -207,6 +207,7 @@ impl<'a> Translator<'a> {
         let must_follow = |it: &Operation| is_in_order || is_one_key && it.footprint == footprint;
         let follows = (self.first.0..self.first.1).filter(|at| must_follow(&self.operations[*at])).collect();
         let (label, begin) = (self.label(), self.sent.1);
+        let footprint = if footprint == 0 { NO_KEYS } else { footprint };
         self.operations.push(Operation { label, begin, end, follows, footprint, is_read, action, reply });
     }
 
