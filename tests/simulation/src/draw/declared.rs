@@ -10,7 +10,7 @@ use super::http::ROUTES;
 use super::synopsis::{is_keyword, tokens};
 use crate::script::{CLUSTER, SETTINGS, Script};
 
-const SEEDS_MAX: u64 = 20_000;
+const SEEDS_MAX: u64 = 1_500;
 /// What is never drawn, by its beginning.
 const EXEMPT: [&str; 20] = [
     // The audit sends these when it restores a backup.

@@ -155,7 +155,7 @@ impl Draw {
         let is_memcached = 1 < number && !is_http && self.has("memcached", 30) && self.chance(50);
         let (is_redis, is_app) = (!is_http && !is_memcached, self.has_users() && self.chance(40));
         let is_on_cluster_port = is_redis && self.has("cluster port", 15) && self.chance(40);
-        let may_select = !is_memcached && !is_on_cluster_port && !(is_app && self.confines_users());
+        let may_select = !(is_memcached || is_on_cluster_port || is_app && self.confines_users());
         let tracks = is_redis && !is_on_cluster_port && self.has("tracking", 35) && self.chance(60);
         let words = [
             (

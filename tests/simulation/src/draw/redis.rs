@@ -16,7 +16,7 @@ use crate::names::{self, LOADED_KEY, LONG_TTL_MS, RATE_KEY, SCRIPT_ERROR_MARK, S
 use crate::script::join_words;
 
 /// How often the words of a command are drawn until its parser takes them.
-const TRIES_MAX: usize = 300;
+const TRIES_MAX: usize = 1_000;
 /// The connection commands that the model follows, and that this file draws. Bystanders draw the others.
 pub(super) const MODELLED: [&str; 20] = [
     "DBSIZE",
@@ -73,7 +73,7 @@ fn is_valid(words: &[String]) -> bool {
     let call = RedisCall { operation, db: Database::ZERO, args: words[1..].iter().map(stand_in).collect() };
     // A wrong count of keys makes a key of an option.
     let are_keys_known = || call.stored_keys().all(|key| names::all_keys().any(|it| it.as_bytes() == key.as_bytes()));
-    words.iter().any(|it| it == "$item()")
+    words.iter().any(|it| it == "$item()" || it == "$dump()")
         || commands::validate_call(&call, ReleaseVersion::LATEST).is_ok() && are_keys_known()
 }
 
@@ -279,8 +279,14 @@ impl Draw {
 
     fn call_of(&mut self, spec: &CommandSpec) -> Option<Vec<String>> {
         let syntax = parse_synopsis(&mut tokens(spec.synopsis));
+        // Chance favours the short forms, so half of the calls are made to have one option.
+        let options: Vec<_> = tokens(spec.synopsis).filter(|it| is_keyword(it)).collect();
+        let option = (!options.is_empty() && self.chance(50)).then(|| self.pick(&options));
         (0..TRIES_MAX).find_map(|_| {
             let (placeholders, mut words) = (draw_words(&syntax, &mut self.random), vec![spec.name.to_owned()]);
+            if option.is_some_and(|option| !placeholders.contains(&option)) {
+                return None;
+            }
             for placeholder in &placeholders {
                 let word = if is_keyword(placeholder) {
                     (*placeholder).to_owned()
@@ -305,11 +311,10 @@ impl Draw {
             ("key" | "key1" | "key2" | "source" | "sourcekey" | "destination" | "destkey" | "newkey", _) => {
                 &[self.key(spec.category)]
             }
-            ("tokens", _) => &["1"],
+            ("tokens", _) | ("unix-time-milliseconds", "XCLAIM") => &["1"],
             ("milliseconds", "RATELIMIT") => return LONG_TTL_MS.to_string(),
             ("milliseconds", "MISSLEASE") => &["300", "3000000"],
             ("seconds", "XCFGSET") => &["80000"],
-            ("unix-time-milliseconds", "XCLAIM") => &["1"],
             // The model's clock stands still, so a deadline that is compared must differ from each other by far.
             ("seconds" | "milliseconds", _) if compares => {
                 return ((25 + self.unique()) * LONG_TTL_MS / unit_ms).to_string();

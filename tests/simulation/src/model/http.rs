@@ -252,6 +252,11 @@ impl Translator<'_> {
             let call = store::call(key.db(), "MISSLEASE", [key.into_bytes(), ms.to_string().into()]);
             return self.add_call(call, fate.map(|_| lease));
         }
+        // A condition is checked before the key's type is.
+        if matches!(&fate, Fate::Answered(it) if matches!(it.get("status"), Value::Int(304 | 412))) {
+            let exists = |response: Value| Value::Int((*response.get("etag") != Value::Nil).into());
+            return self.add_call(store::call(key.db(), "EXISTS", [key.into_bytes()]), fate.map(exists));
+        }
         let found = |response: Value| {
             let (value, etag) = (response.get("body").clone(), response.get("etag").clone());
             let ttl = response.get("steadfast-expires-in").as_int().map_or(Value::Nil, Value::Int);
@@ -259,9 +264,7 @@ impl Translator<'_> {
                 Value::Int(200) => {
                     Value::List(vec![if request.method == "GET" { value } else { Value::Any }, etag, ttl])
                 }
-                Value::Int(404) => Value::Nil,
-                _ if etag == Value::Nil => return Value::Any,
-                _ => Value::List(vec![Value::Any, etag, Value::Any]),
+                _ => Value::Nil,
             };
             Value::List(vec![Value::Int(1), result])
         };

@@ -180,7 +180,7 @@ impl<'a> Translator<'a> {
             // Redis's own words for that do not say which command has failed, or why.
             "EXECABORT" | "NOSCRIPT" => (Fate::Refused, true),
             _ if has(&["Function not found"]) => (Fate::Refused, true),
-            _ if has(&["NOPERM"]) => (Fate::Refused, is_restricted),
+            _ if has(&["NOPERM", "unauthenticated"]) => (Fate::Refused, is_restricted),
             _ if has(&["slot", "one of this cluster's shards"]) => (Fate::Refused, is_routed),
             _ if has(&["OOM", "out of memory", "too large", "too many items", "namespace", "value_bytes_max"]) => {
                 (Fate::Refused, self.rules.has_limits)
