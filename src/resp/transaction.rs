@@ -319,6 +319,8 @@ impl MultiState {
             let hint = port.cluster.map_or(port.node.commands().cross_slot_hint(), |_| ", or to the port of --redis");
             return Err(refusal.with_suffix(hint));
         }
+        // A script without keys has a slot too, to which a cluster client must be redirected.
+        let slot = slots.first().copied().or_else(|| calls.iter().find_map(RedisCall::slot));
         let deadline = port.deadline();
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
         let modified = modifiers.map(|modifiers| node.with_modifiers(*modifiers));
@@ -328,7 +330,7 @@ impl MultiState {
                 nulls.iter().zip(&mut outputs).for_each(|(nulls, output)| nulls.mark(output));
                 (outputs, deferred)
             })),
-            Err(error) => Err(port.request_error_to_redis_error(&error, slots.first().copied(), true)),
+            Err(error) => Err(port.request_error_to_redis_error(&error, slot, true)),
         }
     }
 }

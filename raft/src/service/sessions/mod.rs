@@ -8,6 +8,7 @@ use steadfast_codec::types::{Slot, TtlMs};
 use steadfast_state::entry::session::{
     self, LockInfo, LockName, SessionError, SessionId, SessionInfo, SessionOperation,
 };
+use steadfast_state::permissions::RequiredAccess;
 use tokio::time::Instant;
 
 use self::request::SessionRequest;
@@ -64,8 +65,14 @@ impl SessionsHandle<'_> {
         self.send(SessionRequest::keep_alive(id), deadline).await
     }
 
+    /// Lists only the locks and keys that the caller may read. An administrator can give any to a user's session.
     pub async fn inspect(self, id: SessionId, deadline: Instant) -> Result<SessionInfo, RequestError> {
-        self.send(SessionRequest::inspect(id), deadline).await
+        let mut info = self.send(SessionRequest::inspect(id), deadline).await?;
+        if let Some(rights) = self.node.caller_rights_if_restricted()? {
+            info.locks.retain(|lock| rights.has_prefix_for(RequiredAccess::Read, lock.as_str().as_bytes()));
+            info.keys.retain(|key| rights.in_db(key.db()).has_prefix_for(RequiredAccess::Read, key.as_bytes()));
+        }
+        Ok(info)
     }
 
     /// Ends a session, releases its locks and deletes its ephemeral keys.

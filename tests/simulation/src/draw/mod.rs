@@ -127,7 +127,7 @@ impl Draw {
         if self.has_users() {
             self.keys.push((HIDDEN_KEY, self.keys[0].1));
         }
-        let percent = self.pick(&[25, 50, 100]);
+        let percent = self.pick(&[3, 25, 50, 50, 100, 100]);
         let is_in_play = |it: &CommandSpec| it.category == AclCategory::Keyspace || types.contains(&it.category);
         self.commands = redis::data_commands().filter(|it| is_in_play(it) && self.has(it.name, percent)).collect();
     }

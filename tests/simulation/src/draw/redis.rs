@@ -92,7 +92,8 @@ impl Draw {
             let watch = format!("WATCH {one} {}", if self.chance(30) { other } else { "" });
             return vec![watch, if self.chance(8) { "UNWATCH".to_owned() } else { self.transaction() }];
         }
-        let count = if self.has("pipelines", 60) && self.chance(35) { self.number(2..=4) } else { 1 };
+        let percent = if self.has("mostly pipelines", 40) { 85 } else { 30 };
+        let count = if self.has("pipelines", 60) && self.chance(percent) { self.number(2..=4) } else { 1 };
         let line = (0..count).map(|_| self.redis_request()).collect::<Vec<_>>().join(" ; ");
         vec![self.in_either_database(&line)]
     }
