@@ -118,7 +118,7 @@ impl Draw {
         let mut types: Vec<_> = (0..self.number(0..=3)).map(|_| self.pick(&TYPES)).collect();
         types.extend(types.clone());
         types.push(AclCategory::String);
-        let (mut names, count) = (KEYS.to_vec(), self.number(2..=7));
+        let (mut names, count) = (KEYS.to_vec(), self.pick(&[2, 2, 3, 3, 4, 5, 7]));
         for _ in 0..count {
             let name = names.swap_remove(self.random.random_range(0..names.len()));
             let category = self.pick(&types);
@@ -142,7 +142,7 @@ impl Draw {
             self.client = NamedWords(split_words(&declaration));
             let mut at_ms = 0;
             for line in 0..lines {
-                at_ms += self.number(1..=2 * pause_ms);
+                at_ms += if self.has("lockstep", 35) { pause_ms } else { self.number(1..=2 * pause_ms) };
                 for text in self.client_lines(line == 0) {
                     self.add_with_repeats(at_ms, &name, &text);
                 }
