@@ -25,6 +25,8 @@ use crate::script::{Line, NamedWords, Script, split_words};
 
 /// More than a log entry holds, when two are sent together.
 const LARGE_BYTES: u64 = 1_100_000;
+/// The features that take a large share of a seed's requests. Some seeds have few of them, so that the rest meet more often.
+const CROWDING: [&str; 5] = ["transactions", "scripts", "sessions", "http", "memcached"];
 const TYPES: [AclCategory; 9] = {
     use AclCategory::{Bitmap, Bloom, Geo, Hash, HyperLogLog, List, Set, SortedSet, Stream};
     [Hash, List, Set, SortedSet, Stream, Bitmap, HyperLogLog, Geo, Bloom]
@@ -63,6 +65,7 @@ pub(crate) fn draw_script(seed: u64) -> Script {
 impl Draw {
     /// Whether the seed has a feature, as so many seeds in a hundred have.
     fn has(&self, feature: &str, percent: u64) -> bool {
+        let percent = if CROWDING.contains(&feature) && self.has("few features", 30) { percent / 4 } else { percent };
         xxh3_64_with_seed(feature.as_bytes(), self.seed) % 100 < percent
     }
 
@@ -133,7 +136,11 @@ impl Draw {
     }
 
     fn add_clients(&mut self) {
-        let (count, lines) = (self.number(2..=6), if self.has_large_values() { 12 } else { self.number(15..=45) });
+        // The orders that the model must try grow steeply with the requests that overlap.
+        let is_dense = self.has("lockstep", 35) || self.has("pipelines", 60) && self.has("mostly pipelines", 40);
+        let count_max = if is_dense { 3 } else { 6 };
+        let (count, lines) =
+            (self.number(2..=count_max), if self.has_large_values() { 12 } else { self.number(15..=45) });
         let pause_ms = self.pick(&[4, 15, 40, 100, 200]);
         self.end_ms = lines * pause_ms;
         for number in 1..=count {
@@ -157,6 +164,8 @@ impl Draw {
         let is_on_cluster_port = is_redis && self.has("cluster port", 15) && self.chance(40);
         let may_select = !(is_memcached || is_on_cluster_port || is_app && self.confines_users());
         let tracks = is_redis && !is_on_cluster_port && self.has("tracking", 35) && self.chance(60);
+        // A user may follow only what its role covers whole.
+        let broadcast = if is_app { "BCAST,PREFIX,k" } else { "BCAST" };
         let words = [
             (
                 true,
@@ -176,7 +185,10 @@ impl Draw {
             (tracks || is_redis && self.chance(30), "resp3".to_owned()),
             (
                 tracks,
-                format!("tracking={}", self.pick(&["", "", "BCAST", "BCAST", "BCAST,PREFIX,k", "NOLOOP", "OPTOUT"])),
+                format!(
+                    "tracking={}",
+                    self.pick(&["", "", broadcast, broadcast, "BCAST,PREFIX,k", "NOLOOP", "OPTOUT"])
+                ),
             ),
             (
                 is_redis && !tracks && self.uses("reads", 20),

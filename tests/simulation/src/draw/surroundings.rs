@@ -44,7 +44,7 @@ const BYSTANDERS_COMMANDS: [&str; 7] = [
 impl Draw {
     /// Whether some wall clocks are an hour off.
     fn has_wrong_clocks(&self) -> bool {
-        self.has("wrong clocks", 20)
+        self.has("wrong clocks", 25)
     }
 
     /// Log time is only guaranteed while the members stay, so they do if clocks are far off.
