@@ -40,7 +40,7 @@ use self::run::{RunReport, run_script};
 use self::script::Script;
 
 /// So many seeds take about two minutes in an unoptimised build.
-const FIXED_SEEDS: u64 = 24;
+const FIXED_SEEDS: u64 = 56;
 /// Of so many fresh seeds, the one runs that promises the rarest meetings.
 const CANDIDATES: usize = 4;
 /// How many violations of a run are printed.

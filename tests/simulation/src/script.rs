@@ -43,9 +43,10 @@ pub(crate) struct NamedWords(pub(crate) Vec<String>);
 impl Script {
     pub(crate) fn parse(text: &str) -> Self {
         let parse = |line: &str| {
-            let mut words = split_words(line);
-            let rest = words.split_off(2);
-            Line { at_ms: words[0].parse().expect("a line begins with its time"), actor: words.remove(1), words: rest }
+            let mut words = split_words(line).into_iter();
+            let (at_ms, actor) = (words.next().and_then(|ms| ms.parse().ok()), words.next());
+            let (at_ms, actor) = at_ms.zip(actor).unwrap_or_else(|| panic!("{line:?} lacks a time and an actor"));
+            Line { at_ms, actor, words: words.collect() }
         };
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         Self { lines: lines.map(parse).collect() }

@@ -32,7 +32,7 @@ pub struct KeyEvent {
     pub effect: KeyEffect,
     /// The operation that caused the event, in capitals. Empty for the expiry or eviction of a key.
     pub operation: Cow<'static, str>,
-    /// The key's revision after a put, and otherwise the shard's. The expiry of a key does not increment that.
+    /// The shard's revision after the change. The expiry of a key does not increment it.
     pub revision: Revision,
 }
 

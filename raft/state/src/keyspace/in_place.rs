@@ -59,10 +59,11 @@ impl KeyspaceWriteView<'_> {
     fn change_deadline(&mut self, key: &Key, deadline: Option<LogTime>, keeps_revision: bool) {
         if let Some(before) = self.get(key).map(StoredKeyValue::revision) {
             let next = self.mark_changed(key);
-            let revision = if keeps_revision { before } else { next };
-            let replaced = self.keyspace.replace_deadline(key, deadline, revision);
-            let new_deadline = deadline.is_some() && deadline != replaced;
-            self.record_event_with_revision(key, KeyEffect::Put { created: false, new_deadline }, revision);
+            let replaced = self.keyspace.replace_deadline(key, deadline, if keeps_revision { before } else { next });
+            self.record_event(
+                key,
+                KeyEffect::Put { created: false, new_deadline: deadline.is_some() && deadline != replaced },
+            );
         }
     }
 }

@@ -638,7 +638,7 @@ impl KeyspaceWriteView<'_> {
     }
 
     fn store_and_emit_event(&mut self, key: &Key, stored: StoredKeyValue) -> bool {
-        let (is_lease, deadline, revision) = (stored.is_miss_lease(), stored.deadline(), stored.revision());
+        let (is_lease, deadline) = (stored.is_miss_lease(), stored.deadline());
         let replaced = self.keyspace.store(stored);
         let existed = replaced.as_ref().is_some_and(|it| it.exists_at(self.now()));
         // It may have expired and not been removed yet.
@@ -648,18 +648,15 @@ impl KeyspaceWriteView<'_> {
         if !is_lease {
             let before = replaced.as_ref().filter(|_| existed).and_then(StoredKeyValue::deadline);
             let new_deadline = deadline.is_some() && deadline != before;
-            self.record_event_with_revision(key, KeyEffect::Put { created: !existed, new_deadline }, revision);
+            self.record_event(key, KeyEffect::Put { created: !existed, new_deadline });
         }
         self.changes.defer_free_if_large(replaced);
         existed
     }
 
     fn record_event(&mut self, key: &Key, effect: KeyEffect) {
-        self.record_event_with_revision(key, effect, self.keyspace.applied);
-    }
-
-    fn record_event_with_revision(&mut self, key: &Key, effect: KeyEffect, revision: Revision) {
-        self.changes.events.push(KeyEvent { key: key.clone(), effect, operation: self.operation.into(), revision });
+        let (operation, revision) = (self.operation.into(), self.keyspace.applied);
+        self.changes.events.push(KeyEvent { key: key.clone(), effect, operation, revision });
     }
 
     pub(crate) fn revision_for_this_write(&self) -> Revision {

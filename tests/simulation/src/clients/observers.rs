@@ -200,7 +200,9 @@ impl Observer {
         }
         let mut keys = seen.copy.keys().map(String::as_str).chain(stored.keys().copied().filter(|_| is_watch));
         let of = |key: &str| (seen.copy.get(key).copied().flatten(), stored.get(key).copied().flatten());
-        if let Some(key) = keys.find(|key| of(key).0 != of(key).1) {
+        // After memcached's touch, an event has a later revision than the key has kept.
+        let is_stale = |(copy, stored)| copy != stored && !(is_watch && Some(0) < stored && stored < copy);
+        if let Some(key) = keys.find(|key| is_stale(of(key))) {
             return Some(format!("an observer's copy stays stale: {name} and the cluster have {key} at {:?}", of(key)));
         }
         let variables = self.clients.variables.lock();
