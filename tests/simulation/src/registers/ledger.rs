@@ -22,6 +22,7 @@ use rand::{RngExt, SeedableRng};
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_state::entry::call::RedisReply;
+use steadfast_state::failure::FailureKind;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::client::{SimKeyNames, database};
@@ -180,6 +181,9 @@ impl SimLedger {
             request.incremented().into_iter().for_each(|account| seen.asked[account] += 1);
         }
         let Some(Ok(reply)) = response else { return false };
+        if reply.failure().is_some_and(|why| why.kind() == FailureKind::OutOfMemory) {
+            return true;
+        }
         let Some(tallies) = parse_tallies(request, &reply) else {
             seen.problems.push(format!("no balanced accounts in the reply to {request:?} at {end_ms} ms: {reply:?}"));
             return true;

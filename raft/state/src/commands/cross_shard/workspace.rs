@@ -211,7 +211,16 @@ impl Workspace {
                 WorkspaceReply::Fetched(keys.iter().map(|key| ExpiringValue::of(&self.keyspace, key)).collect())
             }
             WorkspaceRequest::List(range) => WorkspaceReply::Listed(range.list(&self.keyspace)),
-            WorkspaceRequest::Totals => WorkspaceReply::Totals(ShardTotals::of(&self.keyspace)),
+            WorkspaceRequest::Totals => {
+                // It leaves out what has expired, as far as a log entry of this time would have removed that.
+                let mut copy = self.keyspace.clone();
+                copy.advance_time_and_expire_keys(
+                    copy.now(),
+                    limits::EXPIRED_PER_ENTRY,
+                    &mut AppliedKeyChanges::default(),
+                );
+                WorkspaceReply::Totals(ShardTotals::of(&copy))
+            }
             WorkspaceRequest::Revisions(keys) => {
                 WorkspaceReply::Revisions(keys.iter().map(|key| revision_of(&self.keyspace, key)).collect())
             }
