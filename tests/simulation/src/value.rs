@@ -25,6 +25,7 @@ pub(crate) enum Value {
     Any,
     AnyInt,
     AnyText,
+    /// Texts, or lists that begin with a text, in any order.
     Unordered(Vec<Self>),
     /// A time or a duration, as the model's clock has it. If it `is_by_wall_clock`, wrong clocks shift it.
     Time {

@@ -347,6 +347,8 @@ impl Draw {
             ("start", "XAUTOCLAIM") | ("cursor" | "place", _) => &["0"],
             ("start", _) if spec.category == AclCategory::Stream => &["-", "-", "1-1"],
             ("end", _) if spec.category == AclCategory::Stream => &["+", "+", "1-1"],
+            // The model cannot tell which entries have been idle longest, so a count must not choose among them.
+            ("min-idle-time", "XREADGROUP") if all.contains(&"COUNT") => &["1000000000"],
             ("min-idle-time", _) => &["0", "0", "1000000000"],
             ("ms", _) => &["0", "2000000000"],
             ("timeout", "XREAD" | "XREADGROUP") => &["50", "400"],

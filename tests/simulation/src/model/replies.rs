@@ -28,6 +28,8 @@ enum Likeness {
     EndsWithTime,
     /// Numbers say how long something has been idle.
     Ages,
+    /// As `Ages`, and the entries of each stream come in the order of their ages.
+    Claims,
     /// The reply has the same lists, numbers and texts in the same places.
     Shape,
     /// A positive number is the key's revision, and a text is a memcached item.
@@ -44,7 +46,7 @@ fn likeness(name: &str, text: &str) -> Likeness {
         "RATELIMIT" => Likeness::EndsWithTime,
         "XPENDING" if 3 < text.split(' ').count() => Likeness::Ages,
         "XINFO" if text.contains("CONSUMERS") => Likeness::Ages,
-        "XREADGROUP" if text.contains("CLAIM") => Likeness::Ages,
+        "XREADGROUP" if text.contains("CLAIM") => Likeness::Claims,
         "DUMP" | "ITEMS" | "KEYVERSION" | "MEMORY" | "HRANDFIELD" | "SRANDMEMBER" | "ZRANDMEMBER" => Likeness::Shape,
         "MISSLEASE" => Likeness::Revisions,
         _ if name.starts_with("MC.") => Likeness::Revisions,
@@ -80,7 +82,8 @@ pub(super) fn expected_reply(call: &RedisCall, reply: &RedisReply, dialect: Dial
             let last = items.pop().map(|last| with_times(last, 1));
             Value::List(items.into_iter().chain(last).collect())
         }
-        (Likeness::Ages, value) => value.map(&|it| if let Value::Int(0..) = it { Value::AnyInt } else { it }),
+        (Likeness::Ages, value) => with_any_ages(value),
+        (Likeness::Claims, value) => with_entries_in_any_order(with_any_ages(value)),
         (Likeness::Shape, value) => value.map(&|part| match part {
             Value::Int(_) => Value::AnyInt,
             Value::Text(_) => Value::AnyText,
@@ -94,6 +97,21 @@ pub(super) fn expected_reply(call: &RedisCall, reply: &RedisReply, dialect: Dial
         (Likeness::AnyOrder, Value::List(items)) => Value::Unordered(items),
         (Likeness::Unlike, _) => Value::Any,
         (_, value) => value,
+    }
+}
+
+fn with_any_ages(value: Value) -> Value {
+    value.map(&|part| if let Value::Int(0..) = part { Value::AnyInt } else { part })
+}
+
+/// A claimed entry consists of its id, its fields, its age and its number of deliveries.
+fn with_entries_in_any_order(value: Value) -> Value {
+    match value {
+        Value::List(items) if items.iter().all(|it| matches!(it.items(), [_, _, Value::AnyInt, _])) => {
+            Value::Unordered(items)
+        }
+        Value::List(items) => Value::List(items.into_iter().map(with_entries_in_any_order).collect()),
+        _ => value,
     }
 }
 

@@ -257,7 +257,7 @@ impl<'a> Store<'a> {
             (Value::Unordered(parts), Value::List(real)) => {
                 let sorted = |parts: &[Value]| {
                     let mut parts = parts.to_vec();
-                    parts.sort_by(|one, other| one.bytes().cmp(other.bytes()));
+                    parts.sort_by_key(|part| part.items().first().unwrap_or(part).bytes().to_vec());
                     Value::List(parts)
                 };
                 self.accept(&sorted(parts), &sorted(real))
