@@ -73,7 +73,13 @@ impl Script {
     /// Whether nothing happens that would excuse a request that fails or times out.
     pub(crate) fn is_calm(&self) -> bool {
         let disturbs = |line: &Line| line.actor == FAULT || line.actor == OPERATOR;
-        !self.lines.iter().any(disturbs) && !["timeout", "bystander", "hangs_up"].iter().any(|it| self.mentions(it))
+        // A coordinator without a shard's replica makes a round trip for each step, which slow links add up to seconds.
+        let options = self.options(CLUSTER);
+        let is_far =
+            30 <= options.number("latency_ms", 0) && options.number("replicas", 3) < options.number("nodes", 0);
+        !is_far
+            && !self.lines.iter().any(disturbs)
+            && !["timeout", "bystander", "hangs_up"].iter().any(|it| self.mentions(it))
     }
 
     /// Returns the greatest error of any wall clock.

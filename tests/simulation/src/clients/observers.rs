@@ -51,7 +51,9 @@ impl TrackedReads {
         let is_covered = !mode.contains("PREFIX") || !text.contains('{') && !text.contains(HIDDEN_KEY);
         // A script that fails halfway, or a sort by patterns, reads other keys than it names.
         let is_plain = !reply.any(&Value::is_error) && *reply != Value::text("QUEUED") && !text.contains("k*");
+        // `GEORADIUS` is declared as a read, and writes with `STORE` or `STOREDIST`.
         if is_read
+            && !text.contains(" STORE")
             && is_covered
             && is_plain
             && is_repeatable(name, text)

@@ -120,8 +120,9 @@ fn to_error(status: i64, problem: &Value, outcome: &Value) -> Value {
         (_, "command-failed" | "bad-command") => return Value::error(detail),
         (_, "import-stopped") => "UNKNOWN",
         _ if outcome.as_str() == "unknown" || status == 504 => "UNKNOWN",
+        // A read that asks for a lease has the status 503 for these.
+        (413 | 507, _) | (_, "answer-too-large" | "memory-full" | "key-full" | "namespace-full") => "OOM",
         (408 | 429 | 503, _) => "TRYAGAIN",
-        (413 | 507, _) | (_, "answer-too-large") => "OOM",
         (401 | 403, _) => "NOPERM",
         (307 | 421, _) | (_, "cross-slot") => "MOVED",
         (_, "fenced") => "FENCED",

@@ -180,7 +180,8 @@ impl<'a> Translator<'a> {
             // Redis's own words for that do not say which command has failed, or why.
             "EXECABORT" | "NOSCRIPT" => (Fate::Refused, true),
             _ if has(&["Function not found"]) => (Fate::Refused, true),
-            _ if has(&["NOPERM", "unauthenticated"]) => (Fate::Refused, is_restricted),
+            // Memcached takes a `set` for a login if the last login has failed.
+            _ if has(&["NOPERM", "unauthenticated", "authentication failure"]) => (Fate::Refused, is_restricted),
             _ if has(&["slot", "one of this cluster's shards"]) => (Fate::Refused, is_routed),
             _ if has(&["OOM", "out of memory", "too large", "too many items", "namespace", "value_bytes_max"]) => {
                 (Fate::Refused, self.rules.has_limits)
