@@ -9,6 +9,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use procfs::process::Process;
@@ -37,8 +38,14 @@ const COMMANDS_BYTES_MAX: u64 = 128 << 20;
 const REPLIES_BYTES_MAX: u64 = 128 << 20;
 /// The largest request that is read whole.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
-/// Bytes that a permit of a [`RequestMemorySemaphore`] stands for.
+/// Bytes that a permit of a [`ClientMemoryBudget`] stands for.
 pub(crate) const PERMIT_BYTES: usize = 1 << 10;
+/// For each so many bytes of the budget for Redis commands, one client may exceed that budget.
+const COMMAND_OVERFLOW_BYTES: usize = 8 << 20;
+/// For each so many bytes of the budget for Redis replies, one client may exceed that budget.
+const REPLY_OVERFLOW_BYTES: usize = 4 * limits::REPLY_BYTES_MAX;
+/// Most clients that exceed one budget at a time.
+const OVERFLOWS_MAX: usize = 8;
 /// Subscriptions, and unread messages, get at most 1/N of the memory limit.
 const SUBSCRIPTIONS_DIVISOR: u64 = 16;
 const MESSAGES_DIVISOR: u64 = 8;
@@ -56,42 +63,46 @@ const DATA_MIN_DIVISOR: u64 = 8;
 pub(crate) struct ClientMemoryPools {
     pub(crate) limit_bytes: Option<u64>,
     /// The pool for large HTTP bodies.
-    pub(crate) http: RequestMemorySemaphore,
+    pub(crate) http: Arc<ClientMemoryBudget>,
     /// The pool for large Redis commands.
-    pub(crate) redis: RequestMemorySemaphore,
+    pub(crate) redis: Arc<ClientMemoryBudget>,
     /// The pool for large replies to Redis commands.
-    pub(crate) redis_replies: RequestMemorySemaphore,
+    pub(crate) redis_replies: Arc<ClientMemoryBudget>,
     /// For the commands of clients that send a whole pipeline before they read.
-    pub(crate) redis_backlog: RequestMemorySemaphore,
+    pub(crate) redis_backlog: Arc<ClientMemoryBudget>,
     /// For open transactions, watched keys and blocked commands.
-    pub(crate) redis_parked: RequestMemorySemaphore,
+    pub(crate) redis_parked: Arc<ClientMemoryBudget>,
     /// For the largest possible replies of writes in flight. `None`: there is no limit.
-    pub(crate) redis_in_flight: Option<RequestMemorySemaphore>,
+    pub(crate) redis_in_flight: Option<Arc<ClientMemoryBudget>>,
 }
 
-/// Memory that requests wait for, before they are read.
-#[derive(Clone, Debug)]
-pub(crate) struct RequestMemorySemaphore {
+/// Memory that requests wait for, before they are read. All ports of a node share it.
+#[derive(Debug)]
+pub(crate) struct ClientMemoryBudget {
     pub(crate) bytes: usize,
     pub(crate) permits: Arc<Semaphore>,
+    /// Each of these lets one client exceed the budget, which prevents a deadlock.
+    pub(crate) overflow_permits: Arc<Semaphore>,
+    /// How many clients wait for the budget.
+    pub(crate) waiting: AtomicUsize,
 }
 
 impl ClientMemoryPools {
     pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
         let share = limit_bytes.map(|limit| client_budget_bytes(limit) / REQUESTS_DIVISOR);
-        let pool = |unlimited| RequestMemorySemaphore::new(share.unwrap_or(unlimited));
+        let pool = |unlimited| ClientMemoryBudget::new(share.unwrap_or(unlimited));
         let replies = share.map_or(REPLIES_BYTES_MAX, |share| REPLIES_BYTES_MAX.min(2 * share));
         Self {
             limit_bytes,
             // Slow uploads hold their part for seconds; slow Redis clients are cut off.
             http: pool(CLIENTS_BYTES_MAX),
-            redis: pool(COMMANDS_BYTES_MAX),
-            redis_replies: RequestMemorySemaphore::new(replies),
-            redis_backlog: RequestMemorySemaphore::new(share.map_or(CLIENTS_BYTES_MAX, |share| 2 * share)),
+            redis: ClientMemoryBudget::with_overflow(share.unwrap_or(COMMANDS_BYTES_MAX), COMMAND_OVERFLOW_BYTES),
+            redis_replies: ClientMemoryBudget::with_overflow(replies, REPLY_OVERFLOW_BYTES),
+            redis_backlog: ClientMemoryBudget::new(share.map_or(CLIENTS_BYTES_MAX, |share| 2 * share)),
             redis_parked: pool(CLIENTS_BYTES_MAX),
             // Hardly any reply is as large as it might be, so this is not set aside.
             redis_in_flight: limit_bytes
-                .map(|limit| RequestMemorySemaphore::new(client_budget_bytes(limit.saturating_sub(BASE_BYTES)))),
+                .map(|limit| ClientMemoryBudget::new(client_budget_bytes(limit.saturating_sub(BASE_BYTES)))),
         }
     }
 
@@ -122,15 +133,23 @@ impl ClientMemoryPools {
         self.request_pools().iter().map(|pool| pool.bytes as u64).sum()
     }
 
-    fn request_pools(&self) -> [&RequestMemorySemaphore; 5] {
+    fn request_pools(&self) -> [&ClientMemoryBudget; 5] {
         [&self.http, &self.redis, &self.redis_replies, &self.redis_backlog, &self.redis_parked]
     }
 }
 
-impl RequestMemorySemaphore {
-    fn new(bytes: u64) -> Self {
+impl ClientMemoryBudget {
+    fn new(bytes: u64) -> Arc<Self> {
+        Self::with_overflow(bytes, usize::MAX)
+    }
+
+    /// Returns a budget that one client may exceed for each `overflow_bytes` of it.
+    fn with_overflow(bytes: u64, overflow_bytes: usize) -> Arc<Self> {
         let permits = usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("a GiB at most") / PERMIT_BYTES;
-        Self { bytes: permits * PERMIT_BYTES, permits: Arc::new(Semaphore::new(permits)) }
+        let bytes = permits * PERMIT_BYTES;
+        let [permits, overflow_permits] =
+            [permits, OVERFLOWS_MAX.min(bytes / overflow_bytes)].map(|count| Arc::new(Semaphore::new(count)));
+        Arc::new(Self { bytes, permits, overflow_permits, waiting: AtomicUsize::new(0) })
     }
 
     /// Returns the bytes that are reserved now.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use steadfast_codec::limits::{self, RequestLimits};
+use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
 use steadfast_raft::node::NodeTuning;
 
 use super::settings::ValidatedConfig;
@@ -62,6 +62,12 @@ impl ValidatedConfig {
                 request_bytes_max,
                 command_args_max,
                 transaction_commands_max,
+            },
+            script_limits: ScriptLimits {
+                time_max: self.script_timeout_ms,
+                bytes_max: self.script_bytes_max,
+                writes_max: self.script_writes_max,
+                ..ScriptLimits::DEFAULT
             },
             idempotency_ttl: self.idempotency_ttl_ms,
             scrub_interval: self.scrub_interval_ms,

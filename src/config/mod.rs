@@ -160,6 +160,12 @@ mod tests {
             log_memory_bytes_max: 64 << 20,
             memory_bytes_max: Some(1 << 30),
             busy_requests_min: limits::BUSY_REQUESTS_MIN,
+            script_limits: limits::ScriptLimits {
+                time_max: Duration::from_millis(700),
+                bytes_max: 20 << 20,
+                writes_max: 3_000,
+                ..limits::ScriptLimits::DEFAULT
+            },
             request_limits: limits::RequestLimits {
                 value_bytes_max: 2 << 20,
                 request_bytes_max: 9 << 20,

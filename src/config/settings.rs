@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use steadfast_client::api::duration::duration_to_ms;
-use steadfast_codec::limits::{self, RequestLimits};
+use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
 use steadfast_raft::sys::net::PeerAddress;
 
 use super::check::{Given, TokenFile, read_token_file};
@@ -505,6 +505,37 @@ settings! {
         unit: "count", default: "100000", example: "2000",
         meaning: "most commands of a Redis transaction; at least 1024",
         check: |set, _| set.or_default().at_least(RequestLimits::V0_2.transaction_commands_max as u64, "1024").size(),
+    }
+
+    #[arg(skip)]
+    script_timeout_ms: IntegerSetting => Duration {
+        unit: "milliseconds", default: "5000", example: "700",
+        meaning: "CPU time after which a [script](reference/limits.md#scripts) is ended; 100 to 10000",
+        check: |set, _| {
+            set.or_default().at_least(100, "100 ms").at_most(duration_to_ms(limits::SCRIPT_TIMEOUT_MAX), "10 s").millis()
+        },
+    }
+
+    #[arg(skip)]
+    script_bytes_max: ByteSizeSetting => usize {
+        unit: "bytes", default: "256MiB, at most an eighth of `memory_limit`, but at least 64MiB", example: "20MiB",
+        meaning: "most memory of a script's values, and most bytes that it reads at once or writes; 8MiB to 512MiB",
+        check: |set, all| {
+            let (least, usual) = (ScriptLimits::V0_3.bytes_max as u64, ScriptLimits::DEFAULT.bytes_max as u64);
+            let bytes = set.or(all.memory_limit()?.map_or(usual, |limit| (limit / 8).clamp(least, usual)));
+            bytes.at_least(8 * MIB, "8MiB").at_most(limits::LARGE_REQUEST_BYTES_MAX as u64, "512MiB").size()
+        },
+    }
+
+    #[arg(skip)]
+    script_writes_max: IntegerSetting => usize {
+        unit: "count", default: "4000000, at most one per KiB of `memory_limit`", example: "3000",
+        meaning: "most writes of a script; at least 1024",
+        check: |set, all| {
+            // A write that waits to be logged takes some hundred bytes, however short it is.
+            let affordable = all.memory_limit()?.map_or(u64::MAX, |limit| limit >> 10);
+            set.or(affordable.min(ScriptLimits::DEFAULT.writes_max as u64)).at_least(1_024, "1024").size()
+        },
     }
 }
 

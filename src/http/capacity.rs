@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::HttpBody;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{MutexGuard, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::ErrorCode;
@@ -85,13 +86,19 @@ impl HttpResourceBudgets {
             return Ok(response);
         }
         drop(response);
-        let room = Box::pin(timeout_at(deadline, self.responses.evict_stalled_until_room_for(bytes)));
-        let _first = room.await.map_err(|_elapsed| {
-            let hint = "wait and retry, set a longer timeout, or raise memory_limit";
-            ErrorCode::Overloaded.with_hint("the memory for large responses is used up", hint)
-        })?;
+        let _first = self.wait_for_response_room(bytes, deadline).await.ok_or_else(response_memory_problem)?;
         Box::pin(read()).await
     }
+
+    /// Waits for room for a response of `bytes`. Later callers wait until the guard is dropped.
+    pub(super) async fn wait_for_response_room(&self, bytes: usize, deadline: Instant) -> Option<MutexGuard<'_, ()>> {
+        Box::pin(timeout_at(deadline, self.responses.evict_stalled_until_room_for(bytes))).await.ok()
+    }
+}
+
+pub(super) fn response_memory_problem() -> Box<Problem> {
+    let hint = "wait and retry, set a longer timeout, or raise memory_limit";
+    ErrorCode::Overloaded.with_hint("the memory for large responses is used up", hint)
 }
 
 #[cfg(test)]

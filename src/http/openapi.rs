@@ -462,6 +462,11 @@ fn membership_parameters() -> Value {
             "name": "id", "in": "path", "required": true, "description": "An operation ID.",
             "schema": { "type": "integer", "minimum": 0 },
         },
+        "allow_eviction": {
+            "name": "allow_eviction", "in": "query",
+            "description": "Whether to go on although a node would get more data than its `memory_max`.",
+            "schema": { "type": "boolean" },
+        },
         "dry_run": {
             "name": "dry_run", "in": "query",
             "description": "Whether to return the plan without applying it.",

@@ -19,6 +19,7 @@ use super::problem::ErrorCode;
 pub(super) enum QueryParam {
     After,
     AfterMs,
+    AllowEviction,
     By,
     Channel,
     Channels,
@@ -68,6 +69,7 @@ impl QueryParam {
         match self {
             Self::After => "after",
             Self::AfterMs => "after_ms",
+            Self::AllowEviction => "allow_eviction",
             Self::By => "by",
             Self::Channel | Self::Channels => "channel",
             Self::Consistency => "consistency",

@@ -114,13 +114,13 @@ impl HttpRoute {
     }
 
     const fn with_node_change_docs(self) -> Self {
-        self.parameters(&["node", "dry_run", "plan", "reason", "timeout"])
+        self.parameters(&["node", "allow_eviction", "dry_run", "plan", "reason", "timeout"])
             .responses(PLANNED_OR_STARTED)
             .error_statuses(&[400, 403, 404, 408, 409, 412, 413, 503, 504])
     }
 
     const fn with_cluster_change_docs(self) -> Self {
-        self.parameters(&["dry_run", "plan", "reason", "timeout"])
+        self.parameters(&["allow_eviction", "dry_run", "plan", "reason", "timeout"])
             .responses(PLANNED_OR_STARTED)
             .error_statuses(&[400, 403, 408, 409, 412, 413, 503, 504])
     }

@@ -9,14 +9,12 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 
-use crate::memory::{PERMIT_BYTES, RequestMemorySemaphore};
+use crate::memory::{ClientMemoryBudget, PERMIT_BYTES};
 
 /// Bytes of each memory budget that a connection may hold without a reservation.
 pub(crate) const SMALL_BYTES: usize = 16 << 10;
-/// Most overflow permits of a memory budget. Each lets one client exceed the budget, which prevents a deadlock.
-const OVERFLOWS_MAX: usize = 8;
 
 /// How long a client that holds memory may keep the node waiting, before it has transferred anything.
 const STALL_ALLOWANCE_MIN: Duration = Duration::from_secs(2);
@@ -29,14 +27,6 @@ const STALL_ALLOWANCE_MAX: Duration = Duration::from_secs(8);
 /// been paused.
 pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A pool of memory for clients, with the overflow permits that let a few of them exceed it.
-#[derive(Debug)]
-pub(crate) struct ClientMemoryBudget {
-    pub(crate) pool: RequestMemorySemaphore,
-    overflow_permits: Arc<Semaphore>,
-    waiting: AtomicUsize,
-}
-
 /// A client's part of a memory budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct MemoryReservation {
@@ -48,13 +38,6 @@ pub(crate) struct MemoryReservation {
 /// How much longer a client that holds memory may keep the node waiting.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SlowClientTimeBudget(Duration);
-
-impl ClientMemoryBudget {
-    pub(crate) fn new(pool: &RequestMemorySemaphore, overflow_permits: usize) -> Arc<Self> {
-        let overflow_permits = Arc::new(Semaphore::new(overflow_permits.min(OVERFLOWS_MAX)));
-        Arc::new(Self { pool: pool.clone(), overflow_permits, waiting: AtomicUsize::new(0) })
-    }
-}
 
 impl MemoryReservation {
     pub(crate) fn empty(budget: &Arc<ClientMemoryBudget>) -> Self {
@@ -90,7 +73,7 @@ impl MemoryReservation {
         if wanted < held {
             drop(self.permit.as_mut().and_then(|permit| permit.split(held - wanted)));
         } else if held < wanted {
-            let pool = Arc::clone(&self.budget.pool.permits);
+            let pool = Arc::clone(&self.budget.permits);
             let Ok(more) = pool.try_acquire_many_owned(permits_to_u32(wanted - held)) else { return false };
             self.add(more);
         }
@@ -105,11 +88,11 @@ impl MemoryReservation {
         }
         let budget = Arc::clone(&self.budget);
         let lacking = permits_to_u32(permits_for(bytes) - self.permits());
-        let from_pool = Arc::clone(&budget.pool.permits).acquire_many_owned(lacking);
+        let from_pool = Arc::clone(&budget.permits).acquire_many_owned(lacking);
         let _waiting = WaiterCountGuard::begin(&budget.waiting);
         tokio::select! {
             biased;
-            more = from_pool, if bytes <= budget.pool.bytes => self.add(more.expect("it is never closed")),
+            more = from_pool, if bytes <= budget.bytes => self.add(more.expect("it is never closed")),
             overflow = Arc::clone(&budget.overflow_permits).acquire_owned() => {
                 self.overflow = Some(overflow.expect("it is never closed"));
             }

@@ -17,9 +17,7 @@ mod responses;
 mod socket;
 
 pub(crate) use accept::{AcceptedSocket, ClientListener, ClientProtocolServer};
-pub(crate) use budget::{
-    ClientMemoryBudget, MemoryReservation, SMALL_BYTES, STALL_CHECK_INTERVAL, SlowClientTimeBudget,
-};
+pub(crate) use budget::{MemoryReservation, SMALL_BYTES, STALL_CHECK_INTERVAL, SlowClientTimeBudget};
 pub(crate) use connections::{
     CONNECTIONS_MAX, ConnectionLimitPolicy, ConnectionSlot, ConnectionTable, ConnectionTableEntry, SPARE_CONNECTIONS,
 };

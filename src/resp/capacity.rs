@@ -1,4 +1,4 @@
-//! Memory budgets of a port's clients.
+//! Memory budgets of the clients of the Redis and memcached ports, which share them.
 //!
 //! | Budget | For | When it is exhausted |
 //! |---|---|---|
@@ -26,11 +26,9 @@ use std::time::Duration;
 use steadfast_codec::limits;
 
 use super::clients::{RedisClientDisconnected, RedisClientInfo, RedisClientRegistry};
-use crate::listener::{ClientMemoryBudget, MemoryReservation, SMALL_BYTES, SlowClientTimeBudget};
-use crate::memory::ClientMemoryPools;
+use crate::listener::{MemoryReservation, SMALL_BYTES, SlowClientTimeBudget};
+use crate::memory::{ClientMemoryBudget, ClientMemoryPools};
 
-/// For each so many bytes of a port's memory budget for commands, one client may exceed that budget.
-const OVERFLOW_PERMIT_BYTES: usize = 8 << 20;
 /// Bytes reserved beyond what a command is known to need: the lengths of its later arguments are still to come.
 const COMMAND_HEADROOM_BYTES: usize = 256 << 10;
 /// Most bytes of one client's unsent replies.
@@ -67,14 +65,12 @@ pub(crate) struct ConnectionMemory {
 
 impl RedisPortMemoryBudgets {
     pub(super) fn new(memory: &ClientMemoryPools, overdraft_bytes: Arc<AtomicUsize>) -> Self {
-        let budget = ClientMemoryBudget::new;
-        let ClientMemoryPools { redis, redis_replies, redis_parked, redis_in_flight, .. } = memory;
         Self {
-            commands: budget(redis, redis.bytes / OVERFLOW_PERMIT_BYTES),
-            replies: budget(redis_replies, redis_replies.bytes / (4 * limits::REPLY_BYTES_MAX)),
-            backlog: budget(&memory.redis_backlog, 0),
-            parked: budget(redis_parked, 0),
-            in_flight: redis_in_flight.as_ref().map(|pool| budget(pool, 0)),
+            commands: Arc::clone(&memory.redis),
+            replies: Arc::clone(&memory.redis_replies),
+            backlog: Arc::clone(&memory.redis_backlog),
+            parked: Arc::clone(&memory.redis_parked),
+            in_flight: memory.redis_in_flight.clone(),
             overdraft_bytes,
         }
     }
@@ -90,7 +86,7 @@ impl RedisPortMemoryBudgets {
 
     #[cfg(test)]
     pub(super) fn held_bytes(&self) -> usize {
-        [&self.commands, &self.replies, &self.backlog, &self.parked].map(|it| it.pool.held_bytes()).iter().sum()
+        [&self.commands, &self.replies, &self.backlog, &self.parked].map(|it| it.held_bytes()).iter().sum()
     }
 }
 
@@ -189,7 +185,7 @@ impl ConnectionMemory {
 
     /// Whether a write that may have a large reply must reserve memory first.
     pub(super) fn is_shared_reply_pool_overdrawn(&self) -> bool {
-        self.capacity.replies.pool.bytes / 2 < self.capacity.overdraft_bytes.load(Relaxed)
+        self.capacity.replies.bytes / 2 < self.capacity.overdraft_bytes.load(Relaxed)
     }
 
     fn set_overdraft(&mut self, bytes: usize) {

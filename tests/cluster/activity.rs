@@ -44,3 +44,17 @@ fn one_node_reports_the_clients_activity_and_verdict_of_all() {
     assert_eq!(get(&cluster, "/v1/activity?node=2")["code"], "node-unreachable");
     assert_eq!(get(&cluster, "/v1/kv?consistency=stale")["items"][0]["key"], "k");
 }
+
+#[test]
+fn hot_keys_are_known_without_eviction() {
+    let mut cluster = ProcessCluster::bootstrap(STEADY);
+    let mut redis = RedisTextClient::connect(open_redis_ports(&mut cluster)[0]);
+    for command in ["MSET read 1 cold 1", "GET read", "MGET read", "GET read", "INCR written", "INCR written"] {
+        redis.run_command(command);
+    }
+    let tops = (1..=3).map(|node| get(&cluster, &format!("/v1/cache/keys?node={node}&by=uses")));
+    let keys = tops.flat_map(|top| top["keys"].as_array().expect("a list").clone());
+    let mut uses: Vec<_> = keys.map(|it| format!("{} {}", it["recent_uses"], it["key"])).collect();
+    uses.sort();
+    assert_eq!(uses, [r#"1 "cold""#, r#"2 "written""#, r#"4 "read""#]);
+}

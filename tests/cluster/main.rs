@@ -49,6 +49,7 @@ mod load;
 mod membership;
 mod memcached;
 mod memcached_import;
+mod memory_limit;
 mod near_cache;
 mod peers;
 mod pressure;
@@ -56,6 +57,7 @@ mod process;
 mod redis;
 #[path = "../../src/reference.rs"]
 mod reference;
+mod scripts;
 mod scrub;
 mod segments;
 mod sessions;

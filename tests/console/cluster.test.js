@@ -59,7 +59,7 @@ test("each page shows a healthy cluster", async (t) => {
   await tab.visit("keys/big");
   await tab.sees(tab.panel("Big keys").locator("tbody tr").first(), "cart/1");
   await tab.visit("keys/hot");
-  await tab.sees("Hot keys", "No use is recorded");
+  await tab.sees("Hot keys", "motto");
   await tab.visit("keys/namespaces");
   await tab.sees("Namespaces", /carts.*KiB of 2 MiB/);
   await tab.visit("clients?filter=billing");

@@ -23,7 +23,7 @@ use steadfast_client::incr::Incr;
 use steadfast_client::kv::{Condition, Consistency};
 use steadfast_client::list::Listing;
 use steadfast_client::lock::LockOptions;
-use steadfast_client::membership::{Begun, Change};
+use steadfast_client::membership::{Begun, Change, ChangeOptions};
 use steadfast_client::{Client, ENDPOINTS_DEFAULT, Error};
 
 /// One key at a time.
@@ -192,7 +192,9 @@ pub(crate) async fn members(client: &Client) -> Result<(), Error> {
     if let Begun::Now(begun) = client.begin(&Change::Pause, None, Some("an example")).await? {
         println!("{:?}", client.operation(begun.id).await?.state);
     }
-    client.begin(&Change::Resume, None, None).await?;
+    let options = ChangeOptions { allows_eviction: true, ..ChangeOptions::default() };
+    println!("with eviction: {:?}", client.plan_with(&Change::Resume, options).await?.warnings);
+    client.begin_with(&Change::Resume, options).await?;
     let known = client.operations_at(&client.endpoints()[0]).await?.len();
     println!("{} operations, {known} of them known there", client.operations().await?.len());
     Ok(())

@@ -65,10 +65,43 @@ pub enum Change {
     },
 }
 
+/// How a change is planned or started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ChangeOptions<'a> {
+    /// Start only if the plan still has this version.
+    pub planned: Option<u64>,
+    /// Recorded in the cluster's history.
+    pub reason: Option<&'a str>,
+    /// Go on although a node would get more data than its `memory_max`.
+    pub allows_eviction: bool,
+}
+
+impl ChangeOptions<'_> {
+    fn to_request(self, change: &Change) -> ApiRequest {
+        let mut call = change.to_request();
+        if let Some(version) = self.planned {
+            append_query_parameter(&mut call.target, "plan", &version.to_string());
+        }
+        if let Some(reason) = self.reason {
+            let escaped = utf8_percent_encode(reason, NON_ALPHANUMERIC).to_string();
+            append_query_parameter(&mut call.target, "reason", &escaped);
+        }
+        if self.allows_eviction {
+            append_query_parameter(&mut call.target, "allow_eviction", "true");
+        }
+        call
+    }
+}
+
 impl Client {
     /// Returns the plan for a change without starting it.
     pub async fn plan(&self, change: &Change) -> Result<Plan, ClientError> {
-        let mut call = change.to_request();
+        self.plan_with(change, ChangeOptions::default()).await
+    }
+
+    /// Like [`Client::plan`], with options.
+    pub async fn plan_with(&self, change: &Change, options: ChangeOptions<'_>) -> Result<Plan, ClientError> {
+        let mut call = options.to_request(change);
         append_query_parameter(&mut call.target, "dry_run", "true");
         self.send(ApiRequest { mutates: false, ..call }).await?.parse_json(false)
     }
@@ -83,15 +116,12 @@ impl Client {
         planned: Option<u64>,
         reason: Option<&str>,
     ) -> Result<Begun, ClientError> {
-        let mut call = change.to_request();
-        if let Some(version) = planned {
-            append_query_parameter(&mut call.target, "plan", &version.to_string());
-        }
-        if let Some(reason) = reason {
-            let escaped = utf8_percent_encode(reason, NON_ALPHANUMERIC).to_string();
-            append_query_parameter(&mut call.target, "reason", &escaped);
-        }
-        let response = self.send(call).await?;
+        self.begin_with(change, ChangeOptions { planned, reason, allows_eviction: false }).await
+    }
+
+    /// Like [`Client::begin`], with all options.
+    pub async fn begin_with(&self, change: &Change, options: ChangeOptions<'_>) -> Result<Begun, ClientError> {
+        let response = self.send(options.to_request(change)).await?;
         if response.status == StatusCode::ACCEPTED {
             return Ok(Begun::Now(response.parse_json(true)?));
         }

@@ -37,8 +37,8 @@ Examples:
   steadfast keys --hot --limit 5
   steadfast list PREFIX             all keys, by name
 
-Leaders scan their keys incrementally while serving. Usage is tracked once a node is half full, and
-only with an lfu, lru or s3-fifo policy: see `steadfast cluster eviction`.";
+Leaders scan their keys incrementally while serving. USES are the reads and writes of the last one
+to two minutes, estimated from a sample.";
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum CacheSubcommand {

@@ -22,7 +22,7 @@ use super::stderr::print_stderr;
 use crate::api::membership::{Already, Kind, Operation, Plan, State};
 use crate::api::units::format_size;
 use crate::client::Client;
-use crate::client::membership::{Begun, Change};
+use crate::client::membership::{Begun, Change, ChangeOptions};
 use crate::output::CliCommandResult;
 use crate::output::membership::{MembershipCliOutput, confirmation_prompt};
 use crate::output::style::{OutputFormat, TerminalStyle};
@@ -36,6 +36,10 @@ pub struct AwaitedChangeFlags {
     /// Wait for completion and show progress; Ctrl-C only stops waiting
     #[arg(long)]
     pub(super) wait: bool,
+
+    /// Go on although a node would get more data than its memory_max
+    #[arg(long)]
+    pub(super) allow_eviction: bool,
 }
 
 /// How any change is asked for.
@@ -63,15 +67,15 @@ impl AwaitedChangeFlags {
         quiet: bool,
     ) -> Result<CliCommandResult, CliError> {
         let ChangeFlags { dry_run, yes, reason } = self.ask;
+        let options = ChangeOptions { planned: None, reason: reason.as_deref(), allows_eviction: self.allow_eviction };
         if dry_run {
-            let plan = client.plan(&change).await?;
+            let plan = client.plan_with(&change, options).await?;
             return Ok(CliCommandResult::Membership(MembershipCliOutput::Planned { change, plan }));
         }
-        let reason = reason.as_deref();
         let begun = if yes || needs_no_confirmation(&change) {
-            client.begin(&change, None, reason).await?
+            client.begin_with(&change, options).await?
         } else {
-            confirm_and_begin(&change, reason, client).await?
+            confirm_and_begin(&change, options, client).await?
         };
         let operation = match begun {
             Begun::Now(operation) => operation,
@@ -97,7 +101,7 @@ fn needs_no_confirmation(change: &Change) -> bool {
 
 /// Shows the plan, asks for confirmation, and starts only that plan. The cluster map changes
 /// constantly while replicas move, so an equivalent newer plan is accepted.
-async fn confirm_and_begin(change: &Change, reason: Option<&str>, client: &Client) -> Result<Begun, CliError> {
+async fn confirm_and_begin(change: &Change, options: ChangeOptions<'_>, client: &Client) -> Result<Begun, CliError> {
     if !stdin().is_terminal() || !stderr().is_terminal() {
         return Err(CliError::usage(
             "this changes the cluster, and there is no terminal to confirm it",
@@ -106,7 +110,7 @@ async fn confirm_and_begin(change: &Change, reason: Option<&str>, client: &Clien
     }
     let mut agreed: Option<Plan> = None;
     loop {
-        let plan = client.plan(change).await?;
+        let plan = client.plan_with(change, options).await?;
         let version = plan.version;
         if let Some(already) = plan.already {
             return Ok(Begun::Already(already));
@@ -123,7 +127,7 @@ async fn confirm_and_begin(change: &Change, reason: Option<&str>, client: &Clien
             }
             confirm_plan(change, &plan)?;
         }
-        match client.begin(change, Some(version), reason).await {
+        match client.begin_with(change, ChangeOptions { planned: Some(version), ..options }).await {
             Err(error) if error.is_of_old_plan() => agreed = Some(plan),
             begun => return Ok(begun?),
         }

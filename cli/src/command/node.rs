@@ -195,6 +195,6 @@ impl PlacementSubcommand {
             Self::Pause(ask) => (Change::Pause, ask),
             Self::Resume(ask) => (Change::Resume, ask),
         };
-        AwaitedChangeFlags { ask, wait: false }.plan_and_execute(change, client, quiet).await
+        AwaitedChangeFlags { ask, wait: false, allow_eviction: false }.plan_and_execute(change, client, quiet).await
     }
 }

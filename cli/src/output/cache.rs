@@ -104,8 +104,8 @@ impl TopKeysReport {
     pub(crate) fn merge(tops: Vec<TopKeys>, rank: Rank, count: usize, silent: Vec<String>) -> Self {
         let mut keys: Vec<_> = tops.into_iter().flat_map(|top| top.keys).collect();
         keys.sort_by_key(|key| match rank {
-            Rank::Bytes => std::cmp::Reverse((key.bytes, u64::from(key.uses))),
-            Rank::Uses => std::cmp::Reverse((u64::from(key.uses), key.bytes)),
+            Rank::Bytes => std::cmp::Reverse((key.bytes, key.recent_uses, u64::from(key.uses))),
+            Rank::Uses => std::cmp::Reverse((key.recent_uses, u64::from(key.uses), key.bytes)),
         });
         keys.truncate(count);
         Self { keys, silent }
@@ -115,7 +115,7 @@ impl TopKeysReport {
         let row = |it: &TopKey| {
             let key = it.key.clone().or_else(|| it.key64.as_ref().map(|it| format!("key64:{it}")));
             let db = if it.db == 0 { String::new() } else { format!(" (db {})", it.db) };
-            vec![it.bytes.to_string(), it.uses.to_string(), key.unwrap_or_default() + &db]
+            vec![it.bytes.to_string(), it.recent_uses.max(it.uses.into()).to_string(), key.unwrap_or_default() + &db]
         };
         let rows = self.keys.iter().map(row).collect();
         table_fitted_to_width(&["BYTES", "USES", "KEY"], rows, &["BYTES", "USES"], style)
@@ -191,8 +191,8 @@ mod tests {
 
     #[test]
     fn top_keys_are_merged_from_all_nodes() {
-        let top = |name: &str, bytes, uses| TopKeys {
-            keys: vec![TopKey { key: Some(name.to_owned()), key64: None, db: 0, bytes, uses }],
+        let top = |name: &str, bytes, recent_uses| TopKeys {
+            keys: vec![TopKey { key: Some(name.to_owned()), key64: None, db: 0, bytes, uses: 0, recent_uses }],
         };
         let tops = || vec![top("small", 100, 9), top("big", 900, 1)];
         let first = |rank| TopKeysReport::merge(tops(), rank, 1, Vec::new()).to_raw();

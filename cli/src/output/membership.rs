@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
-use crate::api::membership::{Already, Kind, Operation, Plan, PlannedChange, State};
+use crate::api::membership::{Already, Kind, Operation, Plan, PlannedChange, PlannedMemory, State};
 use crate::api::units::{format_count, format_size, format_utc};
 use crate::client::membership::Change;
 use crate::exit::Exit;
@@ -177,8 +177,20 @@ fn write_planned_changes(change: &Change, plan: &Plan, style: TerminalStyle, out
     let header = ["SHARD", "VOTERS", "VOTERS THEN", "REACHABLE", "CAN LOSE", "SENDS"];
     let rows = plan.changes.iter().map(row).collect();
     writeln!(out, "{}", table_fitted_to_width(&header, rows, &["REACHABLE", "CAN LOSE", "SENDS"], style))?;
+    if !plan.memory.is_empty() {
+        writeln!(out, "\n{}", memory_table(&plan.memory, style))?;
+    }
     let bytes = plan.changes.iter().map(|change| change.bytes).sum();
     writeln!(out, "\n{}, {} to send", format_count(plan.changes.len(), "change"), format_size(bytes))
+}
+
+fn memory_table(nodes: &[PlannedMemory], style: TerminalStyle) -> String {
+    let row = |it: &PlannedMemory| {
+        let limit = or_dash(it.bytes_max.map(format_size));
+        vec![format!("n{}", it.node), format_size(it.bytes_before), format_size(it.bytes_after), limit]
+    };
+    let header = ["NODE", "DATA", "DATA THEN", "MEMORY MAX"];
+    table_fitted_to_width(&header, nodes.iter().map(row).collect(), &header[1..], style)
 }
 
 /// Describes the effect of a change that moves no replica.

@@ -56,6 +56,36 @@ impl Default for RequestLimits {
     }
 }
 
+/// The settings that bound one run of a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScriptLimits {
+    /// The CPU time after which a script is ended.
+    pub time_max: Duration,
+    /// How long writes to a shard wait for each script that is not known to end. Simulations set it to zero.
+    pub brief_time_max: Duration,
+    /// Most bytes of a script's values, of the reply to one of its reads, and of all its writes, each by itself.
+    pub bytes_max: usize,
+    pub writes_max: usize,
+}
+
+impl ScriptLimits {
+    pub const DEFAULT: Self =
+        Self { time_max: Duration::from_secs(5), bytes_max: 256 << 20, writes_max: 4_000_000, ..Self::V0_3 };
+    /// The limits of release 0.3, which hold until all nodes run a later one.
+    pub const V0_3: Self = Self {
+        time_max: Duration::from_millis(500),
+        brief_time_max: Duration::from_millis(20),
+        bytes_max: 64 << 20,
+        writes_max: 100_000,
+    };
+}
+
+impl Default for ScriptLimits {
+    fn default() -> Self {
+        Self::V0_3
+    }
+}
+
 /// Longest name of a channel, and longest pattern of names.
 pub const CHANNEL_BYTES_MAX: usize = KEY_BYTES_MAX;
 /// Most bytes that subscriptions of all clients of a node take.
@@ -101,18 +131,14 @@ pub const SCRIPT_WRITES_MAX: usize = 1 << 14;
 /// Most reply bytes of a script's writes, which only the script sees. It is written into each entry: replicas of
 /// different versions must agree on it.
 pub const SCRIPT_REPLIES_BYTES_MAX: usize = 64 << 20;
-/// Longest time that a script runs.
-pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
-/// Longest time that writes to a shard wait for each script that is not known to end.
-pub const SCRIPT_BRIEF_TIME_MAX: Duration = Duration::from_millis(20);
+/// The highest `script_timeout_ms`. A script runs twice within [`TIMEOUT_MAX`], and its writes are applied.
+pub const SCRIPT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// Most requests across shards that share a commit.
 pub const COMMIT_REQUESTS_MAX: usize = ENTRY_COMMANDS_MAX;
 /// Most calls that a brief run across shards sends to other nodes.
 pub const SCRIPT_BRIEF_ROUND_TRIPS_MAX: usize = 256;
 /// Time after which no further script of an entry begins.
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(2);
-/// Most memory that a script's values take.
-pub const SCRIPT_MEMORY_BYTES_MAX: usize = 64 << 20;
 /// Most bytes of scripts that a node caches, for clients that send their hash; the oldest go first.
 pub const SCRIPTS_BYTES_MAX: usize = 32 << 20;
 /// Most arguments of a call in release 0.2, and of one that a script makes.
@@ -197,8 +223,12 @@ pub const SESSION_TTL_MIN: Duration = Duration::from_secs(2);
 pub const SESSION_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often the leader looks for expired sessions, while there are sessions.
 pub const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Bytes of all sessions, and of their places in the queues of locks.
-pub const SESSION_TABLE_BYTES_MAX: u64 = 16 << 20;
+/// Bytes of one user's sessions, and of their places in the queues of locks. Before release 0.4, of all users' together.
+pub const USER_SESSIONS_BYTES_MAX: u64 = 16 << 20;
+/// Bytes of all users' sessions, and of their places in the queues of locks.
+pub const SESSION_TABLE_BYTES_MAX: u64 = USER_SESSIONS_BYTES_MAX + USER_SESSIONS_BYTES_MAX / SHARE_MULTIPLE_MAX;
+/// A user may have N times as much of a table as is left for the others. Apply reads it: replicas must agree.
+pub const SHARE_MULTIPLE_MAX: u64 = 4;
 /// Most locks that a session holds or waits for.
 pub const SESSION_LOCKS_MAX: usize = 1_000;
 /// Most ephemeral keys of a session. One commit across shards deletes them all.

@@ -456,8 +456,6 @@ impl JsonParser<'_> {
 mod tests {
     use std::time::Duration;
 
-    use steadfast_codec::limits::SCRIPT_MEMORY_BYTES_MAX;
-
     use super::super::{CpuTimeBudget, LuaInterpreter};
     use super::*;
 
@@ -469,9 +467,9 @@ mod tests {
         let as_name = lua.create_table().expect("it fits");
         as_name.raw_set(text.clone(), true).expect("it fits");
         for value in [text, Value::Table(as_name)] {
-            let mut writer = JsonEncoder { lua, running, out: vec![0; SCRIPT_MEMORY_BYTES_MAX - 100] };
+            let mut writer = JsonEncoder { lua, running, out: vec![0; running.limits.get().bytes_max - 100] };
             assert!(matches!(writer.put_value(&value, 0), Err(mlua::Error::MemoryError(_))));
-            assert!(writer.out.len() < SCRIPT_MEMORY_BYTES_MAX + 6 * LIMIT_CHECK_BYTES);
+            assert!(writer.out.len() < running.limits.get().bytes_max + 6 * LIMIT_CHECK_BYTES);
         }
     }
 }

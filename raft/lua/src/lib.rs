@@ -15,7 +15,7 @@
 //! # Invariants
 //!
 //! 1. No state carries over between scripts.
-//! 2. A script ends within [`limits::SCRIPT_TIME_MAX`], or soon after, whatever it catches.
+//! 2. A script ends within its [time limit](ScriptLimits) or when it is killed, or soon after, whatever it catches.
 //! 3. A script that exceeds any [`limit`] fails, whatever it catches.
 
 #![expect(
@@ -26,6 +26,8 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -33,7 +35,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
 use rustix::time::{ClockId, clock_gettime};
 use sha1::{Digest, Sha1};
-use steadfast_codec::limits;
+use steadfast_codec::limits::ScriptLimits;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::context::SeededRng;
 use steadfast_state::entry::call::RedisReply;
@@ -67,6 +69,13 @@ const LOGGED_BYTES_MAX: usize = 1_024;
 const LUA_ARG_BYTES: usize = 48;
 /// Compiled scripts cached per interpreter.
 const COMPILED_SCRIPTS_MAX: usize = 500;
+/// The memory in which a script is compiled.
+const COMPILING_BYTES_MAX: usize = ScriptLimits::V0_3.bytes_max;
+/// An interpreter is replaced if it keeps more memory than this between scripts.
+const KEPT_BYTES_MAX: usize = 16 << 20;
+
+const KILLED: Failure =
+    Failure::from_static(FailureKind::ScriptTimeout, "the script was ended by SCRIPT KILL; nothing was changed");
 
 thread_local! {
     static INTERPRETER: RefCell<Option<LuaInterpreter>> = const { RefCell::new(None) };
@@ -75,7 +84,16 @@ thread_local! {
 /// Runs a script on the scratch keyspace `stage`, and returns the result and that keyspace.
 pub fn run_script(
     script: &ScriptInvocation<'_>,
+    stage: ScriptScratchKeyspace,
+) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace) {
+    run_killable_script(script, stage, None)
+}
+
+/// Like [`run_script`], and ends the script once `is_killed` is set.
+pub fn run_killable_script(
+    script: &ScriptInvocation<'_>,
     mut stage: ScriptScratchKeyspace,
+    is_killed: Option<Arc<AtomicBool>>,
 ) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace) {
     if script.is_hash {
         return (Err(NO_SCRIPT), stage);
@@ -83,9 +101,14 @@ pub fn run_script(
     if let Some(call) = script.operation {
         return (stage.run_nondeterministic(call), stage);
     }
+    if stage.has_brief_time_limit() && stage.script_limits().brief_time_max.is_zero() {
+        return (Err(NEEDS_FULL_RUN), stage);
+    }
     INTERPRETER.with_borrow_mut(|kept| {
         let interpreter = kept.get_or_insert_with(|| LuaInterpreter::new().expect("Lua starts"));
+        interpreter.running.is_killed.replace(is_killed);
         let ran = interpreter.run_script(script, stage);
+        interpreter.running.is_killed.take();
         if interpreter.is_memory_high_after_gc() {
             *kept = None;
         }
@@ -93,9 +116,10 @@ pub fn run_script(
     })
 }
 
-fn timeout_error() -> Failure {
-    let time_ms = limits::SCRIPT_TIME_MAX.as_millis();
-    let why = format!("the script ran for more than {time_ms} ms and was ended; nothing was changed");
+fn timeout_error(limits: ScriptLimits) -> Failure {
+    let time_ms = limits.time_max.as_millis();
+    let why =
+        format!("the script ran for more than {time_ms} ms (script_timeout_ms) and was ended; nothing was changed");
     Failure::new(FailureKind::ScriptTimeout, why)
 }
 
@@ -106,7 +130,7 @@ pub fn sha1_hex(text: &[u8]) -> String {
 
 pub fn check_syntax(text: &[u8]) -> Result<(), Failure> {
     let read = Lua::new_with(StdLib::NONE, LuaOptions::default())
-        .and_then(|lua| lua.set_memory_limit(limits::SCRIPT_MEMORY_BYTES_MAX).map(|_| lua))
+        .and_then(|lua| lua.set_memory_limit(COMPILING_BYTES_MAX).map(|_| lua))
         .map_err(|error| Failure::from(error.to_string()))?;
     compile_with_read_only_flag(&read, text).map(drop)
 }
@@ -115,7 +139,11 @@ pub fn check_syntax(text: &[u8]) -> Result<(), Failure> {
 #[derive(Debug)]
 struct ScriptRunState {
     stage: RefCell<ScriptScratchKeyspace>,
+    /// The limits of `stage`, which is borrowed during a Redis call.
+    limits: Cell<ScriptLimits>,
     budget: Cell<CpuTimeBudget>,
+    is_killed: RefCell<Option<Arc<AtomicBool>>>,
+    /// Whether the script's time is up, or it was killed.
     is_timed_out: Cell<bool>,
     /// The error of the first limit that the script exceeded, other than its time limit.
     limit_error: RefCell<Option<Failure>>,
@@ -132,7 +160,9 @@ struct ScriptRunState {
 impl ScriptRunState {
     fn begin_script(&self, stage: ScriptScratchKeyspace) {
         self.rng.set(SeededRng::new(stage.seed()));
-        let time = if stage.has_brief_time_limit() { limits::SCRIPT_BRIEF_TIME_MAX } else { limits::SCRIPT_TIME_MAX };
+        let limits = stage.script_limits();
+        let time = if stage.has_brief_time_limit() { limits.brief_time_max } else { limits.time_max };
+        self.limits.set(limits);
         self.stage.replace(stage);
         self.is_timed_out.set(false);
         self.limit_error.take();
@@ -167,16 +197,29 @@ impl ScriptRunState {
 
     /// Aborts the script if its time is up, or if `bytes` allocated outside Lua exceed its memory limit.
     fn check_limits(&self, bytes: usize) -> mlua::Result<()> {
-        if limits::SCRIPT_MEMORY_BYTES_MAX < bytes {
+        if self.limits.get().bytes_max < bytes {
             return Err(Error::MemoryError(NO_MEMORY.to_owned()));
         }
         let mut budget = self.budget.get();
-        if budget.is_exhausted() {
+        if budget.is_exhausted() || self.is_killed() {
             self.is_timed_out.set(true);
             return Err(Error::runtime("time is up"));
         }
         self.budget.set(budget);
         Ok(())
+    }
+
+    fn is_killed(&self) -> bool {
+        self.is_killed.borrow().as_ref().is_some_and(|is_killed| is_killed.load(Ordering::Relaxed))
+    }
+
+    /// Returns the failure of a script that was interrupted.
+    fn interruption(&self) -> Failure {
+        match () {
+            () if self.is_killed() => KILLED,
+            () if self.stage.borrow().has_brief_time_limit() => NEEDS_FULL_RUN,
+            () => timeout_error(self.limits.get()),
+        }
     }
 }
 
@@ -236,7 +279,9 @@ impl LuaInterpreter {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::default())?;
         let running = Rc::new(ScriptRunState {
             stage: RefCell::default(),
+            limits: Cell::default(),
             budget: Cell::new(CpuTimeBudget::new(Duration::ZERO)),
+            is_killed: RefCell::default(),
             is_timed_out: Cell::new(false),
             limit_error: RefCell::default(),
             failed_call: RefCell::default(),
@@ -256,14 +301,14 @@ impl LuaInterpreter {
         let watch = Rc::clone(&running);
         let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
         lua.set_global_hook(triggers, move |_, _| watch.check_limits(0).map(|()| VmState::Continue))?;
-        lua.set_memory_limit(limits::SCRIPT_MEMORY_BYTES_MAX)?;
+        lua.set_memory_limit(COMPILING_BYTES_MAX)?;
         Ok(Self { lua, running, enter, compiled: BTreeMap::new() })
     }
 
     /// Whether so much garbage remains that a new interpreter is better.
     fn is_memory_high_after_gc(&self) -> bool {
-        limits::SCRIPT_MEMORY_BYTES_MAX / 4 < self.lua.used_memory()
-            && (self.lua.gc_collect().is_err() || limits::SCRIPT_MEMORY_BYTES_MAX / 4 < self.lua.used_memory())
+        KEPT_BYTES_MAX < self.lua.used_memory()
+            && (self.lua.gc_collect().is_err() || KEPT_BYTES_MAX < self.lua.used_memory())
     }
 
     fn run_script(
@@ -295,7 +340,7 @@ impl LuaInterpreter {
         let chunk = self.get_or_compile(script.text)?.chunk.clone();
         // The arguments do not count, nor does one copy of them: they may be as large as the limit.
         let input_bytes: usize = script.keys.iter().chain(script.args).map(|arg| LUA_ARG_BYTES + arg.len()).sum();
-        let limited = self.lua.set_memory_limit(limits::SCRIPT_MEMORY_BYTES_MAX + 2 * input_bytes);
+        let limited = self.lua.set_memory_limit(self.running.limits.get().bytes_max + 2 * input_bytes);
         limited.map_err(|error| error.to_string())?;
         // One at a time: mlua can hold only a few thousand references at once.
         let list = |words: &[Bytes]| {
@@ -309,9 +354,7 @@ impl LuaInterpreter {
         let ran = ran.and_then(|(keys, args)| self.enter.call::<(bool, Value)>((chunk, keys, args)));
         let ran = ran.map(|(ended, value)| (ended, ended.then(|| value::lua_to_reply(&value, &self.running)), value));
         match ran {
-            _ if self.running.is_timed_out.get() => {
-                Err(if self.running.stage.borrow().has_brief_time_limit() { NEEDS_FULL_RUN } else { timeout_error() })
-            }
+            _ if self.running.is_timed_out.get() => Err(self.running.interruption()),
             Ok((_, Some(reply), _)) => reply,
             Ok((_, None, why)) => {
                 // Lua calls no error handler for that one.
@@ -430,7 +473,7 @@ fn create_redis_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<T
             let is_fatal = limit::as_limit_failure(&output).map(|why| running.set_limit_error(why.clone())).is_some();
             match output {
                 RedisReply::Failed(why) if raises || is_fatal => Err(Error::external(why)),
-                output => value::reply_to_lua(lua, &output, running.is_resp3.get()),
+                output => value::reply_to_lua(lua, &output, &running),
             }
         };
         redis.set(name, lua.create_function(call)?)?;

@@ -1,4 +1,5 @@
 use proptest::prelude::*;
+use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
@@ -180,7 +181,7 @@ fn scripts_share_no_state() {
 
 #[test]
 fn infinite_loops_time_out() {
-    let over = "ERR the script ran for more than 500 ms and was ended; nothing was changed";
+    let over = "ERR the script ran for more than 500 ms (script_timeout_ms) and was ended; nothing was changed";
     assert_eval("redis.call('set', 'k', 1) while true do pcall(function() while true do end end) end", over);
     assert_eval("local f = coroutine.wrap(function() while true do end end) f()", over);
     let why = eval_reply("local s = 'x' while true do s = s .. s end");
@@ -189,6 +190,38 @@ fn infinite_loops_time_out() {
     assert_eval("return ('a'):rep(99):find(('a-'):rep(30) .. 'b')", over);
     assert_eval("local s = ('x'):rep(1e6):match(('x?'):rep(1e6))", "ERR user_script:1: pattern too complex");
     assert_eval("return 'and others run'", "and others run");
+}
+
+/// Stock Lua takes over ten seconds for these, since it hashes none of the bytes in which they differ.
+#[test]
+fn similar_long_strings_take_linear_time() {
+    let text = "local all, head, tail = {}, ('h'):rep(40), ('t'):rep(1000) \
+                for n = 100000, 140000 do all[#all + 1] = head .. n .. tail end return #all";
+    let limits = ScriptLimits { time_max: Duration::from_secs(3), ..ScriptLimits::DEFAULT };
+    assert_eq!(run_within(text, limits, None), Ok(RedisReply::Integer(40_001)));
+}
+
+#[test]
+fn killed_script_ends_whatever_it_catches() {
+    let text = "while true do pcall(function() while true do end end) end";
+    assert_eq!(run_within(text, ScriptLimits::DEFAULT, Some(Arc::new(true.into()))), Err(KILLED));
+}
+
+#[test]
+fn time_limit_interrupts_the_conversion_of_a_long_reply() {
+    let LuaInterpreter { lua, running, .. } = &LuaInterpreter::new().expect("Lua starts");
+    running.budget.set(CpuTimeBudget::start_immediately(Duration::ZERO));
+    let reply = RedisReply::List(vec![RedisReply::Integer(1); 1_000]);
+    assert!(value::reply_to_lua(lua, &reply, running).is_err() && running.is_timed_out.get());
+}
+
+fn run_within(text: &str, limits: ScriptLimits, is_killed: Option<Arc<AtomicBool>>) -> Result<RedisReply, Failure> {
+    let LogCommand::Write(batch) = eval_command(text, &["0"]) else { unreachable!("scripts are calls") };
+    let script = batch.calls().next().and_then(RedisCall::as_script).expect("it is one");
+    let keyspace = state_with_all_slots().keyspace().clone();
+    let mut stage = ScriptScratchKeyspace::new(keyspace, batch.batch_options().expect("it is a batch"));
+    stage.set_script_limits(limits);
+    run_killable_script(&script, stage, is_killed).0
 }
 
 #[test]
@@ -463,7 +496,7 @@ fn script_over_the_brief_time_limit_rolls_back_its_batch() {
     let mut state = state_with_all_slots();
     assert_eq!(apply_on_both_replicas(&mut state, batch(ScriptTimeLimit::Brief)), RedisReply::Failed(NEEDS_FULL_RUN));
     assert_eq!(state.key_count(), 0);
-    let tried = ScriptTimeLimit::AfterTrial(vec![(1, timeout_error())]);
+    let tried = ScriptTimeLimit::AfterTrial(vec![(1, timeout_error(ScriptLimits::V0_3))]);
     assert_eq!(apply_on_both_replicas(&mut state, batch(tried)), RedisReply::Integer(1));
     assert_eq!(state.key_count(), 1);
 }

@@ -11,11 +11,12 @@ use steadfast_state::limit::SCRIPT_REPLY_TOO_LARGE;
 
 use super::ScriptRunState;
 
-/// Converts a reply to a Lua value, with RESP2 or RESP3 types.
-pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, is_resp3: bool) -> mlua::Result<Value> {
+/// Converts a reply to a Lua value, with RESP2 or RESP3 types. A long reply is interrupted by the script's time limit.
+pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, running: &ScriptRunState) -> mlua::Result<Value> {
+    let is_resp3 = running.is_resp3.get();
     let field = |name: &str, value: Value| Ok(Value::Table(lua.create_table_from([(name, value)])?));
     let text = |text: &str| Ok(Value::String(lua.create_string(text)?));
-    let of = |output: &RedisReply| reply_to_lua(lua, output, is_resp3);
+    let of = |output: &RedisReply| running.check_limits(0).and_then(|()| reply_to_lua(lua, output, running));
     let list = |items: &mut dyn Iterator<Item = &RedisReply>| {
         let table = lua.create_table_with_capacity(items.size_hint().0, 0)?;
         for (place, item) in items.enumerate() {

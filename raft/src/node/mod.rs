@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_codec::limits::RequestLimits;
+use steadfast_codec::limits::{RequestLimits, ScriptLimits};
 use steadfast_codec::types::{NodeId, ReleaseVersion};
 use tokio::time::Instant;
 
@@ -75,6 +75,7 @@ pub struct NodeTuning {
     /// Bytes of state past which writes that grow it are refused. `None`: no limit.
     pub memory_bytes_max: Option<u64>,
     pub request_limits: RequestLimits,
+    pub script_limits: ScriptLimits,
     /// How long the reply to a write with an idempotency key is kept.
     pub idempotency_ttl: Duration,
     /// How often each replica is checked for damage.
@@ -129,6 +130,7 @@ impl Default for NodeTuning {
             memory_bytes_max: None,
             busy_requests_min: steadfast_codec::limits::BUSY_REQUESTS_MIN,
             request_limits: RequestLimits::DEFAULT,
+            script_limits: ScriptLimits::DEFAULT,
             idempotency_ttl: steadfast_codec::limits::IDEMPOTENCY_TTL_DEFAULT,
             scrub_interval: Duration::from_secs(60 * 60),
             holds_upgrade: false,

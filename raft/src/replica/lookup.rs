@@ -1,5 +1,6 @@
 //! Reads of the local state: a key with its revision, or the replies of read-only calls.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 
 use super::Shard;
 use super::content::AppliedReplicaState;
+use super::hot_keys::HotKeys;
 use super::read::coalesce::CoalescingError;
 use super::read::linearizable::ReadConfirmError;
 use super::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse};
@@ -70,6 +72,24 @@ impl From<SlotUnavailable> for ShardReadError {
 /// leader's clock: the state's time must advance first.
 pub(crate) type UnconfirmedReadResult<T> = Result<Result<(ResponseHeader, T), LogTime>, ShardReadError>;
 
+/// What a read finds in slots that a commit across shards has locked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockedSlots {
+    /// The read fails with [`ShardReadError::Locked`].
+    Refused,
+    /// The read finds the keys as they were before the commit, which may have taken effect. Only a stale read may.
+    ReadAsBefore,
+}
+
+impl LockedSlots {
+    pub(super) fn view(self, state: &ShardStateMachine) -> Cow<'_, ShardStateMachine> {
+        match self {
+            Self::Refused => Cow::Borrowed(state),
+            Self::ReadAsBefore => Cow::Owned(state.without_prepared_part()),
+        }
+    }
+}
+
 /// What a read looks for: one or more reads of one shard.
 pub(crate) trait ReadQuery: Send + Sync {
     type Body: Send;
@@ -80,6 +100,7 @@ pub(crate) trait ReadQuery: Send + Sync {
     fn look_up(
         &self,
         shard: &Shard,
+        locked: LockedSlots,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         deadline: Instant,
     ) -> impl Future<Output = UnconfirmedReadResult<Self::Body>> + Send;
@@ -112,11 +133,12 @@ impl ReadQuery for Key {
     fn look_up(
         &self,
         shard: &Shard,
+        locked: LockedSlots,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         _deadline: Instant,
     ) -> impl Future<Output = UnconfirmedReadResult<Self::Body>> + Send {
         let (header, content) = shard.response_header_and_state();
-        std::future::ready(get_key(header, &content.state, self, stamp))
+        std::future::ready(get_key(header, &locked.view(&content.state), self, stamp))
     }
 
     fn keys(&self, _index: usize) -> impl Iterator<Item = &[u8]> {
@@ -150,19 +172,21 @@ impl ReadQuery for Vec<RedisCall> {
     async fn look_up(
         &self,
         shard: &Shard,
+        locked: LockedSlots,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         deadline: Instant,
     ) -> UnconfirmedReadResult<Self::Body> {
         let context = CommandContext::with_default_limits(runtime::task_rng().random());
         let quick = {
             let (header, content) = shard.response_header_and_state();
-            run_read_commands(header, &content.state, self, stamp(&content.state), context.with_quick_limits())
+            let state = locked.view(&content.state);
+            run_read_commands(header, &state, self, stamp(&state), context.with_quick_limits())
         };
         let Ok(Ok((_, outputs))) = &quick else { return quick };
         if outputs.first().is_some_and(|it| it.failed_with(FailureKind::TooManyVisits)) {
             let call = self[0].clone();
             let slow = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
-                run_read_commands(header, state, &[call], stamp, context)
+                run_read_commands(header, &locked.view(state), &[call], stamp, context)
             });
             return Box::pin(slow).await;
         }
@@ -276,13 +300,14 @@ impl Shard {
     pub(super) async fn read_local<Q: ReadQuery>(
         &self,
         query: &Q,
+        locked: LockedSlots,
         deadline: Instant,
     ) -> Result<(ResponseHeader, Q::Body), ShardReadError> {
         let stamp = |state: &ShardStateMachine| {
             let before_expiry = state.next_deadline().map_or(u64::MAX, |due| due.0.saturating_sub(1));
             Some(self.time().estimate().map_or(state.now(), |now| LogTime(now.0.min(before_expiry))))
         };
-        let found = self.look_up_unlocked(query, stamp, deadline).await?;
+        let found = query.look_up(self, locked, stamp, deadline).await?;
         Ok(found.expect("nothing is due before the next deadline"))
     }
 
@@ -294,7 +319,7 @@ impl Shard {
         deadline: Instant,
     ) -> UnconfirmedReadResult<Q::Body> {
         loop {
-            match query.look_up(self, stamp, deadline).await {
+            match query.look_up(self, LockedSlots::Refused, stamp, deadline).await {
                 Err(ShardReadError::Locked) => {}
                 found => return found,
             }
@@ -368,7 +393,12 @@ impl Shard {
         let counted = Q::hit_flags(body).enumerate().filter(|(index, _)| query.is_counted(*index));
         let (reads, misses) = counted.fold((0, 0), |sum, (_, is_hit)| (sum.0 + 1, sum.1 + u64::from(!is_hit)));
         self.inner.counts.record_lookups(reads, misses);
+        self.hot_keys().record(Q::hit_flags(body).count(), |index| query.keys(index));
         self.record_namespace_reads(query, body);
+    }
+
+    pub(crate) fn hot_keys(&self) -> &HotKeys {
+        &self.inner.replica.hot_keys
     }
 
     /// Tells eviction which keys were found.
@@ -421,6 +451,7 @@ fn run_read_commands(
     stamp: Option<LogTime>,
     context: CommandContext,
 ) -> UnconfirmedReadResult<Vec<RedisReply>> {
+    let header = ResponseHeader { applied: state.revision(), ..header };
     let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
     Ok(state.run_reads(calls, now, context)?.map(|outputs| (header, outputs)))
 }
@@ -431,6 +462,7 @@ fn get_key(
     key: &Key,
     stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,
 ) -> UnconfirmedReadResult<Option<FoundKey>> {
+    let header = ResponseHeader { applied: state.revision(), ..header };
     let Some(stored) = get_if_slot_owned(state, key)? else { return Ok(Ok((header, None))) };
     let mut expires_in = None;
     if let Some(due) = stored.deadline() {

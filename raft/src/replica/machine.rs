@@ -26,6 +26,7 @@ use super::content::{AppliedMembership, AppliedReplicaState, CommittedEntry};
 use super::counts;
 use super::hashes::StateHashes;
 use super::history::{ShardEventHistory, WatchEventCursor};
+use super::hot_keys::HotKeys;
 use super::log::RaftLogStore;
 use super::outcomes::WriteOutcomes;
 use super::recency::KeyRecencyTable;
@@ -37,6 +38,7 @@ use super::types::{OpenraftTypeConfig, RaftLogId, to_raft_log_id};
 use super::waits::KeyWaitQueues;
 use super::write::capacity::NodeMemoryCapacity;
 use super::write::headroom::{MemoryHeadroom, retained_by_part};
+use super::write::script_runner::ScriptRunner;
 use crate::snapshot::{DiskIoThreadMode, SnapshotError};
 use crate::sys::disk::is_disk_full_or_out_of_fds;
 use crate::sys::runtime::watch;
@@ -56,9 +58,11 @@ pub(crate) struct SharedReplicaState {
     /// The node's total memory usage.
     pub(super) capacity: NodeMemoryCapacity,
     pub(super) headroom: MemoryHeadroom,
+    pub(super) script_runner: ScriptRunner,
     /// For `SCAN` in scripts.
     pub(super) cursors: Arc<ShardScanCursors>,
     recency: Mutex<KeyRecencyTable>,
+    pub(super) hot_keys: HotKeys,
     outcomes: Mutex<WriteOutcomes>,
     evicted: AtomicU64,
     expired: AtomicU64,
@@ -114,8 +118,10 @@ impl SharedReplicaState {
             bytes: AtomicU64::new(bytes),
             capacity,
             headroom: MemoryHeadroom::default(),
+            script_runner: ScriptRunner::default(),
             cursors: Arc::default(),
             recency: Mutex::default(),
+            hot_keys: HotKeys::default(),
             outcomes: Mutex::new(outcomes),
             evicted: AtomicU64::new(0),
             expired: AtomicU64::new(0),
@@ -128,8 +134,8 @@ impl SharedReplicaState {
         }
     }
 
-    pub(super) fn with_cursors(mut self, cursors: ShardScanCursors) -> Self {
-        self.cursors = cursors.into();
+    pub(super) fn with_scripts(mut self, runner: ScriptRunner, cursors: ShardScanCursors) -> Self {
+        (self.script_runner, self.cursors) = (runner, cursors.into());
         self
     }
 
@@ -238,6 +244,7 @@ impl SharedReplicaState {
             self.history.append_entry_events(committed.position().index, &changes.events);
         }
         self.waits.wake(&changes.wakeups);
+        self.hot_keys.record(changes.keys.len(), |index| [changes.keys[index].as_bytes()]);
         let state = &content.state;
         let eviction = committed.command_batch().and_then(|entry| entry.eviction.as_ref());
         if let Some(eviction) = eviction.filter(|it| it.policy != EvictionPolicy::NoEviction) {

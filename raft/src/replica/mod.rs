@@ -40,6 +40,7 @@ pub mod counts;
 pub mod election;
 mod hashes;
 pub mod history;
+mod hot_keys;
 pub mod log;
 pub mod log_time;
 pub mod lookup;
@@ -142,6 +143,7 @@ pub(crate) struct ShardOpenParams {
     pub snapshot_queue: SnapshotQueue,
     /// The node's memory usage and limit.
     pub capacity: NodeMemoryCapacity,
+    pub script_runner: write::script_runner::ScriptRunner,
     pub headroom: MemoryHeadroom,
     pub cursors: ShardScanCursors,
     /// Most bytes of recent events that the replica keeps.
@@ -216,7 +218,7 @@ impl Shard {
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
         let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history);
-        let replica = Arc::new(replica.with_cursors(parts.cursors).with_headroom(parts.headroom));
+        let replica = Arc::new(replica.with_scripts(parts.script_runner, parts.cursors).with_headroom(parts.headroom));
         let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),
             log: RaftLogStore(log.clone()),

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngExt as _;
-use steadfast_codec::layout;
 use steadfast_codec::types::{LeaderTerm, LogPosition, LogTime, ReleaseVersion, Revision};
+use steadfast_codec::{layout, limits};
 use steadfast_state::commands::cross_shard::workspace::Workspace;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::time::{Instant, timeout};
@@ -19,7 +19,7 @@ use super::write::hold::Hold;
 use crate::sys::runtime;
 
 /// How long a workspace, the copy of a shard on which requests across shards run, is kept after its last use.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIME_MAX: Duration = limits::SCRIPT_TIMEOUT_MAX.saturating_mul(2);
 /// How long the coordinator of requests across shards waits for its own replica to catch up, before it uses the
 /// leader's copy of the shard.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(20);
@@ -65,7 +65,8 @@ pub(super) struct OpenWorkspaces {
 #[derive(Debug)]
 struct HeldWorkspace {
     coordinator: LeaderTerm,
-    hold: Hold,
+    /// `None`: the shard has resumed its writes, and the workspace is only read.
+    hold: Option<Hold>,
     workspace: Workspace,
     /// Whether requests have run on the workspace, which may then own much memory that the shard does not share.
     has_run: bool,
@@ -80,10 +81,11 @@ impl Shard {
         let (token, revision) = (runtime::task_rng().random(), content.state.revision());
         let grant = HoldGrant { token, position: hold.position, revision, time: hold.time };
         self.inner.network.announce_commit_to(options.coordinator.leader.node(), hold.position.index);
-        let workspace = content.state.workspace(hold.time, options.release);
+        let mut workspace = content.state.workspace(hold.time, options.release);
+        workspace.limit_growth(self.inner.replica.capacity.trial_growth_max());
         let held = HeldWorkspace {
             coordinator: options.coordinator,
-            hold,
+            hold: Some(hold),
             workspace,
             has_run: false,
             used_at: Instant::now(),
@@ -122,10 +124,16 @@ impl Shard {
     /// Drops the shard's copy named `token`, and returns its pause of the shard's writes, unless that has lapsed.
     pub(crate) fn close_workspace(&self, token: u64) -> Option<Hold> {
         let HeldWorkspace { hold, workspace, has_run, .. } = self.inner.workspaces.held.lock().remove(&token)?;
-        if has_run || !hold.is_intact() {
+        let hold = hold.filter(Hold::is_intact);
+        if has_run || hold.is_none() {
             self.inner.replica.blocking_thread().drop_in_background(workspace);
         }
-        Some(hold).filter(Hold::is_intact)
+        hold
+    }
+
+    /// Like [`Self::close_workspace`], but keeps the copy for reads.
+    pub(crate) fn take_hold_of_workspace(&self, token: u64) -> Option<Hold> {
+        self.inner.workspaces.held.lock().get_mut(&token)?.hold.take().filter(Hold::is_intact)
     }
 
     /// Like [`Self::close_workspace`], and keeps the state at which writes paused for [`Self::take_kept_state`].

@@ -19,6 +19,7 @@ use crate::node::api::{
 };
 use crate::replica::Shard;
 use crate::replica::lookup::{ReadQuery, ShardReadError};
+use crate::replica::read::stale::StalenessBounds;
 
 /// Reads a key, or runs read-only calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -281,10 +282,7 @@ pub(crate) async fn read_shard<Q: ReadQuery>(
             }
         }
         ReadConsistency::Stale { max_staleness, min_applied } => {
-            if let Some(wanted) = min_applied {
-                shard.wait_for_revision(wanted, deadline).await?;
-            }
-            return shard.read_stale(query, max_staleness, deadline).await;
+            return shard.read_stale(query, StalenessBounds { max_staleness, min_applied }, deadline).await;
         }
     }
     shard.read_linearizable(query, deadline).await
@@ -299,10 +297,7 @@ async fn scan_shard(
     let ReadConsistency::Stale { max_staleness, min_applied } = consistency else {
         return Ok((shard.scan_linearizable(scan, deadline).await?, FreshnessGuarantee::Linearizable));
     };
-    if let Some(wanted) = min_applied {
-        shard.wait_for_revision(wanted, deadline).await?;
-    }
-    let (page, staleness) = shard.scan_stale(scan, max_staleness, deadline).await?;
+    let (page, staleness) = shard.scan_stale(scan, StalenessBounds { max_staleness, min_applied }, deadline).await?;
     Ok((page, FreshnessGuarantee::Stale { staleness }))
 }
 

@@ -24,6 +24,7 @@ use crate::node::api::{
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::write::propose::{AppliedProposal, ProposalError};
+use crate::replica::write::script_runner::TrialVerdict;
 use crate::replica::write::tags::TermTag;
 use crate::wal::{WalFullError, WalReservation};
 
@@ -207,8 +208,11 @@ impl RequestRouter {
             attempt.batch_options_mut().expect("scripts go in batches").has_met_lock = has_met_lock;
             let response = self.write(shard, attempt, tag, deadline).await?;
             if response.body.was_undone_by(FailureKind::Slow) {
-                let tried = shard.dry_run_to_find_slow_scripts(request, deadline).await;
-                script_time = tried.ok_or_else(|| overloaded_error(InflightLimitKind::Proposals))?;
+                match shard.try_slow_scripts(request, deadline).await {
+                    Some(TrialVerdict::Run(time)) => script_time = time,
+                    Some(TrialVerdict::Answer(body)) => return Ok(ShardResponse { body, ..response }),
+                    None => return Err(overloaded_error(InflightLimitKind::Proposals)),
+                }
             } else if response.body.was_undone_by(FailureKind::Locked) {
                 has_met_lock = true;
             } else {
@@ -264,7 +268,9 @@ impl RequestRouter {
         deadline: Instant,
     ) -> AttemptResult<AppliedProposal> {
         let (id, started) = (shard.group().shard, Instant::now());
-        let room = self.admit_write(shard, &command).await?;
+        let _growth = self.replicas.reserve_growth(shard, &command, deadline).await?;
+        let ends_commit = matches!(command, LogCommand::TwoPhase(TwoPhaseStep::Finish { .. }));
+        let room = self.reserve_log(codec::command_encoded_len(&command), ends_commit)?;
         shard.write(command, tag, room, deadline).await.map_err(|error| match error {
             ProposalError::ExpiredInQueue if shard.prepared_commit().is_some() => {
                 overloaded_error(InflightLimitKind::Locks)
@@ -288,13 +294,6 @@ impl RequestRouter {
                 UnknownOutcomeCause::Halted { shard: id, why }.into()
             }
         })
-    }
-
-    /// Decides whether a command may be proposed at all.
-    async fn admit_write(&self, shard: &Shard, command: &LogCommand) -> Result<WalReservation, RequestRefusal> {
-        self.replicas.check_write_fits_in_memory(shard, command).await?;
-        let ends_commit = matches!(command, LogCommand::TwoPhase(TwoPhaseStep::Finish { .. }));
-        self.reserve_log(codec::command_encoded_len(command), ends_commit)
     }
 
     /// Reserves `bytes` of the log. An entry that ends a commit across shards (`ends_commit`) may use what is kept free

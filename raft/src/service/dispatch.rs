@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use steadfast_codec::types::GroupId;
 
 use super::NodeInner;
-use super::commands::scripts::SCRIPT_CACHE;
+use super::commands::scripts::{SCRIPT_CACHE, SCRIPT_KILL};
 use super::events::pubsub::notifications::NOTIFY_FLAGS;
 use super::events::pubsub::parts::PUBLISH;
 use super::events::pubsub::survey::PUBSUB_QUERY;
@@ -29,7 +29,7 @@ use crate::replica::rpc::messages::{
 use crate::replica::scrub::STATE_HASH;
 use crate::replica::snapshots::fetch::{FETCH_CHUNK, FETCH_MANIFEST};
 use crate::routing::confirm::CONFIRM_LEADERSHIP;
-use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, UNCLAIM};
+use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, MEMORY_LIMIT, UNCLAIM};
 use crate::transport::call::RawBody;
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
 use crate::transport::frame::{PeerRefusalReason as Reason, PeerRequestKind as Kind, PeerRequestRefusal};
@@ -137,6 +137,8 @@ impl NodeInner {
             Kind::ScriptCache => {
                 SCRIPT_CACHE.serve(body, move |request| ready(Ok(self.scripts.handle_peer_request(request))))
             }
+            Kind::ScriptKill => SCRIPT_KILL.serve(body, move |()| ready(Ok(self.kill_slow_scripts()))),
+            Kind::MemoryLimit => MEMORY_LIMIT.serve(body, move |()| ready(Ok(self.memory_bytes_max()))),
             Kind::CursorLookup => {
                 CURSOR_LOOKUP.serve(body, move |cursor| ready(Ok(ResumeKey(self.replicas.cursors.redeem(cursor)))))
             }
@@ -151,6 +153,14 @@ impl NodeInner {
                 .serve(body, move |question| self.handle_inspection(InspectionTopic::RedisClients, question)),
             Kind::StatusExchange | Kind::AddressGossip => refuse(Reason::UnknownKind, "the transport serves this kind"),
         }
+    }
+
+    fn kill_slow_scripts(&self) -> bool {
+        self.replicas.script_runner.kill_slow_scripts()
+    }
+
+    fn memory_bytes_max(&self) -> Option<u64> {
+        self.ctx.config.settings.memory_bytes_max
     }
 
     fn reserve_for_entries(&self, bytes: u64) -> Result<WalReservation, PeerRequestRefusal> {

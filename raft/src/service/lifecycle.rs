@@ -191,6 +191,7 @@ impl NodeInner {
             feed,
             scripts: ScriptCache::default(),
             crossing_scripts: Default::default(),
+            idempotency_shares: Default::default(),
             views: ViewStore::new(ctx(), replicas()),
             large_replies: LargeReplyLimiter::default(),
             probe: Default::default(),

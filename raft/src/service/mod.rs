@@ -18,6 +18,7 @@ pub mod admin;
 pub mod commands;
 pub(crate) mod dispatch;
 pub mod events;
+mod idempotency_shares;
 pub mod keys;
 pub(crate) mod lifecycle;
 pub mod modifiers;
@@ -86,6 +87,7 @@ pub(crate) struct NodeInner {
     pub(crate) crossing_scripts: CrossShardScripts,
     pub(crate) views: ViewStore,
     pub(crate) large_replies: LargeReplyLimiter,
+    pub(crate) idempotency_shares: idempotency_shares::IdempotencyShares,
     pub(crate) probe: Probe,
     /// The number of the term that follows the last transfer of leadership in the shard of the sessions.
     pub(crate) sessions_transfer_term: AtomicU64,

@@ -7,6 +7,7 @@ use steadfast_codec::{Encode, limits};
 use steadfast_lua::sha1_hex;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
+use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::KeyCommand;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
 use steadfast_state::entry::session::{Fence, SessionCommand, SessionId, SessionOperation};
@@ -16,6 +17,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Node;
 use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal};
+
+/// About what an idempotency record takes besides its reply.
+const RECORD_OVERHEAD_BYTES: usize = 128;
 
 /// What a client may add to any write: a lock that must still be held, an owning session, an idempotency key, or the
 /// attempt of a restore.
@@ -111,15 +115,29 @@ impl Node {
     fn idempotency(&self, fingerprint: impl FnOnce() -> u64) -> Result<Option<Idempotency>, RequestError> {
         let key = self.modifiers.as_ref().and_then(|it| it.idempotency_key.as_ref());
         let Some(key) = key.filter(|_| !Mutant::IdempotencyKeyIgnored.is_enabled()) else { return Ok(None) };
+        let (user, ttl) = (self.caller_identity()?, self.tuning().idempotency_ttl);
         let idempotency = Idempotency {
-            id: key.id_for(&self.caller_identity()?),
+            id: key.id_for(&user),
             sequence: key.sequence,
             fingerprint: fingerprint(),
-            ttl: TtlMs(u64::try_from(self.tuning().idempotency_ttl.as_millis()).expect("the setting is bounded")),
-            table_bytes_max: self.idempotency_bytes_per_shard(),
+            ttl: TtlMs(u64::try_from(ttl.as_millis()).expect("the setting is bounded")),
+            table_bytes_max: self.inner.idempotency_shares.table_bytes_max(
+                &user,
+                self.idempotency_bytes_per_shard(),
+                ttl,
+            ),
         };
         self.check_key_unused_here(&idempotency)?;
         Ok(Some(idempotency))
+    }
+
+    /// Counts the record of a request's result, if it has one, toward the share of this handle's user.
+    pub(super) fn count_idempotency_record(&self, request: &WriteRequest, result: &WriteResult) {
+        let is_recorded = request.modifiers().idempotency.is_some() && !matches!(result, WriteResult::Aborted { .. });
+        if is_recorded && let Ok(user) = self.caller_identity() {
+            let bytes = RECORD_OVERHEAD_BYTES + result.approx_bytes().min(limits::IDEMPOTENCY_REPLY_BYTES_MAX);
+            self.inner.idempotency_shares.count(user, bytes as u64, self.tuning().idempotency_ttl);
+        }
     }
 
     pub(super) fn idempotency_bytes_per_shard(&self) -> u64 {

@@ -23,13 +23,13 @@ pub(super) fn parse(host: &SimHost, words: &[&str]) -> RedisCall {
     host.node.commands().parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")
 }
 
-async fn call(host: &SimHost, words: &[&str]) -> Result<RedisReply, RequestError> {
+pub(super) async fn call(host: &SimHost, words: &[&str]) -> Result<RedisReply, RequestError> {
     let (mut calls, deadline) = (vec![parse(host, words)], Instant::now() + TIMEOUT);
     Ok(host.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body.remove(0))
 }
 
 /// Increments keys in a transaction, and returns the sums.
-async fn count(host: &SimHost, keys: &[&str]) -> Result<Vec<RedisReply>, RequestError> {
+pub(super) async fn count(host: &SimHost, keys: &[&str]) -> Result<Vec<RedisReply>, RequestError> {
     let calls = keys.iter().map(|key| parse(host, &["INCR", key])).collect();
     Ok(host
         .node
@@ -61,7 +61,7 @@ pub(super) fn leader_of(hosts: &[SimHost], shard: ShardId) -> usize {
     hosts.iter().position(leads).expect("it has one")
 }
 
-fn hosts_of(hosts: &[SimHost], shard: ShardId) -> Vec<usize> {
+pub(super) fn hosts_of(hosts: &[SimHost], shard: ShardId) -> Vec<usize> {
     let replicas = hosts[0].node.inner.ctx.routing_table().cluster_map().current_and_pending_replicas(shard);
     let has = |node: NodeId| replicas.iter().any(|replica| replica.node() == node);
     (0..hosts.len()).filter(|host| has(hosts[*host].node.inner.ctx.node_id())).collect()
@@ -71,7 +71,7 @@ pub(super) fn isolate(fabric: &SimNetwork, hosts: usize, host: usize) {
     (0..hosts).filter(|it| *it != host).for_each(|it| fabric.partition(&format!("m{host}"), &format!("m{it}")));
 }
 
-fn is_anything_prepared<'a>(hosts: impl IntoIterator<Item = &'a SimHost>) -> bool {
+pub(super) fn is_anything_prepared<'a>(hosts: impl IntoIterator<Item = &'a SimHost>) -> bool {
     hosts.into_iter().flat_map(|host| host.node.inner.replicas.all()).any(|shard| shard.prepared_commit().is_some())
 }
 
@@ -285,7 +285,7 @@ fn an_endless_script_on_three_shards_changes_nothing_and_holds_nobody() {
             let (script, keys) = (["EVAL", script, "0", a, b, c], [a, b, c]);
             let (ended, counted) = tokio::join!(call(&hosts[0], &script), count(&hosts[1], &keys));
             let why = ended.expect("it has a reply").failure().expect("it fails").to_string();
-            assert!(why.contains("ran for more than 500 ms"), "{why}");
+            assert!(why.contains("ran for more than 5000 ms"), "{why}");
             assert_eq!(counted, Ok(vec![RedisReply::Integer(1); 3]));
             assert_eq!(common_count(&hosts[2], keys).await, 1);
         });

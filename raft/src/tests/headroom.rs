@@ -47,6 +47,28 @@ async fn time_of_ten_writes(leader: &SimHost, reader: &SimHost) -> Duration {
 }
 
 #[test]
+fn backup_ends_if_the_process_has_grown_to_its_limit_since_it_began() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        for (resident_before, is_whole) in [(LIMIT_BYTES / 2, false), (LIMIT_BYTES, true)] {
+            RESIDENT_BYTES.set(resident_before);
+            let mut backup = hosts[0].node.admin().begin_backup(Instant::now() + PATIENCE).await.expect("all are up");
+            RESIDENT_BYTES.set(LIMIT_BYTES);
+            sleep(Duration::from_secs(1)).await;
+            let end = loop {
+                match backup.next_chunk().await {
+                    Ok(Some(_)) => {}
+                    end => break end,
+                }
+            };
+            assert_eq!(end.is_ok(), is_whole, "{end:?}");
+        }
+    });
+}
+
+#[test]
 fn write_waits_at_a_full_log_and_is_refused_only_near_its_deadline() {
     with_hosts(3, |hosts, _| async move {
         let (leader, follower) = bootstrap_one_shard(&hosts).await;

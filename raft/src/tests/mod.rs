@@ -36,6 +36,7 @@ use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind};
 use crate::transport::link::PeerResponseError;
 
+mod admission;
 mod backup;
 mod bootstrap;
 mod channels;
@@ -49,6 +50,7 @@ mod forwarding;
 mod halts;
 mod headroom;
 mod heavy;
+mod isolation;
 mod membership;
 mod namespaces;
 mod paging;
@@ -210,6 +212,14 @@ async fn start_fresh_host(fabric: &SimNetwork, host: usize, odd: SimHostOptions)
     start_host_with_options(fabric, host, disk, &host_address(host), odd).await.expect("it starts")
 }
 
+async fn start_fresh_hosts(fabric: &SimNetwork, count: usize, odd: SimHostOptions) -> Vec<SimHost> {
+    let mut hosts = Vec::new();
+    for host in 0..count {
+        hosts.push(start_fresh_host(fabric, host, odd).await);
+    }
+    hosts
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct SimHostOptions {
     /// Each start begins at the same wall time, plus this.
@@ -218,6 +228,10 @@ struct SimHostOptions {
     unreadable: Option<(ShardId, io::ErrorKind)>,
     memory: Option<ProcessMemory>,
     memory_bytes_max: Option<u64>,
+    /// Whether its values have at most a MiB.
+    has_small_values: bool,
+    /// The limits on its scripts, if not the default ones.
+    script_limits: Option<limits::ScriptLimits>,
     /// What the log may keep in memory, if not what it may by default.
     log_memory_bytes_max: Option<u64>,
     /// Whether its log has few segments that hold the largest entries, rather than many small ones.
@@ -241,6 +255,8 @@ impl SimHostOptions {
             segment_bytes,
             segments_max,
             memory_bytes_max: self.memory_bytes_max,
+            request_limits: if self.has_small_values { limits::RequestLimits::V0_2 } else { default.request_limits },
+            script_limits: self.script_limits.unwrap_or(default.script_limits),
             log_memory_bytes_max: self.log_memory_bytes_max.unwrap_or(default.log_memory_bytes_max),
             ..default
         }

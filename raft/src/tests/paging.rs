@@ -231,12 +231,20 @@ fn collection_view_is_kept_while_read_and_expires_when_idle() {
 #[test]
 fn open_collection_views_are_refused_beyond_a_memory_budget() {
     with_hosts(0, |_, fabric| async move {
-        let odd = SimHostOptions { memory_bytes_max: Some(1_200_000), ..SimHostOptions::default() };
+        let odd =
+            SimHostOptions { memory_bytes_max: Some(1_200_000), has_small_values: true, ..SimHostOptions::default() };
         let hosts = [start_fresh_host(&fabric, 0, odd).await];
         bootstrap_with_shards(&hosts, 1).await;
         push_list_items(&hosts[0]).await;
-        let first = [open_view(&hosts[0]).await.unwrap(), open_view(&hosts[0]).await.unwrap()];
-        assert_eq!(open_view(&hosts[0]).await.unwrap_err(), PagedReadError::Overloaded);
+        let mut first = Vec::new();
+        let refusal = loop {
+            match open_view(&hosts[0]).await {
+                Ok(view) => first.push(view),
+                Err(refusal) => break refusal,
+            }
+        };
+        // Two fit into the budget, and the others into the reserve, which has room for the longest value.
+        assert_eq!((first.len(), refusal), (2 + 9, PagedReadError::Overloaded));
         drop(first);
         assert!(open_view(&hosts[0]).await.unwrap().is_some());
     });
@@ -273,7 +281,8 @@ fn large_replies_reach_leaders_followers_and_nodes_without_a_replica() {
 #[test]
 fn streamed_replies_share_the_memory_of_an_unchanged_value() {
     with_hosts(0, |_, fabric| async move {
-        let odd = SimHostOptions { memory_bytes_max: Some(1_200_000), ..SimHostOptions::default() };
+        let odd =
+            SimHostOptions { memory_bytes_max: Some(1_200_000), has_small_values: true, ..SimHostOptions::default() };
         let hosts = [start_fresh_host(&fabric, 0, odd).await];
         bootstrap_with_shards(&hosts, 1).await;
         push_list_items(&hosts[0]).await;
@@ -282,7 +291,8 @@ fn streamed_replies_share_the_memory_of_an_unchanged_value() {
             node.commands().parse_call(Database::ZERO, b"LRANGE", vec![QUEUE, "0".into(), "-1".into()]).unwrap();
         let open = || node.keys().stream_reply(lrange.clone(), ReadConsistency::Linearizable, test_deadline());
         let mut streams = Vec::new();
-        for _ in 0..2 {
+        // Two versions of the list fit into the budget, and nine more into the reserve.
+        for _ in 0..2 + 9 {
             streams.extend(join_all((0..5).map(|_| open())).await.into_iter().map(Result::unwrap));
             run_command(&hosts[0], "LPOP", [QUEUE]).await;
         }

@@ -14,6 +14,8 @@ pub(crate) const CLAIM: BootstrapCall<BootstrapClaim> = PeerCall::new(PeerReques
 pub(crate) const UNCLAIM: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::Unclaim).version(2);
 /// "Create shard 0 of this cluster, for which you were claimed": `2 | cluster u128`.
 pub(crate) const INIT_META_SHARD: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::InitMetaShard).version(2);
+/// Asks a node that is to join for its `memory_max`. A release before 0.4 refuses the question.
+pub(crate) const MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::MemoryLimit);
 
 /// "Be this node of this cluster": `2 | cluster u128 | node u32 | count u16 | (node u32, address
 /// text) ... | shards u32 | replicas u32`.

@@ -72,6 +72,8 @@ pub struct NodeHazards {
     pub lacks_snapshot_space: bool,
     /// See [`ClusterToken::fingerprints`](super::token::ClusterToken::fingerprints).
     pub token_fingerprints: Vec<u64>,
+    /// The peers to which the node is connected, from which others can tell a broken link from a node that is down.
+    pub connected_peers: Vec<NodeId>,
 }
 
 /// A node's health, which its peers include in their status.
@@ -148,6 +150,8 @@ pub enum LeaderEligibility {
     Draining = 1,
     /// The node's disk is full: it could propose nothing.
     DiskFull = 2,
+    /// The node cannot reach a node that most others reach. Only once all nodes run 0.4.
+    BrokenLink = 3,
 }
 
 /// A requested leadership transfer. A new leader must know of earlier ones: transfers of a shard are rate-limited, and
@@ -182,6 +186,7 @@ layout!(struct PeerStatusMessage {
 layout!(struct NodeHazards {
     holds_upgrade, lacks_snapshot_space,
     token_fingerprints: LengthPrefixedListCodec::U32(2, "number of tokens"),
+    connected_peers: LengthPrefixedListCodec::U32(limits::NODES_MAX, "number of peers"),
 });
 layout!(struct NodeHealthReport {
     unready: OptionalValueCodec(TruncatingTextCodec),
@@ -193,7 +198,7 @@ layout!(struct ReplicaReport {
     group, replica, role, is_confirmed_leader, log_time, last, applied, bytes, keys,
     behind: LengthPrefixedListCodec::U32(limits::NODES_MAX, "number of lagging replicas"),
 });
-layout!(enum LeaderEligibility as u8, "node's eligibility", [Self::Ready, Self::Draining, Self::DiskFull]);
+layout!(enum LeaderEligibility as u8, "node's eligibility", [Self::Ready, Self::Draining, Self::DiskFull, Self::BrokenLink]);
 layout!(struct LeaderTransferRecord { group, to, term, cause, age_ms });
 layout!(enum LeaderTransferCause as u8, "transfer's cause", [Self::Preference, Self::Operator]);
 layout!(struct GossipedAddress { node, boot, address });

@@ -96,6 +96,8 @@ pub enum PeerRequestKind {
     NotifyFlags = 42,
     /// Store, fetch or flush cached scripts.
     ScriptCache = 50,
+    /// End the slow scripts that you run.
+    ScriptKill = 51,
     /// Which key does this cursor of `SCAN` stand for?
     CursorLookup = 43,
     /// Open, read or close a view of a collection of this group.
@@ -114,10 +116,12 @@ pub enum PeerRequestKind {
     Unclaim = 34,
     /// Bootstrap: create the group that you were claimed for.
     InitMetaShard = 35,
+    /// Before a node joins: how much data may you hold?
+    MemoryLimit = 49,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 33] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -140,6 +144,7 @@ impl PeerRequestKind {
         Self::ShardEvents,
         Self::NotifyFlags,
         Self::ScriptCache,
+        Self::ScriptKill,
         Self::CursorLookup,
         Self::View,
         Self::StateHash,
@@ -149,6 +154,7 @@ impl PeerRequestKind {
         Self::Claim,
         Self::Unclaim,
         Self::InitMetaShard,
+        Self::MemoryLimit,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

@@ -393,8 +393,13 @@ impl InboundPeerConnection<'_> {
         let kind = PeerRequestKind::from_tag(tag).ok_or_else(|| {
             PeerRequestRefusal::new(PeerRefusalReason::UnknownKind, format!("requests of kind {tag} are unknown here"))
         })?;
-        let bootstrap =
-            matches!(kind, PeerRequestKind::Claim | PeerRequestKind::Unclaim | PeerRequestKind::InitMetaShard);
+        let bootstrap = matches!(
+            kind,
+            PeerRequestKind::Claim
+                | PeerRequestKind::Unclaim
+                | PeerRequestKind::InitMetaShard
+                | PeerRequestKind::MemoryLimit
+        );
         let is_allowed = match self.remote.purpose {
             ConnectionPurpose::Bootstrap => bootstrap,
             ConnectionPurpose::Requests | ConnectionPurpose::Snapshot => !bootstrap,

@@ -1,7 +1,8 @@
 //! `GET /v1/export`: a streamed listing with values.
 //!
 //! The next page is read only once the client has received the previous one, so an export buffers
-//! one page, and a smaller one under memory pressure. The first page is read before the response
+//! one page, and a smaller one under memory pressure. While unsent responses fill their budget, it waits.
+//! The first page is read before the response
 //! starts, so early errors are ordinary problem responses. A later error aborts the connection
 //! without an end mark.
 //!
@@ -23,7 +24,7 @@ use steadfast_client::api::bulk::{End, FORMAT, Line, Manifest, NDJSON};
 use steadfast_client::api::header;
 use steadfast_client::api::key::to_key64;
 use steadfast_client::api::problem::Problem;
-use steadfast_codec::limits;
+use steadfast_codec::limits::{self, VALUE_BYTES_MAX};
 use steadfast_codec::types::{ClusterId, Database, LogTime, Slot};
 use steadfast_raft::node::api::{KeyContent, ListedKey, ReadConsistency, RequestError, ResponseHeader, ScanRequest};
 use steadfast_raft::service::Node;
@@ -31,7 +32,7 @@ use tokio::time::Instant;
 
 use super::large::{CollectionExport, CollectionExportStep, ExportError};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
-use crate::http::capacity::HttpResourceBudgets;
+use crate::http::capacity::{HttpResourceBudgets, response_memory_problem};
 use crate::http::cursor::{KeyListCursor, key_after};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
@@ -52,6 +53,8 @@ const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
 const PARTIAL: HeaderName = HeaderName::from_static(header::PARTIAL);
 const STALENESS_MS: HeaderName = HeaderName::from_static(header::STALENESS_MS);
 
+/// How long an export waits for memory before it shows its client that it goes on.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// More keys than any cluster has: a cursor with a higher count is invalid.
 const COUNT_MAX: u64 = 1 << 48;
 
@@ -111,8 +114,9 @@ pub(in crate::http) async fn stream_export(
         large_collection: None,
         ended: false,
     };
-    let keys =
-        export.read_page().await.map_err(|error| list::list_error_to_problem(&error, &node.status().cluster()))?;
+    let keys = export.read_page(Instant::now() + export.params.timeout).await;
+    let keys = keys.map_err(|error| list::list_error_to_problem(&error, &node.status().cluster()))?;
+    let keys = keys.ok_or_else(response_memory_problem)?;
     let staleness_ms = export.staleness_ms;
     let mut first = export.manifest_line(at_ms);
     first.extend_from_slice(&keys);
@@ -180,15 +184,32 @@ impl ExportStream {
 
     /// Returns the next lines, which may be none.
     async fn next_chunk(&mut self) -> Result<Bytes, ExportError> {
-        match self.large_collection.take() {
-            Some(large) => self.next_large_collection_chunk(large).await,
-            None => Ok(self.read_page().await?),
-        }
+        let (capacity, until) = (Arc::clone(&self.capacity), Instant::now() + MEMORY_WAIT_MAX);
+        // The size of a large string is not known before it is read, so such strings are read one at a time.
+        let is_string = self.large_collection.as_ref().is_some_and(CollectionExport::is_string);
+        let turn = if is_string { Some(capacity.wait_for_response_room(VALUE_BYTES_MAX, until).await) } else { None };
+        let chunk = match self.large_collection.take_if(|_| !matches!(turn, Some(None))) {
+            Some(large) => Some(self.next_large_collection_chunk(large).await?),
+            None if is_string => None,
+            None => self.read_page(until).await?,
+        };
+        // The cursor is repeated, so that the client does not take the wait for a failure.
+        Ok(chunk.unwrap_or_else(|| self.append_cursor_line(Vec::new())))
     }
 
-    async fn read_page(&mut self) -> Result<Bytes, RequestError> {
+    /// Reads the next page. `None`: there was no memory for it before `until`.
+    async fn read_page(&mut self, until: Instant) -> Result<Option<Bytes>, RequestError> {
         let capacity = Arc::clone(&self.capacity);
         let _turn = capacity.acquire_page_permit().await;
+        if capacity.responses.has_capacity_for(VALUE_BYTES_MAX) {
+            return self.read_page_now().await.map(Some);
+        }
+        let Some(_first) = capacity.wait_for_response_room(VALUE_BYTES_MAX, until).await else { return Ok(None) };
+        self.read_page_now().await.map(Some)
+    }
+
+    async fn read_page_now(&mut self) -> Result<Bytes, RequestError> {
+        let capacity = Arc::clone(&self.capacity);
         let size = capacity.responses.reserve_page();
         let bytes_max = usize::try_from(size.bytes()).unwrap_or(usize::MAX);
         let scan = ScanRequest {

@@ -90,6 +90,10 @@ impl CollectionExport {
         &self.listed.key
     }
 
+    pub(super) fn is_string(&self) -> bool {
+        self.listed.kind == ValueType::String
+    }
+
     /// Returns the next line, if there is one yet, and what is to be done then.
     pub(super) async fn next_line(
         &mut self,
@@ -97,7 +101,7 @@ impl CollectionExport {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
-        if self.listed.kind == ValueType::String {
+        if self.is_string() {
             return self.read_string(node, consistency, deadline).await;
         }
         match &mut self.source {

@@ -50,7 +50,7 @@ pub(in crate::http) async fn handle_top_keys(app: &HttpSharedState, uri: &Uri) -
     let top = app.node.status().top_keys(rank, count).await;
     let key = |it: &steadfast_raft::cluster::status::cache::RankedKey| {
         let (key, key64) = text_or_base64(it.key.as_bytes());
-        TopKey { key, key64, db: it.key.db().number(), bytes: it.bytes, uses: it.uses }
+        TopKey { key, key64, db: it.key.db().number(), bytes: it.bytes, uses: it.uses, recent_uses: it.recent_uses }
     };
     Ok(json_response(StatusCode::OK, &TopKeys { keys: top.iter().map(key).collect() }))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use steadfast_client::api::health::{
     Finding, HealthFacts, NodeFacts, NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
 };
-use steadfast_codec::limits::SESSION_TABLE_BYTES_MAX;
+use steadfast_codec::limits::USER_SESSIONS_BYTES_MAX;
 use steadfast_raft::cluster::status::health::{ClusterConditions, TableSizes};
 use steadfast_raft::service::Node;
 use steadfast_raft::transport::exchange::{NodeHazards, NodeHealthReport};
@@ -37,7 +37,7 @@ pub(super) fn local_facts(node: &Node, conditions: &ClusterConditions) -> Health
         eviction_policy: policy.map(|policy| policy.to_string()),
         is_restoring: conditions.is_restoring,
         probe_violations: conditions.probe_violation.iter().map(|it| (node.id().0, it.clone())).collect(),
-        session_tables: tables(|it| it.session_bytes, SESSION_TABLE_BYTES_MAX),
+        session_tables: tables(|it| it.session_bytes, USER_SESSIONS_BYTES_MAX),
         idempotency_tables: tables(|it| it.idempotency_bytes, conditions.idempotency_bytes_max),
         tokens: token_lifetimes(node),
         ..HealthFacts::default()

@@ -15,8 +15,8 @@ use axum::http::header::LOCATION;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use steadfast_client::api::membership::{
-    Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan, PlannedChange, REASON_BYTES_MAX,
-    State, Unsafe,
+    Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan, PlannedChange, PlannedMemory,
+    REASON_BYTES_MAX, State, Unsafe,
 };
 use steadfast_client::api::membership::{FinishedUpgrade, ReplicasRequest};
 use steadfast_client::api::problem::Problem;
@@ -24,6 +24,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
 use steadfast_raft::cluster::membership::changes::{self, MembershipChangeError, MembershipChangeRequest};
 use steadfast_raft::cluster::membership::progress::MembershipOperationProgress;
+use steadfast_raft::cluster::placement::memory::PlannedNodeMemory;
 use steadfast_raft::cluster::placement::plan;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::net::PeerAddress;
@@ -48,6 +49,7 @@ const EMPTY_EXAMPLE: &str = "send no body, or {} as application/json";
 struct MembershipRequestOptions {
     /// Only return the plan.
     dry_run: bool,
+    allows_eviction: bool,
     /// The version of the plan that the operator has seen.
     plan_version: Option<SlotMapEpoch>,
     /// The requester and reason: see [`format_requester`].
@@ -159,14 +161,13 @@ async fn dry_run_or_begin_change(
     asked: &MembershipChangeRequest,
     options: &MembershipRequestOptions,
 ) -> HttpHandlerResult {
+    let admin = node.admin().allowing_eviction(options.allows_eviction);
     let begun = if options.dry_run {
-        let plan = node.admin().plan_membership_change(asked, options.plan_version, options.deadline).await;
+        let plan = admin.plan_membership_change(asked, options.plan_version, options.deadline).await;
         plan.map(|plan| json_response(StatusCode::OK, &plan_to_wire(&plan, asked)))
     } else {
-        let begun = node
-            .admin()
-            .begin_membership_change(asked, &options.requested_by, options.plan_version, options.deadline)
-            .await;
+        let begun =
+            admin.begin_membership_change(asked, &options.requested_by, options.plan_version, options.deadline).await;
         begun.map(|begun| accepted_response(&begun))
     };
     begun.or_else(|error| {
@@ -190,7 +191,8 @@ fn accepted_response(begun: &MembershipOperationProgress) -> Response {
 
 impl MembershipRequestOptions {
     fn parse(uri: &Uri, sender: IpAddr, started: Instant) -> Result<Self, Box<Problem>> {
-        let known = [QueryParam::DryRun, QueryParam::Plan, QueryParam::Reason, QueryParam::Timeout];
+        let known =
+            [QueryParam::AllowEviction, QueryParam::DryRun, QueryParam::Plan, QueryParam::Reason, QueryParam::Timeout];
         let query = QueryParams::parse(uri, &known)?;
         let planned = query.get(QueryParam::Plan).map(|text| {
             parse_digits(text).map(SlotMapEpoch).ok_or_else(|| {
@@ -200,6 +202,7 @@ impl MembershipRequestOptions {
         });
         Ok(Self {
             dry_run: query.parse_bool_param(QueryParam::DryRun)?,
+            allows_eviction: query.parse_bool_param(QueryParam::AllowEviction)?,
             plan_version: planned.transpose()?,
             requested_by: format_requester(sender, parse_reason(&query)?),
             deadline: started + query.timeout(limits::CHANGE_TIMEOUT_DEFAULT)?,
@@ -267,7 +270,13 @@ fn plan_to_wire(plan: &plan::PlacementPlan, asked: &MembershipChangeRequest) -> 
         warnings: plan.warnings.clone(),
         already: None,
         hint: refused.then(|| hint_for_blocked_plan(plan, asked)),
+        memory: plan.memory.iter().map(memory_to_wire).collect(),
     }
+}
+
+fn memory_to_wire(memory: &PlannedNodeMemory) -> PlannedMemory {
+    let PlannedNodeMemory { node, bytes_before, bytes_after, bytes_max } = *memory;
+    PlannedMemory { node: node.0, bytes_before, bytes_after, bytes_max }
 }
 
 /// Returns the empty plan for a change that is already in effect.
@@ -280,6 +289,7 @@ fn noop_plan(already: &changes::RedundantMembershipChange) -> Plan {
         warnings: operation.iter().flat_map(|it| it.warnings.clone()).collect(),
         already: Some(Already { why: already.why.clone(), operation }),
         hint: None,
+        memory: Vec::new(),
     }
 }
 
@@ -387,6 +397,10 @@ fn suggest_peer_port(named: &PeerAddress, asked: &MembershipChangeRequest) -> St
 }
 
 fn hint_for_blocked_plan(plan: &plan::PlacementPlan, asked: &MembershipChangeRequest) -> String {
+    if plan.blocked.iter().all(|blocked| blocked.lacks_memory) {
+        return "give those nodes more memory, or go on anyway with --allow-eviction (HTTP: allow_eviction=true)"
+            .to_owned();
+    }
     if !plan.blocked.iter().all(|blocked| blocked.needs_another_node) {
         return "steadfast cluster status   # start the nodes that are down, then retry".to_owned();
     }
@@ -424,6 +438,7 @@ mod tests {
         let deadline = Instant::now() + limits::CHANGE_TIMEOUT_DEFAULT;
         let expected = MembershipRequestOptions {
             dry_run: false,
+            allows_eviction: false,
             plan_version: None,
             requested_by: "10.0.0.7".to_owned(),
             deadline,
@@ -464,11 +479,16 @@ mod tests {
     }
 
     fn unsafe_change_error(needs_another_node: bool) -> MembershipChangeError {
-        let blocked =
-            PlacementBlockingShard { shard: ShardId(0), why: "it needs 3 nodes".to_owned(), needs_another_node };
+        let blocked = PlacementBlockingShard {
+            shard: ShardId(0),
+            why: "it needs 3 nodes".to_owned(),
+            needs_another_node,
+            lacks_memory: false,
+        };
         MembershipChangeError::Unsafe(PlacementPlan {
             map_version: SlotMapEpoch(9),
             changes: Vec::new(),
+            memory: Vec::new(),
             blocked: vec![blocked],
             warnings: Vec::new(),
         })

@@ -103,7 +103,7 @@ fn transfer_problem(error: &LeaderTransferError) -> Box<Problem> {
         LeaderTransferError::Refused { why, .. } => match why {
             LeaderTransferRefusal::JointConsensus => ErrorCode::MembershipChanging,
             LeaderTransferRefusal::NotVoter { .. } => ErrorCode::NotAVoter,
-            LeaderTransferRefusal::Unreachable => ErrorCode::Unreachable,
+            LeaderTransferRefusal::Unreachable | LeaderTransferRefusal::BrokenLink => ErrorCode::Unreachable,
             LeaderTransferRefusal::Lagging { .. } => ErrorCode::Lagging,
             LeaderTransferRefusal::Draining => ErrorCode::Draining,
             LeaderTransferRefusal::JustStarted => ErrorCode::JustStarted,

@@ -2,13 +2,12 @@
 
 use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::commands::glob::glob_matches;
-use steadfast_state::commands::script::NOT_BUSY;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::library::{FunctionLibraries, LibraryFunction};
 use steadfast_state::failure::Failure;
 
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
-use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
+use crate::resp::command::ConnectionCommandHandler::Async;
 use crate::resp::command::{
     ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
 };
@@ -20,7 +19,7 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("DELETE", 1..=1, &[Admin, Audit("FUNCTION DELETE")], Async(|it| Box::pin(function_delete(it)))),
     RedisSubcommandSpec("DUMP", 0..=0, &[], Async(|it| Box::pin(function_dump(it)))),
     RedisSubcommandSpec("FLUSH", 0..=1, &[Admin, Audit("FUNCTION FLUSH")], Async(|it| Box::pin(function_flush(it)))),
-    RedisSubcommandSpec("KILL", 0..=0, &[Admin], Immediate(|_| Err(NOT_BUSY))),
+    RedisSubcommandSpec("KILL", 0..=0, &[Admin], Async(|it| Box::pin(super::script::script_kill(it)))),
     RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(function_list(it)))),
     RedisSubcommandSpec("LOAD", 1..=UNLIMITED_ARGS, &[Admin, Audit("FUNCTION LOAD")], Async(|it| Box::pin(function_load(it)))),
     RedisSubcommandSpec("RESTORE", 1..=2, &[Admin, Audit("FUNCTION RESTORE")], Async(|it| Box::pin(function_restore(it)))),

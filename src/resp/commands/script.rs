@@ -1,6 +1,5 @@
 //! `SCRIPT`: the cluster's script cache.
 
-use steadfast_state::commands::script::NOT_BUSY;
 use steadfast_state::entry::call::RedisReply;
 
 use super::introspection::help_or_unknown_subcommand;
@@ -15,7 +14,7 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("EXISTS", 1..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(script_exists(it)))),
     RedisSubcommandSpec("FLUSH", 0..=UNLIMITED_ARGS, &[Admin, Audit("SCRIPT FLUSH")], Async(|it| Box::pin(script_flush(it)))),
     RedisSubcommandSpec("HELP", 0..=0, &[], Immediate(|it| help_or_unknown_subcommand(ConnectionCommandContext { args: &it.argv[1..], ..it }))),
-    RedisSubcommandSpec("KILL", 0..=0, &[Admin], Immediate(|_| Err(NOT_BUSY))),
+    RedisSubcommandSpec("KILL", 0..=0, &[Admin], Async(|it| Box::pin(script_kill(it)))),
     RedisSubcommandSpec("LOAD", 1..=1, &[], Async(|it| Box::pin(script_load(it)))),
 ];
 
@@ -33,6 +32,10 @@ async fn script_flush(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     }
     it.session.port.node.commands().flush_scripts().await;
     Ok(RedisReply::Done)
+}
+
+pub(super) async fn script_kill(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    it.session.port.node.commands().kill_scripts().await.map(|()| RedisReply::Done)
 }
 
 async fn script_load(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

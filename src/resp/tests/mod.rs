@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_codec::limits::RequestLimits;
+use steadfast_codec::limits::{RequestLimits, ScriptLimits};
 use steadfast_raft::node::api::BootstrapRequest;
 use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
 use steadfast_raft::service::Node;
@@ -62,7 +62,8 @@ pub(crate) fn with_node(shards: u32, test: impl AsyncFnOnce(Node)) {
 
 /// Does the same with a node that has this token.
 pub(crate) fn with_node_and_token(shards: u32, token: ClusterToken, test: impl AsyncFnOnce(Node)) {
-    with_configured_node(shards, token, NodeTuning::default(), test);
+    let script_limits = ScriptLimits { time_max: Duration::from_millis(500), ..ScriptLimits::DEFAULT };
+    with_configured_node(shards, token, NodeTuning { script_limits, ..NodeTuning::default() }, test);
 }
 
 /// Does the same with a node that has these limits.

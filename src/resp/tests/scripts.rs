@@ -91,7 +91,7 @@ fn slow_scripts_take_effect_once_and_endless_ones_never() {
         }
         let endless = "EVAL \"redis.call('incr', 'n') while true do end\" 1 n";
         let replies = client.run_inline(&format!("INCR n\r\n{endless}\r\nINCR n")).await;
-        let ended = "-ERR the script ran for more than 500 ms and was ended; nothing was changed";
+        let ended = "-ERR the script ran for more than 500 ms (script_timeout_ms) and was ended; nothing was changed";
         assert_eq!(replies, format!(":5 {ended} :6"));
     });
 }

@@ -64,8 +64,11 @@ pub struct TopKey {
     pub db: u8,
     /// Size of the key and its value, in bytes.
     pub bytes: u64,
-    /// Recent use frequency, up to 15; recency with an `lru` policy. 0 if not tracked.
+    /// The frequency by which keys are evicted, up to 15; recency with an `lru` policy. 0 while eviction is not near.
     pub uses: u8,
+    /// Reads and writes on the shard's leader in the last one to two minutes, estimated from a sample.
+    #[serde(default)]
+    pub recent_uses: u64,
 }
 
 impl Rank {

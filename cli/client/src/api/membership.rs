@@ -42,6 +42,22 @@ pub struct Plan {
     /// A suggested alternative, if the change is refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
+    /// Each node's data before and after the changes. Empty if no replica moves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub memory: Vec<PlannedMemory>,
+}
+
+/// The data on one node, before and after a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PlannedMemory {
+    /// The node. A new node has the ID that it would get.
+    pub node: u32,
+    /// Bytes of data before the change.
+    pub bytes_before: u64,
+    /// Bytes of data after the change.
+    pub bytes_after: u64,
+    /// The node's `memory_max`. Null if it has none, or cannot be reached.
+    pub bytes_max: Option<u64>,
 }
 
 /// The requested change is already done or in progress.

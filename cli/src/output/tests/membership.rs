@@ -12,7 +12,15 @@ fn planned_output(plan: Plan) -> CliCommandResult {
 }
 
 fn empty_plan() -> Plan {
-    Plan { version: 41, changes: Vec::new(), blocked: Vec::new(), warnings: Vec::new(), already: None, hint: None }
+    Plan {
+        version: 41,
+        changes: Vec::new(),
+        blocked: Vec::new(),
+        warnings: Vec::new(),
+        already: None,
+        hint: None,
+        memory: Vec::new(),
+    }
 }
 
 fn sample_operation(kind: Kind, state: State) -> Operation {

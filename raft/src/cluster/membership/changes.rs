@@ -27,6 +27,7 @@ use crate::node::build_release;
 use crate::node::context::RoutingTable;
 use crate::node::format_node_ids;
 use crate::sys::net::PeerAddress;
+use crate::transport::bootstrap::MEMORY_LIMIT;
 use crate::transport::hello::HandshakeInfo;
 use crate::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
 
@@ -151,10 +152,32 @@ impl LocalMembershipReconciler {
             return Err(self.already_done_error(&table, found));
         }
         let request = self.validate_and_resolve_request(&table, asked, deadline).await?;
-        let plan = plan::plan_request(table.cluster_map(), &request, &self.monitor.placement_observations());
+        let joining_bytes_max = self.memory_limit_of_joining_node(asked, deadline).await?;
+        let mut facts = self.monitor.placement_observations();
+        facts.memory_bytes_max.extend(joining_bytes_max.map(|bytes| (plan::JOINING_NODE, bytes)));
+        let plan = plan::plan_request(table.cluster_map(), &request, &facts);
         let plan =
             plan.ok_or_else(|| MembershipChangeError::Conflict(why_not_allowed(table.cluster_map(), &request)))?;
         Ok((request, plan))
+    }
+
+    /// Returns the `memory_max` of the node that a request adds, if it has one and its release can tell.
+    async fn memory_limit_of_joining_node(
+        &self,
+        asked: &MembershipChangeRequest,
+        deadline: Instant,
+    ) -> Result<Option<u64>, MembershipChangeError> {
+        let (MembershipChangeRequest::Add { peer } | MembershipChangeRequest::Replace { peer, .. }) = asked else {
+            return Ok(None);
+        };
+        let unavailable = |why: String| MembershipChangeError::Unavailable(start_node_first_hint(&why));
+        let asking = self.ctx.transport().request_non_member(peer, MEMORY_LIMIT.kind, MEMORY_LIMIT.encode_request(&()));
+        match timeout_at(deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT), asking).await {
+            Ok(Ok(response)) => MEMORY_LIMIT.decode_response(response).map_err(|error| unavailable(error.to_string())),
+            Ok(Err(RequestToNonMemberError::Refused { .. })) => Ok(None),
+            Ok(Err(error)) => Err(unavailable(error.to_string())),
+            Err(_elapsed) => Err(unavailable(format!("{peer} does not respond"))),
+        }
     }
 
     /// Has the cluster use this build's release, even if nodes are set to keep a downgrade possible. Idempotent.

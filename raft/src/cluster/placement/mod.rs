@@ -26,6 +26,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId, Slot, SlotMapEpoch};
 use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 
+pub mod memory;
 pub mod plan;
 pub(crate) mod policy;
 

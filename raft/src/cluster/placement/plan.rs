@@ -6,7 +6,11 @@ use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequ
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
 
+use super::memory::PlannedNodeMemory;
 use super::policy::{self, BlockedReplicaMove, PlacementFacts};
+
+/// Stands for a node that has no id yet.
+pub(crate) const JOINING_NODE: NodeId = NodeId(0);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementPlan {
@@ -18,6 +22,15 @@ pub struct PlacementPlan {
     pub blocked: Vec<PlacementBlockingShard>,
     /// Non-blocking problems.
     pub warnings: Vec<String>,
+    /// Each node's data before and after the changes. Empty if there are no changes.
+    pub memory: Vec<PlannedNodeMemory>,
+}
+
+impl PlacementPlan {
+    /// Turns what blocks the plan for lack of memory into warnings.
+    pub(crate) fn allow_eviction(&mut self) {
+        self.warnings.extend(self.blocked.extract_if(.., |it| it.lacks_memory).map(|it| it.why));
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,9 +54,12 @@ pub struct PlacementBlockingShard {
     /// Why the shard blocks the request, and what would help.
     pub why: String,
     pub needs_another_node: bool,
+    /// Whether the shard's new replica would overfill its node, which an operator may accept.
+    pub lacks_memory: bool,
 }
 
-/// Returns the plan for `request` on `map`. `None`: `map` does not allow the request at all.
+/// Returns the plan for `request` on `map`. `None`: `map` does not allow the request at all. `cluster_state` has the memory
+/// limit of a node that is to join under [`JOINING_NODE`].
 pub(crate) fn plan_request(
     map: &ClusterMap,
     request: &MembershipRequest,
@@ -56,6 +72,8 @@ pub(crate) fn plan_request(
     if let MembershipRequest::Add { .. } | MembershipRequest::Replace { .. } = request {
         let node = after.last_node_id();
         cluster_state.reachable.insert(node);
+        let bytes_max = cluster_state.memory_bytes_max.remove(&JOINING_NODE);
+        cluster_state.memory_bytes_max.extend(bytes_max.map(|bytes| (node, bytes)));
         after = after.preview(&MetaCommand::Joined { node })?;
     }
     if after.is_paused() {
@@ -68,7 +86,7 @@ pub(crate) fn plan_request(
     }
     let is_drain = matches!(request, MembershipRequest::Drain { .. });
     let unled = if is_drain { shards_without_eligible_leader(&after, &cluster_state) } else { Vec::new() };
-    let (mut changes, mut stuck) = run_policy_to_completion(after, &cluster_state);
+    let (mut changes, mut stuck, after) = run_policy_to_completion(after, &cluster_state);
     if let MembershipRequest::SetReplicas { count } = request {
         stuck.extend(shards_left_with_other_count(map, &changes, usize::from(*count)));
     }
@@ -77,15 +95,16 @@ pub(crate) fn plan_request(
         shard,
         why,
         needs_another_node,
+        lacks_memory: false,
     });
-    let blocked = match request {
+    let mut blocked = match request {
         // These remove no replica, and a new node may be just what a stalled shard needs.
         MembershipRequest::Add { .. }
         | MembershipRequest::Undrain { .. }
         | MembershipRequest::Pause
         | MembershipRequest::Resume => Vec::new(),
         MembershipRequest::Replace { .. } => {
-            let (_, before) = run_policy_to_completion(map.clone(), &cluster_state);
+            let (_, before, _) = run_policy_to_completion(map.clone(), &cluster_state);
             blocked.filter(|it| !before.iter().any(|stuck| stuck.shard == it.shard)).collect()
         }
         MembershipRequest::Remove { .. } | MembershipRequest::Drain { .. } | MembershipRequest::SetReplicas { .. } => {
@@ -97,12 +116,35 @@ pub(crate) fn plan_request(
         let (to_come, _) = remaining_changes(map, &cluster_state);
         changes.retain(|change| !to_come.contains(change));
     }
-    Some(PlacementPlan {
-        map_version: map.version(),
-        changes,
-        blocked,
-        warnings: warnings_for(map, request, &cluster_state),
-    })
+    let memory = if changes.is_empty() { Vec::new() } else { PlannedNodeMemory::of_nodes(map, &after, &cluster_state) };
+    if blocked.is_empty() {
+        blocked = memory.iter().filter_map(|node| shard_that_overfills(*node, map, request, &changes)).collect();
+    }
+    let warnings = warnings_for(map, request, &cluster_state);
+    Some(PlacementPlan { map_version: map.version(), changes, blocked, warnings, memory })
+}
+
+/// Returns the last shard that `changes` bring to a node, if the node then has too much data.
+fn shard_that_overfills(
+    memory: PlannedNodeMemory,
+    map: &ClusterMap,
+    request: &MembershipRequest,
+    changes: &[PlannedReplicaMove],
+) -> Option<PlacementBlockingShard> {
+    let is_heir = match request {
+        MembershipRequest::Replace { .. } => !map.nodes().contains_key(&memory.node),
+        MembershipRequest::Add { .. } | MembershipRequest::Remove { .. } | MembershipRequest::SetReplicas { .. } => {
+            false
+        }
+        // The moves are those of earlier requests.
+        MembershipRequest::Drain { .. }
+        | MembershipRequest::Undrain { .. }
+        | MembershipRequest::Pause
+        | MembershipRequest::Resume => return None,
+    };
+    let arrives = |it: &&PlannedReplicaMove| it.to.contains(&memory.node) && !it.from.contains(&memory.node);
+    let (shard, why) = (changes.iter().rfind(arrives)?.shard, memory.why_overfilled(is_heir)?);
+    Some(PlacementBlockingShard { shard, why, needs_another_node: false, lacks_memory: true })
 }
 
 fn warnings_for(map: &ClusterMap, request: &MembershipRequest, cluster_state: &PlacementFacts) -> Vec<String> {
@@ -201,7 +243,8 @@ pub(crate) fn remaining_changes(
     let joined = map.nodes().iter().filter(|(_, node)| node.phase == NodePhase::Joining);
     let joined: Vec<_> = joined.map(|(node, _)| MetaCommand::Joined { node: *node }).collect();
     let after = joined.iter().fold(map.clone(), |map, it| map.preview(it).expect("it joins"));
-    run_policy_to_completion(after, cluster_state)
+    let (changes, blocked, _) = run_policy_to_completion(after, cluster_state);
+    (changes, blocked)
 }
 
 pub(crate) fn changes_in_progress(map: &ClusterMap, cluster_state: &PlacementFacts) -> Vec<PlannedReplicaMove> {
@@ -232,15 +275,16 @@ fn estimate_move_cost_and_risk(
     }
 }
 
+/// Returns the moves that the policy makes, those that it cannot make, and the cluster map after them.
 fn run_policy_to_completion(
     mut map: ClusterMap,
     cluster_state: &PlacementFacts,
-) -> (Vec<PlannedReplicaMove>, Vec<BlockedReplicaMove>) {
+) -> (Vec<PlannedReplicaMove>, Vec<BlockedReplicaMove>, ClusterMap) {
     let mut changes = Vec::new();
     map = simulate_pending_changes_done(map);
     for _ in 0..limits::PLAN_STEPS_MAX {
         let next = policy::next_placement_step(&map, cluster_state);
-        let Some(decision) = next.decision else { return (changes, next.blocked) };
+        let Some(decision) = next.decision else { return (changes, next.blocked, map) };
         if let MembershipOperationStep::Place { shard, nodes } = &decision {
             let record = &map.shards()[shard];
             let from: Vec<_> = record.replicas.iter().map(|replica| replica.node()).collect();
@@ -251,7 +295,7 @@ fn run_policy_to_completion(
         map =
             simulate_pending_changes_done(apply_decision(&map, decision).expect("the policy decides what can be done"));
     }
-    (changes, Vec::new())
+    (changes, Vec::new(), map)
 }
 
 fn apply_decision(map: &ClusterMap, decision: MembershipOperationStep) -> Option<ClusterMap> {

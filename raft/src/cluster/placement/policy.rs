@@ -7,19 +7,20 @@
 //! 2. Replicas leave nodes that leave: to the heir, if there is one.
 //! 3. Every shard has as many replicas as the map asks for, or the greatest odd number that the nodes allow.
 //! 4. No shard has two replicas in one zone while another zone has a node without one.
-//! 5. No node has two replicas more than another.
+//! 5. Replicas are spread in proportion to the nodes' memory limits: of equal nodes, none has two more than another.
 //! 6. No node is to lead two shards more than another.
 //!
 //! A cluster that began with one node has one replica of each shard until it has three nodes: two would
 //! survive no more, and be lost or stand still twice as often. Till then they stay together, too.
 //!
-//! Of several nodes that could take a replica, the one is taken whose zone has fewest of the shard,
-//! then the one with fewest replicas.
+//! Of several nodes that could take a replica, one with the memory for it is taken, then the one whose zone has
+//! fewest of the shard, then the one with fewest replicas for its memory.
 //!
 //! # What is kept from moving
 //!
 //! - A replica comes only to a node that is active, can be reached, runs all replicas that it has,
-//!   and has room on its disk.
+//!   and has room on its disk. For steps 4 and 5 it must have the memory, too. Steps 2 and 3 are an operator's wish,
+//!   whose [plan](super::plan) has counted the memory.
 //! - A change begins only while a majority of the old and of the new replicas can be reached
 //!   (invariant 9). The shard's leader looks again before each step.
 //! - Of all shards at most [`limits::MEMBERSHIP_CHANGES_MAX`] change at a time, and one for each node
@@ -37,6 +38,11 @@ use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 const META_VOTERS_MAX: usize = 5;
 /// The fewest replicas of a shard, and voters of the meta shard, given enough nodes.
 const REPLICAS_MIN: usize = limits::REPLICAS_MIN as usize;
+
+/// Nodes' memory limits are compared in 1/N of the largest, so that small differences move no replica.
+const WEIGHT_MAX: u64 = 16;
+/// A multiple of every weight, by which loads are whole numbers.
+const LOAD_SCALE: u64 = 720_720;
 
 /// The next step in placing replicas on nodes, and the moves of replicas that cannot be made now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,9 +69,25 @@ pub(crate) struct PlacementFacts {
     pub(crate) degraded: BTreeSet<NodeId>,
     /// The bytes that can still be written to each node's disk, where that is known.
     pub(crate) free_bytes: BTreeMap<NodeId, u64>,
+    /// Each node's `memory_max`, where it has one and that is known.
+    pub(crate) memory_bytes_max: BTreeMap<NodeId, u64>,
+    /// The nodes that can be reached, but have not told their memory yet.
+    pub(crate) unreported: BTreeSet<NodeId>,
 }
 
 impl PlacementFacts {
+    /// Returns the load of a node with `count` replicas: the count, divided by the node's memory.
+    fn load(&self, node: NodeId, count: usize) -> u64 {
+        let limits = self.memory_bytes_max.get(&node).zip(self.memory_bytes_max.values().max());
+        let weight = limits.map_or(WEIGHT_MAX, |(own, most)| (own.saturating_mul(WEIGHT_MAX) + most / 2) / most);
+        count as u64 * LOAD_SCALE / weight.max(1)
+    }
+
+    /// Returns the bytes of the data shards among `shards`.
+    pub(super) fn data_bytes(&self, shards: impl Iterator<Item = ShardId>) -> u64 {
+        shards.filter(|shard| *shard != ShardId::META).filter_map(|shard| self.shard_bytes.get(&shard)).sum()
+    }
+
     /// Whether a node's disk can take a shard: two snapshots of it, and its log.
     fn has_disk_space_for(&self, node: NodeId, shard: ShardId) -> bool {
         let bytes = self.shard_bytes.get(&shard).copied().unwrap_or(0);
@@ -179,11 +201,26 @@ impl<'a> PlacementPlannerState<'a> {
         nodes.iter().filter(|it| **it != node && !own.is_empty() && zone(it) == own).count()
     }
 
+    /// Whether a node can hold `shard` beside the replicas that it has, or is getting.
+    fn has_memory_for(&self, node: NodeId, shard: ShardId) -> bool {
+        let own = self.target_nodes.iter().filter(|(_, nodes)| nodes.contains(&node)).map(|(shard, _)| *shard);
+        let bytes_max = self.cluster_state.memory_bytes_max.get(&node).filter(|_| shard != ShardId::META);
+        !self.cluster_state.unreported.contains(&node)
+            && bytes_max.is_none_or(|max| self.cluster_state.data_bytes(own.chain([shard])) <= *max)
+    }
+
+    /// Returns a node's load with `more` further replicas.
+    fn load(&self, node: NodeId, more: usize) -> u64 {
+        self.cluster_state.load(node, self.replica_counts[&node] + more)
+    }
+
     /// Returns the best node to add to the nodes `staying`, which keep their replicas of `shard`.
     fn best_target_node(&self, shard: ShardId, staying: &[NodeId]) -> Option<NodeId> {
         let free = self.eligible_targets().filter(|node| !staying.contains(node));
         let free = free.filter(|node| self.cluster_state.has_disk_space_for(*node, shard));
-        free.min_by_key(|node| (self.count_in_same_zone(*node, staying), self.replica_counts[node], *node))
+        free.min_by_key(|&node| {
+            (!self.has_memory_for(node, shard), self.count_in_same_zone(node, staying), self.load(node, 1), node)
+        })
     }
 
     /// Whether a move of a data shard's replica to the node `to` may start now.
@@ -312,7 +349,7 @@ impl<'a> PlacementPlannerState<'a> {
                 // The preferred leader stays if nothing speaks against it.
                 let spare = *new.iter().max_by_key(|node| {
                     let is_unfit = !self.eligible_targets().any(|fit| fit == **node);
-                    (is_unfit, self.count_in_same_zone(**node, &new), **node != old[0], self.replica_counts[*node])
+                    (is_unfit, self.count_in_same_zone(**node, &new), **node != old[0], self.load(**node, 0))
                 })?;
                 new.retain(|node| *node != spare);
             }
@@ -326,7 +363,7 @@ impl<'a> PlacementPlannerState<'a> {
             // The last of those that share a zone goes: the first are those that should lead.
             let crowded = old.iter().rev().find(|node| 0 < self.count_in_same_zone(**node, old))?;
             let staying: Vec<_> = old.iter().copied().filter(|node| node != crowded).collect();
-            let to = self.best_target_node(shard, &staying)?;
+            let to = self.best_target_node(shard, &staying).filter(|to| self.has_memory_for(*to, shard))?;
             let better = self.count_in_same_zone(to, &staying) < self.count_in_same_zone(*crowded, &staying);
             let new = with_node_replaced(old, *crowded, to);
             let has_turn = shard == ShardId::META || self.can_start_move_to(to);
@@ -336,9 +373,11 @@ impl<'a> PlacementPlannerState<'a> {
 
     fn balance_replicas(&self) -> Option<MembershipOperationStep> {
         let mut takers: Vec<NodeId> = self.eligible_targets().collect();
-        takers.sort_by_key(|node| self.replica_counts[node]);
+        takers.sort_by_cached_key(|node| self.load(*node, 0));
+        let with_one_more: Vec<_> = takers.iter().map(|node| (node, self.load(*node, 1))).collect();
         for from in takers.iter().rev() {
-            for to in takers.iter().take_while(|to| self.replica_counts[to] + 1 < self.replica_counts[from]) {
+            let load = self.load(*from, 0);
+            for &(to, _) in with_one_more.iter().filter(|(_, its_load)| *its_load < load) {
                 if !self.can_start_move_to(*to) {
                     continue;
                 }
@@ -349,6 +388,7 @@ impl<'a> PlacementPlannerState<'a> {
                         && !old.contains(to)
                         && self.count_in_same_zone(*to, &staying) <= self.count_in_same_zone(*from, &staying)
                         && self.cluster_state.has_disk_space_for(*to, shard)
+                        && self.has_memory_for(*to, shard)
                 };
                 let mut fitting: Vec<_> =
                     self.data_shards_not_being_changed().filter(|(shard, old)| fits(*shard, old)).collect();

@@ -29,19 +29,21 @@ pub struct NodeCacheStats {
 pub enum TopKeysMetric {
     /// Accounted bytes.
     Bytes,
-    /// Recent use count, where tracked.
+    /// Recent reads and writes.
     Uses,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RankedKey {
     /// What the key was ranked by.
-    pub(crate) weight: (u64, u64),
+    pub(crate) weight: (u64, u64, u64),
     pub key: Key,
     /// Its accounted bytes.
     pub bytes: u64,
-    /// Recent use count: at most 15.
+    /// The use count that eviction keeps: at most 15.
     pub uses: u8,
+    /// The estimated reads and writes of the last one to two minutes.
+    pub recent_uses: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

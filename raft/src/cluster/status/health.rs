@@ -131,6 +131,7 @@ impl StatusMonitor {
             holds_upgrade: self.ctx.directory.is_holding_upgrade(),
             lacks_snapshot_space: self.replicas.all().iter().any(lacks_space),
             token_fingerprints: self.ctx.config.token.fingerprints(),
+            connected_peers: self.leaders.connected_peers(),
         }
     }
 

@@ -37,6 +37,8 @@ struct ReceivedPeerReport {
     hazards: Option<NodeHazards>,
     /// The peer's Redis address, from its last report that had one.
     redis_address: Option<String>,
+    /// The peer's `memory_max`, from its last report that had its health.
+    memory_bytes_max: Option<u64>,
 }
 
 impl PeerReports {
@@ -44,6 +46,8 @@ impl PeerReports {
         let PeerStatusMessage { disk_free_bytes, disk_total_bytes, .. } = *exchange;
         let (received_at, replicas, health) = (Instant::now(), exchange.replicas.clone(), exchange.health.clone());
         let mut latest = self.latest.lock();
+        let known_bytes_max = latest.get(&node).and_then(|it| it.memory_bytes_max);
+        let memory_bytes_max = health.as_ref().map_or(known_bytes_max, |it| it.memory_bytes_max);
         let redis_address = health.as_ref().and_then(|it| it.redis_address.clone());
         let redis_address = redis_address.or_else(|| latest.remove(&node)?.redis_address);
         let report = ReceivedPeerReport {
@@ -54,6 +58,7 @@ impl PeerReports {
             health,
             hazards: exchange.hazards.clone(),
             redis_address,
+            memory_bytes_max,
         };
         latest.insert(node, report);
         // Nodes that have left the cluster are silent: they go first.
@@ -121,6 +126,8 @@ impl StatusMonitor {
         }
         self.peer_reports.record_report(node, exchange);
         self.leaders.record_peer_status(node, exchange.eligibility, &exchange.transfers);
+        self.leaders
+            .record_peer_links(node, exchange.hazards.iter().flat_map(|it| &it.connected_peers).copied().collect());
         self.replicas.observe_clock(node, exchange.wall_ms);
         Ok(())
     }
@@ -225,7 +232,7 @@ impl StatusMonitor {
     /// Returns the input for placing replicas: reachable nodes, shard sizes, free disk space.
     pub(crate) fn placement_observations(&self) -> PlacementFacts {
         let peers = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
-        let reachable = peers.map(|peer| peer.node_id()).chain([self.ctx.node_id()]).collect();
+        let reachable: BTreeSet<_> = peers.map(|peer| peer.node_id()).chain([self.ctx.node_id()]).collect();
         let (mut shard_bytes, mut free_bytes) = (BTreeMap::new(), BTreeMap::new());
         let mut degraded = BTreeSet::new();
         for facts in self.node_reports() {
@@ -241,7 +248,15 @@ impl StatusMonitor {
                 *most = replica.bytes.max(*most);
             }
         }
-        PlacementFacts { reachable, shard_bytes, degraded, free_bytes }
+        let (table, own) = (self.ctx.routing_table(), self.ctx.node_id());
+        let latest = self.peer_reports.latest.lock();
+        // Of whatever age: a node that seemed to have no limit for a moment would get replicas, and lose them again.
+        let limits = latest.iter().map(|(node, report)| (*node, report.memory_bytes_max));
+        let limits = limits.chain([(own, self.ctx.config.settings.memory_bytes_max)]);
+        let limits = limits.filter(|(node, _)| table.cluster_map().nodes().contains_key(node));
+        let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect();
+        let unreported = reachable.iter().copied().filter(|node| *node != own && !latest.contains_key(node)).collect();
+        PlacementFacts { reachable, shard_bytes, degraded, free_bytes, memory_bytes_max, unreported }
     }
 
     fn own_report(&self) -> NodeReport {

@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!   each second, balance ---> policy::next ------> Shard::transfer_to
-//!   stop, disk full --------> policy::successor -> Shard::hand_to, for every shard led here
+//!   stop, disk full, -------> policy::successor -> Shard::hand_to, for every shard led here
+//!   a broken link
 //!   an operator ------------> transfer ----------> Shard::transfer_to, at the leader's node
 //!   a connection broke -----> Shard::leader_lost, where that node leads
 //! ```
@@ -15,14 +16,14 @@
 //! if its node has just started. So nodes gossip [`RecentLeaderTransfers`], with ages because clocks
 //! differ.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
-use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ShardId};
+use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReleaseVersion, ShardId};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::NodePhase;
 use tokio::sync::Notify;
@@ -36,6 +37,7 @@ use super::replicas::LocalReplicas;
 use crate::replica::Shard;
 use crate::replica::election::leadership::LocalLeaderTransferError;
 use crate::transport::exchange::{LeaderEligibility, LeaderTransferCause, LeaderTransferRecord};
+use crate::transport::peer::PeerHandle;
 
 mod policy;
 pub mod transfer;
@@ -55,11 +57,15 @@ pub(crate) struct LeaderBalancer {
     state: Mutex<LeaderBalancerState>,
     /// Notified when a write is refused because the disk is full.
     disk_full: Notify,
+    /// Since when this node has had a broken link, if it has one.
+    link_broken_since: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Default)]
 struct LeaderBalancerState {
     eligibility: BTreeMap<NodeId, LeaderEligibility>,
+    /// The peers to which each peer is connected, as it last reported.
+    links: BTreeMap<NodeId, BTreeSet<NodeId>>,
     transfers: RecentLeaderTransfers,
     /// The term in which this node leads each group, and when that was first seen.
     leading_since: BTreeMap<GroupId, (LeaderTerm, Instant)>,
@@ -77,7 +83,7 @@ impl LeaderBalancerState {
 
 impl LeaderBalancer {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
-        Self { ctx, replicas, state: Mutex::default(), disk_full: Notify::new() }
+        Self { ctx, replicas, state: Mutex::default(), disk_full: Notify::new(), link_broken_since: Mutex::default() }
     }
 
     /// Triggers an immediate handover of this node's leaderships, because the disk is full.
@@ -90,6 +96,30 @@ impl LeaderBalancer {
         let mut known = self.state.lock();
         known.eligibility.insert(node, standing);
         known.transfers.merge_from_peer(moves, Instant::now());
+    }
+
+    pub(crate) fn record_peer_links(&self, node: NodeId, its_peers: BTreeSet<NodeId>) {
+        self.state.lock().links.insert(node, its_peers);
+    }
+
+    pub(crate) fn connected_peers(&self) -> Vec<NodeId> {
+        let connected = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
+        connected.map(|peer| peer.node_id()).take(limits::NODES_MAX).collect()
+    }
+
+    /// Notes whether this node lacks a link that others have. As a leader it would be out of some clients' reach, or of
+    /// the coordinator's, although its shards have a majority.
+    fn check_links(&self) {
+        let (table, connected) = (self.ctx.routing_table(), self.connected_peers());
+        let (map, mut known) = (table.cluster_map(), self.state.lock());
+        known.links.retain(|node, _| connected.contains(node));
+        let others =
+            map.nodes().iter().filter(|(node, it)| **node != self.ctx.node_id() && it.phase != NodePhase::Joining);
+        let is_broken = ReleaseVersion::V0_4 <= map.release()
+            && policy::has_broken_link(others.map(|(node, _)| *node), &known.links);
+        drop(known);
+        let mut since = self.link_broken_since.lock();
+        *since = is_broken.then(|| since.unwrap_or_else(Instant::now));
     }
 
     pub(crate) fn is_peer_disk_full(&self, node: NodeId) -> bool {
@@ -105,7 +135,13 @@ impl LeaderBalancer {
         if self.ctx.tasks.is_stopping() || self.is_drained() {
             return LeaderEligibility::Draining;
         }
-        if self.ctx.directory.wal().is_disk_full() { LeaderEligibility::DiskFull } else { LeaderEligibility::Ready }
+        if self.ctx.directory.wal().is_disk_full() {
+            return LeaderEligibility::DiskFull;
+        }
+        // Nodes notice at different moments that another is down, or back.
+        let is_link_broken =
+            self.link_broken_since.lock().is_some_and(|since| limits::LEADER_STABLE_MIN <= since.elapsed());
+        if is_link_broken { LeaderEligibility::BrokenLink } else { LeaderEligibility::Ready }
     }
 
     /// Whether an operator wants this node to lead nothing, or to leave.
@@ -118,6 +154,7 @@ impl LeaderBalancer {
     pub(crate) async fn run_balancer(&self) {
         loop {
             drop(timeout(limits::LEADER_BALANCE_INTERVAL, self.disk_full.notified()).await);
+            self.check_links();
             // A stopping node hands over in `Node::hand_over_leadership`.
             if self.own_eligibility() != LeaderEligibility::Ready && !self.ctx.tasks.is_stopping() {
                 self.hand_over_all(Instant::now() + limits::LEADER_BALANCE_INTERVAL).await;

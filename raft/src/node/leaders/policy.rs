@@ -22,9 +22,9 @@
 //! - It moves at most [`limits::TRANSFERS_MAX`] times in [`limits::TRANSFERS_WINDOW`], whoever led
 //!   it meanwhile ([`crate::node::leaders`]).
 //! - A node transfers one shard at a time, because a decision is one shard; and none while it is
-//!   about to stop or cannot write: then it gives away all it leads, by [`pick_successor`].
+//!   about to stop, cannot write or has a broken link: then it gives away all it leads, by [`pick_successor`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use steadfast_codec::limits;
@@ -136,6 +136,16 @@ pub(super) fn pick_successor(
         (unfit, leads(node), rank(node).unwrap_or(usize::MAX), node)
     };
     able.map(of).min().map(|(.., node)| node)
+}
+
+/// Whether this node cannot reach one of `others` although most of its connected peers do. `links` has those peers, each
+/// with its own connected peers. A node that few can reach is at fault itself.
+pub(super) fn has_broken_link(
+    mut others: impl Iterator<Item = NodeId>,
+    links: &BTreeMap<NodeId, BTreeSet<NodeId>>,
+) -> bool {
+    let reaching = |node: NodeId| links.values().filter(|its_peers| its_peers.contains(&node)).count();
+    others.any(|node| !links.contains_key(&node) && links.len() < 2 * reaching(node))
 }
 
 impl LeaderBalancerInput {

@@ -71,6 +71,8 @@ pub enum LeaderTransferRefusal {
     Unreachable,
     #[error("the node is {}", describe_lag(*.entries))]
     Lagging { entries: u64 },
+    #[error("the node cannot reach all other nodes")]
+    BrokenLink,
     #[error("the node is about to stop")]
     Draining,
     #[error("the node's disk is full")]
@@ -204,6 +206,7 @@ impl LeaderBalancer {
         match seen.eligibility {
             LeaderEligibility::Draining => Some(LeaderTransferRefusal::Draining),
             LeaderEligibility::DiskFull => Some(LeaderTransferRefusal::DiskFull),
+            LeaderEligibility::BrokenLink => Some(LeaderTransferRefusal::BrokenLink),
             // For so long after its start it must not campaign.
             LeaderEligibility::Ready => (seen.connected_for <= self.ctx.config.settings.election_max)
                 .then_some(LeaderTransferRefusal::JustStarted),
@@ -227,6 +230,7 @@ impl Encode for LeaderTransferResponse {
             Self::Refused(LeaderTransferRefusal::Lagging { entries }) => (5_u8, entries).put(out),
             Self::Refused(LeaderTransferRefusal::Draining) => (6_u8, LeaderEligibility::Draining).put(out),
             Self::Refused(LeaderTransferRefusal::DiskFull) => (6_u8, LeaderEligibility::DiskFull).put(out),
+            Self::Refused(LeaderTransferRefusal::BrokenLink) => (6_u8, LeaderEligibility::BrokenLink).put(out),
             Self::Refused(LeaderTransferRefusal::JustStarted) => 7_u8.put(out),
             Self::TimedOut(leader) => (8_u8, leader.unwrap_or_default()).put(out),
         }
@@ -245,6 +249,7 @@ impl Decode for LeaderTransferResponse {
             6 => match input.read::<u8>()? {
                 1 => Self::Refused(LeaderTransferRefusal::Draining),
                 2 => Self::Refused(LeaderTransferRefusal::DiskFull),
+                3 => Self::Refused(LeaderTransferRefusal::BrokenLink),
                 other => return Err(DecodeError::Invalid(format!("a standing of {other}"))),
             },
             7 => Self::Refused(LeaderTransferRefusal::JustStarted),

@@ -3,14 +3,9 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::eviction::EvictionPolicy;
-use steadfast_state::entry::meta::RestoreFence;
-use steadfast_state::machine::MemoryGrowth;
-use steadfast_state::machine::ShardStateMachine;
 
 use super::LocalReplicas;
-use crate::node::api::RequestRefusal;
 use crate::replica::Shard;
 use crate::replica::write::capacity::ReplicaGrowthBudget;
 use crate::transport::call::PeerCall;
@@ -18,11 +13,6 @@ use crate::transport::frame::PeerRequestKind;
 
 /// Tells a shard's leader by how many bytes the shard may grow at this node, or must shrink.
 pub(crate) const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
-
-/// The fraction, as a divisor, by which a node may exceed its memory limit while remote leaders evict.
-const OVERSHOOT_DIVISOR: u64 = 8;
-/// The excess over a node's memory limit that is always allowed: twice the largest log entry.
-const OVERSHOOT_BYTES: u64 = 2 * limits::ENTRY_BYTES_MAX as u64;
 
 impl LocalReplicas {
     pub(crate) fn state_bytes(&self) -> u64 {
@@ -98,50 +88,5 @@ impl LocalReplicas {
             shard.record_node_memory_budget(node, growth);
             shard.trigger_eviction_entry();
         }
-    }
-
-    /// Refuses a command that does not fit into memory, even with eviction.
-    pub(crate) async fn check_write_fits_in_memory(
-        &self,
-        shard: &Shard,
-        command: &LogCommand,
-    ) -> Result<(), RequestRefusal> {
-        let Some(bound_bytes) = self.ctx.config.settings.memory_bytes_max else { return Ok(()) };
-        let key_bytes_max = self.capacity.max_stored_bytes_per_key();
-        let keys_fit =
-            key_bytes_max.is_none_or(|max| shard.read_applied_state().state.largest_value_bound_after(command) <= max);
-        if keys_fit && self.has_memory_for(shard, bound_bytes, ShardStateMachine::growth_max(command)) {
-            return Ok(());
-        }
-        // A restore has been found to fit before it began, and a full cache may take a little more than the limit.
-        let holder = shard.read_applied_state().state.restore_fence().holder;
-        if holder.is_some_and(|holder| holder != RestoreFence::UNNAMED_HOLDER) {
-            return Ok(());
-        }
-        self.check_growth_fits(shard, shard.estimate_growth(command).await)
-    }
-
-    pub(crate) fn check_growth_fits(&self, shard: &Shard, growth: MemoryGrowth) -> Result<(), RequestRefusal> {
-        let Some(bound_bytes) = self.ctx.config.settings.memory_bytes_max else { return Ok(()) };
-        if let Some(bytes_max) = self.capacity.max_stored_bytes_per_key().filter(|max| *max < growth.key_bytes) {
-            return Err(RequestRefusal::KeyFull { node: self.ctx.node_id(), bytes_max });
-        }
-        if growth.bytes == 0 || self.has_memory_for(shard, bound_bytes, growth.bytes) {
-            return Ok(());
-        }
-        Err(RequestRefusal::MemoryFull { node: self.ctx.node_id(), bound_bytes })
-    }
-
-    /// Whether `growth` more bytes fit, now or after eviction.
-    fn has_memory_for(&self, shard: &Shard, bound_bytes: u64, growth: u64) -> bool {
-        let bytes = self.capacity.used_bytes();
-        if bytes.saturating_add(growth) <= bound_bytes {
-            return true;
-        }
-        let over_max = bound_bytes + bound_bytes / OVERSHOOT_DIVISOR + OVERSHOOT_BYTES;
-        // One command may take the place of many keys, but not of most.
-        self.capacity.max_stored_bytes_per_key().is_some_and(|max| growth <= max)
-            && bytes <= over_max
-            && growth <= self.capacity.evictable_bytes(&shard.read_applied_state().state)
     }
 }

@@ -33,12 +33,14 @@ use crate::replica::time::ShardClock;
 use crate::replica::write::capacity::NodeMemoryCapacity;
 use crate::replica::write::headroom::MemoryHeadroom;
 use crate::replica::write::pacer::ProposalPacer;
+use crate::replica::write::script_runner::ScriptRunner;
 use crate::replica::{Shard, ShardOpenParams, ShardStartError};
 use crate::snapshot::SnapshotError;
 use crate::sys::disk::is_disk_full_or_out_of_fds;
 use crate::transport::bootstrap::BootstrapClaim;
 use crate::transport::peer::PeerHandle;
 
+mod admission;
 mod log_owners;
 pub(crate) mod memory;
 pub mod snapshot;
@@ -109,8 +111,9 @@ pub(crate) struct LocalReplicas {
     pacer: ProposalPacer,
     /// A permit for each read that may run off the runtimes.
     long_reads: Arc<Semaphore>,
-    capacity: NodeMemoryCapacity,
+    pub(crate) capacity: NodeMemoryCapacity,
     pub(crate) cursors: Arc<ScanCursors>,
+    pub(crate) script_runner: ScriptRunner,
     snapshot_queue: SnapshotQueue,
 }
 
@@ -124,6 +127,7 @@ impl LocalReplicas {
             reads_wait: Arc::default(),
             pacer: ProposalPacer::new(limits::ROUND_WAIT_MAX, ctx.config.settings.busy_requests_min),
             cursors: Arc::default(),
+            script_runner: ScriptRunner::new(ctx.config.settings.script_limits),
             long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
             capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max),
             snapshot_queue: SnapshotQueue::default(),
@@ -400,6 +404,7 @@ impl LocalReplicas {
             long_reads: Arc::clone(&self.long_reads),
             snapshot_queue: self.snapshot_queue.clone(),
             capacity: self.capacity.clone(),
+            script_runner: self.script_runner.clone(),
             headroom: MemoryHeadroom(self.ctx.io.memory),
             cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, &[group.shard]),
             history_bytes_max: self.ctx.routing_table().watch_history_bytes_per_shard(),

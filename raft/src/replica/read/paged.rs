@@ -12,7 +12,7 @@ use steadfast_state::machine::ShardStateMachine;
 use tokio::time::Instant;
 
 use crate::replica::Shard;
-use crate::replica::lookup::{ReadQuery, ShardReadError, UnconfirmedReadResult};
+use crate::replica::lookup::{LockedSlots, ReadQuery, ShardReadError, UnconfirmedReadResult};
 use crate::sys::runtime;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,12 +51,14 @@ impl ReadQuery for PagedRead {
     async fn look_up(
         &self,
         shard: &Shard,
+        locked: LockedSlots,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         deadline: Instant,
     ) -> UnconfirmedReadResult<PagedReply> {
         let query = self.query.clone();
         let context = CommandContext::for_paged_read(self.memory_bytes_max, runtime::task_rng().random());
         let read = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
+            let state = &*locked.view(state);
             let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
             let reply = match &query {
                 PagedQuery::Call(call) => state.open_reply(call, now, context)?,

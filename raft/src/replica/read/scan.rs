@@ -18,7 +18,8 @@ use steadfast_state::values::zset::ScoredMember;
 use tokio::time::Instant;
 
 use crate::replica::Shard;
-use crate::replica::lookup::ShardReadError;
+use crate::replica::lookup::{LockedSlots, ShardReadError};
+use crate::replica::read::stale::StalenessBounds;
 
 const ITEM_PAGE_ELEMENTS: usize = 4_096;
 const ITEM_PAGE_BYTES: usize = 256 << 10;
@@ -153,15 +154,16 @@ impl Shard {
 }
 
 impl Shard {
-    /// Scans the local state if it is no staler than `max`, and also returns its maximum age.
+    /// Scans the local state if it is within `bounds`, and also returns its maximum age.
     pub(crate) async fn scan_stale(
         &self,
         scan: &ScanRequest,
-        max: Option<Duration>,
+        bounds: StalenessBounds,
         deadline: Instant,
     ) -> Result<(ShardScanPage, Duration), ShardReadError> {
-        let look = || async {
-            let view = self.unlocked_view(ShardStateMachine::check_listable, deadline).await?;
+        let look = |locked: LockedSlots| async move {
+            let view = locked.view(&self.read_applied_state().state).into_owned();
+            view.check_listable()?;
             let now = view.now();
             let mut stretch =
                 scan_page_unless_expiry_due(&view, scan, now).expect("what is present is not due by then");
@@ -173,7 +175,7 @@ impl Shard {
             stretch.log_time.0 += passed_ms;
             Ok(stretch)
         };
-        self.read_within_staleness(look, max, deadline).await
+        self.read_within_staleness(look, bounds, deadline).await
     }
 }
 

@@ -6,7 +6,7 @@ use steadfast_state::machine::ShardStateMachine;
 use tokio::time::Instant;
 
 use crate::replica::Shard;
-use crate::replica::lookup::{ReadQuery, ShardReadError, UnconfirmedReadResult};
+use crate::replica::lookup::{LockedSlots, ReadQuery, ShardReadError, UnconfirmedReadResult};
 
 /// A query names no key, so it is neither a hit nor a miss.
 impl ReadQuery for SessionQuery {
@@ -19,12 +19,13 @@ impl ReadQuery for SessionQuery {
     async fn look_up(
         &self,
         shard: &Shard,
+        locked: LockedSlots,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         _deadline: Instant,
     ) -> UnconfirmedReadResult<Self::Body> {
         let (header, content) = shard.response_header_and_state();
         let now = stamp(&content.state).ok_or(ShardReadError::NotLeader)?.max(content.state.now());
-        Ok(Ok((header, content.state.read_sessions(self, now)?)))
+        Ok(Ok((header, locked.view(&content.state).read_sessions(self, now)?)))
     }
 
     fn keys(&self, _index: usize) -> impl Iterator<Item = &[u8]> {

@@ -12,6 +12,9 @@
 //!
 //! See [`super::read_index`] for the leader's reply and why it suffices.
 //!
+//! A slot that a commit across shards has locked may lack a write that is acknowledged. If the commit stalls, as without
+//! a majority, the slot is read as it was, and its age counts from the last refresh that ended with no slot locked.
+//!
 //! The clock is boottime, which runs during suspension, so a suspension correctly adds to the age. A pause
 //! that a hypervisor hides from both clocks is missing from the age too.
 //!
@@ -25,12 +28,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::Revision;
+use steadfast_state::entry::two_phase::CommitId;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::replica::Shard;
 use crate::replica::history::ShardEventHistory;
-use crate::replica::lookup::{ReadQuery, ShardReadError};
+use crate::replica::lookup::{LockedSlots, ReadQuery, ShardReadError};
 use crate::replica::response::{FreshnessGuarantee, ShardResponse};
 use crate::sys::clock::Clock;
 use crate::sys::runtime::watch;
@@ -50,6 +54,16 @@ const CAUGHT_UP_STALENESS_MAX: Duration = Duration::from_secs(5);
 /// at their faster rate.
 const IN_STEP_STALENESS_MAX: Duration = Duration::from_millis(200);
 
+/// How long a stale read waits for a commit across shards to unlock its slots. Such a commit takes milliseconds.
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(200);
+
+/// What a stale read demands of a replica's state.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StalenessBounds {
+    pub(crate) max_staleness: Option<Duration>,
+    pub(crate) min_applied: Option<Revision>,
+}
+
 /// A replica's known bound on its own staleness.
 #[derive(Debug)]
 pub(crate) struct StalenessTracker {
@@ -58,12 +72,16 @@ pub(crate) struct StalenessTracker {
     /// Until when to refresh at the active rate.
     active_until: Mutex<Option<Instant>>,
     wanted: Notify,
+    /// The last commit across shards for which a read has waited in vain.
+    stalled_commit: Mutex<Option<CommitId>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct StalenessState {
     /// The state reflects every write that was acknowledged before this boottime. Never decreases.
     fresh_at: Option<Duration>,
+    /// Like `fresh_at`, but it also holds for slots that a commit across shards has locked.
+    locked_slots_fresh_at: Option<Duration>,
     /// Refreshes started.
     begun: u64,
     /// Refreshes finished, successfully or not.
@@ -78,6 +96,7 @@ impl StalenessTracker {
             state: watch::LatestValueSender::default(),
             active_until: Mutex::default(),
             wanted: Notify::new(),
+            stalled_commit: Mutex::default(),
         }
     }
 
@@ -117,34 +136,40 @@ impl StalenessTracker {
 }
 
 impl Shard {
-    /// Reads the local state if it is no staler than `max`.
+    /// Reads the local state if it is within `bounds`.
     pub(crate) async fn read_stale<Q: ReadQuery>(
         &self,
         query: &Q,
-        max: Option<Duration>,
+        bounds: StalenessBounds,
         deadline: Instant,
     ) -> Result<ShardResponse<Q::Body>, ShardReadError> {
-        let look = || self.read_local(query, deadline);
-        let ((header, body), staleness) = self.read_within_staleness(look, max, deadline).await?;
+        let look = |locked| self.read_local(query, locked, deadline);
+        let ((header, body), staleness) = self.read_within_staleness(look, bounds, deadline).await?;
         Ok(ShardResponse::new(header, FreshnessGuarantee::Stale { staleness }, body))
     }
 
-    /// Runs `look` on the local state if that state is no staler than `max`, and returns the result and a bound on its
+    /// Runs `look` on the local state if that state is within `bounds`, and returns the result and a bound on its
     /// staleness. Requests one read index if needed.
     pub(crate) async fn read_within_staleness<T, F: Future<Output = Result<T, ShardReadError>>>(
         &self,
-        look: impl Fn() -> F,
-        max: Option<Duration>,
+        look: impl Fn(LockedSlots) -> F,
+        bounds: StalenessBounds,
         deadline: Instant,
     ) -> Result<(T, Duration), ShardReadError> {
+        if let Some(wanted) = bounds.min_applied {
+            self.wait_for_revision(wanted, deadline).await?;
+        }
         self.inner.freshness.record_stale_read();
-        if let Some(response) = self.read_if_fresh_enough(&look, max).await? {
+        let is_fresh_enough = |(_, age): &(T, Duration)| bounds.max_staleness.is_none_or(|max| *age <= max);
+        if let Some(response) = self.read_with_age(&look, bounds, deadline).await?.filter(is_fresh_enough) {
             return Ok(response);
         }
         // At the deadline, use whatever freshness was reached.
         drop(timeout_at(deadline, self.inner.freshness.wait_for_refresh()).await);
-        let response = self.read_if_fresh_enough(&look, max).await?;
-        response.ok_or_else(|| ShardReadError::TooStale(self.inner.freshness.current_staleness_bound()))
+        match self.read_with_age(&look, bounds, deadline).await? {
+            Some(response) if is_fresh_enough(&response) => Ok(response),
+            response => Err(ShardReadError::TooStale(response.map(|(_, age)| age))),
+        }
     }
 
     /// Whether the replica has applied all that its leader had committed [`CAUGHT_UP_STALENESS_MAX`] ago, or at any
@@ -182,19 +207,50 @@ impl Shard {
         }
     }
 
-    async fn read_if_fresh_enough<T, F: Future<Output = Result<T, ShardReadError>>>(
+    /// Runs `look`, and returns its result with a bound on its age. `None`: no bound is known.
+    async fn read_with_age<T, F: Future<Output = Result<T, ShardReadError>>>(
         &self,
-        look: &impl Fn() -> F,
-        max: Option<Duration>,
+        look: &impl Fn(LockedSlots) -> F,
+        bounds: StalenessBounds,
+        deadline: Instant,
     ) -> Result<Option<(T, Duration)>, ShardReadError> {
-        if self.halt_reason().is_some() {
-            return Err(ShardReadError::Halted);
+        let (freshness, mut locked) = (&self.inner.freshness, LockedSlots::Refused);
+        loop {
+            if self.halt_reason().is_some() {
+                return Err(ShardReadError::Halted);
+            }
+            // Before the lookup: a refresh that ends meanwhile is not reflected in the result.
+            let known = *freshness.state.borrow();
+            let fresh_at = if locked == LockedSlots::Refused { known.fresh_at } else { known.locked_slots_fresh_at };
+            let Some(fresh_at) = fresh_at else { return Ok(None) };
+            match look(locked).await {
+                Err(ShardReadError::Locked) => locked = Box::pin(self.wait_unless_stalled(bounds, deadline)).await?,
+                found => return Ok(Some((found?, freshness.time_since(fresh_at)))),
+            }
         }
-        // Before the lookup: a refresh that ends meanwhile is not reflected in the result.
-        let Some(fresh_at) = self.inner.freshness.fresh_at() else { return Ok(None) };
-        let found = look().await?;
-        let age = self.inner.freshness.time_since(fresh_at);
-        Ok(max.is_none_or(|max| age <= max).then_some((found, age)))
+    }
+
+    /// Waits for the commit across shards that has locked a read's slots. Returns how to read them next.
+    async fn wait_unless_stalled(
+        &self,
+        bounds: StalenessBounds,
+        deadline: Instant,
+    ) -> Result<LockedSlots, ShardReadError> {
+        let part = self.read_applied_state().state.prepared_part().map(|part| (part.id, part.revision_before));
+        let Some((id, revision_before)) = part else { return Ok(LockedSlots::Refused) };
+        // The revision that the read needs may be that of the commit's own write.
+        if bounds.min_applied.is_some_and(|wanted| revision_before < wanted) {
+            return self.wait_for_finish(deadline).await.map(|()| LockedSlots::Refused);
+        }
+        let (stalled, patience) = (&self.inner.freshness.stalled_commit, Instant::now() + LOCK_WAIT_MAX);
+        if *stalled.lock() != Some(id) {
+            match self.wait_for_finish(deadline.min(patience)).await {
+                Err(ShardReadError::Locked) if patience <= deadline => *stalled.lock() = Some(id),
+                Err(ShardReadError::Locked) => {}
+                finished => return finished.map(|()| LockedSlots::Refused),
+            }
+        }
+        Ok(LockedSlots::ReadAsBefore)
     }
 
     /// Requests a read index once, and waits until this replica has applied the log up to that index.
@@ -208,8 +264,10 @@ impl Shard {
             let waited = applied.wait_for(|progress| index.is_reached(progress)).await;
             fresh_at = waited.is_ok().then_some(asked_at);
         }
+        let locked_slots_fresh_at = fresh_at.filter(|_| self.prepared_commit().is_none());
         freshness.state.send_modify(|known| {
             known.ended += 1;
+            known.locked_slots_fresh_at = known.locked_slots_fresh_at.max(locked_slots_fresh_at);
             known.fresh_at = known.fresh_at.max(fresh_at);
         });
     }

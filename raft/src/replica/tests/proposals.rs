@@ -97,6 +97,7 @@ pub(super) async fn open_replica(number: u32, wal: &Wal, pacer: &ProposalPacer, 
         pressure: wal.watch_snapshot_demand(),
         pacer: pacer.clone(),
         capacity: Default::default(),
+        script_runner: Default::default(),
         cursors: Default::default(),
         snapshot_queue: SnapshotQueue::default(),
     };
@@ -266,11 +267,11 @@ async fn stale_read_reports_the_age_of_the_state_it_read() {
         let (wal, took) = (wal_with_sync_latency(Duration::from_millis(1)), Duration::from_secs(2));
         let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
         // The replica is confirmed again and again meanwhile.
-        let slow = || async {
+        let slow = |_| async {
             sleep(took).await;
             Ok(())
         };
-        let read = shard.read_within_staleness(slow, None, tokio::time::Instant::now() + 5 * took).await;
+        let read = shard.read_within_staleness(slow, Default::default(), tokio::time::Instant::now() + 5 * took).await;
         let ((), age) = read.expect("it leads");
         assert!(took <= age, "{age:?}");
     })

@@ -9,6 +9,8 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::sync::Notify;
 
+use super::growth::GrowthInFlight;
+
 /// Each time a full node divides its memory among its replicas, it reclaims 1/N of what it lacks of the memory that it
 /// aims to keep free.
 const RECLAIM_DIVISOR: u64 = 8;
@@ -20,6 +22,10 @@ const OVERDRAFT_DIVISOR: u64 = 16;
 const NEAR_COLDEST_DIVISOR: u64 = 2;
 /// With eviction on, one key may grow to 1/N of the node's memory limit, because it grows at the cost of other keys.
 const KEY_SIZE_DIVISOR: u64 = 4;
+/// The fraction, as a divisor, by which a node may exceed its memory limit while remote leaders evict.
+const OVERSHOOT_DIVISOR: u64 = 8;
+/// The excess over a node's memory limit that is always allowed: twice the largest log entry.
+const OVERSHOOT_BYTES: u64 = 2 * limits::ENTRY_BYTES_MAX as u64;
 
 /// The memory usage and limit of a node's replicas. Clones share state.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +42,7 @@ struct NodeMemoryCapacityInner {
     /// Whether the node was over its limit while a replica lagged, as of the last budgets.
     is_lagging: AtomicBool,
     pressure: Notify,
+    in_flight: GrowthInFlight,
 }
 
 impl NodeMemoryCapacity {
@@ -49,6 +56,28 @@ impl NodeMemoryCapacity {
 
     pub(crate) fn used_bytes(&self) -> u64 {
         self.0.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn in_flight(&self) -> &GrowthInFlight {
+        &self.0.in_flight
+    }
+
+    /// Returns by how much the node's data may exceed its limit until the shards' leaders have evicted.
+    pub(crate) fn overshoot_bytes_max(&self) -> u64 {
+        self.0.bytes_max.map_or(u64::MAX, |max| max / OVERSHOOT_DIVISOR + OVERSHOOT_BYTES)
+    }
+
+    /// Returns by how much writes may grow the data while they are tried on a copy. It is more than the node would
+    /// admit, since a request may delete later what it has added.
+    pub(crate) fn trial_growth_max(&self) -> u64 {
+        let free = self.0.bytes_max.unwrap_or(u64::MAX).saturating_sub(self.used_bytes());
+        free.max(self.max_stored_bytes_per_key().unwrap_or(0)).saturating_add(self.overshoot_bytes_max())
+    }
+
+    /// Returns how much writes in flight may have reserved before the next large one waits. The leaders on other nodes
+    /// admit as much at the same time.
+    pub(crate) fn in_flight_bytes_max(&self) -> u64 {
+        self.overshoot_bytes_max() / 2
     }
 
     pub(crate) fn set_policy(&self, policy: EvictionPolicy) {

@@ -17,6 +17,8 @@ use crate::sys::memory::ProcessMemory;
 const SLOW_BELOW_DIVISOR: u64 = 4;
 /// The last 1/N of the process's memory limit is left to everything but writes.
 const RESERVE_DIVISOR: u64 = 16;
+/// Views are given up at the process's memory limit if it has grown by 1/N of that limit while they were kept.
+const BLAMED_GROWTH_DIVISOR: u64 = 16;
 const FILL_TIME: Duration = Duration::from_secs(2);
 /// The longest pause after an entry, so that writes do not time out, and a follower that is elected can soon take over.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -29,6 +31,18 @@ pub(crate) struct MemoryHeadroom(pub(crate) Option<ProcessMemory>);
 impl MemoryHeadroom {
     pub(crate) fn is_limited(self) -> bool {
         self.0.is_some()
+    }
+
+    /// Returns the process's resident size, or 0 if it has no limit.
+    pub(crate) fn resident_bytes(self) -> u64 {
+        self.0.map_or(0, |memory| (memory.resident_bytes)())
+    }
+
+    /// If the process has no memory left for writes, returns a resident size: the views that were opened when it had at
+    /// most that much must go. A process that is large for another reason can so still be backed up.
+    pub(crate) fn resident_bytes_to_blame(self) -> Option<u64> {
+        let memory = self.0.filter(|memory| usable_bytes(*memory) == 0)?;
+        Some(self.resident_bytes().saturating_sub(memory.limit_bytes / BLAMED_GROWTH_DIVISOR))
     }
 
     /// Whether `bytes` more fit within the process's memory limit.

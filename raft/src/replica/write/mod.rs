@@ -2,10 +2,12 @@
 
 pub mod capacity;
 pub mod eviction;
+pub(crate) mod growth;
 pub(crate) mod headroom;
 pub mod hold;
 pub mod pacer;
 pub mod propose;
+pub(crate) mod script_runner;
 pub mod scripts;
 pub(crate) mod submit;
 pub mod tags;

@@ -409,7 +409,7 @@ impl ProposeLoop {
             self.propose_entry_and_await_apply(entry, waiting, Vec::new(), leader).await;
             return Vec::new();
         }
-        let Some(effects) = self.run_scripts(entry, leader.as_ref()).await else {
+        let Some((effects, _growth)) = self.run_scripts(entry, leader.as_ref()).await else {
             return self.fail_batch_as_not_leader(waiting);
         };
         let ResolvedEntry { pieces, entry, script_replies, overflow } = effects;

@@ -6,17 +6,15 @@
 //! changed by the time the entry is submitted, openraft rejects it.
 //!
 //! Writes to the shard wait meanwhile, so a script first gets only a brief run. One that needs more is tried on a copy
-//! of the state while writes go on ([`Shard::dry_run_to_find_slow_scripts`]), and is proposed again only if it ends there. So an
+//! of the state while writes go on ([`Shard::try_slow_scripts`]), and is proposed again only if it ends there. So an
 //! endless script delays others by the brief run alone.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_codec::limits;
 use steadfast_codec::types::LogTime;
-use steadfast_state::commands::script::{ScriptInvocation, ScriptRunnerFn, ScriptScratchKeyspace};
-use steadfast_state::entry::call::{RedisReply, ScriptTimeLimit};
+use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
@@ -26,16 +24,15 @@ use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::growth::GrowthReservation;
 use super::propose::ProposeLoop;
+use super::script_runner::{ScriptTrial, TrialVerdict};
 use crate::mutant::Mutant;
 use crate::replica::Shard;
+use crate::replica::machine::SharedReplicaState;
 use crate::replica::types::{self, EncodedEntry, OpenraftLeaderId, ProposalCallback};
 use crate::wal::WalReservation;
 
-const BUSY: Failure = Failure::from_static(
-    FailureKind::Busy,
-    "scripts before this one took too long; it was not run, and can be sent again",
-);
 /// The error for scripts that would grow the data on a full node.
 const MEMORY_FULL_ERROR: Failure =
     Failure::from_static(FailureKind::OutOfMemory, "the memory of the leader is full; the script has changed nothing");
@@ -55,43 +52,20 @@ impl ProposeLoop {
         timeout(CATCH_UP_TIMEOUT, is_current).await.ok()?.ok().map(drop)
     }
 
-    /// Runs the scripts of an entry. `None`: this replica is not the confirmed leader.
+    /// Runs the scripts of an entry, and reserves the memory that they add. `None`: this replica is not the confirmed
+    /// leader.
     pub(crate) async fn run_scripts(
         &self,
         entry: TimestampedLogCommands,
         leader: Option<&OpenraftLeaderId>,
-    ) -> Option<ResolvedEntry> {
+    ) -> Option<(ResolvedEntry, Vec<GrowthReservation>)> {
         self.wait_until_current(leader?).await?;
         let mut state = self.replica.read_content().state.clone();
         if Mutant::ScriptIgnoresLocks.is_enabled() {
             mutant_unlock_copy(&mut state, &entry);
         }
-        let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
-        let evictable_bytes = capacity.evictable_bytes(&state);
-        let cursors = Arc::clone(&self.replica.cursors);
-        let run = move || {
-            let mut within_budget = script_runner();
-            let mut run = |script: &ScriptInvocation<'_>, stage: ScriptScratchKeyspace| {
-                let (result, stage) = within_budget(script, stage.with_cursors(&cursors));
-                let is_full =
-                    capacity.would_exceed_despite_eviction(stage.data_bytes().saturating_sub(bytes), evictable_bytes);
-                let key_bytes_max = capacity.max_stored_bytes_per_key();
-                let result = match () {
-                    // It may have been about to delete what it has written.
-                    () if result
-                        .as_ref()
-                        .is_err_and(|it| matches!(it.kind(), FailureKind::Slow | FailureKind::Busy)) =>
-                    {
-                        result
-                    }
-                    () if is_full => Err(MEMORY_FULL_ERROR),
-                    () if key_bytes_max.is_some_and(|max| max < stage.largest_grown_key_size()) => Err(KEY_FULL_ERROR),
-                    () => result,
-                };
-                (result, stage)
-            };
-            Ok::<_, io::Error>(state.expand_scripts_into_writes(entry, &mut run))
-        };
+        let replica = Arc::clone(&self.replica);
+        let run = move || Ok::<_, io::Error>(replica.expand_scripts(state, entry, None));
         let effects = self.replica.blocking_thread().run(run).await;
         effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
     }
@@ -120,29 +94,62 @@ impl ProposeLoop {
 }
 
 impl Shard {
-    /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the time limit to
-    /// propose the batch with. `None`: other such dry runs took until the deadline.
-    pub(crate) async fn dry_run_to_find_slow_scripts(
-        &self,
-        batch: &WriteRequest,
-        deadline: Instant,
-    ) -> Option<ScriptTimeLimit> {
-        let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned());
-        let turn = turn.await.ok()?;
-        let mut state = self.read_applied_state().state.clone();
-        let commands = vec![LogCommand::Write(trial_of(batch))];
+    /// Tries a batch whose brief run was too short on a copy of the state, while writes go on. That run was logged, so
+    /// the copy has all that was acknowledged before the batch came. `None`: other trials took until the deadline.
+    pub(crate) async fn try_slow_scripts(&self, batch: &WriteRequest, deadline: Instant) -> Option<TrialVerdict> {
+        let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned()).await.ok()?;
+        let (replica, state) = (Arc::clone(&self.inner.replica), self.read_applied_state().state.clone());
+        let ScriptTrial { batch: tried, short_time } = replica.script_runner.trial_of(batch, deadline);
+        let commands = vec![LogCommand::Write(tried)];
         let entry = TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands };
-        let cursors = Arc::clone(&self.inner.replica.cursors);
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
-            let (_turn, mut within_budget) = (turn, script_runner());
-            let mut run = |script: &ScriptInvocation<'_>, stage: ScriptScratchKeyspace| {
-                within_budget(script, stage.with_cursors(&cursors))
-            };
-            Ok::<_, io::Error>(state.expand_scripts_into_writes(entry, &mut run).script_replies)
+            let _turn = turn;
+            let outcome = replica.expand_scripts(state, entry, short_time).0.script_replies.pop().flatten();
+            Ok::<_, io::Error>(outcome.as_ref().and_then(ScriptOutcome::write_result).cloned())
         });
-        let replies = trial.await.expect("a panic in a trial is one of its request");
-        Some(time_after_trial(replies.iter().flatten().flat_map(ScriptOutcome::call_replies)))
+        Some(TrialVerdict::of(batch, trial.await.expect("a panic in a trial is one of its request")))
+    }
+}
+
+impl SharedReplicaState {
+    /// Runs the scripts of an entry on `state`, a copy. A script fails if the node lacks the memory that it adds.
+    fn expand_scripts(
+        &self,
+        mut state: ShardStateMachine,
+        entry: TimestampedLogCommands,
+        short_time: Option<Duration>,
+    ) -> (ResolvedEntry, Vec<GrowthReservation>) {
+        let (capacity, cursors, bytes) = (self.capacity.clone(), Arc::clone(&self.cursors), state.bytes());
+        let (evictable_bytes, bytes_max) =
+            (capacity.evictable_bytes(&state), bytes.saturating_add(capacity.trial_growth_max()));
+        let (mut within_budget, mut reservations, mut own_bytes) =
+            (self.script_runner.for_batch(short_time), Vec::new(), 0);
+        let mut run = |script: &ScriptInvocation<'_>, mut stage: ScriptScratchKeyspace| {
+            stage.limit_data_bytes(bytes_max);
+            let (result, stage) = within_budget(script, stage.with_cursors(&cursors));
+            // It may have been about to delete what it has written.
+            if result.as_ref().is_err_and(|it| matches!(it.kind(), FailureKind::Slow | FailureKind::Busy)) {
+                return (result, stage);
+            }
+            let growth = stage.data_bytes().saturating_sub(bytes);
+            let fits = |reserved: u64| {
+                // What is reserved for others is an upper bound, by which a small script should not fail.
+                let others = if growth <= capacity.in_flight_bytes_max() { 0 } else { reserved - own_bytes };
+                !capacity.would_exceed_despite_eviction(growth + others, evictable_bytes)
+            };
+            let Some(reservation) = capacity.in_flight().try_reserve(growth.saturating_sub(own_bytes), fits) else {
+                return (Err(MEMORY_FULL_ERROR), stage);
+            };
+            if capacity.max_stored_bytes_per_key().is_some_and(|max| max < stage.largest_grown_key_size()) {
+                return (Err(KEY_FULL_ERROR), stage);
+            }
+            own_bytes = own_bytes.max(growth);
+            reservations.push(reservation);
+            (result, stage)
+        };
+        let resolved = state.expand_scripts_into_writes(entry, &mut run);
+        (resolved, reservations)
     }
 }
 
@@ -163,33 +170,4 @@ fn mutant_unlock_copy(state: &mut ShardStateMachine, entry: &TimestampedLogComma
     }
     let commands = vec![LogCommand::TwoPhase(TwoPhaseStep::Finish { id, is_committed: false })];
     state.apply(&TimestampedLogCommands { stamp, expired_max: 0, eviction: None, commands });
-}
-
-/// Returns what runs the scripts of one entry or commit, on the calling thread. They share a budget of time.
-pub(crate) fn script_runner() -> Box<ScriptRunnerFn<'static>> {
-    let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
-    Box::new(
-        move |script, stage| {
-            if budget.is_exhausted() { (Err(BUSY), stage) } else { steadfast_lua::run_script(script, stage) }
-        },
-    )
-}
-
-/// Returns a copy of `batch` for a trial run. The copy is no transaction, whose one reply would not say which script
-/// failed.
-pub(crate) fn trial_of(batch: &WriteRequest) -> WriteRequest {
-    let mut batch = batch.clone().with_script_time(ScriptTimeLimit::Full);
-    if let Some(options) = batch.batch_options_mut() {
-        options.is_transaction = false;
-    }
-    batch
-}
-
-/// Returns the time limit for the scripts of a batch whose trial run had these replies.
-pub(crate) fn time_after_trial<'a>(outputs: impl Iterator<Item = &'a RedisReply>) -> ScriptTimeLimit {
-    let failed = outputs.enumerate().filter_map(|(at, output)| {
-        let why = output.failure()?;
-        matches!(why.kind(), FailureKind::ScriptTimeout | FailureKind::Busy).then(|| (at, why.clone()))
-    });
-    ScriptTimeLimit::AfterTrial(failed.collect())
 }

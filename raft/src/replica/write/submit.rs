@@ -1,17 +1,15 @@
 //! Where a command enters a shard.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::ClientWriteResult;
-use steadfast_codec::limits;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::TimestampedLogCommands;
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::tag::{TaggedCommand, encode_tagged_entry};
 use steadfast_state::machine::MemoryGrowth;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
 use super::hold::{Hold, HoldRequest};
@@ -91,20 +89,17 @@ impl Shard {
         Ok(applied.data[0].result == LogCommandResult::TwoPhase { is_accepted: true })
     }
 
-    /// Returns the memory that a command would add if applied now. It is tried on a copy, off the runtime if it is
-    /// slow.
-    pub(crate) async fn estimate_growth(&self, command: &LogCommand) -> MemoryGrowth {
-        let state = self.read_applied_state().state.clone();
-        if state.estimate_command_steps(command) <= limits::QUICK_STEPS_MAX {
-            return state.measure_growth_by_dry_run(command);
-        }
-        let (permit, command) = (Arc::clone(&self.inner.long_reads).acquire_owned().await, command.clone());
-        let trial = self.inner.replica.blocking_thread().run(move || {
-            // Held here because the work continues if the client disconnects.
-            let _permit = permit;
-            Ok::<_, io::Error>(state.measure_growth_by_dry_run(&command))
-        });
-        trial.await.expect("a panic in a trial is one of its request")
+    /// Returns the memory that a command would add if applied now. It is tried on a copy, off the runtime, and keeps
+    /// `turn` until it ends, even if the client disconnects.
+    pub(crate) async fn measure_growth_in_background(
+        &self,
+        command: &LogCommand,
+        turn: OwnedMutexGuard<()>,
+    ) -> (MemoryGrowth, OwnedMutexGuard<()>) {
+        let (state, command) = (self.read_applied_state().state.clone(), command.clone());
+        let growth_max = self.inner.replica.capacity.trial_growth_max();
+        let trial = move || Ok::<_, io::Error>((state.measure_growth_by_dry_run(&command, growth_max), turn));
+        self.inner.replica.blocking_thread().run(trial).await.expect("a panic in a trial is one of its request")
     }
 
     /// Waits until the outcome of every command submitted to this replica is known.

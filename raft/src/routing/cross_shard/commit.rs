@@ -15,7 +15,7 @@ use steadfast_state::entry::two_phase::{CommitId, SlotSet, TwoPhaseStep};
 use tokio::time::{Instant, timeout};
 
 use super::executor::{BatchExecutor, ExecutedBatch, ExecutedRequest};
-use super::participant::{ParticipantReply, ParticipantStep};
+use super::participant::{ParticipantReply, ParticipantStep, is_out_of_room};
 use super::queue::{AttemptOutcome, QueuedRequest, RetryPlan};
 use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
@@ -32,7 +32,7 @@ const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// waiting.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest pause of a shard's writes that a request can ask for.
-const HOLD_TIME_MAX: Duration = Duration::from_secs(10);
+const HOLD_TIME_MAX: Duration = limits::SCRIPT_TIMEOUT_MAX.saturating_mul(2);
 /// How often the coordinator tries again to log the abort of a commit across shards.
 const ABORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -155,7 +155,9 @@ impl Coordinator<'_> {
         let (router, deadline) = (self.router, Instant::now() + FINISH_TIMEOUT);
         let finish = ParticipantStep::Log(TwoPhaseStep::Finish { id, is_committed: decided.is_ok() });
         // A participant that is not reached looks the decision up in shard 0.
-        let finished = join_all(participants.iter().map(|it| router.ask_participant(*it, finish.clone(), deadline)));
+        let is_awaited = |shard: &&ShardId| decided.is_ok() || !router.coordinator.unavailable_shards().contains(shard);
+        let awaited = participants.iter().filter(is_awaited);
+        let finished = join_all(awaited.map(|it| router.ask_or_leave_out(*it, finish.clone(), deadline)));
         if decided.is_ok() {
             router.coordinator.stats.commits.inc();
             router.coordinator.stats.prepared_parts.inc_by(participants.len() as u64);
@@ -184,7 +186,7 @@ impl Coordinator<'_> {
         let step = TwoPhaseStep::Prepare { part: header.into(), writes: next_piece().1 };
         let mut step = ParticipantStep::Prepare { token, growth_bytes, grown_key_bytes, step };
         loop {
-            match self.router.ask_participant(shard, step, Instant::now() + ENTRY_TIMEOUT).await {
+            match self.router.ask_or_leave_out(shard, step, Instant::now() + ENTRY_TIMEOUT).await {
                 Ok(ParticipantReply::Accepted) => {}
                 Err(RequestError::NotApplied(refusal)) if is_out_of_room(&refusal) => {
                     return Err(CommitFailure::Refused(refusal));
@@ -259,11 +261,6 @@ fn growth_of_nodes(shards: &BTreeMap<ShardId, ShardRecord>, parts: &[(ShardId, S
     }
     let most = |shard| nodes_of(shard).map(|node| by_node[&node]).max().and_then(|bytes| bytes.try_into().ok());
     parts.iter().map(|(shard, part)| most(shard).filter(|_| 0 < part.growth_bytes).unwrap_or(0)).collect()
-}
-
-fn is_out_of_room(refusal: &RequestRefusal) -> bool {
-    use RequestRefusal::{DiskFull, KeyFull, LogFull, MemoryFull};
-    matches!(refusal, DiskFull { .. } | KeyFull { .. } | LogFull { .. } | MemoryFull { .. })
 }
 
 /// Combines a request's own result with the fate of its batch.

@@ -23,7 +23,7 @@ use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::workspaces::{HoldGrant, HoldOptions};
-use crate::replica::write::scripts::script_runner;
+use crate::replica::write::script_runner::ScriptRunner;
 use crate::routing::RequestRouter;
 use crate::sys::job::{Job, JobCaller, JobEvent};
 
@@ -36,6 +36,9 @@ const BATCH_TIME_MAX: Duration = Duration::from_millis(20);
 /// A batch takes no more requests across shards after this many round trips to shards' copies on other nodes.
 const BATCH_ROUND_TRIPS_MAX: usize = 256;
 
+/// The workspace of each shard that was asked for a hold, or why it has none.
+type OpenedWorkspaces = BTreeMap<ShardId, Result<WorkspaceHandle, Interruption>>;
+
 /// Runs one batch of requests across shards, and keeps the writes of the batch's shards paused.
 pub(super) struct BatchExecutor<'a> {
     router: &'a RequestRouter,
@@ -43,6 +46,8 @@ pub(super) struct BatchExecutor<'a> {
     began: Instant,
     /// Until when workspaces on other nodes are asked.
     deadline: Instant,
+    /// The time for each script of a trial that cannot have the full time.
+    pub(super) short_script_time: Option<Duration>,
     pub(super) held: BTreeMap<ShardId, HoldGrant>,
 }
 
@@ -91,7 +96,7 @@ enum WorkerReply {
 struct WorkerClient {
     table: Arc<RoutingTable>,
     /// The workspaces of the shards that the batch's requests name, which were held in parallel before it began.
-    opened: BTreeMap<ShardId, Result<WorkspaceHandle, Interruption>>,
+    opened: OpenedWorkspaces,
     caller: JobCaller<WorkerRequest, WorkerReply, ExecutedBatch>,
 }
 
@@ -123,6 +128,7 @@ impl<'a> BatchExecutor<'a> {
             options: HoldOptions { coordinator: term, release, hold_time },
             began: Instant::now(),
             deadline,
+            short_script_time: None,
             held: BTreeMap::new(),
         }
     }
@@ -130,20 +136,49 @@ impl<'a> BatchExecutor<'a> {
     /// Runs requests one after another, until the batch is large enough. `None`: the coordinator lacks the cluster
     /// map or the time, or the worker has failed.
     pub(super) async fn execute(&mut self, meta: &Shard, requests: Vec<Arc<WriteRequest>>) -> Option<ExecutedBatch> {
-        let RequestRouter { ctx, replicas, coordinator, .. } = self.router;
-        let (table, shards) = (ctx.routing_table(), replicas.all_data_shard_ids_in_cluster().ok()?);
+        let (table, shards) =
+            (self.router.ctx.routing_table(), self.router.replicas.all_data_shard_ids_in_cluster().ok()?);
         let keys = requests.iter().flat_map(|request| request.keys());
         let mut named: BTreeSet<_> = keys.filter_map(|key| table.shard_for_slot(Slot::for_key_bytes(key))).collect();
         if requests.iter().any(|request| request.slot().is_none()) {
             named.extend(&shards);
         }
-        let held = join_all(named.iter().map(|shard| self.hold(*shard))).await;
-        let opened = named.into_iter().zip(held).map(|(shard, held)| (shard, self.keep_grant(shard, held))).collect();
+        let opened = self.hold_all(named).await;
+        self.run(meta, requests, opened).await
+    }
+
+    /// Runs a read-only request on copies of all shards as of one instant. The shards pause only until they are copied.
+    /// `None`: a hold has lapsed, or as for [`Self::execute`].
+    pub(super) async fn execute_on_views(&mut self, meta: &Shard, request: Arc<WriteRequest>) -> Option<ExecutedBatch> {
+        let router = self.router;
+        let turn = router.coordinator.turn.lock().await;
+        let opened = self.hold_all(router.replicas.all_data_shard_ids_in_cluster().ok()?.into_iter().collect()).await;
+        let are_current = self.ask_held(|token| ParticipantStep::KeepForReads { token }).await;
+        drop(turn);
+        if are_current { self.run(meta, vec![request], opened).await } else { None }
+    }
+
+    async fn hold_all(&mut self, shards: BTreeSet<ShardId>) -> OpenedWorkspaces {
+        let held = join_all(shards.iter().map(|shard| self.hold(*shard))).await;
+        shards.into_iter().zip(held).map(|(shard, held)| (shard, self.keep_grant(shard, held))).collect()
+    }
+
+    async fn run(
+        &mut self,
+        meta: &Shard,
+        requests: Vec<Arc<WriteRequest>>,
+        opened: OpenedWorkspaces,
+    ) -> Option<ExecutedBatch> {
+        let RequestRouter { ctx, replicas, coordinator, .. } = self.router;
+        let (table, shards) = (ctx.routing_table(), replicas.all_data_shard_ids_in_cluster().ok()?);
+        let (runner, short_time, growth_max) =
+            (replicas.script_runner.clone(), self.short_script_time, replicas.trial_growth_max());
         let cursors = ShardScanCursors::new(Arc::clone(&replicas.cursors), table.cluster_map().cluster(), &shards);
         let (release, now) = (self.options.release, meta.time().current_log_time()?);
         let mut job = Job::start(ctx.io.disk.io_thread_mode(), move |caller| {
             let client = Box::new(WorkerClient { table, opened, caller });
-            run_requests(CrossShardKeyspace::new(client, cursors.into(), release, now), &requests)
+            let shards = CrossShardKeyspace::new(client, cursors.into(), release, now).with_growth_max(growth_max);
+            run_requests(shards, &requests, &runner, short_time)
         });
         loop {
             let answer = match job.next_event().await? {
@@ -202,30 +237,43 @@ impl<'a> BatchExecutor<'a> {
 
     /// Has the shards that the batch still keeps paused resume their writes.
     pub(super) async fn release(self) {
-        self.end_holds(false, RELEASE_TIMEOUT).await;
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        let release = |(shard, grant): (&ShardId, &HoldGrant)| {
+            self.router.ask_participant(
+                *shard,
+                ParticipantStep::Release { token: grant.token, validates: false },
+                deadline,
+            )
+        };
+        join_all(self.held.iter().map(release)).await;
     }
 
     /// Resumes the shards of a batch that wrote nothing. Returns whether there was an instant at which every shard
     /// equalled the copy on which the batch ran, so that the batch's replies may be given.
     pub(super) async fn validate(self) -> bool {
-        self.end_holds(true, HOLD_TIMEOUT).await
+        self.ask_held(|token| ParticipantStep::Release { token, validates: true }).await
     }
 
-    async fn end_holds(self, validates: bool, timeout: Duration) -> bool {
-        let deadline = Instant::now() + timeout;
-        let release = |(shard, grant): (ShardId, HoldGrant)| {
-            self.router.ask_participant(shard, ParticipantStep::Release { token: grant.token, validates }, deadline)
-        };
-        join_all(self.held.into_iter().map(release)).await.iter().all(|reply| *reply == Ok(ParticipantReply::Accepted))
+    /// Asks each held shard for the step with its hold's token, and returns whether all have accepted.
+    async fn ask_held(&self, step: fn(u64) -> ParticipantStep) -> bool {
+        let deadline = Instant::now() + HOLD_TIMEOUT;
+        let ask =
+            |(shard, grant): (&ShardId, &HoldGrant)| self.router.ask_or_leave_out(*shard, step(grant.token), deadline);
+        join_all(self.held.iter().map(ask)).await.iter().all(|reply| *reply == Ok(ParticipantReply::Accepted))
     }
 }
 
-fn run_requests(mut shards: CrossShardKeyspace, requests: &[Arc<WriteRequest>]) -> ExecutedBatch {
+fn run_requests(
+    mut shards: CrossShardKeyspace,
+    requests: &[Arc<WriteRequest>],
+    runner: &ScriptRunner,
+    short_script_time: Option<Duration>,
+) -> ExecutedBatch {
     let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(BATCH_TIME_MAX);
     let (mut results, mut reply_bytes) = (Vec::with_capacity(requests.len()), 0);
     for request in requests {
         let before = shards.written_bytes();
-        let result = shards.run_request(request, &mut script_runner());
+        let result = shards.run_request(request, &mut runner.for_batch(short_script_time));
         reply_bytes += result.as_ref().map_or(0, WriteResult::approx_bytes);
         let executed = ExecutedRequest { result, has_written: before < shards.written_bytes() };
         let is_lost = executed.has_lost_workspace();

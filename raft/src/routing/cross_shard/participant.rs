@@ -1,5 +1,7 @@
 //! What a coordinator asks of a shard's leader.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use steadfast_codec::types::{LeaderTerm, ShardId};
 use steadfast_codec::{Encode, layout};
@@ -7,16 +9,21 @@ use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::machine::MemoryGrowth;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::mutant::Mutant;
-use crate::node::api::{ForwardingMode, RequestError};
+use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
+use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::workspaces::{HoldGrant, HoldOptions};
+use crate::replica::write::hold::Hold;
 use crate::replica::write::submit::HeldEntry;
 use crate::routing::RequestRouter;
 use crate::routing::forward::request_tag;
 use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCall, ShardDestination, ShardRequest};
+
+/// How often a leader that is logging its part of a commit checks that it still has a majority.
+const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One step of a commit across shards, on its way from the coordinator to the leader of `shard`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +55,8 @@ pub(super) enum ParticipantStep {
     Probe,
     /// Validates and ends a hold, and keeps the shard's state for a backup to fetch.
     KeepForBackup { token: u64 },
+    /// Validates and ends a hold, and keeps its workspace for a read-only request. Since 0.4.
+    KeepForReads { token: u64 },
 }
 
 /// A shard leader's answer to the coordinator's [`ParticipantStep`].
@@ -70,6 +79,7 @@ layout!(enum ParticipantStep, "step of a participant" {
     5 => Log(step),
     6 => Probe,
     7 => KeepForBackup { token },
+    8 => KeepForReads { token },
 });
 layout!(enum ParticipantReply, "reply of a participant" {
     1 => Held(grant),
@@ -84,6 +94,20 @@ impl RequestRouter {
         self.ask_participant(shard, ParticipantStep::Probe, deadline).await.map(drop)
     }
 
+    /// Asks for a step of a batch. If the shard cannot answer, later batches go on without it until it can.
+    pub(super) async fn ask_or_leave_out(
+        &self,
+        shard: ShardId,
+        step: ParticipantStep,
+        deadline: Instant,
+    ) -> Result<ParticipantReply, RequestError> {
+        let reply = self.ask_participant(shard, step, deadline).await;
+        if reply.as_ref().is_err_and(|error| !matches!(error, RequestError::NotApplied(why) if is_out_of_room(why))) {
+            self.coordinator.unavailable_shards().insert(shard);
+        }
+        reply
+    }
+
     pub(super) async fn ask_participant(
         &self,
         shard: ShardId,
@@ -93,6 +117,11 @@ impl RequestRouter {
         let request = ParticipantRequest { shard, step };
         Box::pin(self.route_and_serve_with_retries(&request, ForwardingMode::Proxy, deadline)).await
     }
+}
+
+pub(super) fn is_out_of_room(refusal: &RequestRefusal) -> bool {
+    use RequestRefusal::{DiskFull, KeyFull, LogFull, MemoryFull};
+    matches!(refusal, DiskFull { .. } | KeyFull { .. } | LogFull { .. } | MemoryFull { .. })
 }
 
 impl ShardCall for ParticipantRequest {
@@ -141,14 +170,18 @@ impl ShardRequest for ParticipantRequest {
                 router.replicas.check_growth_fits(shard, growth)?;
                 let room = router.reserve_log(step.encoded_len(), false)?;
                 let entry = HeldEntry { commands: vec![LogCommand::TwoPhase(step.clone())], tags: Vec::new() };
-                shard.propose_held(hold, entry, room, deadline).await == Ok(true)
+                tokio::select! {
+                    biased;
+                    accepted = shard.propose_held(hold, entry, room, deadline) => accepted == Ok(true),
+                    refusal = wait_for_loss_of_majority(router, shard) => return Err(refusal.into()),
+                }
             }
             ParticipantStep::Release { token, validates } => {
-                let (term, time) = shard.close_workspace(*token).map(|hold| (hold.position.term, hold.time)).unzip();
-                !validates
-                    || Mutant::UnconfirmedRelease.is_enabled()
-                    || still_leads_in(shard, term, deadline).await
-                        && shard.log_expiry_until(time.unwrap_or_default(), deadline).await.is_ok()
+                let hold = shard.close_workspace(*token);
+                !validates || end_and_validate(shard, hold, deadline).await
+            }
+            ParticipantStep::KeepForReads { token } => {
+                end_and_validate(shard, shard.take_hold_of_workspace(*token), deadline).await
             }
             ParticipantStep::KeepForBackup { token } => {
                 let term = shard.keep_state_and_close_workspace(*token).map(|hold| hold.position.term);
@@ -165,6 +198,26 @@ impl ShardRequest for ParticipantRequest {
             }
         };
         Ok(if is_accepted { ParticipantReply::Accepted } else { ParticipantReply::Refused })
+    }
+}
+
+/// Ends a hold. Returns whether its copy was the shard's true state throughout, and what had expired in it stays expired.
+async fn end_and_validate(shard: &Shard, hold: Option<Hold>, deadline: Instant) -> bool {
+    let (term, time) = hold.map(|hold| (hold.position.term, hold.time)).unzip();
+    Mutant::UnconfirmedRelease.is_enabled()
+        || still_leads_in(shard, term, deadline).await
+            && shard.log_expiry_until(time.unwrap_or_default(), deadline).await.is_ok()
+}
+
+/// Waits until a leader has not heard from a majority for an election timeout. The other shards of a commit stay locked
+/// for as long as its coordinator waits for this one.
+async fn wait_for_loss_of_majority(router: &RequestRouter, shard: &Shard) -> RequestRefusal {
+    let started = Instant::now();
+    loop {
+        sleep(MAJORITY_CHECK_INTERVAL).await;
+        if !router.replicas.is_confirmed_leader(shard) {
+            return RequestRefusal::NoLeader { shard: shard.group().shard, waited_ms: elapsed_ms(started) };
+        }
     }
 }
 

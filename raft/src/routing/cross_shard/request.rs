@@ -11,6 +11,7 @@ use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, Interrup
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::limit::NEEDS_FULL_RUN;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -23,7 +24,7 @@ use crate::node::api::{
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::write::propose::ProposalWithdrawalFlag;
-use crate::replica::write::scripts::{time_after_trial, trial_of};
+use crate::replica::write::script_runner::{ScriptTrial, TrialVerdict, can_answer_by_trial};
 use crate::replica::write::tags::TermTag;
 use crate::routing::RequestRouter;
 use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest};
@@ -32,20 +33,14 @@ use crate::routing::write::overloaded_error;
 /// The shortest time limit of the pause of writes at a request's shards. A stalled participant delays the others for so
 /// long.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(100);
+/// How many times as long the pause may become for a read-only request, if it keeps lapsing before all shards are copied.
+const VIEW_HOLD_MULTIPLE_MAX: u32 = 8;
 /// For how many bytes of a request a millisecond is added to the time for which its shards' writes are paused.
 const BYTES_PER_HOLD_MS: usize = 4 << 10;
 
 /// A request across shards on its way to the coordinator, to which it travels with a tag by which its outcome can be
 /// looked up.
 struct CrossShardWrite<'a>(&'a WriteRequest);
-
-/// What a trial run of a request's slow scripts has shown, before the request runs with its shards paused.
-struct ScriptTrial {
-    /// The limit for the real run, which names the scripts that did not end.
-    script_time: ScriptTimeLimit,
-    /// How long the trial took, or zero if no script will run again.
-    took: Duration,
-}
 
 impl ShardCodec for CrossShardWrite<'_> {
     type Response = ShardResponse<WriteResult>;
@@ -110,15 +105,7 @@ impl RequestRouter {
             // The shards would refuse to prepare, but could not say why.
             meta.read_applied_state().state.check_restore_fence(request).map_err(RequestRefusal::Restore)?;
             match self.submit_to_coordinator(Arc::clone(&attempt), origin, plan, deadline).await? {
-                AttemptOutcome::Done(result) => {
-                    let now = meta.time().current_log_time().unwrap_or_default();
-                    let mut header = self.leader_header(meta, origin.tag.term, Revision(0), now);
-                    // Shard 0 has no slots, and so no epoch of its own.
-                    let table = self.ctx.routing_table();
-                    let epochs = table.cluster_map().shards().values().map(|shard| shard.epoch);
-                    header.map_epoch = epochs.max().unwrap_or(header.map_epoch);
-                    return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result));
-                }
+                AttemptOutcome::Done(result) => return Ok(self.coordinators_response(meta, origin.tag, result)),
                 AttemptOutcome::Failed(error) => return Err(error),
                 AttemptOutcome::Aborted(more) => {
                     plan.runs_alone |= more.runs_alone;
@@ -129,13 +116,29 @@ impl RequestRouter {
                     self.wait_for_participant(shard, deadline).await?;
                 }
                 AttemptOutcome::Interrupted(Interruption::SlowScript) => {
-                    let ScriptTrial { script_time, took } =
-                        self.try_slow_scripts(meta, request, origin.tag, deadline).await?;
+                    let (script_time, took) = match self.try_slow_scripts(meta, request, origin.tag, deadline).await? {
+                        (TrialVerdict::Answer(result), _) => {
+                            return Ok(self.coordinators_response(meta, origin.tag, result));
+                        }
+                        (TrialVerdict::Run(script_time), took) => (script_time, took),
+                    };
+                    let have_all_failed = matches!(&script_time, ScriptTimeLimit::AfterTrial(failed) if failed.len() == request.commands.len());
+                    let hold_time = plan.hold_time + if have_all_failed { Duration::ZERO } else { 2 * took };
                     attempt = Arc::new(request.clone().with_script_time(script_time));
-                    plan = RetryPlan { runs_alone: true, hold_time: plan.hold_time + 2 * took };
+                    plan = RetryPlan { runs_alone: true, hold_time };
                 }
             }
         }
+    }
+
+    fn coordinators_response(&self, meta: &Shard, tag: TermTag, result: WriteResult) -> ShardResponse<WriteResult> {
+        let now = meta.time().current_log_time().unwrap_or_default();
+        let mut header = self.leader_header(meta, tag.term, Revision(0), now);
+        // Shard 0 has no slots, and so no epoch of its own.
+        let table = self.ctx.routing_table();
+        let epochs = table.cluster_map().shards().values().map(|shard| shard.epoch);
+        header.map_epoch = epochs.max().unwrap_or(header.map_epoch);
+        ShardResponse::new(header, FreshnessGuarantee::Linearizable, result)
     }
 
     async fn submit_to_coordinator(
@@ -180,34 +183,50 @@ impl RequestRouter {
         Ok(())
     }
 
-    /// Runs a request on copies of its shards while the shards' writes go on, to learn which of its scripts never end.
+    /// Runs a request on copies of its shards while the shards' writes go on. Returns what follows, and how long the
+    /// request took.
     async fn try_slow_scripts(
         &self,
         meta: &Shard,
         request: &WriteRequest,
         tag: TermTag,
         deadline: Instant,
-    ) -> AttemptResult<ScriptTrial> {
+    ) -> AttemptResult<(TrialVerdict, Duration)> {
         let overloaded = || overloaded_error(InflightLimitKind::Commits);
         let _turn = timeout_at(deadline, self.coordinator.trial.lock()).await.map_err(|_elapsed| overloaded())?;
-        let trial = Arc::new(trial_of(request));
+        let ScriptTrial { batch, short_time } = self.replicas.script_runner.trial_of(request, deadline);
+        let (batch, is_answer) = (Arc::new(batch), can_answer_by_trial(request));
+        let mut hold_time = if is_answer { HOLD_TIME_MIN } else { Duration::ZERO };
         while Instant::now() < deadline {
-            let (started, mut run) = (Instant::now(), BatchExecutor::new(self, tag.term, Duration::ZERO, deadline));
-            let ran = run.execute(meta, vec![Arc::clone(&trial)]).await.and_then(|mut ran| ran.results.pop());
+            let (started, mut run) = (Instant::now(), BatchExecutor::new(self, tag.term, hold_time, deadline));
+            run.short_script_time = short_time;
+            let ran = if is_answer {
+                run.execute_on_views(meta, Arc::clone(&batch)).await
+            } else {
+                run.execute(meta, vec![Arc::clone(&batch)]).await
+            };
+            let result = ran.and_then(|mut ran| ran.results.pop()).map(|ran| ran.result);
             run.release().await;
-            match ran.map(|ran| ran.result) {
+            let result = match result {
+                Some(Ok(result)) => Some(result),
+                Some(Err(CrossShardError::OverLimit(_))) => None,
+                Some(Err(CrossShardError::Interrupted(Interruption::SlowScript))) => {
+                    Some(WriteResult::Undone(NEEDS_FULL_RUN))
+                }
                 Some(Err(CrossShardError::Interrupted(Interruption::Unavailable(shard)))) => {
                     self.wait_for_participant(shard, deadline).await?;
+                    continue;
                 }
-                Some(Err(CrossShardError::Interrupted(Interruption::WorkspaceLost | Interruption::SlowScript))) => {}
-                Some(result @ (Ok(_) | Err(CrossShardError::OverLimit(_)))) => {
-                    let script_time = time_after_trial(result.iter().flat_map(WriteResult::call_replies));
-                    let have_all_failed = matches!(&script_time, ScriptTimeLimit::AfterTrial(failed) if failed.len() == request.commands.len());
-                    let took = if have_all_failed { Duration::ZERO } else { started.elapsed() };
-                    return Ok(ScriptTrial { script_time, took });
+                Some(Err(CrossShardError::Interrupted(Interruption::WorkspaceLost))) => continue,
+                // The coordinator's batches run such a request, and find out what keeps the shards from being held.
+                None if is_answer && HOLD_TIME_MIN * VIEW_HOLD_MULTIPLE_MAX <= hold_time => None,
+                None if is_answer => {
+                    hold_time *= 2;
+                    continue;
                 }
                 None => break,
-            }
+            };
+            return Ok((TrialVerdict::of(request, result), started.elapsed()));
         }
         Err(overloaded())
     }

@@ -2,7 +2,7 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogPosition, MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
-use steadfast_state::entry::membership::MembershipOperationStep;
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest};
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, timeout_at};
 
@@ -26,11 +26,12 @@ const REPLAN_ATTEMPTS_MAX: usize = 8;
 pub struct AdminHandle<'a> {
     node: &'a Node,
     inner: &'a NodeInner,
+    allows_eviction: bool,
 }
 
 impl Node {
     pub fn admin(&self) -> AdminHandle<'_> {
-        AdminHandle { node: self, inner: &self.inner }
+        AdminHandle { node: self, inner: &self.inner, allows_eviction: false }
     }
 }
 
@@ -44,6 +45,12 @@ impl AdminHandle<'_> {
         self.inner.bootstrap.init_cluster(request, deadline).await
     }
 
+    /// Returns a handle whose changes of membership may, or may not, give a node more data than it has memory for.
+    #[must_use]
+    pub fn allowing_eviction(self, allows_eviction: bool) -> Self {
+        Self { allows_eviction, ..self }
+    }
+
     /// Plans a change of membership without beginning it. `planned`: as in [`AdminHandle::begin_membership_change`].
     pub async fn plan_membership_change(
         self,
@@ -51,8 +58,20 @@ impl AdminHandle<'_> {
         planned: Option<SlotMapEpoch>,
         deadline: Instant,
     ) -> Result<PlacementPlan, MembershipChangeError> {
-        let (_, plan) = self.inner.membership.plan_change(asked, planned, deadline).await?;
-        Ok(plan)
+        Ok(self.plan_change(asked, planned, deadline).await?.1)
+    }
+
+    async fn plan_change(
+        self,
+        asked: &MembershipChangeRequest,
+        planned: Option<SlotMapEpoch>,
+        deadline: Instant,
+    ) -> Result<(MembershipRequest, PlacementPlan), MembershipChangeError> {
+        let (request, mut plan) = self.inner.membership.plan_change(asked, planned, deadline).await?;
+        if self.allows_eviction {
+            plan.allow_eviction();
+        }
+        Ok((request, plan))
     }
 
     /// Begins a change of membership if its plan is safe. `by`: who asks, and why. `planned`: the version of the
@@ -65,7 +84,7 @@ impl AdminHandle<'_> {
         deadline: Instant,
     ) -> Result<MembershipOperationProgress, MembershipChangeError> {
         for _ in 0..REPLAN_ATTEMPTS_MAX {
-            let (request, plan) = self.inner.membership.plan_change(asked, planned, deadline).await?;
+            let (request, plan) = self.plan_change(asked, planned, deadline).await?;
             if !plan.blocked.is_empty() {
                 return Err(MembershipChangeError::Unsafe(plan));
             }

@@ -22,7 +22,7 @@ use steadfast_codec::types::ReleaseVersion;
 use steadfast_codec::{layout, limits};
 use steadfast_lua::library;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::commands::script::{FCALL, FCALL_RO};
+use steadfast_state::commands::script::{FCALL, FCALL_RO, NOT_BUSY};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, timeout_at};
@@ -33,6 +33,10 @@ use crate::transport::frame::PeerRequestKind;
 
 pub(crate) const SCRIPT_CACHE: PeerCall<ScriptRequest, Repeated<CachedScript>> =
     PeerCall::new(PeerRequestKind::ScriptCache).since(ReleaseVersion::V0_3).request_version(1).timeout(PEER_TIMEOUT);
+
+/// Ends a peer's slow scripts. The response says whether there was one.
+pub(crate) const SCRIPT_KILL: PeerCall<(), bool> =
+    PeerCall::new(PeerRequestKind::ScriptKill).since(ReleaseVersion::V0_4).timeout(PEER_TIMEOUT);
 
 /// How long a command on the script cache waits for peers that do not answer.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -156,6 +160,13 @@ impl CommandsHandle<'_> {
         self.send_to_peers(&ScriptRequest::Flush).count().await;
         // Last, since it may have fetched from a peer meanwhile.
         self.inner.scripts.clear();
+    }
+
+    /// Ends the scripts that have outlasted their brief run, on all reachable nodes. They change nothing.
+    pub async fn kill_scripts(self) -> Result<(), Failure> {
+        let has_killed_here = self.inner.replicas.script_runner.kill_slow_scripts();
+        let responses: Vec<_> = self.inner.ctx.transport().call_all(SCRIPT_KILL, &()).collect().await;
+        if has_killed_here || responses.contains(&Ok(true)) { Ok(()) } else { Err(NOT_BUSY) }
     }
 
     /// Whether this node has the script with this hash.

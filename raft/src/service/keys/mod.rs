@@ -19,7 +19,9 @@ use tokio::time::Instant;
 use super::events::pubsub::SubscriptionKind;
 use super::{Node, NodeInner};
 use crate::mutant::Mutant;
-use crate::node::api::{ForwardingMode, FoundKey, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
+use crate::node::api::{
+    ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
+};
 use crate::replica::Shard;
 use crate::routing::read::ReadRequest;
 use crate::routing::sessions::{check_not_refused, session_reply};
@@ -148,6 +150,7 @@ impl KeysHandle<'_> {
             self.report_script_reads(request, &mut response.body);
             Box::pin(self.publish_script_messages(&mut response.body)).await;
         }
+        self.node.count_idempotency_record(request, &response.body);
         check_not_refused(&response.body)?;
         if spans_shards && request.mode == Atomicity::Single {
             self.restore_single_shard_response(request, &mut response);
@@ -164,7 +167,7 @@ impl KeysHandle<'_> {
         large_reply: LargeReply,
         mut deadline: Instant,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        let mut large_reply_turn = None;
+        let (mut large_reply_turn, mut has_longest_deadline) = (None, false);
         loop {
             let mut response = if spans_shards {
                 Box::pin(self.write_across_shards(request, deadline)).await?
@@ -177,6 +180,13 @@ impl KeysHandle<'_> {
             if response.body.was_undone_by(FailureKind::OtherShards) && !spans_shards {
                 self.node.commands().note_rerouted_scripts(request);
                 spans_shards = true;
+            } else if response.body.was_undone_by(FailureKind::Slow) {
+                if std::mem::replace(&mut has_longest_deadline, true) {
+                    return Err(RequestError::NotApplied(RequestRefusal::Overloaded {
+                        bound: InflightLimitKind::Proposals,
+                    }));
+                }
+                deadline = Instant::now() + limits::TIMEOUT_MAX;
             } else if (response.body.was_undone_by(FailureKind::ReplyTooLarge)
                 || Mutant::ErrorTextRerunsWrite.is_enabled() && mutant_reads_as_too_large(request, &response.body))
                 && large_reply == LargeReply::Allowed

@@ -45,6 +45,7 @@ use crate::node::replicas::LocalReplicas;
 use crate::replica::lookup::ShardReadError;
 use crate::replica::read::paged::{PagedQuery, PagedRead};
 use crate::replica::workspaces::HoldGrant;
+use crate::replica::write::headroom::MemoryHeadroom;
 use crate::routing::read::{add_transit_to_staleness, read_shard};
 use crate::service::Node;
 use crate::sys::runtime;
@@ -63,8 +64,11 @@ const VIEWS_MAX: usize = 256;
 const VIEWS_MEMORY_DIVISOR: u64 = 4;
 /// How long a frozen copy of data for a paged read is kept without a read: longer than a client may stall a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Interval between checks for views, the frozen copies of data for paged reads, that are idle.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// When the views' memory is used up, views of 1/N as much are admitted besides, so that one slow reader of much data
+/// keeps nobody from reading a value.
+const RESERVE_DIVISOR: u64 = 2;
+/// Interval between checks for views, the frozen copies of data for paged reads, that are idle or retain too much.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a replica may take to catch up for a paged read before the next replica is asked.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a node may take to freeze a copy of data for a paged read before the next node is asked.
@@ -246,6 +250,10 @@ struct StoredView {
     /// The value that the view is of. Views of the same value share its memory.
     shared_value: Option<(GroupId, Bytes, Revision)>,
     used_at: Instant,
+    /// The process's resident size when the view was opened.
+    resident_bytes: u64,
+    /// Whether the view was admitted although the views' memory was used up.
+    is_in_reserve: bool,
 }
 
 /// What a view keeps alive: a collection, which is read from any index, or pages, which are read in order.
@@ -522,15 +530,14 @@ impl ViewStore {
     }
 
     /// Opens a view of the state kept under `token` for a backup. The view's memory is not counted: if it retains too
-    /// much, [writes slow down](crate::replica::write::headroom), as for a snapshot.
+    /// much, [writes slow down](crate::replica::write::headroom), as for a snapshot, and at last the view is dropped.
     fn open_shard(&self, group: GroupId, token: u64) -> Result<(u64, BackedUpShard), PeerRequestRefusal> {
         let state = self.replicas.get_by_group(group).and_then(|shard| shard.take_kept_state(token));
         let state = state.ok_or_else(|| self.gone_refusal())?;
         let summary = BackedUpShard::of(group.shard, &state);
         let compressor = ShardCompressor::new(state, self.ctx.io.disk.io_thread_mode());
         let content = PageCursor::start(PageSource::Shard(compressor.into()));
-        let view = StoredView { content, bytes: 0, shared_value: None, used_at: Instant::now() };
-        Ok((self.admit(view, true)?, summary))
+        Ok((self.admit(self.new_view(content, 0), true)?, summary))
     }
 
     async fn open_view(
@@ -547,7 +554,7 @@ impl ViewStore {
         };
         let (kind, bytes) = (collection.kind(), collection.accounted_bytes());
         let content = ViewContent::Collection(collection, now);
-        let view = self.admit(StoredView { content, bytes, shared_value: None, used_at: Instant::now() }, false)?;
+        let view = self.admit(self.new_view(content, bytes), false)?;
         Ok(Some(OpenedCollection { view, kind, expires_in_ms: expires_in.map(|ttl| ttl.0) }))
     }
 
@@ -573,7 +580,7 @@ impl ViewStore {
         let shared_value = rest.shared_value.take().map(|(key, revision)| (group, key, revision));
         let (bytes, first) = (rest.held_bytes, ReplyPage { parts: rest.next_page() });
         let content = PageCursor::start(PageSource::Reply(rest));
-        let view = self.admit(StoredView { content, bytes, shared_value, used_at: Instant::now() }, is_extra)?;
+        let view = self.admit(StoredView { shared_value, ..self.new_view(content, bytes) }, is_extra)?;
         Ok(OpenedReply { header, guarantee, view, first })
     }
 
@@ -586,8 +593,13 @@ impl ViewStore {
         self.ctx.config.settings.memory_bytes_max.unwrap_or(u64::MAX) / VIEWS_MEMORY_DIVISOR
     }
 
+    fn new_view(&self, content: ViewContent, bytes: u64) -> StoredView {
+        let resident_bytes = MemoryHeadroom(self.ctx.io.memory).resident_bytes();
+        StoredView { content, bytes, shared_value: None, used_at: Instant::now(), resident_bytes, is_in_reserve: false }
+    }
+
     /// Keeps a view if there is room, and returns its number.
-    fn admit(&self, view: StoredView, is_extra: bool) -> Result<u64, PeerRequestRefusal> {
+    fn admit(&self, mut view: StoredView, is_extra: bool) -> Result<u64, PeerRequestRefusal> {
         let mut table = self.table.lock();
         let mut counted = BTreeSet::new();
         let mut own_bytes = |view: &StoredView| {
@@ -595,14 +607,20 @@ impl ViewStore {
         };
         let (held, more) = (table.views.values().map(&mut own_bytes).sum::<u64>(), own_bytes(&view));
         let fits = held == 0 || more == 0 || held + more <= self.bytes_max();
-        if !(is_extra || fits && table.views.len() < VIEWS_MAX) {
+        let in_reserve: u64 = table.views.values().filter(|it| it.is_in_reserve).map(|it| it.bytes).sum();
+        let value_bytes_max = self.ctx.config.settings.request_limits.value_bytes_max + limits::REPLY_PAGE_BYTES;
+        let fits_reserve = in_reserve + more <= (self.bytes_max() / RESERVE_DIVISOR).max(value_bytes_max as u64);
+        if !(is_extra || (fits || fits_reserve) && table.views.len() < VIEWS_MAX) {
             return Err(overloaded_refusal());
         }
+        view.is_in_reserve = !fits && !is_extra;
         // Random, so that a number from before a restart names no other view.
         let number = runtime::task_rng().random();
         table.views.insert(number, view);
         if !std::mem::replace(&mut table.has_sweeper, true) {
-            self.ctx.tasks.add(runtime::spawn(sweep_idle_views(Arc::downgrade(&self.table))));
+            self.ctx
+                .tasks
+                .add(runtime::spawn(sweep_views(Arc::downgrade(&self.table), MemoryHeadroom(self.ctx.io.memory))));
         }
         Ok(number)
     }
@@ -616,7 +634,10 @@ impl ViewStore {
     }
 
     fn gone_refusal(&self) -> PeerRequestRefusal {
-        let text = format!("{} has restarted, or the view was idle too long", self.ctx.node_id());
+        let text = format!(
+            "{} has restarted, or was read too slowly: it drops a copy that is idle or exceeds its memory_limit",
+            self.ctx.node_id()
+        );
         PeerRequestRefusal::new(PeerRefusalReason::NoReplica, text)
     }
 
@@ -657,13 +678,22 @@ impl PageCursor {
     }
 }
 
-/// Drops idle views, until there are none at all.
-async fn sweep_idle_views(table: Weak<Mutex<ViewTable>>) {
+/// Drops the views that are idle, or that have taken the process to its memory limit, until there are none at all.
+async fn sweep_views(table: Weak<Mutex<ViewTable>>, headroom: MemoryHeadroom) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let Some(table) = table.upgrade() else { return };
         let mut table = table.lock();
         table.views.retain(|_, kept| kept.used_at.elapsed() < IDLE_TIMEOUT);
+        if let Some(resident_max) = headroom.resident_bytes_to_blame() {
+            let count = table.views.len();
+            table.views.retain(|_, kept| resident_max < kept.resident_bytes);
+            if table.views.len() < count {
+                tracing::warn!(
+                    "memory_limit is reached; ended the backups, exports or large replies that kept old data"
+                );
+            }
+        }
         table.has_sweeper = !table.views.is_empty();
         if !table.has_sweeper {
             return;

@@ -30,7 +30,7 @@ const PRUNE_PAUSE_MAX: Duration = Duration::from_secs(30);
 const PRUNE_PAUSE_FACTOR: u32 = 50;
 /// Once the table of sessions has grown by this much, deleted and overwritten ephemeral keys are pruned from it without
 /// waiting for the next regular round.
-const PRUNE_GROWTH_BYTES: u64 = limits::SESSION_TABLE_BYTES_MAX / 16;
+const PRUNE_GROWTH_BYTES: u64 = limits::USER_SESSIONS_BYTES_MAX / 16;
 
 impl NodeInner {
     /// Notes that the leader of a shard is handing over, if that is the shard of the sessions.
@@ -128,7 +128,7 @@ impl SessionsHandle<'_> {
             let sessions: Vec<_> = table.sessions_with_keys().collect();
             stream::iter(sessions).for_each_concurrent(CONCURRENT_PRUNES_MAX, prune).await;
             due_at = Instant::now() + (PRUNE_PAUSE_FACTOR * started.elapsed()).clamp(PRUNE_PAUSE_MIN, PRUNE_PAUSE_MAX);
-            due_bytes = limits::SESSION_TABLE_BYTES_MAX.min(table.bytes() + PRUNE_GROWTH_BYTES);
+            due_bytes = limits::USER_SESSIONS_BYTES_MAX.min(table.bytes() + PRUNE_GROWTH_BYTES);
         }
     }
 

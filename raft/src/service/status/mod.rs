@@ -9,6 +9,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use steadfast_codec::types::{Database, LeaderTerm, ShardId};
+use steadfast_state::keyspace::access_stats::key_hash;
 use steadfast_state::keyspace::usage::KeyTotals;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep};
@@ -168,16 +169,17 @@ impl StatusHandle<'_> {
     pub async fn top_keys(self, rank: TopKeysMetric, count: usize) -> Vec<RankedKey> {
         let mut top = BTreeSet::new();
         for shard in self.node.local_data_shards().into_iter().filter(Shard::is_leader) {
-            let mut from = Some(Vec::new());
+            let (mut from, counts) = (Some(Vec::new()), shard.hot_keys().recent_uses());
             while let Some(key) = from {
                 from = shard.read_applied_state().state.visit_key_sizes(&key, KEYS_PER_STEP, |stored, bytes, uses| {
+                    let recent_uses = counts.get(&key_hash(stored.key())).copied().unwrap_or(0);
                     let weight = match rank {
-                        TopKeysMetric::Bytes => (bytes, uses.into()),
-                        TopKeysMetric::Uses => (uses.into(), bytes),
+                        TopKeysMetric::Bytes => (bytes, recent_uses, uses.into()),
+                        TopKeysMetric::Uses => (recent_uses, uses.into(), bytes),
                     };
                     let last = top.first().map(|it: &RankedKey| it.weight);
                     if top.len() < count || last < Some(weight) {
-                        top.insert(RankedKey { weight, key: stored.to_key(), bytes, uses });
+                        top.insert(RankedKey { weight, key: stored.to_key(), bytes, uses, recent_uses });
                     }
                     if count < top.len() {
                         top.pop_first();
@@ -256,7 +258,7 @@ impl StatusHandle<'_> {
         let data_shards = self.node.local_data_shards().len() as u64;
         let history_bytes_max = self.inner.ctx.routing_table().watch_history_bytes_per_shard() as u64;
         let others = [
-            ("sessions", steadfast_codec::limits::SESSION_TABLE_BYTES_MAX),
+            ("sessions", steadfast_codec::limits::USER_SESSIONS_BYTES_MAX),
             ("idempotency", data_shards * self.node.idempotency_bytes_per_shard()),
             ("log", self.node.tuning().log_memory_bytes_max),
             ("events", data_shards * history_bytes_max),

@@ -114,8 +114,8 @@ fn request_kind_numbers_are_stable() {
     assert_eq!(
         tags,
         [
-            1, 2, 3, 4, 5, 6, 7, 8, 9, 16, 17, 18, 19, 32, 36, 37, 38, 39, 40, 41, 42, 50, 43, 44, 45, 46, 47, 48, 33,
-            34, 35
+            1, 2, 3, 4, 5, 6, 7, 8, 9, 16, 17, 18, 19, 32, 36, 37, 38, 39, 40, 41, 42, 50, 51, 43, 44, 45, 46, 47, 48,
+            33, 34, 35, 49
         ]
     );
     for tag in 0..=u8::MAX {
@@ -272,9 +272,15 @@ fn health_is_appended_to_an_exchange_in_the_next_format_version() {
 #[test]
 fn hazards_are_appended_to_an_exchange_in_version_5() {
     let without = PeerStatusMessage { health: Some(NodeHealthReport::default()), ..PeerStatusMessage::default() };
-    let hazards = NodeHazards { holds_upgrade: true, lacks_snapshot_space: false, token_fingerprints: vec![7] };
+    let hazards = NodeHazards {
+        holds_upgrade: true,
+        lacks_snapshot_space: false,
+        token_fingerprints: vec![7],
+        connected_peers: vec![NodeId(2)],
+    };
     let exchange = PeerStatusMessage { hazards: Some(hazards), ..without.clone() };
-    let expected = ["05", &to_hex(&without.encode()[1..]), "01", "00", "00000001", "0000000000000007"];
+    let expected =
+        ["05", &to_hex(&without.encode()[1..]), "01", "00", "00000001", "0000000000000007", "00000001", "00000002"];
     assert_eq!(to_hex(&exchange.encode()), expected.concat());
     assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
     let mut mislabelled = exchange.encode().to_vec();

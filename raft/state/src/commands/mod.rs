@@ -602,6 +602,9 @@ fn run_call(
         let output = run_read_call(call, &keyspace.read_view(keyspace.now(), context));
         return check_reply_size(output, context.reply_bytes_max).unwrap_or_else(RedisReply::from);
     }
+    if let Err(why) = keyspace.check_trial_limit() {
+        return why.into();
+    }
     let checkpoint = keyspace.savepoint_for_limits(|| quota_checked_keys(call), changes);
     let output = write_or_undo_if_reply_too_big(call, keyspace, changes, context);
     match keyspace.roll_back_if_over_limits(checkpoint, changes) {

@@ -66,6 +66,16 @@ impl WriteRequest {
             || matches!(self.upload_step(), Some(UploadStep::Commit { has_scripts: true }))
     }
 
+    /// Whether the request is a batch of reads and read-only scripts that leaves no record, so that any run of it on a
+    /// current copy of the data is its answer.
+    pub fn can_run_on_views(&self) -> bool {
+        let only_reads = |call: &RedisCall| call.as_script().map_or(!call.is_write(), |script| script.is_read_only);
+        self.batch_options().is_some()
+            && self.upload.is_none()
+            && self.modifiers.is_none()
+            && self.calls().all(only_reads)
+    }
+
     pub(crate) fn fence_holds(&self, keyspace: &Keyspace) -> bool {
         self.modifiers().fence.as_ref().is_none_or(|fence| keyspace.sessions.check_fence(fence).is_ok())
     }
@@ -85,7 +95,7 @@ impl BatchExecutionContext {
     pub(crate) fn result(&self, outcome: Result<Vec<RedisReply>, Failure>) -> WriteResult {
         match outcome {
             Ok(outputs) => WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output)),
-            // The leader acts on these itself, so no other release sees them.
+            // No release before 0.4 is sent these: the leader acts on them itself.
             Err(why) if matches!(why.kind(), FailureKind::Slow | FailureKind::Locked) => WriteResult::Undone(why),
             Err(why) if self.release < ReleaseVersion::V0_4 => untyped::undone_as_reply(why, self),
             Err(why) => WriteResult::Undone(why),

@@ -19,7 +19,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::limits::{self, RequestLimits};
+use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
 use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Slot};
 
 use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_db, parse_integer};
@@ -68,7 +68,7 @@ pub const FCALL: CommandSpec =
 pub const FCALL_RO: CommandSpec =
     script_command_spec("FCALL_RO", FCALL_SYNOPSIS, "Calls a function with the no-writes flag.");
 
-/// Redis's error for a request to kill a script: each script ends by itself, soon.
+/// Redis's error for a request to kill a script while none runs.
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
 
 /// Most bytes of the keys that the scripts of a batch report as read, each counted with its place in a list.
@@ -221,6 +221,7 @@ pub struct ScriptScratchKeyspace {
     db: Database,
     is_read_only: bool,
     is_brief: bool,
+    limits: ScriptLimits,
     /// The rights of the scripts' caller. `None`: everything.
     rights: Option<UserRights>,
     /// The `SCAN` cursors that are shared with the node. `None`: no cursor outlasts its `SCAN`, so the next one
@@ -257,20 +258,41 @@ impl ScriptScratchKeyspace {
         self
     }
 
+    /// Has scripts run within `limits` instead of those of release 0.3.
+    pub fn set_script_limits(&mut self, limits: ScriptLimits) {
+        self.limits = limits;
+    }
+
+    pub fn script_limits(&self) -> ScriptLimits {
+        self.limits
+    }
+
+    /// Refuses calls that write while the copied keyspace has more than `bytes_max`.
+    pub fn limit_data_bytes(&mut self, bytes_max: u64) {
+        self.keyspace.limit_trial_bytes(Some(bytes_max));
+    }
+
     /// Returns the resulting keyspace and the recorded calls.
-    pub(crate) fn into_keyspace_and_writes(self) -> (Keyspace, Vec<RedisCall>) {
+    pub(crate) fn into_keyspace_and_writes(mut self) -> (Keyspace, Vec<RedisCall>) {
+        self.keyspace.remove_trial_limit();
         (self.keyspace, self.written)
     }
 
-    /// Returns what a script may write: two of the longest values, in as many commands as a transaction has by default.
-    fn limits(&self) -> RequestLimits {
+    /// Returns what a script may write. Two of the longest values always fit.
+    fn write_limits(&self) -> RequestLimits {
         match self.context.map_or(0, |context| context.value_bytes_max) {
-            ..=limits::VALUE_BYTES_MAX => {
+            ..=limits::VALUE_BYTES_MAX if self.release() < ReleaseVersion::V0_4 => {
                 RequestLimits { transaction_commands_max: limits::SCRIPT_WRITES_MAX, ..RequestLimits::V0_2 }
             }
-            value_bytes_max => {
+            value_bytes_max if self.release() < ReleaseVersion::V0_4 => {
                 RequestLimits { value_bytes_max, request_bytes_max: 2 * value_bytes_max, ..RequestLimits::DEFAULT }
             }
+            value_bytes_max => RequestLimits {
+                value_bytes_max,
+                request_bytes_max: self.limits.bytes_max.max(2 * value_bytes_max),
+                transaction_commands_max: self.limits.writes_max,
+                ..RequestLimits::DEFAULT
+            },
         }
     }
 
@@ -353,7 +375,7 @@ impl ScriptScratchKeyspace {
             return Err(NOT_ALLOWED.into());
         }
         let call = RedisCall { operation: number, db: self.db, args };
-        let limits = RequestLimits { value_bytes_max: self.limits().value_bytes_max, ..RequestLimits::V0_2 };
+        let limits = RequestLimits { value_bytes_max: self.write_limits().value_bytes_max, ..RequestLimits::V0_2 };
         super::validate_call_within(&call, self.keyspace.release(), limits)
             .map_err(|why| if why.kind() == FailureKind::WrongArity { WRONG_ARITY.into() } else { why })?;
         if let Some(args) = call.geosearchstore_args() {
@@ -373,7 +395,34 @@ impl ScriptScratchKeyspace {
             // The script may catch its error, and must then find none of it applied.
             return Ok(self.run_atomically(|stage| stage.run_nondeterministic(&call)));
         }
-        Ok(self.execute_and_record(&call))
+        Ok(if operation.is_write() { self.execute_and_record(&call) } else { self.read_for_script(&call) })
+    }
+
+    /// Runs a script's read, whose reply no client gets. One that is too large for a brief run asks for a full run.
+    fn read_for_script(&mut self, call: &RedisCall) -> RedisReply {
+        if self.release() < ReleaseVersion::V0_4 {
+            return self.read(call, 0);
+        }
+        let output = self.read(call, if self.is_brief { 0 } else { self.limits.bytes_max });
+        if !output.is_too_large() {
+            return output;
+        }
+        self.unmet_need = self.unmet_need.take().or(self.is_brief.then_some(NEEDS_FULL_RUN));
+        Failure::limit_exceeded("the script reads more than script_bytes_max in one call").into()
+    }
+
+    /// Runs a read. Its reply may have `bytes_max`, or what the batch's replies may have if that is more.
+    fn read(&mut self, call: &RedisCall, bytes_max: usize) -> RedisReply {
+        let aside = self.unlogged_context.expect("a stage begins with what calls are given");
+        self.unlogged_context = Some(aside.for_next_call(aside.reply_bytes_max));
+        let now = self.now();
+        let context = CommandContext { reply_bytes_max: aside.reply_bytes_max.max(bytes_max), ..aside };
+        // A script may read any string whole.
+        let reply_bytes_max = context.reply_bytes_max.max(aside.value_bytes_max + limits::COMMAND_HEADER_BYTES_MAX);
+        match &mut self.shards {
+            Some(shards) => shards.run_call(call, CommandContext { reply_bytes_max, ..aside }),
+            None => run_read_call(call, &self.keyspace.read_view(now, context)),
+        }
     }
 
     fn note_read(&mut self, key: &[u8]) {
@@ -510,8 +559,8 @@ impl ScriptScratchKeyspace {
         }
         let message = ScriptPublishedMessage { is_sharded, channel, payload };
         self.bytes += message.encoded_size();
-        if self.limits().request_bytes_max < self.bytes {
-            return Err(Failure::limit_exceeded("the script publishes and writes more than twice value_bytes_max"));
+        if self.write_limits().request_bytes_max < self.bytes {
+            return Err(Failure::limit_exceeded("the script publishes and writes more than script_bytes_max"));
         }
         self.published.push(message);
         Ok(RedisReply::Integer(0))
@@ -549,23 +598,16 @@ impl ScriptScratchKeyspace {
 
     /// Runs a call, and records it if it changed anything.
     fn execute_and_record(&mut self, call: &RedisCall) -> RedisReply {
-        let (Some(context), Some(aside)) = (self.context, self.unlogged_context) else {
-            unreachable!("a stage begins with what calls are given")
-        };
         if !call.is_write() {
-            self.unlogged_context = Some(aside.for_next_call(aside.reply_bytes_max));
-            // A script may read any string whole.
-            let reply_bytes_max = aside.reply_bytes_max.max(aside.value_bytes_max + limits::COMMAND_HEADER_BYTES_MAX);
-            return match &mut self.shards {
-                Some(shards) => shards.run_call(call, CommandContext { reply_bytes_max, ..aside }),
-                None => run_read_call(call, &self.keyspace.read_view(self.now(), aside)),
-            };
+            return self.read(call, 0);
         }
+        let context = self.context.expect("a stage begins with what calls are given");
         let bytes = self.bytes + call.encoded_bytes();
-        let RequestLimits { transaction_commands_max: most, request_bytes_max: in_all, .. } = self.limits();
-        if in_all < bytes || self.written.len() == most {
-            let why =
-                format!("a script writes {most} times at most, and {in_all} bytes in all (twice value_bytes_max)");
+        let RequestLimits { transaction_commands_max: most, request_bytes_max: in_all, .. } = self.write_limits();
+        if in_all < bytes || most <= self.written.len() {
+            let why = format!(
+                "a script writes {most} times at most (script_writes_max), and {in_all} bytes in all (script_bytes_max)"
+            );
             return Failure::limit_exceeded(why).into();
         }
         let (output, has_changed) = match &mut self.shards {

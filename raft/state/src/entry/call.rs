@@ -36,10 +36,10 @@ pub struct RedisCall {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ScriptTimeLimit {
-    /// Each script may run for [`limits::SCRIPT_TIME_MAX`].
+    /// Each script may run for [`limits::ScriptLimits::time_max`].
     #[default]
     Full,
-    /// Each script may run for [`limits::SCRIPT_BRIEF_TIME_MAX`]. If one needs more, the whole batch has no effect.
+    /// Each script may run for [`limits::ScriptLimits::brief_time_max`]. If one needs more, the batch has no effect.
     Brief,
     /// The full time, except for the calls at these positions: they ran out of it in a trial, and get these errors.
     AfterTrial(Vec<(usize, Failure)>),

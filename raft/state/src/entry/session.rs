@@ -222,7 +222,7 @@ pub enum SessionError {
     OtherClaim,
     #[error("a session holds or awaits {} locks at most", limits::SESSION_LOCKS_MAX)]
     TooManyLocks,
-    #[error("sessions and the queues of locks are at their limit of {} bytes", limits::SESSION_TABLE_BYTES_MAX)]
+    #[error("sessions and the queues of locks are at their limit of {} bytes", limits::USER_SESSIONS_BYTES_MAX)]
     TableFull,
     #[error("the lock is not held with this fencing token")]
     Fenced,

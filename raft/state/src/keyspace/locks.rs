@@ -30,6 +30,11 @@ impl Keyspace {
         self.prepared = None;
     }
 
+    /// Unlocks a copy for reading, and takes its revision back to that before the prepared part.
+    pub(crate) fn forget_prepared_part(&mut self) {
+        self.applied = self.prepared.take().map_or(self.applied, |part| part.revision_before);
+    }
+
     /// Runs the writes of this shard's prepared part of a two-phase commit at its time, with its revisions and by its
     /// release's rules. The writes have passed the limits of namespaces, and must not fail now. Returns the revision
     /// that they end with.

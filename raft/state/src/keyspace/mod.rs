@@ -52,6 +52,7 @@ pub mod sketch;
 pub mod stored;
 mod tables;
 pub mod tree;
+mod trial;
 pub mod undo;
 pub mod usage;
 
@@ -124,6 +125,8 @@ pub struct Keyspace {
     /// The prepared part of a commit across shards, which has locked slots. See [`locks`].
     prepared: Option<Arc<PartHeader>>,
     is_replaying: bool,
+    /// Set only in a copy on which writes are tried. See [`trial`].
+    trial: Option<trial::TrialLimit>,
     /// Whether the keys being written are a session's ephemeral keys. See [`owners`].
     is_writing_for_session: bool,
     /// Empty except in the one shard that keeps all sessions.

@@ -51,7 +51,9 @@ impl ShardStateMachine {
         ITEM_STEPS * request.transaction_item_count() as u64 + calls.sum::<u64>()
     }
 
-    pub fn measure_growth_by_dry_run(&self, command: &LogCommand) -> MemoryGrowth {
+    /// Tries a command on a copy of the state. The trial ends once the copy has grown by more than `growth_max`, and
+    /// the growth then counts as `u64::MAX`.
+    pub fn measure_growth_by_dry_run(&self, command: &LogCommand, growth_max: u64) -> MemoryGrowth {
         let adds_nothing = |request: &WriteRequest| match (&request.mode, &request.commands[..]) {
             (Atomicity::Single, [KeyCommand::Delete(_)]) => true,
             // An existing number may gain a digit; that is no reason to reject increments.
@@ -62,7 +64,11 @@ impl ShardStateMachine {
             return MemoryGrowth::default();
         }
         let (mut after, mut changes) = (self.clone(), AppliedKeyChanges::default());
+        after.keyspace.limit_trial_growth(growth_max);
         after.apply_command(command, &mut changes);
+        if after.keyspace.has_ended_trial() {
+            return MemoryGrowth { bytes: u64::MAX, key_bytes: 0 };
+        }
         let largest = |state: &Self| {
             let keys = changes.keys.iter().map(|key| state.keyspace.key_and_value_size(key.db(), key.as_bytes()));
             keys.max().unwrap_or(0)
@@ -76,10 +82,22 @@ impl ShardStateMachine {
 
     /// Returns an upper bound on the bytes that a command adds in any state, or `u64::MAX`. Cheaper than a dry run.
     pub fn growth_max(command: &LogCommand) -> u64 {
+        // Some calls store more than their arguments say: the registers of a HyperLogLog, or a stream's pending entries.
+        let calls = command.as_write_request().map_or(0, |request| request.calls().count());
+        Self::growth_by_arguments(command).saturating_add((calls * limits::VALUE_BYTES_MAX) as u64)
+    }
+
+    /// Returns the bytes that a command's arguments add, with the padding that they ask for, or `u64::MAX`.
+    pub fn growth_by_arguments(command: &LogCommand) -> u64 {
         let Some(request) = command.as_write_request() else { return 0 };
-        // Some calls write more than their arguments: a bit set far past the end.
-        let more = request.calls().map(|call| call.padded_bytes_max() + limits::VALUE_BYTES_MAX as u64);
-        stored_bytes_max(request).saturating_add(more.sum())
+        stored_bytes_max(request).saturating_add(request.calls().map(RedisCall::padded_bytes_max).sum())
+    }
+
+    /// Counts a command's calls that store what they make of other keys, and so add more if those keys grow first.
+    pub fn copying_call_count(command: &LogCommand) -> u64 {
+        let calls = command.as_write_request().into_iter().flat_map(WriteRequest::calls);
+        let copies = |call: &&RedisCall| call.copies_stored_data() || 0 < call.padded_bytes_max();
+        calls.filter(copies).filter(|call| 1 < call.keys().count()).count() as u64
     }
 
     /// Returns an upper bound on the accounted size of the largest key that a command writes. Cheaper than

@@ -84,6 +84,15 @@ impl ShardStateMachine {
         }
     }
 
+    /// Returns a copy of the state in which no slot is locked: the keys of the prepared part are as they were before it.
+    /// So is the revision, which must not promise the part's writes.
+    #[must_use]
+    pub fn without_prepared_part(&self) -> Self {
+        let mut copy = self.clone();
+        copy.keyspace.forget_prepared_part();
+        copy
+    }
+
     /// Whether a command must wait until the shard's prepared part of a two-phase commit is applied or aborted.
     pub fn is_blocked(&self, command: &LogCommand) -> bool {
         match command {

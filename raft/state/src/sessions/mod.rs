@@ -126,7 +126,7 @@ impl SessionTable {
         };
         Ok(match &command.operation {
             SessionOperation::Open { ttl, user } => {
-                self.check_room()?;
+                self.check_room(user, release)?;
                 let id = SessionId(self.next_id(now));
                 self.renew(Session { id, ttl: *ttl, renewed_at: now, user: user.clone() }, now)
             }
@@ -147,7 +147,7 @@ impl SessionTable {
                 session(&request.session)?;
                 match self.records.claim_of(&request.lock, request.session) {
                     Some(claim) => self.repeat(&claim, request, release)?,
-                    None => self.acquire(request, *may_wait, now, wakeups)?,
+                    None => self.acquire(request, *may_wait, (now, release), wakeups)?,
                 }
                 SessionResult::Claim(self.claim_state(&request.lock, request.session)?)
             }
@@ -170,7 +170,7 @@ impl SessionTable {
                 SessionResult::Claim(self.claim_state(lock, session(id)?.id)?)
             }
             SessionOperation::InspectLock(lock) => SessionResult::Lock(self.describe_lock(lock)),
-            SessionOperation::SetKeys { session: id, keys } => self.set_keys(session(id)?.id, keys)?,
+            SessionOperation::SetKeys { session: id, keys } => self.set_keys(&session(id)?, keys, release)?,
             SessionOperation::ListKeys(id) => SessionResult::Keys(self.records.keys_of(session(id)?.id).collect()),
             SessionOperation::NextNumber => SessionResult::Number(self.next_id(now)),
             // Without a coordinator, nothing can be told about keys.
@@ -178,8 +178,15 @@ impl SessionTable {
         })
     }
 
-    fn check_room(&self) -> Result<(), SessionError> {
-        if self.records.bytes() < limits::SESSION_TABLE_BYTES_MAX { Ok(()) } else { Err(SessionError::TableFull) }
+    /// Checks that a user may add to the table. The more a user has, the more room must be left for the others.
+    fn check_room(&self, user: &str, release: ReleaseVersion) -> Result<(), SessionError> {
+        let has_room = if release < ReleaseVersion::V0_4 {
+            self.records.bytes() < limits::USER_SESSIONS_BYTES_MAX
+        } else {
+            let free_bytes = limits::SESSION_TABLE_BYTES_MAX.saturating_sub(self.records.bytes());
+            self.records.bytes_of_user(user) < limits::SHARE_MULTIPLE_MAX * free_bytes
+        };
+        if has_room { Ok(()) } else { Err(SessionError::TableFull) }
     }
 
     fn next_id(&mut self, now: LogTime) -> u64 {
@@ -215,14 +222,19 @@ impl SessionTable {
         0 < self.records.keys_of(id).len()
     }
 
-    fn set_keys(&mut self, id: SessionId, keys: &[EphemeralKey]) -> Result<SessionResult, SessionError> {
-        let mut records = self.records.clone();
+    fn set_keys(
+        &mut self,
+        session: &Session,
+        keys: &[EphemeralKey],
+        release: ReleaseVersion,
+    ) -> Result<SessionResult, SessionError> {
+        let (id, mut records) = (session.id, self.records.clone());
         keys.iter().for_each(|key| records.put_key(id, key));
         if limits::SESSION_KEYS_MAX < records.keys_of(id).len() {
             return Err(SessionError::TooManyKeys);
         }
         if self.records.bytes() < records.bytes() {
-            self.check_room()?;
+            self.check_room(&session.user, release)?;
         }
         self.records = records;
         Ok(SessionResult::Done)
@@ -281,7 +293,7 @@ impl SessionTable {
         &mut self,
         LockRequest { lock, session, permits, value }: &LockRequest,
         may_wait: bool,
-        now: LogTime,
+        (now, release): (LogTime, ReleaseVersion),
         wakeups: &mut Vec<Key>,
     ) -> Result<(), SessionError> {
         let (holders, waiters) = self.holders_and_waiters(lock);
@@ -289,7 +301,7 @@ impl SessionTable {
         if !is_granted && !may_wait {
             return Ok(());
         }
-        self.check_room()?;
+        self.check_room(&self.records.session(*session).ok_or(SessionError::NoSession)?.user, release)?;
         if limits::SESSION_LOCKS_MAX <= self.records.locks_of(*session).len() {
             return Err(SessionError::TooManyLocks);
         }

@@ -8,7 +8,9 @@
 //!   5 | token          -> repeats                                since 0.4: more requests for that claim
 //! ```
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use steadfast_codec::types::{LogTime, Revision, TtlMs};
 use steadfast_codec::{Decode, DecodeError, Encode, layout};
@@ -23,7 +25,11 @@ const KEY_OF_SESSION: u8 = 4;
 const REPEATS_OF_CLAIM: u8 = 5;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SessionRecords(ItemSequence);
+pub(crate) struct SessionRecords {
+    items: ItemSequence,
+    /// The bytes of each user's records, without those of repeats. A snapshot lacks them: they follow from `items`.
+    bytes_by_user: Arc<BTreeMap<String, u64>>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Session {
@@ -37,24 +43,39 @@ layout!(struct Session { id, ttl, renewed_at, user });
 
 impl SessionRecords {
     pub(crate) fn iter(&self) -> SequenceIter<'_> {
-        self.0.iter()
+        self.items.iter()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.0.bytes()
+        self.items.bytes()
     }
 
-    /// Adds a record from a snapshot.
+    pub(super) fn bytes_of_user(&self, user: &str) -> u64 {
+        self.bytes_by_user.get(user).copied().unwrap_or(0)
+    }
+
+    /// Adds a record from a snapshot, in which sessions come first.
     pub(crate) fn load(&mut self, record: &[u8]) -> Result<(), DecodeError> {
-        match record.first() {
-            Some(&SESSION) => <(u8, Session)>::from_bytes(record).map(drop),
-            Some(&CLAIM_OF_SESSION) => <(u8, SessionId, LockName, u64)>::from_bytes(record).map(drop),
-            Some(&KEY_OF_SESSION) => <(u8, SessionId, EphemeralKey)>::from_bytes(record).map(drop),
-            Some(&REPEATS_OF_CLAIM) => <(u8, u64, u64)>::from_bytes(record).map(drop),
-            _ => <(u8, LockName, LockClaim)>::from_bytes(record).map(drop),
-        }?;
-        self.0.insert_sorted(record);
+        let session = match record.first() {
+            Some(&SESSION) => Some(<(u8, Session)>::from_bytes(record)?.1),
+            Some(&CLAIM_OF_SESSION) => self.session(<(u8, SessionId, LockName, u64)>::from_bytes(record)?.1),
+            Some(&KEY_OF_SESSION) => self.session(<(u8, SessionId, EphemeralKey)>::from_bytes(record)?.1),
+            Some(&REPEATS_OF_CLAIM) => <(u8, u64, u64)>::from_bytes(record).map(|_| None)?,
+            _ => self.session(<(u8, LockName, LockClaim)>::from_bytes(record)?.2.session),
+        };
+        self.change_for(session, |records| records.items.insert_sorted(record));
         Ok(())
+    }
+
+    /// Makes a change to a session's records, and counts their growth for the session's user.
+    fn change_for(&mut self, session: Option<Session>, change: impl FnOnce(&mut Self)) {
+        let before = self.bytes();
+        change(self);
+        let Some(Session { user, .. }) = session.filter(|_| self.bytes() != before) else { return };
+        match self.bytes_of_user(&user) + self.bytes() - before {
+            0 => Arc::make_mut(&mut self.bytes_by_user).remove(&user),
+            bytes => Arc::make_mut(&mut self.bytes_by_user).insert(user, bytes),
+        };
     }
 
     pub(super) fn session(&self, id: SessionId) -> Option<Session> {
@@ -67,12 +88,13 @@ impl SessionRecords {
     }
 
     pub(super) fn put_session(&mut self, session: &Session) {
-        self.put((SESSION, session), (SESSION, session.id).encoded_len());
+        let prefix_bytes = (SESSION, session.id).encoded_len();
+        self.change_for(Some(session.clone()), |records| records.put((SESSION, session), prefix_bytes));
     }
 
     /// Removes a session, whose claims on locks and ephemeral keys must already be gone.
     pub(super) fn remove_session(&mut self, id: SessionId) {
-        self.remove((SESSION, id));
+        self.change_for(self.session(id), |records| records.remove((SESSION, id)));
     }
 
     /// Returns the locks that a session holds or awaits.
@@ -102,13 +124,17 @@ impl SessionRecords {
 
     pub(super) fn put_claim(&mut self, lock: &LockName, claim: &LockClaim) {
         let of_session = (CLAIM_OF_SESSION, claim.session, lock);
-        self.put((of_session, claim.token), of_session.encoded_len());
-        self.put((CLAIM_OF_LOCK, lock, claim), (CLAIM_OF_LOCK, lock, claim.token).encoded_len());
+        self.change_for(self.session(claim.session), |records| {
+            records.put((of_session, claim.token), of_session.encoded_len());
+            records.put((CLAIM_OF_LOCK, lock, claim), (CLAIM_OF_LOCK, lock, claim.token).encoded_len());
+        });
     }
 
     pub(super) fn remove_claim(&mut self, lock: &LockName, claim: &LockClaim) {
-        self.remove((CLAIM_OF_SESSION, claim.session, lock));
-        self.remove((CLAIM_OF_LOCK, lock, claim.token));
+        self.change_for(self.session(claim.session), |records| {
+            records.remove((CLAIM_OF_SESSION, claim.session, lock));
+            records.remove((CLAIM_OF_LOCK, lock, claim.token));
+        });
         self.set_repeats(claim.token, 0);
     }
 
@@ -138,33 +164,35 @@ impl SessionRecords {
     /// Records an ephemeral key of a session, or removes the record if the key's revision is 0.
     pub(super) fn put_key(&mut self, id: SessionId, key: &EphemeralKey) {
         let prefix = (KEY_OF_SESSION, id, &key.key);
-        if key.revision != Revision(0) {
-            self.put((KEY_OF_SESSION, id, key), prefix.encoded_len());
-        } else if self.0.find(&prefix.to_bytes()).is_some() {
-            self.remove(prefix);
-        }
+        self.change_for(self.session(id), |records| {
+            if key.revision != Revision(0) {
+                records.put((KEY_OF_SESSION, id, key), prefix.encoded_len());
+            } else if records.items.find(&prefix.to_bytes()).is_some() {
+                records.remove(prefix);
+            }
+        });
     }
 
     fn index_of(&self, prefix: impl Encode) -> usize {
-        self.0.search(&prefix.to_bytes()).0
+        self.items.search(&prefix.to_bytes()).0
     }
 
     fn find<T: Decode>(&self, prefix: impl Encode) -> Option<T> {
-        self.0.find(&prefix.to_bytes()).map(|record| decode(record.bytes()))
+        self.items.find(&prefix.to_bytes()).map(|record| decode(record.bytes()))
     }
 
     fn decode_range<T: Decode>(&self, indexes: Range<usize>) -> impl ExactSizeIterator<Item = T> {
-        self.0.range(indexes).map(|record| decode(record.bytes()))
+        self.items.range(indexes).map(|record| decode(record.bytes()))
     }
 
     fn put(&mut self, record: impl Encode, prefix_bytes: usize) {
-        self.0.upsert_sorted(&record.to_bytes(), prefix_bytes);
+        self.items.upsert_sorted(&record.to_bytes(), prefix_bytes);
     }
 
     fn remove(&mut self, prefix: impl Encode) {
-        let (at, record) = self.0.search(&prefix.to_bytes());
+        let (at, record) = self.items.search(&prefix.to_bytes());
         assert!(record.is_some(), "the caller has seen it");
-        self.0.remove(at..at + 1);
+        self.items.remove(at..at + 1);
     }
 }
 

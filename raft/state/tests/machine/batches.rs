@@ -92,8 +92,14 @@ fn batch_memory_growth_never_exceeds_its_estimated_bound() {
         ),
     ] {
         let command = run(calls);
-        let growth = state.measure_growth_by_dry_run(&command);
+        let growth = state.measure_growth_by_dry_run(&command, u64::MAX);
         assert!(least <= growth.bytes && growth.bytes <= ShardStateMachine::growth_max(&command), "{growth:?}");
         assert!(1 << 20 < growth.key_bytes && growth.key_bytes <= state.largest_value_bound_after(&command));
     }
+    // The trial ends before the deletion that would make up for the growth.
+    let set_bit = |key| redis_call("SETBIT", vec![static_bytes(key), static_bytes("8388607"), static_bytes("1")]);
+    let both =
+        run(vec![set_bit("{a}1"), set_bit("{a}2"), redis_call("DEL", ["{a}1", "{a}2"].map(static_bytes).into())]);
+    let growths = [3 << 20, 1 << 20].map(|growth_max| state.measure_growth_by_dry_run(&both, growth_max).bytes);
+    assert_eq!(growths, [0, u64::MAX]);
 }

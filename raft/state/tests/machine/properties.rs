@@ -428,7 +428,7 @@ proptest! {
             state.apply(&TimestampedLogCommands { commands: vec![], ..entry.clone() });
             for command in &entry.commands {
                 let (MemoryGrowth { bytes: growth, key_bytes }, before) =
-                    (state.measure_growth_by_dry_run(command), state.bytes());
+                    (state.measure_growth_by_dry_run(command, u64::MAX), state.bytes());
                 prop_assert!(growth <= ShardStateMachine::growth_max(command));
                 prop_assert!(key_bytes <= state.largest_value_bound_after(command));
                 let commands = vec![command.clone()];

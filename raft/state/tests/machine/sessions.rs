@@ -344,6 +344,27 @@ fn fenced_write_changes_nothing_unless_its_grant_holds() {
 }
 
 #[test]
+fn user_that_leaks_locks_leaves_room_for_other_users() {
+    let (mut shard, value) = (SessionShard::new(), "v".repeat(limits::TEXT_BYTES_MAX));
+    let mut run = |operation: SessionOperation| {
+        let command = SessionCommand { release: Some(ReleaseVersion::V0_4), ..operation.into() };
+        shard.run_request(WriteRequest::session(command))
+    };
+    let open = |user: &str| SessionOperation::Open { ttl: TtlMs(TTL_MS), user: user.to_owned() };
+    let mut leak = |user: &str| {
+        let mut count = 0;
+        while let Ok(SessionResult::Session(info)) = run(open(user)) {
+            let locks = (0..limits::SESSION_LOCKS_MAX).map(|n| format!("{}/{n}", info.id.0));
+            count += locks.filter(|lock| run(acquire_operation(lock, info.id, 1, &value)).is_ok()).count();
+        }
+        count
+    };
+    let counts = ["first", "second", "third"].map(&mut leak);
+    assert!((14_000..16_384).contains(&counts[0]), "one user has as much as all had in release 0.3: {counts:?}");
+    assert!((2_800..3_300).contains(&counts[1]) && (500..700).contains(&counts[2]), "{counts:?}");
+}
+
+#[test]
 fn full_session_table_refuses_only_what_adds_to_it() {
     let (mut shard, value) = (SessionShard::new(), "v".repeat(limits::TEXT_BYTES_MAX));
     let (mut id, mut count) = (shard.open(), 0);

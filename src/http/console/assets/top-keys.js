@@ -8,10 +8,9 @@ import { size } from "./format.js";
 import { askEachNode, gather, missingNote, unledNote } from "./nodes.js";
 import { adminsOnly, panel } from "./panel.js";
 import { bytesParams, href } from "./route.js";
-import { bar, button, prose, table } from "./widgets.js";
+import { bar, button, table } from "./widgets.js";
 
 const ROWS_MAX = 50;
-const USES_MAX = 15;
 const SCAN_TIMEOUT_MS = 60_000;
 
 /** `by` is bytes or uses. */
@@ -27,7 +26,8 @@ export function topKeysPage({ signal, status, me }, by) {
     );
   const feed = new Feed(signal, load, { everyMs: null });
   const render = ({ answers, missing }) => {
-    const ranked = gather(answers, "keys").filter((it) => 0 < it[by]);
+    const all = gather(answers, "keys").map((it) => ({ ...it, uses: Math.max(it.recent_uses ?? 0, it.uses) }));
+    const ranked = all.filter((it) => 0 < it[by]);
     const keys = ranked.sort((a, b) => b[by] - a[by] || b.bytes - a.bytes).slice(0, ROWS_MAX);
     const link = (it) =>
       h("a", { href: href("keys", { db: it.db, ...bytesParams("key", keyOf(it)) }) }, showBytes(keyOf(it)));
@@ -36,15 +36,10 @@ export function topKeysPage({ signal, status, me }, by) {
       ["Database", (it) => it.db ?? 0, "number extra"],
       ["Leader", (it) => `n${it.node}`, "extra"],
       ["Memory", (it) => size(it.bytes), "number"],
-      by === "uses" && ["Use", (it) => `${it.uses} of ${USES_MAX}`, "number"],
+      by === "uses" && ["Uses", (it) => `${it.uses}`, "number"],
       ["Relative", (it) => bar([[it[by] / keys[0][by], "first"]]), "extra"],
     ];
-    const none =
-      by === "bytes"
-        ? "There are no keys."
-        : prose(
-            "No use is recorded. Uses are counted only for eviction: under a policy such as `allkeys-lfu`, once memory is half full.",
-          );
+    const none = by === "bytes" ? "There are no keys." : "No key was read or written in the last minute.";
     return [h("div", unledNote(status) || missingNote(missing)), table(columns.filter(Boolean), keys, none)];
   };
   const rescan = button("Scan again", async () => {

@@ -10,6 +10,7 @@
 //! | `clocks_ms=0,0,0` | by how much each wall clock is off |
 //! | `failed_inits=0` | how often machines crash during the bootstrap |
 //! | `memory_max segment_bytes segments_max log_memory_bytes_max busy_requests_min` | limits below what settings allow |
+//! | `slow_scripts` | no script ends within its brief run |
 //! | `token` | Clients must log in. |
 //! | `registers` | The clients of [`crate::registers`] run too. |
 //! | `settles` | The run ends with a quiet minute, in which leadership must settle. |
@@ -30,6 +31,7 @@ use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast::simulated::SimulatedSettings;
+use steadfast_codec::limits::ScriptLimits;
 use steadfast_codec::types::{ClusterId, LogPosition, NodeId, ShardId};
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::{LocalShardStatus, ReplicaStateHash};
@@ -86,12 +88,14 @@ fn machine_setup(script: &Script, machine: usize, sync_latency: Duration) -> Mac
     settings.0.extend(machine.checked_rem(options.number("zones", 0)).map(|zone| format!("zone=z{zone}")));
     let settings = SimulatedSettings::new(&host_name(machine), settings.pairs()).expect("the settings are valid");
     let usual = settings.tuning();
+    let brief_time_max = if options.has("slow_scripts") { Duration::ZERO } else { usual.script_limits.brief_time_max };
     let tuning = NodeTuning {
         memory_bytes_max: options.has("memory_max").then(|| options.number("memory_max", 0)).or(usual.memory_bytes_max),
         segment_bytes: options.number("segment_bytes", 256 << 10),
         segments_max: options.number("segments_max", usual.segments_max),
         log_memory_bytes_max: options.number("log_memory_bytes_max", usual.log_memory_bytes_max),
         busy_requests_min: options.number("busy_requests_min", usual.busy_requests_min),
+        script_limits: ScriptLimits { brief_time_max, ..usual.script_limits },
         ..usual
     };
     let token = options.get("token").map(|_| ClusterToken::new(CLUSTER_TOKEN.as_bytes()).expect("it is valid"));

@@ -84,6 +84,7 @@ impl Draw {
             (self.has_memory_max(), format!("memory_max={memory_max}")),
             (true, if self.has_large_values() { format!("segment_bytes={}", 8 << 20) } else { small_log }),
             (true, format!("busy_requests_min={}", self.pick(&[1, 2, 8]))),
+            (self.has("slow scripts", 25), "slow_scripts".to_owned()),
             (self.has_users(), "token".to_owned()),
             (self.has_registers(), "registers".to_owned()),
             (is_plain && self.has("settles", 2), "settles".to_owned()),
@@ -102,6 +103,7 @@ impl Draw {
                 "key_bytes_max=1KiB value_bytes_max=2MiB request_bytes_max=8MiB command_args_max=16384 transaction_commands_max=1024",
                 12,
             ),
+            ("script_timeout_ms=1000 script_bytes_max=8MiB script_writes_max=1024", 30),
             ("hold_upgrade=true", 4),
             ("sentinel_name=other", 4),
             ("redis_timeout_ms=500", if self.has_tight_deadlines() { 50 } else { 0 }),
@@ -237,7 +239,8 @@ impl Draw {
         if self.changes_members() {
             let (peer, node) =
                 (format!("m{}:7401", self.number(self.nodes + 1..=self.nodes + 2)), self.number(1..=self.nodes + 1));
-            let query = self.pick(&["", "", "", "", "", "?reason=test", "?dry_run=true", "?plan=1"]);
+            let query =
+                self.pick(&["", "", "", "", "?allow_eviction=true", "?reason=test", "?dry_run=true", "?plan=1"]);
             choices.extend([
                 format!("POST /v1/cluster/nodes{query} {}", json!({"peer": peer})),
                 format!("POST /v1/cluster/nodes{query} {}", json!({"peer": peer, "replaces": node})),

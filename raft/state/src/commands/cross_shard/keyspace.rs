@@ -122,6 +122,8 @@ pub struct CrossShardKeyspace {
     savepoint: u32,
     written_bytes: usize,
     round_trips: usize,
+    /// By how much the workspaces on this node may still grow together.
+    room_bytes: i64,
     /// What the running request may still spend.
     pub(super) budget: TrafficBudget,
     /// The worst reason for which the running request was interrupted.
@@ -190,10 +192,17 @@ impl CrossShardKeyspace {
             savepoint,
             written_bytes,
             round_trips,
+            room_bytes: i64::MAX,
             budget,
             interruption,
             writing_for: None,
         }
+    }
+
+    /// Has the workspaces on this node refuse calls that write while they have grown by more than `growth_max` together.
+    #[must_use]
+    pub fn with_growth_max(self, growth_max: u64) -> Self {
+        Self { room_bytes: growth_max.try_into().unwrap_or(i64::MAX), ..self }
     }
 
     /// Moves the keyspace out for scripts, which must own theirs. The caller puts it back.
@@ -474,8 +483,11 @@ impl CrossShardKeyspace {
     }
 
     fn ask(&mut self, shard: ShardId, request: &WorkspaceRequest) -> Result<WorkspaceReply, Failure> {
+        let mut room_bytes = self.room_bytes;
         if let Some(workspace) = &mut self.participant(shard)?.workspace.local {
-            return Ok(workspace.handle(request));
+            let reply = workspace.handle_within(request, &mut room_bytes);
+            self.room_bytes = room_bytes;
+            return Ok(reply);
         }
         let Some(left) = self.budget.round_trips.checked_sub(1) else {
             return Err(self.interrupt(Interruption::SlowScript));

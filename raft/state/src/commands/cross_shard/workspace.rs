@@ -175,12 +175,27 @@ impl Workspace {
         Self { keyspace, undo: Vec::new() }
     }
 
+    /// Has the workspace refuse calls that write while it has grown by more than `growth_max` from now.
+    pub fn limit_growth(&mut self, growth_max: u64) {
+        self.keyspace.limit_trial_growth(growth_max);
+    }
+
+    /// Answers a request of this node's coordinator, and takes the growth from `room_bytes`, which the workspaces on
+    /// this node share.
+    pub(super) fn handle_within(&mut self, request: &WorkspaceRequest, room_bytes: &mut i64) -> WorkspaceReply {
+        let before = self.keyspace.bytes();
+        self.keyspace.limit_trial_bytes(before.checked_add_signed(*room_bytes));
+        let reply = self.handle(request);
+        *room_bytes = room_bytes.saturating_sub(self.keyspace.bytes().wrapping_sub(before).cast_signed());
+        reply
+    }
+
     /// Answers the encoded [`WorkspaceRequest`] of a coordinator on another node.
     pub fn handle_encoded(&mut self, request: Bytes) -> Result<Bytes, DecodeError> {
         Ok(self.handle(&WorkspaceRequest::from_bytes(request)?).to_bytes())
     }
 
-    pub(super) fn handle(&mut self, request: &WorkspaceRequest) -> WorkspaceReply {
+    fn handle(&mut self, request: &WorkspaceRequest) -> WorkspaceReply {
         match request {
             WorkspaceRequest::Run { savepoint, reply_bytes_max, writes } => {
                 let (mut outcomes, mut bytes) = (Vec::with_capacity(writes.len()), 0);

@@ -18,7 +18,7 @@ const SKEW_KEYS_MIN: u64 = 1_000;
 const SKEW_BYTES_MIN: u64 = 64 << 20;
 
 /// The settings that make a request or an election depend on the node, if they differ.
-const SHARED_SETTINGS: [&str; 16] = [
+const SHARED_SETTINGS: [&str; 17] = [
     "heartbeat_ms",
     "election_ms_min",
     "election_ms_max",
@@ -34,6 +34,7 @@ const SHARED_SETTINGS: [&str; 16] = [
     "request_bytes_max",
     "command_args_max",
     "transaction_commands_max",
+    "script_timeout_ms",
     "tls_client_certs",
 ];
 

@@ -1,0 +1,141 @@
+//! Admits writes by the memory that they add (decision 34).
+//!
+//! ```text
+//!   its arguments show that it fits ----------------------------------> reserved until it is applied
+//!   else: tried on a copy of the shard --+-- fits beside those in flight --^
+//!                                        +-- fits once those are applied: waits, and is tried again
+//!                                        +-- does not fit, even with eviction: refused
+//! ```
+
+use steadfast_codec::limits;
+use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::meta::RestoreFence;
+use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
+use tokio::time::{Instant, timeout_at};
+
+use super::LocalReplicas;
+use crate::node::api::{InflightLimitKind, RequestRefusal};
+use crate::replica::Shard;
+use crate::replica::write::growth::GrowthReservation;
+
+/// A write that adds at most this much does not wait for larger ones, as long as it fits.
+const SMALL_GROWTH_BYTES: u64 = 16 << 10;
+/// Nor does one write of each shard that adds at most this much: the writes in flight may be those of a stalled shard.
+const PASSING_GROWTH_BYTES: u64 = limits::ENTRY_BYTES_MAX as u64;
+/// The most steps of a trial that runs on the caller's thread. A step copies at most 4 KiB.
+const QUICK_TRIAL_STEPS_MAX: u64 = limits::QUICK_STEPS_MAX / 8;
+
+impl LocalReplicas {
+    /// Reserves the memory that a command adds, or refuses the command. `None`: there is nothing to reserve.
+    pub(crate) async fn reserve_growth(
+        &self,
+        shard: &Shard,
+        command: &LogCommand,
+        deadline: Instant,
+    ) -> Result<Option<GrowthReservation>, RequestRefusal> {
+        if self.ctx.config.settings.memory_bytes_max.is_none() || command.as_write_request().is_none() {
+            return Ok(None);
+        }
+        if let Some(reservation) = self.reserve_by_arguments(shard, command) {
+            return Ok(Some(reservation));
+        }
+        // A restore has been found to fit before it began, and a full cache may take a little more than the limit.
+        let holder = shard.read_applied_state().state.restore_fence().holder;
+        if holder.is_some_and(|holder| holder != RestoreFence::UNNAMED_HOLDER) {
+            return Ok(None);
+        }
+        if shard.read_applied_state().state.estimate_command_steps(command) <= QUICK_TRIAL_STEPS_MAX {
+            let (used_bytes, state) = (self.state_bytes(), shard.read_applied_state().state.clone());
+            let growth = state.measure_growth_by_dry_run(command, self.capacity.trial_growth_max());
+            if let Some(reservation) = self.reserve_measured(shard, command, growth, used_bytes)? {
+                return Ok(Some(reservation));
+            }
+        }
+        let reserved = Box::pin(timeout_at(deadline, self.reserve_in_turn(shard, command))).await;
+        reserved.unwrap_or(Err(RequestRefusal::Overloaded { bound: InflightLimitKind::ProposalBytes })).map(Some)
+    }
+
+    /// Reserves what a command's arguments add, if the command fits whatever the shard holds.
+    fn reserve_by_arguments(&self, shard: &Shard, command: &LogCommand) -> Option<GrowthReservation> {
+        let key_bytes_max = self.capacity.max_stored_bytes_per_key();
+        let keys_fit =
+            key_bytes_max.is_none_or(|max| shard.read_applied_state().state.largest_value_bound_after(command) <= max);
+        let bytes = ShardStateMachine::growth_by_arguments(command);
+        // The bound on a large write may be far off, and others would wait for it.
+        if !keys_fit || self.capacity.in_flight_bytes_max() < bytes {
+            return None;
+        }
+        self.try_reserve(shard, bytes, ShardStateMachine::growth_max(command))
+    }
+
+    async fn reserve_in_turn(&self, shard: &Shard, command: &LogCommand) -> Result<GrowthReservation, RequestRefusal> {
+        let in_flight = self.capacity.in_flight();
+        let mut turn = in_flight.wait_for_turn().await;
+        loop {
+            let used_bytes = self.state_bytes();
+            let (growth, kept_turn) = shard.measure_growth_in_background(command, turn).await;
+            turn = kept_turn;
+            if let Some(reservation) = self.reserve_measured(shard, command, growth, used_bytes)? {
+                return Ok(reservation);
+            }
+            in_flight.wait_for_release().await;
+            while self.capacity.in_flight_bytes_max() < in_flight.bytes() {
+                in_flight.wait_for_release().await;
+            }
+        }
+    }
+
+    /// Reserves the growth that a trial has shown while the node had `used_bytes`. `None`: the command must wait.
+    fn reserve_measured(
+        &self,
+        shard: &Shard,
+        command: &LogCommand,
+        growth: MemoryGrowth,
+        used_bytes: u64,
+    ) -> Result<Option<GrowthReservation>, RequestRefusal> {
+        self.check_growth_fits(shard, growth)?;
+        // The trial has not seen the writes that go before the command, which may grow the keys that it copies.
+        let unseen_bytes = self.state_bytes().saturating_sub(used_bytes) + self.capacity.in_flight().bytes();
+        let bytes = growth.bytes + ShardStateMachine::copying_call_count(command).saturating_mul(unseen_bytes);
+        Ok(self.try_reserve(shard, bytes, bytes))
+    }
+
+    /// Reserves `bytes` for a write that adds at most `bytes_max`, if that fits beside the writes in flight.
+    fn try_reserve(&self, shard: &Shard, bytes: u64, bytes_max: u64) -> Option<GrowthReservation> {
+        let (in_flight, fits) = (self.capacity.in_flight(), |reserved| self.has_memory_for(shard, bytes_max, reserved));
+        let is_next = |reserved| bytes <= SMALL_GROWTH_BYTES || reserved <= self.capacity.in_flight_bytes_max();
+        let reservation = in_flight.try_reserve(bytes, |reserved| is_next(reserved) && fits(reserved));
+        if reservation.is_some() || PASSING_GROWTH_BYTES < bytes {
+            return reservation;
+        }
+        in_flight.try_reserve_pass(shard.group().shard, bytes, fits)
+    }
+
+    /// Refuses growth that does not fit into memory, even with eviction and without other writes in flight.
+    pub(crate) fn check_growth_fits(&self, shard: &Shard, growth: MemoryGrowth) -> Result<(), RequestRefusal> {
+        let Some(bound_bytes) = self.ctx.config.settings.memory_bytes_max else { return Ok(()) };
+        if let Some(bytes_max) = self.capacity.max_stored_bytes_per_key().filter(|max| *max < growth.key_bytes) {
+            return Err(RequestRefusal::KeyFull { node: self.ctx.node_id(), bytes_max });
+        }
+        if self.has_memory_for(shard, growth.bytes, 0) {
+            return Ok(());
+        }
+        Err(RequestRefusal::MemoryFull { node: self.ctx.node_id(), bound_bytes })
+    }
+
+    /// Whether `growth` more bytes fit beside `reserved` ones, now or after eviction.
+    fn has_memory_for(&self, shard: &Shard, growth: u64, reserved: u64) -> bool {
+        let (bound_bytes, bytes) = (self.ctx.config.settings.memory_bytes_max.unwrap_or(u64::MAX), self.state_bytes());
+        if growth == 0 || (bytes + reserved).saturating_add(growth) <= bound_bytes {
+            return true;
+        }
+        // One command may take the place of many keys, but not of most.
+        self.capacity.max_stored_bytes_per_key().is_some_and(|max| growth <= max)
+            && bytes <= bound_bytes + self.capacity.overshoot_bytes_max()
+            && growth <= self.capacity.evictable_bytes(&shard.read_applied_state().state)
+    }
+
+    pub(crate) fn trial_growth_max(&self) -> u64 {
+        self.capacity.trial_growth_max()
+    }
+}

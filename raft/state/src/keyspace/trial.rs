@@ -1,0 +1,44 @@
+//! The limit on a copy of a keyspace on which a leader tries writes: to measure their growth, to run a script, or for a
+//! request across shards. Without it, a few short commands could fill the process's memory before they are refused.
+//!
+//! The keyspace to which log entries are applied never has this limit, which depends on one node's memory.
+
+use super::Keyspace;
+use crate::failure::{Failure, FailureKind};
+
+const OUT_OF_MEMORY: Failure =
+    Failure::from_static(FailureKind::OutOfMemory, "the request would add more data than memory_max has room for");
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TrialLimit {
+    /// `None`: other copies have used up more than this one's size, so any size is too much.
+    bytes_max: Option<u64>,
+    /// Whether a call was refused. A transaction is then undone, so the keyspace's size no longer tells.
+    has_refused: bool,
+}
+
+impl Keyspace {
+    /// Has this copy refuse calls that write while it has grown by more than `growth_max` from now.
+    pub(crate) fn limit_trial_growth(&mut self, growth_max: u64) {
+        self.limit_trial_bytes(Some(self.bytes().saturating_add(growth_max)));
+    }
+
+    pub(crate) fn limit_trial_bytes(&mut self, bytes_max: Option<u64>) {
+        self.trial = Some(TrialLimit { bytes_max, has_refused: false });
+    }
+
+    pub(crate) fn remove_trial_limit(&mut self) {
+        self.trial = None;
+    }
+
+    pub(crate) fn has_ended_trial(&self) -> bool {
+        self.trial.is_some_and(|trial| trial.has_refused)
+    }
+
+    pub(crate) fn check_trial_limit(&mut self) -> Result<(), Failure> {
+        let bytes = self.bytes();
+        let Some(trial) = self.trial.as_mut().filter(|trial| trial.bytes_max < Some(bytes)) else { return Ok(()) };
+        trial.has_refused = true;
+        Err(OUT_OF_MEMORY)
+    }
+}
