@@ -141,7 +141,7 @@ impl JepsenRunCliArgs {
     fn checked_protocol(&self, ours: bool) -> Result<WorkloadProtocol, String> {
         if self.workload == WorkloadKind::Mixed && (self.protocol.is_some() || !ours) {
             let with = if ours { "--protocol" } else { "--endpoint" };
-            return Err(format!("{with} --workload mixed: its clients speak all protocols at once"));
+            return Err(format!("--workload mixed takes no {with}: it runs its own cluster, and speaks all protocols"));
         }
         let protocol =
             self.protocol.unwrap_or(if ours { self.workload.default_protocol() } else { WorkloadProtocol::Http });

@@ -19,6 +19,7 @@ mod cluster;
 mod coverage;
 mod draw;
 mod faults;
+mod mistakes;
 mod model;
 mod names;
 mod registers;
@@ -33,6 +34,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use steadfast_raft::mutant::{MUTANT_ENV_VAR, Mutant};
 use tokio::time::Instant;
 
 use self::coverage::PairCounts;
@@ -65,6 +67,12 @@ fn env_number(name: &str) -> Option<u64> {
     std::env::var(name)
         .ok()
         .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a whole number, not {text:?}")))
+}
+
+/// Returns what a command begins with that plants the same mutant as this run's. Panics if that is unknown.
+fn mutant_assignment() -> String {
+    let mutant = Mutant::from_env().unwrap_or_else(|error| panic!("{error}"));
+    mutant.map(|mutant| format!("{MUTANT_ENV_VAR}={} ", mutant.name())).unwrap_or_default()
 }
 
 fn package() -> &'static Path {
@@ -117,7 +125,7 @@ fn run_campaign(campaign: &Mutex<Campaign>) {
         totals.pairs.add(pairs);
         drop(totals);
         if let Some(why) = report.undecided.as_ref().filter(|_| report.violations.is_empty()) {
-            eprintln!("seed {seed} has no verdict on its replies, since {why}");
+            eprintln!("seed {seed} does not fail, but has no verdict on its replies, since {why}");
             save(&format!("seed-{seed}-whole.txt"), &script.to_string());
         }
         if !report.violations.is_empty() {
@@ -131,11 +139,13 @@ fn violations_text(report: &RunReport) -> String {
 }
 
 fn report_failure(seed: u64, script: Script, report: &RunReport) {
-    eprintln!("seed {seed} fails, and `tests/simulation/run seed {seed}` repeats it: {}", violations_text(report));
-    save(&format!("seed-{seed}-whole.txt"), &script.to_string());
+    let command = format!("{}tests/simulation/run seed {seed}", mutant_assignment());
+    eprintln!("seed {seed} fails, and `{command}` repeats it: {}", violations_text(report));
+    let whole = save(&format!("seed-{seed}-whole.txt"), &script.to_string());
     if env_number("SIM_SHRINK") == Some(0) {
         return;
     }
+    eprintln!("seed {seed} is saved as {}; shrinking it may take minutes", whole.display());
     let (kind, mut violations) = (shrink::kind_of(&report.violations[0]), violations_text(report));
     let script = shrink::shrink(script, |script| {
         let report = run_script(script, false);
@@ -153,6 +163,7 @@ fn report_failure(seed: u64, script: Script, report: &RunReport) {
 #[test]
 fn seeds_pass_all_oracles() {
     coverage::install_subscriber();
+    drop(mutant_assignment());
     let campaign = Mutex::new(Campaign::from_env());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| run_campaign(&campaign)))));
@@ -173,6 +184,7 @@ fn seeds_pass_all_oracles() {
 #[test]
 fn kept_scripts_pass_all_oracles() {
     coverage::install_subscriber();
+    drop(mutant_assignment());
     let named = std::env::var_os("SIM_SCRIPT").map(PathBuf::from);
     let kept =
         fs::read_dir(package().join("kept")).expect("it is there").map(|entry| entry.expect("it is readable").path());
@@ -180,7 +192,10 @@ fn kept_scripts_pass_all_oracles() {
     for path in named.clone().map_or_else(|| kept.collect(), |path| vec![path]) {
         let text =
             fs::read_to_string(&path).unwrap_or_else(|error| panic!("{} cannot be read: {error}", path.display()));
-        let report = run_script(&Script::parse(&text), std::env::var_os("SIM_TRACE").is_some());
+        let (script, name) = (Script::parse(&text), path.display());
+        let mistakes = mistakes::find_mistakes(&script);
+        assert!(mistakes.is_empty(), "{name} was not run:\n{}", mistakes.join("\n"));
+        let report = run_script(&script, std::env::var_os("SIM_TRACE").is_some());
         if named.is_some() {
             print_run(&report);
         }

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! A line has a time in milliseconds, an actor and words. Each actor takes its lines in order, none before its time.
-//! `;` separates the requests of a pipeline, and backticks enclose a word with spaces.
+//! A client begins with `connect`. `;`, between spaces, separates the requests of a pipeline, and
+//! backticks enclose a word with spaces.
 
 use std::fmt;
 use std::str::FromStr;
@@ -43,12 +44,17 @@ pub(crate) struct NamedWords(pub(crate) Vec<String>);
 impl Script {
     pub(crate) fn parse(text: &str) -> Self {
         let parse = |line: &str| {
+            assert!(line.matches('`').count().is_multiple_of(2), "{line:?} lacks a closing backtick");
             let mut words = split_words(line).into_iter();
             let (at_ms, actor) = (words.next().and_then(|ms| ms.parse().ok()), words.next());
             let (at_ms, actor) = at_ms.zip(actor).unwrap_or_else(|| panic!("{line:?} lacks a time and an actor"));
             Line { at_ms, actor, words: words.collect() }
         };
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let lines = text
+            .trim_start_matches('\u{feff}')
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
         Self { lines: lines.map(parse).collect() }
     }
 
@@ -114,8 +120,8 @@ impl NamedWords {
         self.get(name).is_some()
     }
 
-    pub(crate) fn number<T: FromStr<Err: fmt::Debug>>(&self, name: &str, default: T) -> T {
-        self.get(name).map_or(default, |value| value.parse().expect("the option is a number"))
+    pub(crate) fn number<T: FromStr>(&self, name: &str, default: T) -> T {
+        self.get(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name}={value} is no number")))
     }
 
     pub(crate) fn list(&self, name: &str) -> Vec<String> {

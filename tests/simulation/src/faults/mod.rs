@@ -1,8 +1,8 @@
-//! The faults of a script. Machines count from 1.
+//! The faults of a script. Machines count from 1, and a number that is too high wraps around.
 //!
 //! | Words after `fault` | What happens |
 //! |---|---|
-//! | `kill M`, `power-cut M` | The process dies. A power cut also loses what was not synced. |
+//! | `kill M`, `power-cut M` | The process dies, and may start again at once. A power cut also loses what was not synced. |
 //! | `crash-writing M`, `crash-all` | Either happens in the middle of a change to the disk, or to all machines. |
 //! | `stop M` | The process hands over and ends. |
 //! | `cut M N`, `sever M N` | One link is cut one way, or both ways. |
