@@ -6,6 +6,7 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
+use steadfast_lua::KILLED;
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
@@ -33,6 +34,8 @@ pub(super) struct PipelinedCall {
     pub(super) overflow: Vec<RedisCall>,
     /// If the call is a part of a [split](super::split) command, the position of the first part.
     pub(super) part_of: Option<usize>,
+    /// Whether `SCRIPT KILL` has undone a batch that held this script. It then fails, and does not run again.
+    pub(super) is_killed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +78,7 @@ pub(super) enum ShardBatchOutcome {
 impl PipelinedCall {
     pub(super) fn new(position: usize, call: RedisCall) -> Self {
         let slot = call.slot().expect("it was checked to name a key");
-        Self { position, slot, writes: call.is_write(), call, overflow: Vec::new(), part_of: None }
+        Self { position, slot, writes: call.is_write(), call, overflow: Vec::new(), part_of: None, is_killed: false }
     }
 
     /// Returns `call`, with the arguments of the `overflow` calls appended.
@@ -132,6 +135,8 @@ impl ShardBatch {
             && self.bytes <= BATCH_BYTES_MAX
             && first.overflow.is_empty()
             && next.overflow.is_empty()
+            && !first.is_killed
+            && !next.is_killed
     }
 
     /// Removes the reads after the batch's last write: they need not be logged.
@@ -158,7 +163,9 @@ impl ShardBatch {
         let deadline = started + port.timeout.duration;
         let shares_limits = is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
         let mut stages = None;
-        let result = if shares_limits && !has_overflow {
+        let result = if self.commands[0].is_killed {
+            Ok(Ok(vec![KILLED.into()]))
+        } else if shares_limits && !has_overflow {
             Box::pin(node.keys().run_calls_or_undo(calls.clone(), deadline)).await.map(replies_unless_undone)
         } else if has_overflow {
             Box::pin(node.keys().exec_transaction(Vec::new(), calls.clone(), deadline)).await.map(replies_unless_undone)
@@ -174,7 +181,11 @@ impl ShardBatch {
             Ok(Ok(outputs)) => ShardBatchOutcome::Replies(outputs),
             Ok(Err(why)) if has_overflow => ShardBatchOutcome::Replies(vec![why.into()]),
             // Each attempt may run a script until its time is up.
-            Ok(Err(_)) if calls.iter().any(|it| it.as_script().is_some()) => ShardBatchOutcome::TooLarge(1),
+            Ok(Err(why)) if calls.iter().any(|it| it.as_script().is_some()) => {
+                let is_killed = |call: &RedisCall| why == KILLED && call.as_script().is_some();
+                self.commands.iter_mut().zip(&*calls).for_each(|(it, call)| it.is_killed = is_killed(call));
+                ShardBatchOutcome::TooLarge(1)
+            }
             Ok(Err(_)) => ShardBatchOutcome::TooLarge(count.div_ceil(4)),
             Err(error) if is_logged && 1 < count && is_acl_or_space_refusal(&error) => {
                 ShardBatchOutcome::TooLarge(count.div_ceil(4))

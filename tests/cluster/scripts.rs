@@ -29,6 +29,19 @@ fn script_kill_at_any_node_ends_a_script_that_has_delayed_no_write() {
 }
 
 #[test]
+fn killed_script_in_a_pipeline_does_not_run_again() {
+    let mut cluster = ProcessCluster::bootstrap("script_timeout_ms = 10000\n");
+    let ports = open_redis_ports(&mut cluster);
+    let [mut caller, mut other] = [ports[0], ports[1]].map(RedisTextClient::connect);
+    caller.send("INCR a\r\nEVAL \"redis.log(redis.LOG_WARNING, 'it runs') while true do end\" 1 a\r\nINCR a\r\n");
+    let runs = || cluster.nodes.iter().map(|node| node.log_output().matches("it runs").count()).sum::<usize>();
+    eventually("the script has its full time", || (4 <= runs()).then_some(()));
+    assert_eq!(other.run_command("SCRIPT KILL"), "OK");
+    let replies = [(); 3].map(|()| caller.read_reply());
+    assert_eq!(replies, ["1", "error ERR the script was ended by SCRIPT KILL; nothing was changed", "2"]);
+}
+
+#[test]
 fn script_writes_as_often_as_its_setting_allows() {
     let mut cluster = ProcessCluster::bootstrap("script_writes_max = 101000\nscript_timeout_ms = 10000\n");
     let mut client = RedisTextClient::connect(open_redis_ports(&mut cluster)[0]);

@@ -74,7 +74,8 @@ const COMPILING_BYTES_MAX: usize = ScriptLimits::V0_3.bytes_max;
 /// An interpreter is replaced if it keeps more memory than this between scripts.
 const KEPT_BYTES_MAX: usize = 16 << 20;
 
-const KILLED: Failure =
+/// The failure of a script that `SCRIPT KILL` has ended.
+pub const KILLED: Failure =
     Failure::from_static(FailureKind::ScriptTimeout, "the script was ended by SCRIPT KILL; nothing was changed");
 
 thread_local! {

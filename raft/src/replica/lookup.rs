@@ -445,24 +445,24 @@ impl Shard {
 }
 
 fn run_read_commands(
-    header: ResponseHeader,
+    mut header: ResponseHeader,
     state: &ShardStateMachine,
     calls: &[RedisCall],
     stamp: Option<LogTime>,
     context: CommandContext,
 ) -> UnconfirmedReadResult<Vec<RedisReply>> {
-    let header = ResponseHeader { applied: state.revision(), ..header };
+    header.applied = state.revision();
     let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
     Ok(state.run_reads(calls, now, context)?.map(|outputs| (header, outputs)))
 }
 
 fn get_key(
-    header: ResponseHeader,
+    mut header: ResponseHeader,
     state: &ShardStateMachine,
     key: &Key,
     stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,
 ) -> UnconfirmedReadResult<Option<FoundKey>> {
-    let header = ResponseHeader { applied: state.revision(), ..header };
+    header.applied = state.revision();
     let Some(stored) = get_if_slot_owned(state, key)? else { return Ok(Ok((header, None))) };
     let mut expires_in = None;
     if let Some(due) = stored.deadline() {
