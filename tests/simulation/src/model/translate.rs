@@ -173,6 +173,10 @@ impl<'a> Translator<'a> {
         let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
         let (fate, is_excused) = match text.split(' ').next().unwrap_or_default() {
             "UNKNOWN" => (Fate::Unknown, !self.rules.is_calm || has(&["too large to be kept"])),
+            // The response to `HEAD` has no body that would say that a lease lacks the memory.
+            "TRYAGAIN" if self.rules.has_limits && self.text.starts_with("HEAD") && self.text.contains("=lease") => {
+                (Fate::Refused, true)
+            }
             "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "NOTAPPLIED" => (Fate::Refused, !self.rules.is_calm),
             "NOPERM" | "NOAUTH" => (Fate::Refused, is_restricted),
             "MOVED" | "CROSSSLOT" => (Fate::Refused, is_routed),
