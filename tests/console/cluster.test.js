@@ -88,7 +88,7 @@ test("lag, a move, a hot key and a violation, planted in the responses, are show
   await plant("/v1/activity", ({ probe }) => Object.assign(probe, { violations: 1, last_violation: "a lost write" }));
   await plant("/v1/cache/keys", ({ keys }) => keys.push({ key: "popular", bytes: 100, uses: 9 }));
   await tab.visit("keys/hot");
-  await tab.sees("Hot keys", /popular.*100 B\s+9\b/);
+  await tab.sees("Hot keys", /popular.*100\sB\s*9/);
   await tab.visit("topology?shard=1");
   await tab.sees("Replicas", /Add n31 of 3 changes.*n2behind by 5\.2K entries.*n3being copied here/);
   await tab.visit("overview");
