@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -15,6 +16,8 @@ use crate::test_seed;
 
 const CLIENTS: u64 = 40;
 const ROUNDS: usize = 3;
+/// A slow script may wait for memory for its reply, use its first deadline, and then get 30 s more.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Each `@` becomes a key, and `#` an offset of up to 7.5 MB, in bits or in bytes.
 /// `BITOP` grows as `COPY` does, but would take seconds in an unoptimised build.
 const AMPLIFIERS: [&str; 7] = [
@@ -38,6 +41,7 @@ fn draw_command(random: &mut StdRng) -> String {
 /// Sends single commands and transactions. Each may be refused.
 fn amplify(port: u16, mut random: StdRng) {
     let mut client = RedisTextClient::connect(port);
+    client.set_reply_timeout(REPLY_TIMEOUT);
     for _ in 0..ROUNDS {
         let mut commands = vec![draw_command(&mut random)];
         if random.random_ratio(1, 4) {

@@ -34,6 +34,10 @@ impl RedisTextClient {
         Self { stream, received: Vec::new() }
     }
 
+    pub(crate) fn set_reply_timeout(&self, timeout: Duration) {
+        self.stream.set_read_timeout(Some(timeout)).expect("a time");
+    }
+
     pub(crate) fn send(&mut self, commands: &(impl AsRef<[u8]> + ?Sized)) {
         self.stream.write_all(commands.as_ref()).expect("it reads");
     }
