@@ -10,7 +10,10 @@ use anyhow::{Context, bail};
 use rustix::fs::Mode;
 use rustix::process::{geteuid, umask};
 
-const NODE_FILES: [&str; 7] = ["lock", "reserve", "identity", "memory", "holdings", "log", "snapshots"];
+const NODE_FILES: [&str; 8] =
+    ["lock", "reserve", "identity", "memory", "holdings", "log", "snapshots", MEMORY_MAX_FILE];
+/// The `memory_max` of the last start, in bytes, as a line of text. A recovery does not have the node's settings.
+const MEMORY_MAX_FILE: &str = "memory-max";
 /// What a new file system has at its top.
 const LOST_AND_FOUND: &str = "lost+found";
 const GROUP_OTHER_BITS: u32 = 0o077;
@@ -45,6 +48,23 @@ pub(crate) fn prepare_data_dir(data: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Notes the node's `memory_max` for [`read_memory_max`]. The node must hold the directory's lock.
+pub(crate) fn note_memory_max(data: &Path, bytes: Option<u64>) {
+    if bytes == read_memory_max(data) {
+        return;
+    }
+    let path = data.join(MEMORY_MAX_FILE);
+    let noted = bytes.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, format!("{bytes}\n")));
+    if let Err(error) = noted {
+        tracing::warn!(path = %path.display(), "a recovery of this node will not know its memory_max: {error}");
+    }
+}
+
+/// Returns the `memory_max` that a node last ran with. `None`: it had none, or that is not known.
+pub(crate) fn read_memory_max(data: &Path) -> Option<u64> {
+    fs::read_to_string(data.join(MEMORY_MAX_FILE)).ok()?.strip_suffix('\n')?.parse().ok()
 }
 
 /// Removes group and other permissions where possible: older releases and operators granted some.

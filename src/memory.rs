@@ -13,8 +13,10 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use procfs::process::Process;
+use steadfast_client::api::units::format_size;
 use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
+use steadfast_raft::service::Node;
 use steadfast_raft::service::events::pubsub::PubSubMemoryBudget;
 use tokio::sync::Semaphore;
 
@@ -40,7 +42,7 @@ const REPLIES_BYTES_MAX: u64 = 128 << 20;
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// Bytes that a permit of a [`ClientMemoryBudget`] stands for.
 pub(crate) const PERMIT_BYTES: usize = 1 << 10;
-/// For each so many bytes of the budget for Redis commands, one client may exceed that budget.
+/// For each so many bytes of the budget for Redis commands, one client of any port may exceed its budget for requests.
 const COMMAND_OVERFLOW_BYTES: usize = 8 << 20;
 /// For each so many bytes of the budget for Redis replies, one client may exceed that budget.
 const REPLY_OVERFLOW_BYTES: usize = 4 * limits::REPLY_BYTES_MAX;
@@ -55,6 +57,9 @@ const SLACK_DIVISOR: u64 = 5;
 /// Within the last 1/N of the memory limit, freed pages are released every `RELEASE_INTERVAL`.
 const RELEASE_DIVISOR: u64 = 4;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
+const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// A full node holds up to 1/N more than its `memory_max`.
+pub(crate) const OVERSHOOT_DIVISOR: u64 = 8;
 /// Stored data gets at least 1/N of the memory limit, even if the memory set aside for other uses leaves less.
 const DATA_MIN_DIVISOR: u64 = 8;
 
@@ -64,6 +69,8 @@ pub(crate) struct ClientMemoryPools {
     pub(crate) limit_bytes: Option<u64>,
     /// The pool for large HTTP bodies.
     pub(crate) http: Arc<ClientMemoryBudget>,
+    /// The pool for what HTTP bodies take once they are parsed: JSON values, and the lines of imports.
+    pub(crate) http_parsed: Arc<ClientMemoryBudget>,
     /// The pool for large Redis commands.
     pub(crate) redis: Arc<ClientMemoryBudget>,
     /// The pool for large replies to Redis commands.
@@ -92,11 +99,15 @@ impl ClientMemoryPools {
         let share = limit_bytes.map(|limit| client_budget_bytes(limit) / REQUESTS_DIVISOR);
         let pool = |unlimited| ClientMemoryBudget::new(share.unwrap_or(unlimited));
         let replies = share.map_or(REPLIES_BYTES_MAX, |share| REPLIES_BYTES_MAX.min(2 * share));
+        let redis = ClientMemoryBudget::with_overflow(share.unwrap_or(COMMANDS_BYTES_MAX), COMMAND_OVERFLOW_BYTES);
+        // The largest requests of all ports take turns.
+        let overflow_permits = Arc::clone(&redis.overflow_permits);
         Self {
             limit_bytes,
             // Slow uploads hold their part for seconds; slow Redis clients are cut off.
-            http: pool(CLIENTS_BYTES_MAX),
-            redis: ClientMemoryBudget::with_overflow(share.unwrap_or(COMMANDS_BYTES_MAX), COMMAND_OVERFLOW_BYTES),
+            http: ClientMemoryBudget::with_permits(share.unwrap_or(CLIENTS_BYTES_MAX), overflow_permits),
+            http_parsed: pool(CLIENTS_BYTES_MAX),
+            redis,
             redis_replies: ClientMemoryBudget::with_overflow(replies, REPLY_OVERFLOW_BYTES),
             redis_backlog: ClientMemoryBudget::new(share.map_or(CLIENTS_BYTES_MAX, |share| 2 * share)),
             redis_parked: pool(CLIENTS_BYTES_MAX),
@@ -133,22 +144,25 @@ impl ClientMemoryPools {
         self.request_pools().iter().map(|pool| pool.bytes as u64).sum()
     }
 
-    fn request_pools(&self) -> [&ClientMemoryBudget; 5] {
-        [&self.http, &self.redis, &self.redis_replies, &self.redis_backlog, &self.redis_parked]
+    fn request_pools(&self) -> [&ClientMemoryBudget; 6] {
+        [&self.http, &self.http_parsed, &self.redis, &self.redis_replies, &self.redis_backlog, &self.redis_parked]
     }
 }
 
 impl ClientMemoryBudget {
-    fn new(bytes: u64) -> Arc<Self> {
+    pub(crate) fn new(bytes: u64) -> Arc<Self> {
         Self::with_overflow(bytes, usize::MAX)
     }
 
     /// Returns a budget that one client may exceed for each `overflow_bytes` of it.
     fn with_overflow(bytes: u64, overflow_bytes: usize) -> Arc<Self> {
-        let permits = usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("a GiB at most") / PERMIT_BYTES;
-        let bytes = permits * PERMIT_BYTES;
-        let [permits, overflow_permits] =
-            [permits, OVERFLOWS_MAX.min(bytes / overflow_bytes)].map(|count| Arc::new(Semaphore::new(count)));
+        let overflows = OVERFLOWS_MAX.min(budget_bytes(bytes) / overflow_bytes);
+        Self::with_permits(bytes, Arc::new(Semaphore::new(overflows)))
+    }
+
+    fn with_permits(bytes: u64, overflow_permits: Arc<Semaphore>) -> Arc<Self> {
+        let bytes = budget_bytes(bytes);
+        let permits = Arc::new(Semaphore::new(bytes / PERMIT_BYTES));
         Arc::new(Self { bytes, permits, overflow_permits, waiting: AtomicUsize::new(0) })
     }
 
@@ -158,13 +172,22 @@ impl ClientMemoryBudget {
     }
 }
 
+/// Returns the size of a budget of about `bytes`: whole permits, and room for two requests at least.
+fn budget_bytes(bytes: u64) -> usize {
+    usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("2 GiB at most") / PERMIT_BYTES * PERMIT_BYTES
+}
+
 fn client_budget_bytes(limit_bytes: u64) -> u64 {
     CLIENTS_BYTES_MAX.min(limit_bytes / CLIENTS_DIVISOR)
 }
 
+/// Returns the part of the limit that is set aside for clients.
+fn clients_part_bytes(limit_bytes: u64) -> u64 {
+    client_budget_bytes(limit_bytes / 2).max(CLIENTS_BYTES_MIN)
+}
+
 fn available_data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
-    let clients_bytes = client_budget_bytes(limit_bytes / 2).max(CLIENTS_BYTES_MIN);
-    let rest_bytes = limit_bytes.saturating_sub(BASE_BYTES + clients_bytes).saturating_sub(log_bytes);
+    let rest_bytes = limit_bytes.saturating_sub(BASE_BYTES + clients_part_bytes(limit_bytes)).saturating_sub(log_bytes);
     // At the smallest limits, the least share of the data takes the slack.
     (rest_bytes - rest_bytes / SLACK_DIVISOR).max(rest_bytes.min(limit_bytes / DATA_MIN_DIVISOR))
 }
@@ -200,6 +223,39 @@ pub(crate) async fn release_freed_pages_near_limit(limit_bytes: u64) {
             // The runtime is shutting down.
             return;
         }
+    }
+}
+
+/// Says what to do before a container would kill a node that is loading its data.
+pub(crate) async fn warn_if_loading_nears(limit_bytes: u64) {
+    while resident_bytes() < limit_bytes - limit_bytes / RELEASE_DIVISOR {
+        tokio::time::sleep(STARTUP_CHECK_INTERVAL).await;
+    }
+    tracing::warn!(
+        "this node is still starting, and has taken three quarters of its memory limit of {}; if it is killed, its data \
+         is safe on disk: raise the limit of its container or service, and memory_limit, and start it again",
+        format_size(limit_bytes)
+    );
+}
+
+/// Says what to do if a node starts with more data than a full node has. Returns once it has, or once the node is ready.
+pub(crate) async fn warn_if_data_exceeds_its_limit(node: &Node) {
+    let Some(bytes_max) = node.memory_bytes_max() else { return };
+    loop {
+        let (is_ready, bytes) = (node.status().why_not_ready().is_none(), node.status().data_bytes());
+        if bytes_max + bytes_max / OVERSHOOT_DIVISOR < bytes {
+            return tracing::warn!(
+                "this node holds {} of data, and its memory_max is {}: it evicts keys if the cluster has a policy for \
+                 that, and otherwise refuses writes that add data; raise memory_limit or memory_max and restart it, \
+                 add nodes, or delete keys",
+                format_size(bytes),
+                format_size(bytes_max)
+            );
+        }
+        if is_ready || node.cluster_id().is_none() {
+            return;
+        }
+        tokio::time::sleep(STARTUP_CHECK_INTERVAL).await;
     }
 }
 
@@ -267,6 +323,14 @@ mod tests {
         assert_eq!(parts(None), (u32::MAX, 1_024, 128));
         assert_eq!(parts(Some(2 << 30)), (4_096, 32, 32));
         assert_eq!(parts(Some(64 << 20)), (128, 16, 16));
+    }
+
+    #[test]
+    fn budgets_of_requests_add_up_to_the_clients_part() {
+        for limit_bytes in (256..70_000).step_by(64).map(|mib: u64| mib << 20) {
+            let bytes = ClientMemoryPools::new(Some(limit_bytes)).requests_bytes_max();
+            assert!(bytes <= clients_part_bytes(limit_bytes), "{bytes} of {limit_bytes}");
+        }
     }
 
     #[test]

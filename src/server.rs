@@ -151,8 +151,16 @@ async fn start_node(
 ) -> anyhow::Result<Node> {
     let (place, limit_bytes) = (config.data.clone(), config.memory_limit);
     let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
+    let loading = limit_bytes.map(|limit_bytes| spawn(memory::warn_if_loading_nears(limit_bytes)));
     let node = Node::start(node_config(config.clone()), seams).await;
-    node.with_context(|| format!("the node on {} did not start", config.data.display()))
+    let node = node.with_context(|| format!("the node on {} did not start", config.data.display()))?;
+    directory::note_memory_max(&config.data, node.memory_bytes_max());
+    let started = node.clone();
+    drop(spawn(async move {
+        memory::warn_if_data_exceeds_its_limit(&started).await;
+        loading.iter().for_each(tokio::task::JoinHandle::abort);
+    }));
+    Ok(node)
 }
 
 async fn serve_until_stopped(

@@ -14,6 +14,7 @@ use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::style::TerminalStyle;
+use steadfast_client::api::units::format_size;
 use steadfast_codec::types::{ClusterId, LogTime, ShardId};
 use steadfast_raft::node::directory::recovered::{FORMER_DIRECTORY, RecoveredDirectory, move_recovered_files};
 use steadfast_raft::sys::clock::{Clock, SystemClock};
@@ -21,6 +22,7 @@ use steadfast_state::machine::ShardStateMachine;
 
 use super::lost_nodes::find_answering;
 use super::stopped::StoppedCluster;
+use crate::directory;
 
 /// How many digits of a cluster's id the operator must type to confirm a recovery.
 const CONFIRMED_DIGITS_MIN: usize = 8;
@@ -54,11 +56,14 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
         )
     })?;
     if args.plan {
-        return Ok(CliCommandResult::Backup(plan(&cluster, answering().await)?));
+        return Ok(CliCommandResult::Backup(plan(&cluster, data, answering().await)?));
     }
     check_none_answers(&answering().await)?;
-    let plan = plan(&cluster, Vec::new())?;
+    let plan = plan(&cluster, data, Vec::new())?;
     print_stderr(&format!("{}\n", plan.to_table(TerminalStyle::for_stdout(true))));
+    if !args.allow_eviction {
+        check_room(&plan)?;
+    }
     confirm(&old.cluster.to_string(), args.confirm.as_deref())?;
     // A node may have returned while the prompt waited.
     if args.confirm.is_none() {
@@ -70,14 +75,37 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
     Ok(CliCommandResult::Backup(recovered))
 }
 
-fn plan(cluster: &StoppedCluster, answering: Vec<String>) -> Result<BackupOutput, CliError> {
-    let mut memory_bytes = 0;
-    let sources = cluster.visit_shards(|_, state| {
+fn plan(cluster: &StoppedCluster, data: &Path, answering: Vec<String>) -> Result<BackupOutput, CliError> {
+    let (map, node) = (cluster.require_meta()?.cluster_map(), cluster.first_node().node);
+    let (mut memory_bytes, mut memory_bytes_before) = (0, 0);
+    let sources = cluster.visit_shards(|shard, state| {
         memory_bytes += state.bytes();
+        if map.shards()[&shard].replicas.iter().any(|replica| replica.node() == node) {
+            memory_bytes_before += state.bytes();
+        }
         Ok(state.key_count())
     });
     let (sources, cluster) = (sources.map_err(unchanged)?, cluster.first_node().cluster.to_string());
-    Ok(BackupOutput::RecoveryPlan { cluster, sources, memory_bytes, answering })
+    let memory_bytes_max = directory::read_memory_max(data);
+    Ok(BackupOutput::RecoveryPlan { cluster, sources, memory_bytes, memory_bytes_before, memory_bytes_max, answering })
+}
+
+/// Refuses a plan that gives the node more than it held, and more than its limit. A full cache is recovered as it was.
+fn check_room(plan: &BackupOutput) -> Result<(), CliError> {
+    if let &BackupOutput::RecoveryPlan { memory_bytes, memory_bytes_before, memory_bytes_max: Some(max), .. } = plan
+        && max.max(memory_bytes_before) < memory_bytes
+    {
+        return Err(CliError::Refused {
+            what: format!(
+                "the node would get {}, and its memory_max was {}",
+                format_size(memory_bytes),
+                format_size(max)
+            ),
+            advice: "raise memory_limit or memory_max in the node's settings if you can, then add --allow-eviction"
+                .to_owned(),
+        });
+    }
+    Ok(())
 }
 
 fn check_none_answers(answering: &[String]) -> Result<(), CliError> {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::problem::ErrorCode;
 use super::response::HttpHandlerResult;
 use crate::listener::{CONNECTIONS_MAX, ConnectionLimitPolicy, ConnectionTable, ResponseBudget, SPARE_CONNECTIONS};
-use crate::memory::{ClientMemoryPools, PERMIT_BYTES};
+use crate::memory::ClientMemoryPools;
 
 /// File descriptors that it takes to serve the most connections, the node's own included.
 pub(crate) const FILES_WANTED: u64 = (CONNECTIONS_MAX + SPARE_CONNECTIONS) as u64 + limits::FILES_RESERVED;
@@ -20,10 +20,6 @@ pub(crate) const FILES_WANTED: u64 = (CONNECTIONS_MAX + SPARE_CONNECTIONS) as u6
 pub(super) const SMALL_RESPONSE_BYTES: usize = 128 << 10;
 /// Most JSON values of a body: more than the longest command has, with each argument in an object.
 pub(super) const VALUES_MAX: u32 = 40_000;
-/// Estimated memory of a parsed JSON value, besides its text.
-const VALUE_BYTES: usize = 128;
-/// Estimated memory of one batch of an import: its lines, and the writes made of them.
-const IMPORT_WINDOW_BYTES: usize = 2 * limits::IMPORT_WINDOW_BYTES_MAX;
 /// Maximum concurrent reads of pages of keys with their values. Each shard returns at least one value, even if only one
 /// fits in the page.
 const PAGES_MAX: usize = 8;
@@ -39,13 +35,6 @@ pub(super) struct HttpResourceBudgets {
     pub(super) connections: Arc<ConnectionTable>,
     pub(super) responses: Arc<ResponseBudget>,
     pages: Semaphore,
-    /// A permit for each JSON value of the requests in progress.
-    pub(super) json_values: Arc<Semaphore>,
-    /// Permits for values over [`limits::VALUE_BYTES_MAX`], so that other bodies need not wait for them. This budget is
-    /// as large as the budget of the other bodies.
-    pub(super) large_values: Arc<Semaphore>,
-    /// A permit for each window of an import.
-    pub(super) import_windows: Arc<Semaphore>,
 }
 
 impl HttpResourceBudgets {
@@ -54,16 +43,11 @@ impl HttpResourceBudgets {
         // With a very low limit, each gets half.
         let files = files.map(|files| files - limits::FILES_RESERVED.min(files / 2));
         let connections = ConnectionTable::new(files, &memory, ConnectionLimitPolicy::EvictIdle);
-        let values = (memory.http.bytes / VALUE_BYTES).max(VALUES_MAX as usize);
-        let windows = (memory.http.bytes / IMPORT_WINDOW_BYTES).max(1);
         Arc::new(Self {
             responses: ResponseBudget::new(Arc::clone(&connections), &memory),
             connections,
-            large_values: Arc::new(Semaphore::new(memory.http.bytes / PERMIT_BYTES)),
             memory,
             pages: Semaphore::new(PAGES_MAX),
-            json_values: Arc::new(Semaphore::new(values)),
-            import_windows: Arc::new(Semaphore::new(windows)),
         })
     }
 

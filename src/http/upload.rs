@@ -4,7 +4,8 @@
 //! are counted and reserved too, because a value of two bytes takes a hundred when parsed. Small
 //! requests never wait.
 //!
-//! Bytes, large values and JSON values have separate budgets, taken in this order, so requests cannot deadlock.
+//! Bytes and JSON values have separate budgets, taken in this order, and a large value may take an overflow permit, so
+//! requests cannot deadlock.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,18 +19,20 @@ use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body::PolledFrame;
 use super::capacity::{HttpResourceBudgets, VALUES_MAX};
 use super::problem::ErrorCode;
 use super::route::{BodyKind, HttpRoute};
-use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
+use crate::listener::MemoryReservation;
+use crate::memory::{ClientMemoryBudget, REQUEST_BYTES_MAX};
 
 /// Bytes of a request body that need no memory reservation.
 const SMALL_BYTES: u64 = 16 << 10;
 /// JSON values of a request body that need no memory reservation.
 const SMALL_VALUES: u32 = 256;
+/// Estimated memory of a parsed JSON value, besides its text.
+const VALUE_BYTES: u64 = 128;
 
 /// The memory reserved for a body, released on drop.
 #[derive(Clone, Debug)]
@@ -42,7 +45,7 @@ pub(super) struct BodyReservation {
 struct BodyReservationState {
     is_waiting: bool,
     has_too_many_values: bool,
-    permits: Vec<OwnedSemaphorePermit>,
+    held: Vec<MemoryReservation>,
 }
 
 /// A request body that waits for memory: for its bytes once it turns out to be large, and for its parsed JSON values
@@ -51,12 +54,13 @@ struct MemoryReservingRequestBody {
     body: Body,
     upload: BodyReservation,
     read_bytes: u64,
-    /// The budget of bytes and the permits to take from it, until they are taken.
-    bytes: Option<(Arc<Semaphore>, u32)>,
-    /// The budget of large values and the permits to take from it, for a body that may turn out to be a large value.
-    large: Option<(Arc<Semaphore>, u32)>,
-    /// For a JSON body, the budget of JSON values and the body's count of them, until their permits are taken.
-    values: Option<(Arc<Semaphore>, JsonValueCounter)>,
+    budget: Arc<ClientMemoryBudget>,
+    /// The bytes to reserve, until they are reserved.
+    bytes: Option<u64>,
+    /// The bytes to reserve if the body turns out to be a value over [`limits::VALUE_BYTES_MAX`].
+    large_bytes: Option<u64>,
+    /// For a JSON body, the budget of JSON values and the body's count of them, until they are reserved.
+    values: Option<(Arc<ClientMemoryBudget>, JsonValueCounter)>,
     reserving: Option<BoxFuture<'static, ()>>,
     has_ended: bool,
 }
@@ -84,19 +88,17 @@ impl BodyReservation {
         if bytes <= if is_json { SMALL_VALUES.into() } else { SMALL_BYTES } {
             return None;
         }
-        let permits = u32::try_from(bytes / PERMIT_BYTES as u64).expect("a few MiB");
-        // One that exceeds its whole budget takes all of it.
         let declared = body.size_hint().upper().unwrap_or(u64::MAX).min(limits::LARGE_VALUE_BYTES_MAX as u64);
-        let large = u32::try_from(declared.min(capacity.memory.http.bytes as u64) / PERMIT_BYTES as u64);
         let is_large = !is_json && bytes_max < body.size_hint().lower();
         let upload = Self { route: route.name, progress: Arc::default() };
         *body = Body::new(MemoryReservingRequestBody {
             body: std::mem::take(body),
             upload: upload.clone(),
             read_bytes: 0,
-            bytes: (!is_large).then(|| (Arc::clone(&capacity.memory.http.permits), permits)),
-            large: (!is_json).then(|| (Arc::clone(&capacity.large_values), large.expect("some MiB"))),
-            values: is_json.then(|| (Arc::clone(&capacity.json_values), JsonValueCounter::default())),
+            budget: Arc::clone(&capacity.memory.http),
+            bytes: (!is_large).then_some(bytes),
+            large_bytes: (!is_json).then_some(declared),
+            values: is_json.then(|| (Arc::clone(&capacity.memory.http_parsed), JsonValueCounter::default())),
             reserving: None,
             has_ended: false,
         });
@@ -122,14 +124,19 @@ impl BodyReservation {
         Ok(())
     }
 
-    fn reserve(&self, budget: Arc<Semaphore>, count: u32) -> BoxFuture<'static, ()> {
-        let upload = self.clone();
+    fn reserve(&self, budget: &Arc<ClientMemoryBudget>, bytes: u64, is_large_value: bool) -> BoxFuture<'static, ()> {
+        let (upload, mut memory) = (self.clone(), MemoryReservation::empty(budget));
+        let bytes = usize::try_from(bytes).expect("some MiB");
         Box::pin(async move {
             upload.progress.lock().is_waiting = true;
-            let permit = budget.acquire_many_owned(count).await.expect("nothing closes it");
+            if is_large_value {
+                memory.grow_for_large_value(bytes).await;
+            } else {
+                memory.grow_within_budget(bytes).await;
+            }
             let mut progress = upload.progress.lock();
             progress.is_waiting = false;
-            progress.permits.push(permit);
+            progress.held.push(memory);
         })
     }
 }
@@ -167,15 +174,16 @@ impl HttpBody for MemoryReservingRequestBody {
                     this.upload.progress.lock().has_too_many_values = true;
                     return Poll::Ready(Some(Err(axum::Error::new("too many values"))));
                 }
-                this.reserving = (SMALL_VALUES < count).then(|| this.upload.reserve(budget, count));
+                let bytes = u64::from(count) * VALUE_BYTES;
+                this.reserving = (SMALL_VALUES < count).then(|| this.upload.reserve(&budget, bytes, false));
             } else if SMALL_BYTES < this.read_bytes.saturating_add(this.body.size_hint().lower())
-                && let Some((budget, permits)) = this.bytes.take()
+                && let Some(bytes) = this.bytes.take()
             {
-                this.reserving = Some(this.upload.reserve(budget, permits));
+                this.reserving = Some(this.upload.reserve(&this.budget, bytes, false));
             } else if (limits::VALUE_BYTES_MAX as u64) < this.read_bytes.saturating_add(this.body.size_hint().lower())
-                && let Some((budget, permits)) = this.large.take()
+                && let Some(bytes) = this.large_bytes.take()
             {
-                this.reserving = Some(this.upload.reserve(budget, permits));
+                this.reserving = Some(this.upload.reserve(&this.budget, bytes, true));
             } else if let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(context)) {
                 if let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) {
                     this.read_bytes += data.len() as u64;
@@ -195,6 +203,7 @@ impl HttpBody for MemoryReservingRequestBody {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::StreamExt;
     use tokio::time::Instant;
 
     use super::*;
@@ -242,10 +251,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn upload_of_a_large_value_leaves_room_for_another_and_for_smaller_bodies() {
+        let capacity = &HttpResourceBudgets::new(None, ClientMemoryPools::new(Some(1 << 30)));
+        let route = ROUTES.iter().find(|it| it.name == "put").unwrap();
+        let begin = |bytes| {
+            let mut body = zero_body(bytes, false);
+            let upload = BodyReservation::meter_body(&mut body, route, capacity);
+            (body.into_data_stream().next().now_or_never().is_some(), upload)
+        };
+        let uploads = [32 << 20, 32 << 20, 5 << 20, 100_000, 32 << 20].map(begin);
+        assert_eq!(uploads.each_ref().map(|(has_begun, _)| *has_begun), [true, true, true, true, false]);
+        assert!(MemoryReservation::empty(&capacity.memory.redis).resize(32 << 20).now_or_never().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn short_bodies_with_many_values_wait_for_memory() {
         let capacity = &HttpResourceBudgets::new(None, ClientMemoryPools::new(Some(256 << 20)));
         let mut held = Vec::new();
-        for _ in 0..capacity.json_values.available_permits() / 4_096 {
+        for _ in 0..capacity.memory.http_parsed.bytes as u64 / VALUE_BYTES / 4_096 {
             held.push(read_metered(capacity, "command", number_array_body(4_096)).await.unwrap());
         }
         assert_eq!(read_metered(capacity, "command", number_array_body(4_096)).await.err(), Some(503));

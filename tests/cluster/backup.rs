@@ -246,3 +246,22 @@ fn last_copy_with_a_damaged_log_is_saved_up_to_the_damage() {
     eventually("it serves", || cluster.nodes[0].responds_ok("/readyz").then_some(()));
     assert_eq!([cluster.get(0, "early"), cluster.get(0, "late")], [Some(b"early".to_vec()), None]);
 }
+
+#[test]
+fn recovery_and_start_say_when_a_node_gets_more_than_its_memory_max() {
+    let settings = format!("{STEADY}memory_max = \"8MiB\"\n");
+    let nodes = |root: &Path| (1..=5).map(|n| NodeProcess::new(root, &format!("n{n}"), &settings)).collect();
+    let mut cluster = ProcessCluster::start_with_nodes(nodes).into_bootstrapped(5);
+    (0..100).for_each(|number| cluster.put(0, &number.to_string(), &[b'v'; 100_000]));
+    expect(&cluster, 0, "steadfast backup -f all; steadfast restore --check all", (0, "MiB of its 8.0MiB"));
+    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    let plan = "steadfast cluster recover --data n1 --data n2 --data n3";
+    expect(&cluster, 0, &format!("{plan} --plan"), (0, "will hold 9.5MiB, MORE THAN ITS memory_max of 8.0MiB"));
+    let recover = format!("{plan} --confirm $({plan} --plan -o raw)");
+    expect(&cluster, 0, &recover, (9, "add --allow-eviction"));
+    expect(&cluster, 0, &format!("{recover} --allow-eviction"), (0, "the only node of a new cluster"));
+    cluster.nodes[0].start();
+    let warning = "this node holds 9.5MiB of data, and its memory_max is 8.0MiB";
+    eventually("it warns", || cluster.nodes[0].log_output().contains(warning).then_some(()));
+    assert_eq!(cluster.get(0, "99"), Some(vec![b'v'; 100_000]));
+}

@@ -51,17 +51,45 @@ impl RedisTextClient {
         frame_to_text(self.read_frame())
     }
 
+    /// Reads a reply without keeping it, in time that is linear in its size.
+    pub(crate) fn skip_reply(&mut self) {
+        let mut frames_left = 1;
+        while 0 < frames_left {
+            let end = loop {
+                match self.received.iter().position(|byte| *byte == b'\n') {
+                    Some(end) => break end,
+                    None => self.receive(),
+                }
+            };
+            let line: Vec<_> = self.received.drain(..=end).collect();
+            // A null has a negative length.
+            let length = String::from_utf8_lossy(&line[1..]).trim_end().parse::<usize>().ok();
+            frames_left = frames_left - 1 + length.filter(|_| line[0] == b'*').unwrap_or(0);
+            let mut bytes_left = length.filter(|_| line[0] == b'$').map_or(0, |length| length + 2);
+            while self.received.len() < bytes_left {
+                bytes_left -= self.received.len();
+                self.received.clear();
+                self.receive();
+            }
+            self.received.drain(..bytes_left);
+        }
+    }
+
     pub(crate) fn read_frame(&mut self) -> OwnedFrame {
         loop {
             if let Some((frame, length)) = decode(&self.received).expect("a reply") {
                 self.received.drain(..length);
                 return frame;
             }
-            let mut buffer = vec![0; 64 << 10];
-            let length = self.stream.read(&mut buffer).expect("it answers");
-            assert!(0 < length, "the connection is closed");
-            self.received.extend_from_slice(&buffer[..length]);
+            self.receive();
         }
+    }
+
+    fn receive(&mut self) {
+        let mut buffer = vec![0; 64 << 10];
+        let length = self.stream.read(&mut buffer).expect("it answers");
+        assert!(0 < length, "the connection is closed");
+        self.received.extend_from_slice(&buffer[..length]);
     }
 }
 

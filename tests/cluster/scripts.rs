@@ -1,5 +1,7 @@
 //! Scripts that take long, or write much.
 
+use std::time::Duration;
+
 use crate::eventually;
 use crate::harness::ProcessCluster;
 use crate::redis::{RedisTextClient, open_redis_ports};
@@ -43,8 +45,10 @@ fn killed_script_in_a_pipeline_does_not_run_again() {
 
 #[test]
 fn script_writes_as_often_as_its_setting_allows() {
-    let mut cluster = ProcessCluster::bootstrap("script_writes_max = 101000\nscript_timeout_ms = 10000\n");
+    // Unoptimised and beside other tests, so many writes outlast the longest deadline that a request can have.
+    let mut cluster = ProcessCluster::bootstrap_exclusive("script_writes_max = 101000\nscript_timeout_ms = 10000\n", 1);
     let mut client = RedisTextClient::connect(open_redis_ports(&mut cluster)[0]);
+    client.set_reply_timeout(Duration::from_secs(60));
     let mut count =
         |times| client.run_command(&format!("EVAL \"for _ = 1, {times} do redis.call('INCR', 'n') end\" 0"));
     assert_eq!(count(101_000), "nil");

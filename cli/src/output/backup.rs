@@ -22,6 +22,7 @@ pub enum BackupOutput {
     Checked {
         backup: BackupDescription,
         fits_cluster: Option<String>,
+        nodes: Vec<RestoredShare>,
         notes: Vec<String>,
     },
     /// `left_out`: expired or ephemeral keys. `notes`: where the cluster is full, and what it will evict.
@@ -29,6 +30,7 @@ pub enum BackupOutput {
         backup: BackupDescription,
         stored: u64,
         left_out: u64,
+        nodes: Vec<RestoredShare>,
         notes: Vec<String>,
     },
     Abandoned {
@@ -39,6 +41,10 @@ pub enum BackupOutput {
         sources: OfflineExportSummary,
         /// What all keys count against the `memory_max` of the one node that is left.
         memory_bytes: u64,
+        /// The part of `memory_bytes` that is of the node's own replicas.
+        memory_bytes_before: u64,
+        /// The `memory_max` that the node last ran with, if it is known.
+        memory_bytes_max: Option<u64>,
         /// Why the recovery would be refused: a line for each node that is not lost.
         answering: Vec<String>,
     },
@@ -46,6 +52,14 @@ pub enum BackupOutput {
         data: PathBuf,
         former_files: PathBuf,
     },
+}
+
+/// What a node that has a `memory_max` gets of a backup. Before a restore, it holds nothing.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct RestoredShare {
+    pub node: u32,
+    pub bytes: u64,
+    pub bytes_max: u64,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -81,14 +95,14 @@ impl BackupOutput {
                     sources.collect::<String>()
                 )
             }
-            Self::Checked { backup, fits_cluster, notes } => {
+            Self::Checked { backup, fits_cluster, nodes, notes } => {
                 let fits = fits_cluster.iter().map(|id| format!("\n  fits     the limits and memory of cluster {id}"));
                 format!(
                     "{} is a whole backup\n{}{}{}",
                     backup.name(),
                     backup.details(),
                     String::from_iter(fits),
-                    note_lines(notes)
+                    memory_lines(nodes, notes)
                 )
             }
             Self::Abandoned { had_restore: false } => "the cluster has no unfinished restore".to_owned(),
@@ -96,17 +110,17 @@ impl BackupOutput {
                  state  it keeps what had arrived: keys and users may be missing, and collections incomplete\n  \
                  next   before another restore, empty it with `redis-cli FLUSHALL`, or bootstrap a new cluster"
                 .to_owned(),
-            Self::Restored { backup, stored, left_out, notes } => {
+            Self::Restored { backup, stored, left_out, nodes, notes } => {
                 let left_out =
                     if *left_out == 0 { String::new() } else { format!("; {left_out} had expired or were ephemeral") };
                 format!(
                     "restored {stored} keys from {}{left_out}\n{}{}",
                     backup.name(),
                     backup.details(),
-                    note_lines(notes)
+                    memory_lines(nodes, notes)
                 )
             }
-            Self::RecoveryPlan { cluster, sources, memory_bytes, answering } => {
+            Self::RecoveryPlan { cluster, sources, memory_bytes, memory_bytes_before, memory_bytes_max, answering } => {
                 let lost = sources.missing.iter().map(|UnexportedShard { shard, nodes }| {
                     let nodes: Vec<_> = nodes.iter().map(|node| format!("n{node}")).collect();
                     format!("\nALL KEYS OF s{shard} ARE LOST, unless you add the directory of {}", nodes.join(" or "))
@@ -117,10 +131,10 @@ impl BackupOutput {
                     "cluster {cluster} would keep {} keys\n\n{}\n\n\
                      Writes after each LAST WRITE are lost. UNCOMMITTED entries are kept, since they may have been \
                      acknowledged.\nShards end at different moments, so a transaction across them may be kept in part.\n\
-                     The one node will hold {}: with a lower memory_max it evicts keys, or refuses writes.{}",
+                     {}{}",
                     sources.keys,
                     sources.to_table(style),
-                    format_size(*memory_bytes),
+                    describe_recovered_memory(*memory_bytes_before, *memory_bytes, *memory_bytes_max),
                     lost.chain(damage).chain(answering).collect::<String>()
                 )
             }
@@ -143,8 +157,22 @@ impl BackupOutput {
     }
 }
 
-fn note_lines(notes: &[String]) -> String {
-    notes.iter().map(|note| format!("\n  note     {note}")).collect()
+fn memory_lines(nodes: &[RestoredShare], notes: &[String]) -> String {
+    let shares = nodes.iter().map(|RestoredShare { node, bytes, bytes_max }| {
+        format!("\n  memory   n{node} gets {} of its {}", format_size(*bytes), format_size(*bytes_max))
+    });
+    shares.chain(notes.iter().map(|note| format!("\n  note     {note}"))).collect()
+}
+
+fn describe_recovered_memory(before_bytes: u64, bytes: u64, bytes_max: Option<u64>) -> String {
+    let change = format!("The one node held {} and will hold {}", format_size(before_bytes), format_size(bytes));
+    match bytes_max.map(|max| (format_size(max), bytes <= max)) {
+        None => format!("{change}: with a lower memory_max it evicts keys, or refuses writes."),
+        Some((max, true)) => format!("{change}, within its memory_max of {max}."),
+        Some((max, false)) => {
+            format!("{change}, MORE THAN ITS memory_max of {max}: it evicts keys, or refuses writes.")
+        }
+    }
 }
 
 impl BackupDescription {

@@ -13,6 +13,8 @@
 //! 4. A limit on decoding may be raised but not lowered: data written under the old one still exists.
 //! 5. The types and the order of the fields in a layout are the format. Golden-byte tests pin them.
 
+use std::ops::Range;
+
 use bytes::{Buf, Bytes, BytesMut};
 
 mod formats;
@@ -84,6 +86,11 @@ pub trait Encode {
         let mut counter = CountingSink(0);
         self.put(&mut counter);
         counter.0
+    }
+
+    /// Appends only that `range` of the bytes that [`Encode::put`] writes, so that a large value need not be copied whole.
+    fn put_range(&self, range: Range<usize>, out: &mut impl ByteSink) {
+        self.put(&mut RangeSink { skipped: range.start, wanted: range.len(), out });
     }
 
     /// Returns the encoded value, in one allocation of the exact size.
@@ -254,6 +261,26 @@ impl ByteSink for CountingSink {
 
     #[inline]
     fn assert_encodable(&self, _holds: impl FnOnce() -> bool, _what: &str) {}
+}
+
+/// Drops the next `skipped` bytes, and passes on the `wanted` bytes that follow.
+struct RangeSink<'a, S> {
+    skipped: usize,
+    wanted: usize,
+    out: &'a mut S,
+}
+
+impl<S: ByteSink> ByteSink for RangeSink<'_, S> {
+    const LITTLE_ENDIAN: bool = S::LITTLE_ENDIAN;
+
+    #[inline]
+    fn put_raw(&mut self, bytes: &[u8]) {
+        let (before, rest) = bytes.split_at(self.skipped.min(bytes.len()));
+        let within = &rest[..self.wanted.min(rest.len())];
+        self.skipped -= before.len();
+        self.wanted -= within.len();
+        self.out.put_raw(within);
+    }
 }
 
 impl<B: Buf + AsRef<[u8]>> ByteSource for B {

@@ -117,16 +117,17 @@ impl RestoreFlags {
         let surveyed = BackupInput::open(file).and_then(|input| survey(&mut input.read_once()?, wall_time()));
         let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
         let ask = async || Ok::<_, CliError>(globals.build_client()?.check_restore(&surveyed.request).await?);
-        let (fits_cluster, notes) = match ask().await {
+        let (fits_cluster, nodes, notes) = match ask().await {
             Ok(target) => {
                 let mut notes = self.check_room(&surveyed, &target)?;
+                let nodes = surveyed.footprint.shares(&target);
                 notes.extend(target.obstacle.map(|why| format!("a restore would be refused now, since {why}")));
-                (target.routing.cluster, notes)
+                (target.routing.cluster, nodes, notes)
             }
             Err(CliError::Client(error)) if error.has_code(code::RESTORE_REFUSED) => return Err(error.into()),
-            Err(error) => (None, vec![format!("no cluster's limits and memory were checked: {error}")]),
+            Err(error) => (None, Vec::new(), vec![format!("no cluster's limits and memory were checked: {error}")]),
         };
-        Ok(BackupOutput::Checked { backup: surveyed.checked.describe(Some(file)), fits_cluster, notes })
+        Ok(BackupOutput::Checked { backup: surveyed.checked.describe(Some(file)), fits_cluster, nodes, notes })
     }
 
     async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
@@ -146,7 +147,8 @@ impl RestoreFlags {
         bar.finish_and_clear();
         let stored = sent?;
         transfer.finish().await?;
-        Ok(BackupOutput::Restored { left_out: backup.keys.saturating_sub(stored), stored, backup, notes })
+        let nodes = surveyed.footprint.shares(&target);
+        Ok(BackupOutput::Restored { left_out: backup.keys.saturating_sub(stored), stored, backup, nodes, notes })
     }
 
     fn check_room(&self, surveyed: &SurveyedBackup, target: &RestoreTarget) -> Result<Vec<String>, CliError> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use steadfast_cli::command::CliError;
+use steadfast_cli::output::backup::RestoredShare;
 use steadfast_client::api::backup::RestoreTarget;
 use steadfast_client::api::routing::Shard;
 use steadfast_client::api::units::format_size;
@@ -14,10 +15,7 @@ use steadfast_state::keyspace::accounted_bytes;
 use steadfast_state::machine::StoredKeyValue;
 
 use crate::backup::file::CheckedBackup;
-
-/// A node like those that were backed up may take 1/N more than its memory limit, as any node may while it evicts: its
-/// shards need not be placed as they were on those nodes.
-const OVERSHOOT_DIVISOR: u64 = 8;
+use crate::memory::OVERSHOOT_DIVISOR;
 
 /// What a backup's keys count against `memory_max` and quotas.
 #[derive(Debug, Default)]
@@ -52,6 +50,22 @@ impl Footprint {
         }
     }
 
+    /// Returns what each node with a memory limit gets.
+    pub(super) fn shares(&self, target: &RestoreTarget) -> Vec<RestoredShare> {
+        let bytes_of = |node| self.shards_of(node, target).iter().map(|(_, bytes)| bytes).sum();
+        target
+            .memory_limits
+            .iter()
+            .map(|&(node, bytes_max)| RestoredShare { node, bytes: bytes_of(node), bytes_max })
+            .collect()
+    }
+
+    /// Returns the id and the bytes of each shard of a node.
+    fn shards_of(&self, node: u32, target: &RestoreTarget) -> Vec<(u32, u64)> {
+        let shards = target.routing.shards.iter().filter(|shard| shard.replicas.contains(&node));
+        shards.map(|shard| (shard.id, self.all.of_shard(shard))).collect()
+    }
+
     /// Returns where the cluster will be full, and what it will evict.
     pub(in crate::backup) fn check_room(
         &self,
@@ -71,14 +85,11 @@ impl Footprint {
 
     fn check_nodes(&self, backup: &CheckedBackup, target: &RestoreTarget, found: &mut RoomFindings) {
         let (policy, mut small, mut needed_bytes) = (backup.meta.cluster_map().eviction_policy(), Vec::new(), 0);
-        for &(node, bytes_max) in &target.memory_limits {
-            let shards = target.routing.shards.iter().filter(|shard| shard.replicas.contains(&node));
-            let shards = Vec::from_iter(shards.map(|shard| (shard.id, self.all.of_shard(shard))));
-            let bytes: u64 = shards.iter().map(|(_, bytes)| bytes).sum();
+        for RestoredShare { node, bytes, bytes_max } in self.shares(target) {
             let load = format!("n{node}, whose memory_max is {}, gets {}", format_size(bytes_max), format_size(bytes));
             let excess_bytes = (bytes + bytes_max / FREE_MEMORY_DIVISOR).saturating_sub(bytes_max);
             if allowed_bytes(backup, bytes_max) < bytes {
-                found.refusals.push(format!("{load}: {}", list_shards(&shards)));
+                found.refusals.push(format!("{load}: {}", list_shards(&self.shards_of(node, target))));
                 small.push(format!("n{node}"));
                 needed_bytes = needed_bytes.max(bytes + bytes / (FREE_MEMORY_DIVISOR - 1));
             } else if 0 < excess_bytes && policy == EvictionPolicy::NoEviction {
@@ -135,7 +146,8 @@ impl Footprint {
 }
 
 /// Returns how much a node with this `memory_max` may get. A full node holds somewhat more than its limit, so if the
-/// backup is of nodes with no more memory, this node may hold what they did.
+/// backup is of nodes with no more memory, this node may hold what they did, or its overshoot if the shards are
+/// placed otherwise.
 fn allowed_bytes(backup: &CheckedBackup, bytes_max: u64) -> u64 {
     let with_overshoot = bytes_max.saturating_add(bytes_max / OVERSHOOT_DIVISOR);
     let Some(limits) = &backup.summary.memory_limits else { return with_overshoot };

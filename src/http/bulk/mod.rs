@@ -36,9 +36,9 @@ pub(super) async fn handle_import(
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let windows = Arc::clone(&app.capacity.import_windows);
+    let budget = Arc::clone(&app.capacity.memory.http_parsed);
     let _running = app.node.status().track_running_import();
-    let imported = import::run_import(&app.node, caller.stopping.clone(), windows, request).await;
+    let imported = import::run_import(&app.node, caller.stopping.clone(), budget, request).await;
     Ok(imported.unwrap_or_else(|stopped| {
         let mut response = problem::problem_response(&stopped.problem);
         response.headers_mut().insert(IMPORT_LINES, stopped.lines.into());

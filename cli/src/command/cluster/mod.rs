@@ -133,6 +133,10 @@ pub struct RecoverCliArgs {
     /// Go on although something that cannot be identified answers at a node's address
     #[arg(long)]
     pub assume_lost: bool,
+
+    /// Go on although the node would get more data than the memory_max that it last ran with
+    #[arg(long)]
+    pub allow_eviction: bool,
 }
 
 const RECOVER_HELP: &str = "\

@@ -3,9 +3,9 @@
 //! The node that took the request sends one piece at a time, so other writes wait for one piece at most, and a new
 //! leader simply gets the next one. Until the commit is sent, every failure means that nothing was applied.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rand::RngExt as _;
 use steadfast_codec::Encode;
 use steadfast_codec::limits::{self, RequestLimits};
@@ -17,11 +17,14 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::KeysHandle;
 use crate::node::api::{InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
+use crate::replica::write::headroom::MemoryHeadroom;
 use crate::sys::runtime;
 
 /// A shard stages this many of the largest uploads (writes that exceed one entry, sent in pieces), so that an upload
 /// whose sender is gone does not hold up the next.
 const STAGED_REQUESTS_MAX: usize = 2;
+/// How often an uploaded request may be in a node's memory besides its client's copy: staged, in the log, and in a view.
+const COPIES: u64 = 3;
 /// Pause before asking a shard again for room for a write that is uploaded in pieces.
 const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Time that the commit of a write that was uploaded in pieces gets for each argument, besides the request's timeout: a
@@ -38,24 +41,22 @@ impl<'a> KeysHandle<'a> {
     /// as `deadline` leaves now.
     pub(super) async fn write_large(
         self,
-        request: &mut WriteRequest,
+        request: &WriteRequest,
         deadline: Instant,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
         // Rights are for the leader, and never logged.
-        let rights = request.batch_options_mut().and_then(|options| options.script_rights.take());
-        let bytes = request.encoded_len();
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        let permit = self.admit_large_request(request, bytes, deadline).await?;
-        let staged = permit.map(|permit| (permit, request.to_bytes()));
-        if let Some(options) = request.batch_options_mut() {
-            options.script_rights = rights;
+        let mut logged = Cow::Borrowed(request);
+        if request.batch_options().is_some_and(|options| options.script_rights.is_some()) {
+            logged.to_mut().batch_options_mut().expect("it has options").script_rights = None;
         }
-        let Some((_permit, encoded)) = staged else { return self.send_write(request, deadline).await };
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let permit = self.admit_large_request(request, logged.encoded_len(), deadline).await?;
+        let Some(_permit) = permit else { return self.send_write(request, deadline).await };
         let slot = request.slot().expect("a client's write concerns a key");
         let upload = Upload { id: runtime::task_rng().random(), slot };
         let args = u32::try_from(request.calls().map(|call| call.args.len()).sum::<usize>());
         let commit_timeout = timeout + COMMIT_TIME_PER_ARG * args.expect("a request is bounded");
-        let result = match self.send_pieces(upload, encoded, timeout).await {
+        let result = match self.send_pieces(upload, &logged, timeout).await {
             Ok(()) => self.send_write(&upload.commit(request), Instant::now() + commit_timeout).await,
             Err(error) => Err(error),
         };
@@ -78,7 +79,10 @@ impl<'a> KeysHandle<'a> {
         if bytes <= limits::COMMAND_BYTES_MAX {
             return Ok(None);
         }
-        let permits = u32::try_from(bytes.min(self.node.tuning().request_limits.request_bytes_max));
+        // Near its memory limit, the node uploads one request at a time.
+        let has_room = MemoryHeadroom(self.inner.ctx.io.memory).has_room_for(COPIES * bytes as u64);
+        let all = self.node.tuning().request_limits.request_bytes_max;
+        let permits = u32::try_from(if has_room { bytes.min(all) } else { all });
         let permit = self.inner.upload_bytes.acquire_many(permits.expect("a request is bounded"));
         Ok(Some(timeout_at(deadline, permit).await.or(Err(NO_ROOM))?.expect("nothing closes it")))
     }
@@ -109,10 +113,10 @@ impl<'a> KeysHandle<'a> {
         Ok(())
     }
 
-    async fn send_pieces(self, upload: Upload, encoded: Bytes, timeout: Duration) -> Result<(), RequestError> {
+    async fn send_pieces(self, upload: Upload, request: &WriteRequest, timeout: Duration) -> Result<(), RequestError> {
         let request_bytes_max = self.node.tuning().request_limits.request_bytes_max + limits::COMMAND_HEADER_BYTES_MAX;
         let staged_bytes_max = u32::try_from(STAGED_REQUESTS_MAX * request_bytes_max).expect("a request is bounded");
-        for (index, piece) in upload.pieces(encoded, staged_bytes_max).enumerate() {
+        for (index, piece) in upload.pieces_of(request, staged_bytes_max).enumerate() {
             let deadline = Instant::now() + timeout;
             // The router resends a piece whatever its outcome, so no error is "unknown".
             while let Err(error) = self.send_write(&piece, deadline).await {

@@ -38,14 +38,15 @@
 //! stream until an entry removes them, the same entry on all replicas. So two states are equal exactly when their
 //! streams are (invariant 3 of the design).
 //!
-//! Chunk boundaries ignore the content: a long value spans several chunks. Streaming a collection takes at most one
-//! chunk of extra memory.
+//! Chunk boundaries ignore the content: a long value spans several chunks. Streaming takes about two chunks of extra
+//! memory, however large the values are.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::limits::CHUNK_BYTES;
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, Value};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, Value, ValueMetadata};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, SLOTS};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -144,6 +145,7 @@ impl ShardStateMachine {
             records: sessions.records.iter().chain(idempotency_records),
             keys: self.keyspace.iter(),
             items: None,
+            long: None,
             uses: all_uses.flat_map(access_stats_parts),
         }
     }
@@ -157,7 +159,7 @@ impl ShardStateMachine {
 }
 
 struct SnapshotChunkEncoder<'a, U> {
-    /// What the next chunk begins with. At most a chunk and one key with its value, or one item.
+    /// What the next chunk begins with. At most two chunks and one key.
     buffer: BytesMut,
     version: u8,
     pieces: std::vec::IntoIter<StagedPiece>,
@@ -166,7 +168,35 @@ struct SnapshotChunkEncoder<'a, U> {
     keys: tree::KeyTreeIter<'a>,
     /// The remaining items of a collection.
     items: Option<(&'a Collection, sequence::SequenceIter<'a>)>,
+    /// What is longer than a chunk, and the range of its encoding that is still to come.
+    long: Option<(Payload<'a>, Range<usize>)>,
     uses: U,
+}
+
+/// The parts of a snapshot that hold what clients have sent, and so may be large.
+enum Payload<'a> {
+    Piece(StagedPiece),
+    Value(&'a [u8], ValueMetadata),
+    Item(&'a Collection, sequence::SequenceItemRef<'a>),
+}
+
+impl Encode for Payload<'_> {
+    fn put(&self, out: &mut impl ByteSink) {
+        match self {
+            Self::Piece(piece) => piece.put(out),
+            Self::Value(bytes, metadata) => Value::encode_parts(bytes, *metadata, out),
+            Self::Item(collection, item) => collection.encode_item(out, *item),
+        }
+    }
+}
+
+impl<'a, U> SnapshotChunkEncoder<'a, U> {
+    fn add(&mut self, payload: Payload<'a>) {
+        match payload.encoded_len() {
+            ..=CHUNK_BYTES => payload.put(&mut self.buffer),
+            bytes => self.long = Some((payload, 0..bytes)),
+        }
+    }
 }
 
 /// A part of the access statistics for eviction, which follow the keys in a snapshot.
@@ -187,15 +217,21 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
 
     fn next(&mut self) -> Option<Bytes> {
         while self.buffer.len() < CHUNK_BYTES {
-            if let Some((collection, items)) = &mut self.items {
+            if let Some((payload, rest)) = self.long.take() {
+                let end = rest.end.min(rest.start + CHUNK_BYTES);
+                payload.put_range(rest.start..end, &mut self.buffer);
+                self.long = (end < rest.end).then_some((payload, end..rest.end));
+                continue;
+            }
+            if let Some((collection, ref mut items)) = self.items {
                 match items.next() {
-                    Some(item) => collection.encode_item(&mut self.buffer, item),
+                    Some(item) => self.add(Payload::Item(collection, item)),
                     None => self.items = None,
                 }
                 continue;
             }
             if let Some(piece) = self.pieces.next() {
-                piece.put(&mut self.buffer);
+                self.add(Payload::Piece(piece));
                 continue;
             }
             if let Some(writes) = self.prepared_writes.next() {
@@ -221,9 +257,7 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
                 form.unwrap_or(StoredType::without_field_ttls(ValueType::String)).put(&mut self.buffer);
             }
             match stored {
-                StoredKeyValue::String(plain) => {
-                    Value::encode_parts(plain.value_bytes(), plain.metadata(), &mut self.buffer)
-                }
+                StoredKeyValue::String(plain) => self.add(Payload::Value(plain.value_bytes(), plain.metadata())),
                 StoredKeyValue::Collection(collected) => {
                     let collection = collected.collection();
                     let items = collection.entries();

@@ -33,7 +33,9 @@ fn large_batch(commands: &str) -> WriteRequest {
 }
 
 fn pieces(id: u64, request: &WriteRequest) -> Vec<WriteRequest> {
-    upload(id).pieces(request.to_bytes(), 7 << 20).collect()
+    let pieces: Vec<_> = upload(id).pieces_of(request, 7 << 20).collect();
+    assert!(upload(id).pieces(request.to_bytes(), 7 << 20).eq(pieces.iter().cloned()));
+    pieces
 }
 
 /// Applies a step as a follower does: from the bytes of its entry. Returns whether the shard had, or took, the upload.

@@ -17,7 +17,6 @@ use steadfast_raft::service::Node;
 use steadfast_state::commands::number::parse_float;
 use steadfast_state::commands::{CommandSpec, validate_call_within};
 use steadfast_state::entry::call::RedisCall;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use super::packed_strings::PackedStrings;
@@ -26,13 +25,17 @@ use crate::http::head::BUFFER_BYTES_MAX;
 use crate::http::kv::ops;
 use crate::http::problem::ErrorCode;
 use crate::items::{shift_field_deadline, words_per_item};
+use crate::listener::MemoryReservation;
+use crate::memory::ClientMemoryBudget;
 
-/// Bytes of lines that an import may buffer without one of the permits that bound the memory of all imports.
+/// Estimated memory of one window of an import: its lines, and the writes made of them.
+const WINDOW_MEMORY_BYTES: usize = 2 * limits::IMPORT_WINDOW_BYTES_MAX;
+/// Bytes of lines that an import may buffer without a reservation.
 const SMALL_BYTES: usize = 2 << 10;
 
 type RawImportLine = LineOf<PackedStrings>;
 
-/// Reads a body line by line, buffering only the current line and its chunk. It waits for a permit
+/// Reads a body line by line, buffering only the current line and its chunk. It waits for memory
 /// before it reads more than a few lines, which bounds the memory of all imports together.
 #[derive(Debug)]
 pub(super) struct ImportLineReader {
@@ -42,14 +45,13 @@ pub(super) struct ImportLineReader {
     searched_bytes: usize,
     line_bytes_max: usize,
     ended: bool,
-    windows: Arc<Semaphore>,
-    permit: Option<OwnedSemaphorePermit>,
+    memory: MemoryReservation,
     /// Bytes read for the current window.
     held_bytes: usize,
 }
 
 impl ImportLineReader {
-    pub(super) fn new(body: Body, windows: Arc<Semaphore>) -> Self {
+    pub(super) fn new(body: Body, budget: &Arc<ClientMemoryBudget>) -> Self {
         let buffer = BytesMut::new();
         Self {
             body,
@@ -57,8 +59,7 @@ impl ImportLineReader {
             searched_bytes: 0,
             line_bytes_max: limits::IMPORT_LINE_BYTES_MAX,
             ended: false,
-            windows,
-            permit: None,
+            memory: MemoryReservation::empty(budget),
             held_bytes: 0,
         }
     }
@@ -69,24 +70,23 @@ impl ImportLineReader {
     }
 
     /// Lets other imports go first, now that all lines returned so far are written. While the start of a long line is
-    /// buffered, the reader keeps its memory permit.
-    pub(super) fn release_permit_if_buffer_small(&mut self) {
+    /// buffered, the reader keeps its reservation.
+    pub(super) fn release_memory_if_buffer_small(&mut self) {
         self.held_bytes = self.buffer.len();
         if self.held_bytes <= BUFFER_BYTES_MAX {
             // The old buffer is as large as the longest line.
             self.buffer = self.buffer[..].into();
-            self.permit = None;
+            self.memory.try_resize(0);
         }
     }
 
-    /// Returns the next line without its line end, which the last line may lack. Waiting for a memory permit extends
+    /// Returns the next line without its line end, which the last line may lack. Waiting for memory extends
     /// the deadline. Cancelling the call loses nothing.
     pub(super) async fn next_line(&mut self, mut deadline: Instant) -> Result<Option<Bytes>, Box<Problem>> {
         loop {
-            if SMALL_BYTES < self.held_bytes && self.permit.is_none() {
+            if SMALL_BYTES < self.held_bytes && self.memory.is_empty() {
                 let began = Instant::now();
-                let permit = Arc::clone(&self.windows).acquire_owned().await;
-                self.permit = Some(permit.expect("nothing closes this semaphore"));
+                self.memory.grow_within_budget(WINDOW_MEMORY_BYTES).await;
                 deadline += began.elapsed();
             }
             let end = self.buffer[self.searched_bytes..].iter().position(|byte| *byte == b'\n');

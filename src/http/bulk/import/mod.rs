@@ -19,7 +19,6 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, KeyError, NodeId, Slot};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::lines::check_line;
@@ -32,6 +31,7 @@ use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::json_response;
 use crate::http::{auth, body, list};
 use crate::listener::DrainSignal;
+use crate::memory::ClientMemoryBudget;
 
 mod lines;
 mod packed_strings;
@@ -122,7 +122,7 @@ struct ImportWinningLineForKey {
 pub(super) async fn run_import(
     node: &Node,
     draining: DrainSignal,
-    windows: Arc<Semaphore>,
+    budget: Arc<ClientMemoryBudget>,
     request: Request,
 ) -> Result<Response, ImportFailure> {
     let (head, body) = request.into_parts();
@@ -132,7 +132,7 @@ pub(super) async fn run_import(
     let before = params.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let mut import = ImportJob { node, params, lines_read: before, keys_read: 0, done, last: None };
-    match Box::pin(import.run(ImportLineReader::new(body, windows).within(node.tuning().request_limits), draining))
+    match Box::pin(import.run(ImportLineReader::new(body, &budget).within(node.tuning().request_limits), draining))
         .await
     {
         Ok(()) => {
@@ -198,7 +198,7 @@ impl ImportJob<'_> {
             };
             // Lines before an invalid one are still imported.
             self.write_window(window).await?;
-            lines.release_permit_if_buffer_small();
+            lines.release_memory_if_buffer_small();
             if !filled.map_err(|problem| self.error_with_progress(*problem))? {
                 break;
             }
@@ -495,6 +495,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::listener::MemoryReservation;
 
     #[test]
     fn import_stops_at_items_that_do_not_fit_the_existing_key() {
@@ -503,7 +504,7 @@ mod tests {
             let send = async |target: &str, line: &'static str| {
                 let request = Request::post(target).header("content-type", NDJSON).body(line.into());
                 let draining = DrainSignal::new(phase.subscribe(), None);
-                Box::pin(run_import(&node, draining, Semaphore::new(1).into(), request.unwrap())).await
+                Box::pin(run_import(&node, draining, ClientMemoryBudget::new(0), request.unwrap())).await
             };
             send("/v1/import", r#"{"key": "a", "value": "text"}"#).await.unwrap();
             let more = r#"{"key": "a", "type": "set", "items": ["2"], "more": true}"#;
@@ -526,7 +527,7 @@ mod tests {
                 );
                 let request = Request::post("/v1/import?first_line=9").header("content-type", NDJSON).body(line.into());
                 let draining = DrainSignal::new(phase.subscribe(), None);
-                Box::pin(run_import(&node, draining, Semaphore::new(1).into(), request.unwrap())).await.unwrap();
+                Box::pin(run_import(&node, draining, ClientMemoryBudget::new(0), request.unwrap())).await.unwrap();
                 for keys in keys {
                     assert_eq!(
                         node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await,
@@ -656,7 +657,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn import_lines_are_reassembled_from_any_chunks() {
         let chunks = ["a", "b\n\nc", "d\ne"].map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk)));
-        let mut lines = ImportLineReader::new(Body::from_stream(stream::iter(chunks)), Semaphore::new(1).into());
+        let mut lines = ImportLineReader::new(Body::from_stream(stream::iter(chunks)), &ClientMemoryBudget::new(0));
         let deadline = Instant::now() + Duration::from_secs(1);
         for expected in ["ab", "", "cd", "e"] {
             let line = lines.next_line(deadline).await.expect("no error").expect("a line");
@@ -665,30 +666,32 @@ mod tests {
         assert_eq!(lines.next_line(deadline).await.expect("no error"), None);
 
         let broken = [Ok(Bytes::from("a\nb")), Err(std::io::Error::other("gone"))];
-        let mut lines = ImportLineReader::new(Body::from_stream(stream::iter(broken)), Semaphore::new(1).into());
+        let mut lines = ImportLineReader::new(Body::from_stream(stream::iter(broken)), &ClientMemoryBudget::new(0));
         assert_eq!(lines.next_line(deadline).await.expect("it came whole"), Some(Bytes::from("a")));
         assert_eq!(lines.next_line(deadline).await.expect_err("its end is missing").code, "body-incomplete");
 
         let silent = stream::pending::<Result<Bytes, std::io::Error>>();
-        let late = ImportLineReader::new(Body::from_stream(silent), Semaphore::new(1).into()).next_line(deadline).await;
+        let late =
+            ImportLineReader::new(Body::from_stream(silent), &ClientMemoryBudget::new(0)).next_line(deadline).await;
         assert_eq!(late.expect_err("nothing comes").status, 408);
 
         let endless = stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from(vec![b'x'; 1 << 20])));
-        let mut lines = ImportLineReader::new(Body::from_stream(endless), Semaphore::new(1).into());
+        let mut lines = ImportLineReader::new(Body::from_stream(endless), &ClientMemoryBudget::new(0));
         assert_eq!(lines.next_line(deadline).await.expect_err("it never ends").code, "too-large");
     }
 
     #[tokio::test(start_paused = true)]
     async fn imports_take_turns_without_timing_out() {
-        let windows = Arc::new(Semaphore::new(1));
-        let [mut first, mut second] =
-            [(); 2].map(|()| ImportLineReader::new("line\n".repeat(1_000).into(), Arc::clone(&windows)));
+        let budget = ClientMemoryBudget::new(0);
+        let mut others = MemoryReservation::empty(&budget);
+        assert!(others.try_resize(budget.bytes / 2), "that leaves room for one window");
+        let [mut first, mut second] = [(); 2].map(|()| ImportLineReader::new("line\n".repeat(1_000).into(), &budget));
         let (began, second_s) = (Instant::now(), Duration::from_secs(1));
         assert!(first.next_line(began + second_s).await.expect("it is free").is_some());
         let waiting = async { (second.next_line(began + second_s).await, began.elapsed().as_secs()) };
         let (waited, ()) = tokio::join!(waiting, async {
             sleep(9 * second_s).await;
-            first.release_permit_if_buffer_small();
+            first.release_memory_if_buffer_small();
         });
         assert_eq!(waited, (Ok(Some("line".into())), 9));
     }

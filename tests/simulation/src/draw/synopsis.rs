@@ -1,4 +1,4 @@
-//! Draws the words of a command from its synopsis. The test of backups uses this file too.
+//! Draws the words of a command from its synopsis. The tests of backups and of the memory limit use this file too.
 
 use rand::{Rng, RngExt};
 

@@ -1,0 +1,111 @@
+//! Clients that cost a node much memory: by what they ask for, or by how slowly they send or read.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use super::commands::{Amplifier, Words, words};
+use crate::http::TestHttpClient;
+use crate::redis::RedisTextClient;
+
+/// A slow script may wait for memory for its reply, use its first deadline, and then get 30 s more.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Runs the commands of its arguments, each of which begins with its count of words.
+const RUN_ALL: &str = "local at, all = 1, {} while ARGV[at] do local last = at + ARGV[at] \
+                       all[#all + 1] = redis.pcall(unpack(ARGV, at + 1, last)) at = last + 1 end return #all";
+
+/// The client ports of one node.
+#[derive(Clone, Copy)]
+pub(super) struct Ports {
+    pub(super) http: SocketAddr,
+    pub(super) redis: SocketAddr,
+    pub(super) memcached: SocketAddr,
+    /// The largest value that the node takes.
+    pub(super) value_bytes: usize,
+}
+
+fn encode(commands: &[Words]) -> String {
+    let word = |word: &String| format!("${}\r\n{word}\r\n", word.len());
+    commands.iter().map(|words| format!("*{}\r\n{}", words.len(), words.iter().map(word).collect::<String>())).collect()
+}
+
+/// Sends a pipeline, and reads its replies. Each may be a refusal.
+pub(super) fn run_pipeline(client: &mut RedisTextClient, commands: &[Words]) {
+    client.set_reply_timeout(REPLY_TIMEOUT);
+    client.send(&encode(commands));
+    commands.iter().for_each(|_| client.skip_reply());
+}
+
+impl Ports {
+    /// Sends several calls of one command, in one of the ways that there are.
+    pub(super) fn amplify(self, random: &mut StdRng) {
+        let (amplifier, count) = (Amplifier::draw(random), [1, 8, 40][random.random_range(0..3)]);
+        let calls: Vec<_> = (0..count).filter_map(|_| amplifier.draw_call(random)).collect();
+        let mut client = RedisTextClient::connect(self.redis.port());
+        run_pipeline(&mut client, &[amplifier.refill()]);
+        match random.random_range(0..9) {
+            0..2 => run_pipeline(&mut client, &calls[..calls.len().min(8)]),
+            2..4 => run_pipeline(&mut client, &[vec![words("MULTI")], calls, vec![words("EXEC")]].concat()),
+            4..6 => {
+                let counted = calls.into_iter().flat_map(|words| [vec![words.len().to_string()], words].concat());
+                let script = ["EVAL", RUN_ALL, "0"].map(str::to_owned).into_iter().chain(counted).collect();
+                run_pipeline(&mut client, &[script]);
+            }
+            6..8 => calls.iter().take(3).for_each(|words| self.post_command(words)),
+            _ => self.store_largest_value(random.random_range(0..3), random.random_range(0..3)),
+        }
+    }
+
+    fn post_command(self, words: &Words) {
+        let (body, json) = (serde_json::to_vec(words).expect("strings"), [("Content-Type", "application/json")]);
+        TestHttpClient::new(self.http).send("POST", "/v1/command", &json, &body).expect("an answer");
+    }
+
+    /// Returns a port, and what comes before the largest value in a write to it.
+    fn begin_write(self, port: usize, key: usize) -> (SocketAddr, String) {
+        let bytes = self.value_bytes;
+        match port {
+            0 => (self.redis, format!("*3\r\n$3\r\nSET\r\n$2\r\nv{key}\r\n${bytes}\r\n")),
+            1 => (self.memcached, format!("set v{key} 0 0 {bytes}\r\n")),
+            _ => {
+                (self.http, format!("PUT /v1/kv/v{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {bytes}\r\n\r\n"))
+            }
+        }
+    }
+
+    /// Writes the largest value to one of the three ports. Under pressure, the node may close the connection instead.
+    pub(super) fn store_largest_value(self, port: usize, key: usize) {
+        let (address, head) = self.begin_write(port, key);
+        let mut stream = connect_and_send(address, &head);
+        let body = [&vec![b'v'; self.value_bytes][..], b"\r\n"].concat();
+        drop(stream.write_all(&body).and_then(|()| stream.read(&mut [0; 200])));
+    }
+
+    /// Returns the requests of clients that then send or read nothing more, each with its port.
+    pub(super) fn stalling_requests(self, random: &mut StdRng) -> Vec<(SocketAddr, String)> {
+        let get = |path| (self.http, format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+        let mut requests = vec![get("/v1/kv/original:string"), get("/v1/export"), get("/v1/backup")];
+        requests.push((self.memcached, "get original:string original:string original:string\r\n".repeat(4)));
+        requests.push((self.redis, "GET original:string\r\n".repeat(12)));
+        requests.extend((0..3).map(|port| self.begin_write(port, 0)));
+        while requests.len() < 12 {
+            let amplifier = Amplifier::draw(random);
+            if !amplifier.spec.is_write() {
+                let calls: Vec<_> = (0..20).filter_map(|_| amplifier.draw_call(random)).collect();
+                // The socket must take all of it, even if the node reads none.
+                requests.extend(Some((self.redis, encode(&calls))).filter(|it| it.1.len() < 10_000));
+            }
+        }
+        requests
+    }
+}
+
+pub(super) fn connect_and_send(address: SocketAddr, request: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    stream.set_read_timeout(Some(REPLY_TIMEOUT)).expect("a time");
+    stream.write_all(request.as_bytes()).expect("it reads");
+    stream
+}

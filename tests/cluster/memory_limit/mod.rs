@@ -1,0 +1,116 @@
+//! Short commands that cost much, and clients that stall, keep a process within its `memory_limit`, and do not hold up
+//! other clients.
+//!
+//! An unoptimised build gets through few commands. `STEADFAST_TEST_PROGRAM` names another build to test.
+
+mod cgroup;
+mod clients;
+mod commands;
+mod neighbours;
+#[path = "../../simulation/src/draw/synopsis.rs"]
+mod synopsis;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use self::cgroup::MemoryCgroup;
+use self::clients::{Ports, connect_and_send, run_pipeline};
+use crate::harness::ProcessCluster;
+use crate::process::free_address;
+use crate::redis::RedisTextClient;
+use crate::test_seed;
+
+const CLIENTS: u64 = 30;
+
+/// Three nodes with a memory limit, and a large key of each type.
+struct LimitedCluster {
+    cluster: ProcessCluster,
+    /// Those of the first node.
+    ports: Ports,
+    cgroups: Vec<MemoryCgroup>,
+}
+
+fn other_program() -> Option<PathBuf> {
+    env::var_os("STEADFAST_TEST_PROGRAM").map(PathBuf::from)
+}
+
+impl LimitedCluster {
+    fn start(limit_mib: u64, shards: u32, policy: &str) -> Self {
+        let mut cluster = ProcessCluster::bootstrap_exclusive(&format!("memory_limit = \"{limit_mib}MiB\"\n"), shards);
+        let [redis, memcached] = [free_address(), free_address()];
+        let (addresses, mut cgroups) = ([redis, memcached].map(|it| it.to_string()), Vec::new());
+        let flags = ["--redis", &addresses[0], "--memcached", &addresses[1]];
+        for (number, node) in cluster.nodes.iter_mut().enumerate() {
+            let cgroup = MemoryCgroup::create(&number.to_string(), limit_mib << 20);
+            node.kill();
+            node.program = other_program().unwrap_or_else(|| node.program.clone());
+            node.start_with_flags(if number == 0 { &flags } else { &[] });
+            cgroups.extend(cgroup.inspect(|cgroup| cgroup.add(node.pid())));
+        }
+        cluster.wait_ready();
+        let value_bytes = usize::try_from((limit_mib << 20) / 32).expect("some MiB");
+        let ports = Ports { http: cluster.nodes[0].http, redis, memcached, value_bytes };
+        let mut client = RedisTextClient::connect(redis.port());
+        assert_eq!(client.run_command(&format!("CONFIG SET maxmemory-policy {policy}")), "OK");
+        commands::store_originals().chunks(60).for_each(|commands| run_pipeline(&mut client, commands));
+        assert_eq!(client.run_command("DBSIZE"), "7");
+        Self { cluster, ports, cgroups }
+    }
+}
+
+fn check_peak(limit_mib: u64, shards: u32, policy: &str) {
+    let (seed, limited) = (test_seed(), LimitedCluster::start(limit_mib, shards, policy));
+    let (ports, random) = (limited.ports, &mut StdRng::seed_from_u64(seed));
+    let stalling = (0..3).flat_map(|_| ports.stalling_requests(random));
+    let _stalled: Vec<_> = stalling.map(|(address, request)| connect_and_send(address, &request)).collect();
+    let end = Instant::now() + Duration::from_secs(if other_program().is_some() { 30 } else { 5 });
+    let amplify = |number| {
+        let random = &mut StdRng::seed_from_u64(seed.wrapping_add(number));
+        (0..).take_while(|_| Instant::now() < end).map(|_| ports.amplify(random)).count()
+    };
+    let bursts: usize = thread::scope(|scope| {
+        let clients: Vec<_> = (1..=CLIENTS).map(|number| scope.spawn(move || amplify(number))).collect();
+        clients.into_iter().map(|client| client.join().expect("it is answered")).sum()
+    });
+    let nodes = &limited.cluster.nodes;
+    let peaks_mib: Vec<_> = nodes.iter().map(|node| node.memory_bytes("VmHWM") >> 20).collect();
+    let (data_mib, cgroups) = (nodes[0].metric("steadfast_memory_bytes{part=\"data\"}") >> 20, limited.cgroups.len());
+    println!(
+        "{shards} shards, {policy}, {bursts} bursts, {data_mib} MiB of data at the end, {cgroups} cgroups: \
+         peaks of {peaks_mib:?} MiB under a limit of {limit_mib} MiB"
+    );
+    assert!(peaks_mib.iter().all(|peak| *peak < limit_mib), "{peaks_mib:?}");
+}
+
+#[test]
+fn one_shard_without_eviction_stays_within_256_mib() {
+    check_peak(256, 1, "noeviction");
+}
+
+#[test]
+fn six_shards_with_eviction_stay_within_256_mib() {
+    check_peak(256, 6, "allkeys-lru");
+}
+
+#[test]
+fn one_shard_with_eviction_stays_within_1_gib() {
+    check_peak(1_024, 1, "allkeys-lru");
+}
+
+#[test]
+fn six_shards_without_eviction_stay_within_1_gib() {
+    check_peak(1_024, 6, "noeviction");
+}
+
+#[test]
+#[ignore = "for an optimised build: see CONTRIBUTING.md"]
+fn optimised_build_stays_within_the_limit_in_the_other_shapes() {
+    check_peak(256, 1, "allkeys-lru");
+    check_peak(256, 6, "noeviction");
+    check_peak(1_024, 1, "noeviction");
+    check_peak(1_024, 6, "allkeys-lru");
+}

@@ -1,0 +1,87 @@
+//! Measures one client's small writes beside each costly client in turn.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use super::LimitedCluster;
+use super::clients::{Ports, connect_and_send, run_pipeline};
+use super::commands::{Amplifier, declared};
+use crate::redis::RedisTextClient;
+use crate::test_seed;
+
+const TURN: Duration = Duration::from_millis(500);
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Repeats `costly` for a turn. Returns the rate of small writes meanwhile, and their longest wait.
+fn measure_beside(ports: Ports, mut costly: impl FnMut() + Send) -> (f64, Duration) {
+    let (mut client, is_over) = (RedisTextClient::connect(ports.redis.port()), AtomicBool::new(false));
+    let (began, mut waits) = (Instant::now(), Vec::new());
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while began.elapsed() < TURN {
+                costly();
+            }
+            is_over.store(true, Relaxed);
+        });
+        while !is_over.load(Relaxed) {
+            let sent = Instant::now();
+            assert_eq!(client.run_command(&format!("SET small:{} 1", waits.len() % 60)), "OK");
+            waits.push(sent.elapsed());
+        }
+    });
+    (waits.len() as f64 / began.elapsed().as_secs_f64(), waits.into_iter().max().unwrap_or_default())
+}
+
+fn measure_all(shards: u32) -> Vec<String> {
+    let (limited, random) =
+        (LimitedCluster::start(1_024, shards, "noeviction"), &mut StdRng::seed_from_u64(test_seed()));
+    let (ports, idle) = (limited.ports, || thread::park_timeout(TURN));
+    let mut client = RedisTextClient::connect(ports.redis.port());
+    let mut failures = Vec::new();
+    let mut judge = |name: &str, alone: f64, (rate, wait): (f64, Duration)| {
+        let line =
+            format!("{shards} shards, {name}: {:.2} of {alone:.0} writes/s, and a wait of {wait:.0?}", rate / alone);
+        println!("{line}");
+        failures.extend((rate < alone / 2.0 || WAIT_MAX < wait).then_some(line));
+    };
+    let alone = || (0..2).map(|_| measure_beside(ports, idle).0).sum::<f64>() / 2.0;
+    let mut rate = alone();
+    for (number, spec) in declared().into_iter().enumerate() {
+        if number % 20 == 19 {
+            rate = alone();
+        }
+        let amplifier = Amplifier::new(spec, random);
+        let calls: Vec<_> = (0..20).filter_map(|_| amplifier.draw_call(random)).collect();
+        let mut next = calls.iter().cycle();
+        run_pipeline(&mut client, &[amplifier.refill()]);
+        let call = || next.next().into_iter().for_each(|words| run_pipeline(&mut client, std::slice::from_ref(words)));
+        judge(spec.name, rate, measure_beside(ports, call));
+        // Otherwise the node fills up, and refuses what the next client sends.
+        let new = (0..500).map(|number| format!("new:{number}"));
+        let large = amplifier.refill().pop();
+        run_pipeline(&mut client, &[["DEL".to_owned()].into_iter().chain(new).chain(large).collect()]);
+    }
+    for (address, request) in ports.stalling_requests(random) {
+        let _stalled = connect_and_send(address, &request);
+        judge(&format!("stalled after {:.32?}", &request[..request.len().min(32)]), rate, measure_beside(ports, idle));
+    }
+    for port in 0..3 {
+        judge(
+            &format!("largest value to port {port}"),
+            rate,
+            measure_beside(ports, || ports.store_largest_value(port, 0)),
+        );
+    }
+    failures
+}
+
+#[test]
+#[ignore = "for an optimised build: see CONTRIBUTING.md"]
+fn optimised_build_keeps_half_the_rate_of_small_writes_beside_each_client() {
+    let failures = [1, 6].map(measure_all).concat();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
