@@ -10,13 +10,21 @@
 #![expect(unsafe_code, reason = "an allocator cannot be written without")]
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_long;
 
 use libmimalloc_sys::{
-    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_set, mi_option_t, mi_realloc, mi_realloc_aligned,
+    mi_zalloc, mi_zalloc_aligned,
 };
 
 /// The alignment that `mi_malloc` gives every block of at least this size.
 const NATURAL_ALIGN_BYTES: usize = 16;
+
+/// mimalloc's option for how many milliseconds it keeps freed pages. The crate has no name for it.
+const PURGE_DELAY_OPTION: mi_option_t = 15;
+const PURGE_DELAY_DEFAULT_MS: c_long = 1_000;
+/// Long enough that the buffers of one log entry serve the next.
+const PURGE_DELAY_PROMPT_MS: c_long = 2;
 
 #[global_allocator]
 static ALLOCATOR: Mimalloc = Mimalloc;
@@ -41,6 +49,12 @@ fn count_allocation() {
 pub(crate) fn release_freed_pages() {
     // SAFETY: it may be called at any time, from any thread.
     unsafe { mi_collect(true) }
+}
+
+/// Chooses between returning freed pages to the system within milliseconds, and keeping them for a second.
+pub(crate) fn set_prompt_release(is_prompt: bool) {
+    // SAFETY: it stores one word, which other threads only read, and either value will do for them.
+    unsafe { mi_option_set(PURGE_DELAY_OPTION, if is_prompt { PURGE_DELAY_PROMPT_MS } else { PURGE_DELAY_DEFAULT_MS }) }
 }
 
 /// Returns whether a block of this size has the alignment without asking for it.
@@ -86,6 +100,11 @@ unsafe impl GlobalAlloc for Mimalloc {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn option_number_is_that_of_the_purge_delay() {
+        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY_OPTION) }, PURGE_DELAY_DEFAULT_MS);
+    }
 
     #[test]
     fn allocator_honours_alignment_for_every_size() {

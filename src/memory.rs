@@ -6,13 +6,15 @@
 //!
 //! The default limit comes from the cgroups of the process: its container's or its service's.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use procfs::process::Process;
+use procfs::FromRead;
+use procfs::process::StatM;
 use steadfast_client::api::units::format_size;
 use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
@@ -36,7 +38,7 @@ const CONNECTION_BYTES: u64 = 64 << 10;
 const REQUESTS_DIVISOR: u64 = 16;
 /// Maximum bytes of large Redis commands, on a node without a memory limit.
 const COMMANDS_BYTES_MAX: u64 = 128 << 20;
-/// Maximum bytes of unsent Redis replies.
+/// Maximum bytes of unsent Redis replies, on a node without a memory limit.
 const REPLIES_BYTES_MAX: u64 = 128 << 20;
 /// The largest request that is read whole.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
@@ -56,6 +58,9 @@ const MESSAGES_DIVISOR: u64 = 8;
 const SLACK_DIVISOR: u64 = 5;
 /// Within the last 1/N of the memory limit, freed pages are released every `RELEASE_INTERVAL`.
 const RELEASE_DIVISOR: u64 = 4;
+/// With less than this left of the memory limit, freed pages are released at once: large writes can free as much between
+/// two checks.
+const PROMPT_RELEASE_BYTES: u64 = 384 << 20;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A full node holds up to 1/N more than its `memory_max`.
@@ -98,7 +103,11 @@ impl ClientMemoryPools {
     pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
         let share = limit_bytes.map(|limit| client_budget_bytes(limit) / REQUESTS_DIVISOR);
         let pool = |unlimited| ClientMemoryBudget::new(share.unwrap_or(unlimited));
-        let replies = share.map_or(REPLIES_BYTES_MAX, |share| REPLIES_BYTES_MAX.min(2 * share));
+        // Two pools get two shares each, as far as the other four leave room.
+        let two_shares = limit_bytes
+            .zip(share)
+            .map(|(limit, share)| (2 * share).min((clients_part_bytes(limit) - 4 * budget_bytes(share) as u64) / 2));
+        let replies = two_shares.unwrap_or(REPLIES_BYTES_MAX);
         let redis = ClientMemoryBudget::with_overflow(share.unwrap_or(COMMANDS_BYTES_MAX), COMMAND_OVERFLOW_BYTES);
         // The largest requests of all ports take turns.
         let overflow_permits = Arc::clone(&redis.overflow_permits);
@@ -109,7 +118,7 @@ impl ClientMemoryPools {
             http_parsed: pool(CLIENTS_BYTES_MAX),
             redis,
             redis_replies: ClientMemoryBudget::with_overflow(replies, REPLY_OVERFLOW_BYTES),
-            redis_backlog: ClientMemoryBudget::new(share.map_or(CLIENTS_BYTES_MAX, |share| 2 * share)),
+            redis_backlog: ClientMemoryBudget::new(two_shares.unwrap_or(CLIENTS_BYTES_MAX)),
             redis_parked: pool(CLIENTS_BYTES_MAX),
             // Hardly any reply is as large as it might be, so this is not set aside.
             redis_in_flight: limit_bytes
@@ -209,15 +218,20 @@ pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Opt
 
 /// Returns the resident size of this process; 0 where the system does not say, so that nothing is slowed.
 pub(crate) fn resident_bytes() -> u64 {
-    let pages = Process::myself().and_then(|process| process.statm());
-    pages.map_or(0, |pages| pages.resident * procfs::page_size())
+    // Each script asks, so the file stays open.
+    static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
+    let mut text = [0; 160];
+    let length = STATM.as_ref().and_then(|file| file.read_at(&mut text, 0).ok()).unwrap_or(0);
+    StatM::from_read(&text[..length]).map_or(0, |pages| pages.resident * procfs::page_size())
 }
 
 /// Keeps freed memory from counting against the limit: under load, a second of it is hundreds of MiB.
 pub(crate) async fn release_freed_pages_near_limit(limit_bytes: u64) {
     loop {
         tokio::time::sleep(RELEASE_INTERVAL).await;
-        if limit_bytes - limit_bytes / RELEASE_DIVISOR < resident_bytes()
+        let left_bytes = limit_bytes.saturating_sub(resident_bytes());
+        allocator::set_prompt_release(left_bytes < PROMPT_RELEASE_BYTES);
+        if left_bytes < limit_bytes / RELEASE_DIVISOR
             && tokio::task::spawn_blocking(allocator::release_freed_pages).await.is_err()
         {
             // The runtime is shutting down.

@@ -17,12 +17,12 @@ use steadfast_codec::limits;
 use steadfast_codec::types::LogTime;
 use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::machine::ApplyOutcome;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::content::{AppliedReplicaState, CommittedEntry};
 use super::machine::{ApplyProgress, StateMachineAdapter};
 use super::types::OpenraftTypeConfig;
-use super::write::headroom::retained_by_part;
+use super::write::headroom::{self, retained_by_part};
 use crate::mutant::Mutant;
 
 /// Most entries taken from openraft at once. Kept small, because space for this many is allocated each time.
@@ -33,7 +33,7 @@ type EntryToApply = (CommittedEntry, Option<ApplyResponder<OpenraftTypeConfig>>)
 
 /// Why a run of committed entries that are applied directly on the async runtime has ended.
 enum Interruption {
-    /// The next entry has too many steps to be applied in place.
+    /// The next entry has too many steps to be applied in place, or must wait for memory.
     SlowEntry(Box<EntryToApply>),
     /// Memory is [short](super::write::headroom).
     Pause(Duration),
@@ -81,7 +81,8 @@ impl StateMachineAdapter {
             }
             let entry = committed.command_batch().inspect(|entry| content.state.prefetch(entry));
             let entry_steps = entry.map_or(1, |entry| content.state.estimate_steps(entry));
-            if limits::QUICK_STEPS_MAX < entry_steps {
+            let lacks_room = |entry| self.replica.headroom.lacks_room_for(&content.state, entry, entry_steps);
+            if limits::QUICK_STEPS_MAX < entry_steps || responder.is_none() && entry.is_some_and(lacks_room) {
                 interruption = Some(Interruption::SlowEntry(Box::new((committed, responder))));
                 break;
             }
@@ -109,6 +110,14 @@ impl StateMachineAdapter {
     }
 
     async fn apply_slow_entry(&self, (committed, responder): EntryToApply) -> io::Result<()> {
+        // A leader has waited before it proposed the entry.
+        if let Some(entry) =
+            committed.command_batch().filter(|_| responder.is_none() && self.replica.headroom.is_limited())
+        {
+            let steps = self.replica.read_content().state.estimate_steps(entry);
+            let lacks_room = || self.replica.headroom.lacks_room_for(&self.replica.read_content().state, entry, steps);
+            drop(timeout(headroom::APPLY_WAIT_MAX, headroom::wait_while(lacks_room)).await);
+        }
         let (replica, began) = (Arc::clone(&self.replica), Instant::now());
         // Only this task changes the content, so the copy stays current.
         let mut content: AppliedReplicaState = replica.read_content().clone();

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use super::sessions::run;
 use super::*;
 use crate::replica::Shard;
 
@@ -27,6 +28,17 @@ async fn start_limited_hosts(fabric: &SimNetwork) -> Vec<SimHost> {
     let mut hosts = Vec::new();
     for host in 0..3 {
         hosts.push(start_fresh_host(fabric, host, SimHostOptions { memory, ..SimHostOptions::default() }).await);
+    }
+    hosts
+}
+
+/// Starts nodes with eight times the usual memory limit, and a limit on their data.
+async fn start_hosts_with_data_limit(fabric: &SimNetwork) -> Vec<SimHost> {
+    let memory = Some(ProcessMemory { limit_bytes: 8 * LIMIT_BYTES, resident_bytes: measure_memory });
+    let mut hosts = Vec::new();
+    for host in 0..3 {
+        let options = SimHostOptions { memory, memory_bytes_max: Some(2 * LIMIT_BYTES), ..SimHostOptions::default() };
+        hosts.push(start_fresh_host(fabric, host, options).await);
     }
     hosts
 }
@@ -158,6 +170,57 @@ fn replica_is_slowed_only_while_it_has_a_view_and_little_memory() {
                 assert_eq!(is_slowed, has_view && 0 < resident_bytes, "{took:?} at {at}, with {resident_bytes} bytes");
                 drop(view);
             }
+        }
+    });
+}
+
+#[test]
+fn large_write_waits_for_room_in_the_process_and_small_ones_go_on() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_hosts_with_data_limit(&fabric).await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let (node, began) = (&hosts[leader].node, Instant::now());
+        RESIDENT_BYTES.set(8 * NEARLY_FULL_BYTES);
+        let pad = async || run(node, &["SETRANGE", "long", "3000000", "x"]).await.map(|_| began.elapsed().as_secs());
+        let meanwhile = async {
+            assert!(time_of_ten_writes(&hosts[leader], &hosts[leader]).await < Duration::from_millis(500));
+            sleep(Duration::from_secs(1)).await;
+            RESIDENT_BYTES.set(0);
+        };
+        assert_eq!(tokio::join!(pad(), meanwhile).0.ok(), Some(1));
+    });
+}
+
+#[test]
+fn script_gets_less_memory_near_the_limit() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_hosts_with_data_limit(&fabric).await;
+        let node = &hosts[bootstrap_one_shard(&hosts).await.0].node;
+        sleep(Duration::from_secs(3)).await;
+        for (resident_bytes, mib, fits) in
+            [(0, "10", true), (8 * LIMIT_BYTES, "10", false), (8 * LIMIT_BYTES, "1", true)]
+        {
+            RESIDENT_BYTES.set(resident_bytes);
+            let script = "local mib = string.rep(string.rep('x', 1024), 1024) return #string.rep(mib, ARGV[1])";
+            let reply = run(node, &["EVAL", script, "1", "key", mib]).await.expect("it runs");
+            assert_eq!(reply.failure().is_none(), fits, "{mib} MiB with {resident_bytes} bytes: {reply:?}");
+        }
+    });
+}
+
+#[test]
+fn follower_with_a_view_waits_a_while_for_room_for_a_large_write() {
+    with_hosts(0, |_, fabric| async move {
+        // Their data has no limit, so the leader admits everything.
+        let hosts = start_limited_hosts(&fabric).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        RESIDENT_BYTES.set(LIMIT_BYTES - (2 << 20));
+        for (has_view, seconds) in [(false, 0), (true, 2)] {
+            let _view = has_view.then(|| replica(&hosts[follower]).read_applied_state().state.clone());
+            run(&hosts[leader].node, &["SETRANGE", "long", "3000000", "x"]).await.expect("it is admitted");
+            assert_eq!(time_of_ten_writes(&hosts[leader], &hosts[follower]).await.as_secs(), seconds);
         }
     });
 }

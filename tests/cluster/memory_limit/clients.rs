@@ -16,6 +16,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Runs the commands of its arguments, each of which begins with its count of words.
 const RUN_ALL: &str = "local at, all = 1, {} while ARGV[at] do local last = at + ARGV[at] \
                        all[#all + 1] = redis.pcall(unpack(ARGV, at + 1, last)) at = last + 1 end return #all";
+/// Takes memory until it is stopped.
+const HOARD: &str =
+    "local all, long = {}, string.rep(string.rep('x', 1000), 1000) for n = 1, 999 do all[n] = long .. n end";
 
 /// The client ports of one node.
 #[derive(Clone, Copy)]
@@ -46,7 +49,7 @@ impl Ports {
         let calls: Vec<_> = (0..count).filter_map(|_| amplifier.draw_call(random)).collect();
         let mut client = RedisTextClient::connect(self.redis.port());
         run_pipeline(&mut client, &[amplifier.refill()]);
-        match random.random_range(0..9) {
+        match random.random_range(0..10) {
             0..2 => run_pipeline(&mut client, &calls[..calls.len().min(8)]),
             2..4 => run_pipeline(&mut client, &[vec![words("MULTI")], calls, vec![words("EXEC")]].concat()),
             4..6 => {
@@ -55,6 +58,9 @@ impl Ports {
                 run_pipeline(&mut client, &[script]);
             }
             6..8 => calls.iter().take(3).for_each(|words| self.post_command(words)),
+            8 => {
+                run_pipeline(&mut client, &[["EVAL", HOARD, "1", &calls.len().to_string()].map(str::to_owned).to_vec()])
+            }
             _ => self.store_largest_value(random.random_range(0..3), random.random_range(0..3)),
         }
     }

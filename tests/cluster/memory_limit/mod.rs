@@ -20,7 +20,7 @@ use rand::rngs::StdRng;
 use self::cgroup::MemoryCgroup;
 use self::clients::{Ports, connect_and_send, run_pipeline};
 use crate::harness::ProcessCluster;
-use crate::process::free_address;
+use crate::process::{NodeProcess, free_address};
 use crate::redis::RedisTextClient;
 use crate::test_seed;
 
@@ -77,7 +77,9 @@ fn check_peak(limit_mib: u64, shards: u32, policy: &str) {
         clients.into_iter().map(|client| client.join().expect("it is answered")).sum()
     });
     let nodes = &limited.cluster.nodes;
-    let peaks_mib: Vec<_> = nodes.iter().map(|node| node.memory_bytes("VmHWM") >> 20).collect();
+    // An unoptimised program has some 70 MiB of code, which the kernel can drop and read again.
+    let code_bytes = |node: &NodeProcess| if other_program().is_some() { 0 } else { node.memory_bytes("RssFile") };
+    let peaks_mib: Vec<_> = nodes.iter().map(|node| (node.memory_bytes("VmHWM") - code_bytes(node)) >> 20).collect();
     let (data_mib, cgroups) = (nodes[0].metric("steadfast_memory_bytes{part=\"data\"}") >> 20, limited.cgroups.len());
     println!(
         "{shards} shards, {policy}, {bursts} bursts, {data_mib} MiB of data at the end, {cgroups} cgroups: \

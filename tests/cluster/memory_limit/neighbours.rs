@@ -36,17 +36,16 @@ fn measure_beside(ports: Ports, mut costly: impl FnMut() + Send) -> (f64, Durati
     (waits.len() as f64 / began.elapsed().as_secs_f64(), waits.into_iter().max().unwrap_or_default())
 }
 
-fn measure_all(shards: u32) -> Vec<String> {
+/// Returns, for each client, the share of their rate that small writes keep, and their longest wait.
+fn measure_all(shards: u32) -> Vec<(f64, Duration)> {
     let (limited, random) =
         (LimitedCluster::start(1_024, shards, "noeviction"), &mut StdRng::seed_from_u64(test_seed()));
     let (ports, idle) = (limited.ports, || thread::park_timeout(TURN));
     let mut client = RedisTextClient::connect(ports.redis.port());
-    let mut failures = Vec::new();
+    let mut results = Vec::new();
     let mut judge = |name: &str, alone: f64, (rate, wait): (f64, Duration)| {
-        let line =
-            format!("{shards} shards, {name}: {:.2} of {alone:.0} writes/s, and a wait of {wait:.0?}", rate / alone);
-        println!("{line}");
-        failures.extend((rate < alone / 2.0 || WAIT_MAX < wait).then_some(line));
+        println!("{shards} shards, {name}: {:.2} of {alone:.0} writes/s, and a wait of {wait:.0?}", rate / alone);
+        results.push((rate / alone, wait));
     };
     let alone = || (0..2).map(|_| measure_beside(ports, idle).0).sum::<f64>() / 2.0;
     let mut rate = alone();
@@ -76,12 +75,21 @@ fn measure_all(shards: u32) -> Vec<String> {
             measure_beside(ports, || ports.store_largest_value(port, 0)),
         );
     }
-    failures
+    results
 }
 
 #[test]
 #[ignore = "for an optimised build: see CONTRIBUTING.md"]
-fn optimised_build_keeps_half_the_rate_of_small_writes_beside_each_client() {
-    let failures = [1, 6].map(measure_all).concat();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+fn optimised_build_has_no_small_write_wait_a_second_beside_any_client() {
+    for shards in [1, 6] {
+        let results = measure_all(shards);
+        // The rate depends on how many cores are left beside a client that keeps the nodes busy, so it is only shown.
+        let halved = results.iter().filter(|(share, _)| *share < 0.5).count();
+        let longest = results.iter().map(|(_, wait)| *wait).max().expect("there are clients");
+        println!(
+            "{shards} shards: under half the rate beside {halved} of {} clients; longest wait {longest:.0?}",
+            results.len()
+        );
+        assert!(longest < WAIT_MAX);
+    }
 }

@@ -4,12 +4,14 @@
 //!   its arguments show that it fits ----------------------------------> reserved until it is applied
 //!   else: tried on a copy of the shard --+-- fits beside those in flight --^
 //!                                        +-- fits once those are applied: waits, and is tried again
+//!                                        +-- fits once the process has shrunk: waits, and is tried again
 //!                                        +-- does not fit, even with eviction: refused
 //! ```
 
 use steadfast_codec::limits;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::RestoreFence;
+use steadfast_state::entry::request::{UploadPiece, UploadStep};
 use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
 use tokio::time::{Instant, timeout_at};
 
@@ -17,6 +19,7 @@ use super::LocalReplicas;
 use crate::node::api::{InflightLimitKind, RequestRefusal};
 use crate::replica::Shard;
 use crate::replica::write::growth::GrowthReservation;
+use crate::replica::write::headroom;
 
 /// A write that adds at most this much does not wait for larger ones, as long as it fits.
 const SMALL_GROWTH_BYTES: u64 = 16 << 10;
@@ -24,6 +27,8 @@ const SMALL_GROWTH_BYTES: u64 = 16 << 10;
 const PASSING_GROWTH_BYTES: u64 = limits::ENTRY_BYTES_MAX as u64;
 /// The most steps of a trial that runs on the caller's thread. A step copies at most 4 KiB.
 const QUICK_TRIAL_STEPS_MAX: u64 = limits::QUICK_STEPS_MAX / 8;
+
+const OVERLOADED: RequestRefusal = RequestRefusal::Overloaded { bound: InflightLimitKind::ProposalBytes };
 
 impl LocalReplicas {
     /// Reserves the memory that a command adds, or refuses the command. `None`: there is nothing to reserve.
@@ -36,6 +41,12 @@ impl LocalReplicas {
         if self.ctx.config.settings.memory_bytes_max.is_none() || command.as_write_request().is_none() {
             return Ok(None);
         }
+        if let Some((_, UploadStep::Piece(UploadPiece { offset: 0, total_bytes, .. }))) =
+            command.as_write_request().and_then(|request| request.upload.as_deref())
+        {
+            let room = self.wait_for_process_room(u64::from(*total_bytes));
+            Box::pin(timeout_at(deadline, room)).await.or(Err(OVERLOADED))?;
+        }
         if let Some(reservation) = self.reserve_by_arguments(shard, command) {
             return Ok(Some(reservation));
         }
@@ -46,13 +57,16 @@ impl LocalReplicas {
         }
         if shard.read_applied_state().state.estimate_command_steps(command) <= QUICK_TRIAL_STEPS_MAX {
             let (used_bytes, state) = (self.state_bytes(), shard.read_applied_state().state.clone());
-            let growth = state.measure_growth_by_dry_run(command, self.capacity.trial_growth_max());
-            if let Some(reservation) = self.reserve_measured(shard, command, growth, used_bytes)? {
+            let growth_max = self.capacity.trial_growth_max();
+            let growth = state.measure_growth_by_dry_run(command, growth_max);
+            if !self.must_wait_for_process(growth, growth_max)
+                && let Some(reservation) = self.reserve_measured(shard, command, growth, used_bytes)?
+            {
                 return Ok(Some(reservation));
             }
         }
         let reserved = Box::pin(timeout_at(deadline, self.reserve_in_turn(shard, command))).await;
-        reserved.unwrap_or(Err(RequestRefusal::Overloaded { bound: InflightLimitKind::ProposalBytes })).map(Some)
+        reserved.unwrap_or(Err(OVERLOADED)).map(Some)
     }
 
     /// Reserves what a command's arguments add, if the command fits whatever the shard holds.
@@ -65,6 +79,9 @@ impl LocalReplicas {
         if !keys_fit || self.capacity.in_flight_bytes_max() < bytes {
             return None;
         }
+        if PASSING_GROWTH_BYTES < bytes && self.capacity.process_growth_max() < bytes {
+            return None;
+        }
         self.try_reserve(shard, bytes, ShardStateMachine::growth_max(command))
     }
 
@@ -72,9 +89,15 @@ impl LocalReplicas {
         let in_flight = self.capacity.in_flight();
         let mut turn = in_flight.wait_for_turn().await;
         loop {
-            let used_bytes = self.state_bytes();
-            let (growth, kept_turn) = shard.measure_growth_in_background(command, turn).await;
+            let (used_bytes, growth_max) = (self.state_bytes(), self.capacity.trial_growth_max());
+            let (growth, kept_turn) = shard.measure_growth_in_background(command, growth_max, turn).await;
             turn = kept_turn;
+            if self.must_wait_for_process(growth, growth_max) {
+                drop(turn);
+                self.wait_for_process_room(growth.bytes).await;
+                turn = in_flight.wait_for_turn().await;
+                continue;
+            }
             if let Some(reservation) = self.reserve_measured(shard, command, growth, used_bytes)? {
                 return Ok(reservation);
             }
@@ -83,6 +106,21 @@ impl LocalReplicas {
                 in_flight.wait_for_release().await;
             }
         }
+    }
+
+    /// Whether a trial that was limited to `growth_max` has shown a growth that only the size of the process rules out.
+    fn must_wait_for_process(&self, growth: MemoryGrowth, growth_max: u64) -> bool {
+        growth_max < growth.bytes.min(self.awaited_bytes_max()).min(self.capacity.data_growth_max())
+    }
+
+    async fn wait_for_process_room(&self, bytes: u64) {
+        headroom::wait_while(|| self.capacity.process_growth_max() < bytes.min(self.awaited_bytes_max())).await;
+    }
+
+    /// Returns the most room in the process that a write waits for, which is that of the largest value. More may never
+    /// come.
+    fn awaited_bytes_max(&self) -> u64 {
+        self.ctx.config.settings.request_limits.value_bytes_max as u64
     }
 
     /// Reserves the growth that a trial has shown while the node had `used_bytes`. `None`: the command must wait.

@@ -119,6 +119,7 @@ pub(crate) struct LocalReplicas {
 
 impl LocalReplicas {
     pub(crate) fn new(ctx: Arc<NodeContext>, log_owners: LogOwnerReplicaByGroup) -> Self {
+        let headroom = MemoryHeadroom(ctx.io.memory).unless_overcommitted(ctx.config.settings.memory_bytes_max);
         Self {
             shards: ArcSwap::default(),
             absent: Mutex::default(),
@@ -127,9 +128,9 @@ impl LocalReplicas {
             reads_wait: Arc::default(),
             pacer: ProposalPacer::new(limits::ROUND_WAIT_MAX, ctx.config.settings.busy_requests_min),
             cursors: Arc::default(),
-            script_runner: ScriptRunner::new(ctx.config.settings.script_limits),
+            script_runner: ScriptRunner::new(ctx.config.settings.script_limits, headroom),
             long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
-            capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max),
+            capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max, headroom),
             snapshot_queue: SnapshotQueue::default(),
             ctx,
         }

@@ -10,6 +10,7 @@ use steadfast_state::machine::ShardStateMachine;
 use tokio::sync::Notify;
 
 use super::growth::GrowthInFlight;
+use super::headroom::MemoryHeadroom;
 
 /// Each time a full node divides its memory among its replicas, it reclaims 1/N of what it lacks of the memory that it
 /// aims to keep free.
@@ -43,11 +44,12 @@ struct NodeMemoryCapacityInner {
     is_lagging: AtomicBool,
     pressure: Notify,
     in_flight: GrowthInFlight,
+    headroom: MemoryHeadroom,
 }
 
 impl NodeMemoryCapacity {
-    pub(crate) fn new(bytes_max: Option<u64>) -> Self {
-        Self(Arc::new(NodeMemoryCapacityInner { bytes_max, ..NodeMemoryCapacityInner::default() }))
+    pub(crate) fn new(bytes_max: Option<u64>, headroom: MemoryHeadroom) -> Self {
+        Self(Arc::new(NodeMemoryCapacityInner { bytes_max, headroom, ..NodeMemoryCapacityInner::default() }))
     }
 
     pub(crate) fn update_usage(&self, before: u64, now: u64) {
@@ -67,9 +69,19 @@ impl NodeMemoryCapacity {
         self.0.bytes_max.map_or(u64::MAX, |max| max / OVERSHOOT_DIVISOR + OVERSHOOT_BYTES)
     }
 
-    /// Returns by how much writes may grow the data while they are tried on a copy. It is more than the node would
-    /// admit, since a request may delete later what it has added.
+    /// Returns by how much writes may grow the data while they are tried on a copy.
     pub(crate) fn trial_growth_max(&self) -> u64 {
+        self.data_growth_max().min(self.process_growth_max())
+    }
+
+    /// Returns how much a write may add, as far as the size of the process goes.
+    pub(crate) fn process_growth_max(&self) -> u64 {
+        self.0.headroom.growth_max(self.0.in_flight.bytes())
+    }
+
+    /// Returns how much a write may add, as far as the limit on data goes. It is more than the node would
+    /// admit, since a request may delete later what it has added.
+    pub(crate) fn data_growth_max(&self) -> u64 {
         let free = self.0.bytes_max.unwrap_or(u64::MAX).saturating_sub(self.used_bytes());
         free.max(self.max_stored_bytes_per_key().unwrap_or(0)).saturating_add(self.overshoot_bytes_max())
     }
@@ -234,7 +246,7 @@ mod tests {
     #[test]
     fn coldest_replicas_evict_first() {
         const MIB: u64 = 1 << 20;
-        let capacity = NodeMemoryCapacity::new(Some(64 * MIB));
+        let capacity = NodeMemoryCapacity::new(Some(64 * MIB), MemoryHeadroom(None));
         capacity.set_policy(EvictionPolicy::AllKeysLru);
         capacity.update_usage(0, 66 * MIB);
         let shrinking = |replicas: [(u64, Option<u64>); 3]| {
@@ -254,7 +266,7 @@ mod tests {
 
     #[test]
     fn node_with_lagging_replicas_requests_little_eviction() {
-        let capacity = NodeMemoryCapacity::new(Some(64 << 20));
+        let capacity = NodeMemoryCapacity::new(Some(64 << 20), MemoryHeadroom(None));
         capacity.set_policy(EvictionPolicy::AllKeysLru);
         capacity.update_usage(0, 120 << 20);
         let holding = |idle_ms| ReplicaMemoryUsage { bytes: 60 << 20, evictable_bytes: 60 << 20, idle_ms };
@@ -270,7 +282,7 @@ mod tests {
     /// Scripts rely on this, since their writes are not known in advance.
     #[test]
     fn full_node_refuses_growth_that_its_policy_cannot_free() {
-        let capacity = NodeMemoryCapacity::new(Some(1_000));
+        let capacity = NodeMemoryCapacity::new(Some(1_000), MemoryHeadroom(None));
         capacity.update_usage(0, 900);
         for (growth, evictable_bytes, lacks) in [(100, 0, false), (101, 0, true), (101, 100, true), (101, 101, false)] {
             assert_eq!(

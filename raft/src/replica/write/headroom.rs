@@ -4,12 +4,16 @@
 //! collections. The process's resident size counts all of that, and what the allocator wastes besides. As it nears the
 //! limit, a shard that has views pauses after each entry, so that its writes would take [`FILL_TIME`] to use up what is
 //! left. A leader pauses before it proposes again, and a follower before it applies.
+//!
+//! A short command can write megabytes at once. So a large write also waits until the process has room for it: at its
+//! leader before it is admitted, and at a follower that has views before it is applied.
 
 use std::time::Duration;
 
-use steadfast_codec::Encode;
+use steadfast_codec::{Encode, limits};
 use steadfast_state::entry::TimestampedLogCommands;
 use steadfast_state::machine::ShardStateMachine;
+use tokio::time::sleep;
 
 use crate::sys::memory::ProcessMemory;
 
@@ -24,6 +28,20 @@ const FILL_TIME: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// What a command may copy besides its own bytes: a tree's leaf that a copy of the state shares.
 const COPIED_BYTES_PER_COMMAND: usize = 2 << 10;
+/// Writes that add at most this much never wait for room in the process.
+const SMALL_WRITE_BYTES: u64 = limits::ENTRY_BYTES_MAX as u64;
+/// How often what a write adds may be in a node's memory at once: staged or tried, applied, and retained by a view.
+const COPIES: u64 = 3;
+/// What a script may take however large the process is. Its interpreter takes some of that.
+const SCRIPT_BYTES_MIN: usize = 16 << 20;
+/// A write whose size is not known counts as at most 1/N of the process's memory limit.
+const UNKNOWN_WRITE_DIVISOR: u64 = 8;
+/// The most bytes that one estimated step of a write stores.
+const STEP_BYTES_MAX: u64 = 4 << 10;
+/// The time between two checks for room in the process.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// The longest that a follower waits for room for one entry.
+pub(crate) const APPLY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MemoryHeadroom(pub(crate) Option<ProcessMemory>);
@@ -50,6 +68,37 @@ impl MemoryHeadroom {
         self.0.is_none_or(|memory| bytes <= usable_bytes(memory))
     }
 
+    /// Returns how much a write may add now, beside writes in flight that add `reserved_bytes`.
+    pub(crate) fn growth_max(self, reserved_bytes: u64) -> u64 {
+        self.0.map_or(u64::MAX, |memory| {
+            (usable_bytes(memory) / COPIES).saturating_sub(reserved_bytes).max(SMALL_WRITE_BYTES)
+        })
+    }
+
+    /// Returns how much a script may take if what is left of the process's memory is divided into so many `shares`.
+    pub(crate) fn script_bytes_max(self, shares: usize) -> usize {
+        let share = |memory| usize::try_from(usable_bytes(memory)).unwrap_or(usize::MAX) / shares;
+        self.0.map_or(usize::MAX, |memory| share(memory).max(SCRIPT_BYTES_MIN))
+    }
+
+    /// Returns this headroom, or none if `data_bytes_max` alone can take the process to its limit: whoever has set
+    /// that has been warned, and wants the data to be stored.
+    pub(crate) fn unless_overcommitted(self, data_bytes_max: Option<u64>) -> Self {
+        let leaves_room =
+            |memory: &ProcessMemory, max| max <= memory.limit_bytes - 2 * (memory.limit_bytes / RESERVE_DIVISOR);
+        Self(self.0.filter(|memory| data_bytes_max.is_some_and(|max| leaves_room(memory, max))))
+    }
+
+    /// Whether an entry of so many `steps` is large, and might not fit beside what views of `state` retain.
+    pub(crate) fn lacks_room_for(self, state: &ShardStateMachine, entry: &TimestampedLogCommands, steps: u64) -> bool {
+        let by_steps = steps.saturating_mul(STEP_BYTES_MAX);
+        let Some(memory) = self.0.filter(|_| SMALL_WRITE_BYTES < by_steps && state.has_views()) else { return false };
+        let by_arguments =
+            entry.commands.iter().map(ShardStateMachine::growth_by_arguments).fold(0, u64::saturating_add);
+        let bytes = by_arguments.saturating_add(retained_by_part(state, entry) as u64).min(by_steps);
+        SMALL_WRITE_BYTES < bytes && usable_bytes(memory) < bytes.min(memory.limit_bytes / UNKNOWN_WRITE_DIVISOR)
+    }
+
     /// Returns how long a shard must pause after an entry while copies of its state retain old data. `part_bytes` is
     /// from [`retained_by_part`].
     pub(crate) fn pause_after(self, entry: &TimestampedLogCommands, part_bytes: usize) -> Option<Duration> {
@@ -72,6 +121,13 @@ pub(crate) fn retained_by_part(state: &ShardStateMachine, entry: &TimestampedLog
         let commands = u32::try_from(part.steps).unwrap_or(u32::MAX).min(part.write_bytes);
         part.write_bytes as usize + commands as usize * COPIED_BYTES_PER_COMMAND
     })
+}
+
+/// Waits for room in the process. Nothing announces that memory has been freed.
+pub(crate) async fn wait_while(lacks_room: impl Fn() -> bool) {
+    while lacks_room() {
+        sleep(RECHECK_INTERVAL).await;
+    }
 }
 
 fn usable_bytes(memory: ProcessMemory) -> u64 {

@@ -21,6 +21,8 @@ use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
+use super::headroom::MemoryHeadroom;
+
 const BUSY: Failure = Failure::from_static(
     FailureKind::Busy,
     "scripts before this one took too long; it was not run, and can be sent again",
@@ -35,9 +37,15 @@ const SHORT_TRIAL_DIVISOR: u32 = 4;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScriptRunner {
     limits: ScriptLimits,
+    headroom: MemoryHeadroom,
+    running: Arc<RunningScripts>,
     /// For each script that has outlasted its brief run, the flag that kills it.
     killable: Arc<Mutex<Vec<Weak<AtomicBool>>>>,
 }
+
+/// Each running script holds a clone of the reference.
+#[derive(Debug, Default)]
+struct RunningScripts(Arc<()>);
 
 /// A batch as it is tried on a copy of the data, after its brief run was too short.
 #[derive(Debug)]
@@ -57,8 +65,8 @@ pub(crate) enum TrialVerdict {
 }
 
 impl ScriptRunner {
-    pub(crate) fn new(limits: ScriptLimits) -> Self {
-        Self { limits, killable: Arc::default() }
+    pub(crate) fn new(limits: ScriptLimits, headroom: MemoryHeadroom) -> Self {
+        Self { limits, headroom, ..Self::default() }
     }
 
     /// Returns what runs the scripts of one entry or commit, on the calling thread. They share a budget of time.
@@ -69,9 +77,12 @@ impl ScriptRunner {
             if budget.is_exhausted() {
                 return (Err(BUSY), stage);
             }
-            let limits = runner.limits_at(stage.release());
+            let (limits, running) = (runner.limits_at(stage.release()), Arc::clone(&runner.running.0));
+            // The runner's own reference leaves a share to all else that the node does.
+            let share_bytes = runner.headroom.script_bytes_max(Arc::strong_count(&running));
             stage.set_script_limits(ScriptLimits {
                 brief_time_max: short_time.unwrap_or(limits.brief_time_max),
+                bytes_max: limits.bytes_max.min(share_bytes),
                 ..limits
             });
             let is_slow = short_time.is_some() || !stage.has_brief_time_limit();

@@ -94,10 +94,10 @@ impl Shard {
     pub(crate) async fn measure_growth_in_background(
         &self,
         command: &LogCommand,
+        growth_max: u64,
         turn: OwnedMutexGuard<()>,
     ) -> (MemoryGrowth, OwnedMutexGuard<()>) {
         let (state, command) = (self.read_applied_state().state.clone(), command.clone());
-        let growth_max = self.inner.replica.capacity.trial_growth_max();
         let trial = move || Ok::<_, io::Error>((state.measure_growth_by_dry_run(&command, growth_max), turn));
         self.inner.replica.blocking_thread().run(trial).await.expect("a panic in a trial is one of its request")
     }

@@ -23,8 +23,6 @@ use crate::sys::runtime;
 /// A shard stages this many of the largest uploads (writes that exceed one entry, sent in pieces), so that an upload
 /// whose sender is gone does not hold up the next.
 const STAGED_REQUESTS_MAX: usize = 2;
-/// How often an uploaded request may be in a node's memory besides its client's copy: staged, in the log, and in a view.
-const COPIES: u64 = 3;
 /// Pause before asking a shard again for room for a write that is uploaded in pieces.
 const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Time that the commit of a write that was uploaded in pieces gets for each argument, besides the request's timeout: a
@@ -80,7 +78,7 @@ impl<'a> KeysHandle<'a> {
             return Ok(None);
         }
         // Near its memory limit, the node uploads one request at a time.
-        let has_room = MemoryHeadroom(self.inner.ctx.io.memory).has_room_for(COPIES * bytes as u64);
+        let has_room = bytes as u64 <= MemoryHeadroom(self.inner.ctx.io.memory).growth_max(0);
         let all = self.node.tuning().request_limits.request_bytes_max;
         let permits = u32::try_from(if has_room { bytes.min(all) } else { all });
         let permit = self.inner.upload_bytes.acquire_many(permits.expect("a request is bounded"));

@@ -6,8 +6,10 @@
 use super::Keyspace;
 use crate::failure::{Failure, FailureKind};
 
-const OUT_OF_MEMORY: Failure =
-    Failure::from_static(FailureKind::OutOfMemory, "the request would add more data than memory_max has room for");
+const OUT_OF_MEMORY: Failure = Failure::from_static(
+    FailureKind::OutOfMemory,
+    "the request would add more data than memory_max or memory_limit has room for",
+);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TrialLimit {
