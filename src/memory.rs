@@ -44,7 +44,7 @@ const REPLIES_BYTES_MAX: u64 = 128 << 20;
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// Bytes that a permit of a [`ClientMemoryBudget`] stands for.
 pub(crate) const PERMIT_BYTES: usize = 1 << 10;
-/// For each so many bytes of the budget for Redis commands, one client of any port may exceed its budget for requests.
+/// For each so many bytes of the budget for Redis commands, one client may exceed that budget.
 const COMMAND_OVERFLOW_BYTES: usize = 8 << 20;
 /// For each so many bytes of the budget for Redis replies, one client may exceed that budget.
 const REPLY_OVERFLOW_BYTES: usize = 4 * limits::REPLY_BYTES_MAX;
@@ -74,8 +74,12 @@ pub(crate) struct ClientMemoryPools {
     pub(crate) limit_bytes: Option<u64>,
     /// The pool for large HTTP bodies.
     pub(crate) http: Arc<ClientMemoryBudget>,
-    /// The pool for what HTTP bodies take once they are parsed: JSON values, and the lines of imports.
+    /// The pool for what JSON bodies take once they are parsed.
     pub(crate) http_parsed: Arc<ClientMemoryBudget>,
+    /// The pool for values over [`limits::VALUE_BYTES_MAX`]. They may take long, and other bodies must not wait for them.
+    pub(crate) http_values: Arc<ClientMemoryBudget>,
+    /// The pool for the lines of imports, which may take longer still.
+    pub(crate) http_imports: Arc<ClientMemoryBudget>,
     /// The pool for large Redis commands.
     pub(crate) redis: Arc<ClientMemoryBudget>,
     /// The pool for large replies to Redis commands.
@@ -108,15 +112,16 @@ impl ClientMemoryPools {
             .zip(share)
             .map(|(limit, share)| (2 * share).min((clients_part_bytes(limit) - 4 * budget_bytes(share) as u64) / 2));
         let replies = two_shares.unwrap_or(REPLIES_BYTES_MAX);
-        let redis = ClientMemoryBudget::with_overflow(share.unwrap_or(COMMANDS_BYTES_MAX), COMMAND_OVERFLOW_BYTES);
-        // The largest requests of all ports take turns.
-        let overflow_permits = Arc::clone(&redis.overflow_permits);
+        let values = share.unwrap_or(CLIENTS_BYTES_MAX);
         Self {
             limit_bytes,
             // Slow uploads hold their part for seconds; slow Redis clients are cut off.
-            http: ClientMemoryBudget::with_permits(share.unwrap_or(CLIENTS_BYTES_MAX), overflow_permits),
+            http: pool(CLIENTS_BYTES_MAX),
             http_parsed: pool(CLIENTS_BYTES_MAX),
-            redis,
+            // One overflow permit, so that one slow upload keeps nobody waiting.
+            http_values: ClientMemoryBudget::with_overflow(values, budget_bytes(values)),
+            http_imports: pool(CLIENTS_BYTES_MAX),
+            redis: ClientMemoryBudget::with_overflow(share.unwrap_or(COMMANDS_BYTES_MAX), COMMAND_OVERFLOW_BYTES),
             redis_replies: ClientMemoryBudget::with_overflow(replies, REPLY_OVERFLOW_BYTES),
             redis_backlog: ClientMemoryBudget::new(two_shares.unwrap_or(CLIENTS_BYTES_MAX)),
             redis_parked: pool(CLIENTS_BYTES_MAX),
@@ -143,7 +148,7 @@ impl ClientMemoryPools {
         }
     }
 
-    /// Returns the bytes that large requests and replies hold now.
+    /// Returns the bytes that large requests and replies hold now, besides large HTTP values and imports.
     pub(crate) fn requests_held_bytes(&self) -> u64 {
         self.request_pools().iter().map(|pool| pool.held_bytes() as u64).sum()
     }
@@ -165,13 +170,9 @@ impl ClientMemoryBudget {
 
     /// Returns a budget that one client may exceed for each `overflow_bytes` of it.
     fn with_overflow(bytes: u64, overflow_bytes: usize) -> Arc<Self> {
-        let overflows = OVERFLOWS_MAX.min(budget_bytes(bytes) / overflow_bytes);
-        Self::with_permits(bytes, Arc::new(Semaphore::new(overflows)))
-    }
-
-    fn with_permits(bytes: u64, overflow_permits: Arc<Semaphore>) -> Arc<Self> {
         let bytes = budget_bytes(bytes);
-        let permits = Arc::new(Semaphore::new(bytes / PERMIT_BYTES));
+        let [permits, overflow_permits] = [bytes / PERMIT_BYTES, OVERFLOWS_MAX.min(bytes / overflow_bytes)]
+            .map(|count| Arc::new(Semaphore::new(count)));
         Arc::new(Self { bytes, permits, overflow_permits, waiting: AtomicUsize::new(0) })
     }
 
@@ -261,7 +262,7 @@ pub(crate) async fn warn_if_data_exceeds_its_limit(node: &Node) {
             return tracing::warn!(
                 "this node holds {} of data, and its memory_max is {}: it evicts keys if the cluster has a policy for \
                  that, and otherwise refuses writes that add data; raise memory_limit or memory_max and restart it, \
-                 add nodes, or delete keys",
+                 replace it with a larger node, or delete keys",
                 format_size(bytes),
                 format_size(bytes_max)
             );

@@ -101,7 +101,8 @@ fn check_room(plan: &BackupOutput) -> Result<(), CliError> {
                 format_size(memory_bytes),
                 format_size(max)
             ),
-            advice: "raise memory_limit or memory_max in the node's settings if you can, then add --allow-eviction"
+            advice: "raise memory_limit or memory_max in the node's settings, so that nothing is evicted, then add \
+ --allow-eviction; or save the data with `steadfast backup --data`, and restore it to a larger cluster"
                 .to_owned(),
         });
     }

@@ -4,8 +4,7 @@
 //! are counted and reserved too, because a value of two bytes takes a hundred when parsed. Small
 //! requests never wait.
 //!
-//! Bytes and JSON values have separate budgets, taken in this order, and a large value may take an overflow permit, so
-//! requests cannot deadlock.
+//! Bytes, large values and JSON values have separate budgets, taken in this order, so requests cannot deadlock.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -54,11 +53,10 @@ struct MemoryReservingRequestBody {
     body: Body,
     upload: BodyReservation,
     read_bytes: u64,
-    budget: Arc<ClientMemoryBudget>,
-    /// The bytes to reserve, until they are reserved.
-    bytes: Option<u64>,
-    /// The bytes to reserve if the body turns out to be a value over [`limits::VALUE_BYTES_MAX`].
-    large_bytes: Option<u64>,
+    /// The budget of bytes and how many to reserve, until they are reserved.
+    bytes: Option<(Arc<ClientMemoryBudget>, u64)>,
+    /// The same for the budget of large values, if the body may turn out to be one.
+    large: Option<(Arc<ClientMemoryBudget>, u64)>,
     /// For a JSON body, the budget of JSON values and the body's count of them, until they are reserved.
     values: Option<(Arc<ClientMemoryBudget>, JsonValueCounter)>,
     reserving: Option<BoxFuture<'static, ()>>,
@@ -95,9 +93,8 @@ impl BodyReservation {
             body: std::mem::take(body),
             upload: upload.clone(),
             read_bytes: 0,
-            budget: Arc::clone(&capacity.memory.http),
-            bytes: (!is_large).then_some(bytes),
-            large_bytes: (!is_json).then_some(declared),
+            bytes: (!is_large).then(|| (Arc::clone(&capacity.memory.http), bytes)),
+            large: (!is_json).then(|| (Arc::clone(&capacity.memory.http_values), declared)),
             values: is_json.then(|| (Arc::clone(&capacity.memory.http_parsed), JsonValueCounter::default())),
             reserving: None,
             has_ended: false,
@@ -124,16 +121,13 @@ impl BodyReservation {
         Ok(())
     }
 
-    fn reserve(&self, budget: &Arc<ClientMemoryBudget>, bytes: u64, is_large_value: bool) -> BoxFuture<'static, ()> {
+    fn reserve(&self, budget: &Arc<ClientMemoryBudget>, bytes: u64) -> BoxFuture<'static, ()> {
         let (upload, mut memory) = (self.clone(), MemoryReservation::empty(budget));
-        let bytes = usize::try_from(bytes).expect("some MiB");
+        // One that exceeds its whole budget takes all of it.
+        let bytes = budget.bytes.min(usize::try_from(bytes).expect("some MiB"));
         Box::pin(async move {
             upload.progress.lock().is_waiting = true;
-            if is_large_value {
-                memory.grow_for_large_value(bytes).await;
-            } else {
-                memory.grow_within_budget(bytes).await;
-            }
+            memory.resize(bytes).await;
             let mut progress = upload.progress.lock();
             progress.is_waiting = false;
             progress.held.push(memory);
@@ -175,15 +169,15 @@ impl HttpBody for MemoryReservingRequestBody {
                     return Poll::Ready(Some(Err(axum::Error::new("too many values"))));
                 }
                 let bytes = u64::from(count) * VALUE_BYTES;
-                this.reserving = (SMALL_VALUES < count).then(|| this.upload.reserve(&budget, bytes, false));
+                this.reserving = (SMALL_VALUES < count).then(|| this.upload.reserve(&budget, bytes));
             } else if SMALL_BYTES < this.read_bytes.saturating_add(this.body.size_hint().lower())
-                && let Some(bytes) = this.bytes.take()
+                && let Some((budget, bytes)) = this.bytes.take()
             {
-                this.reserving = Some(this.upload.reserve(&this.budget, bytes, false));
+                this.reserving = Some(this.upload.reserve(&budget, bytes));
             } else if (limits::VALUE_BYTES_MAX as u64) < this.read_bytes.saturating_add(this.body.size_hint().lower())
-                && let Some(bytes) = this.large_bytes.take()
+                && let Some((budget, bytes)) = this.large.take()
             {
-                this.reserving = Some(this.upload.reserve(&this.budget, bytes, true));
+                this.reserving = Some(this.upload.reserve(&budget, bytes));
             } else if let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(context)) {
                 if let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) {
                     this.read_bytes += data.len() as u64;
@@ -259,9 +253,9 @@ mod tests {
             let upload = BodyReservation::meter_body(&mut body, route, capacity);
             (body.into_data_stream().next().now_or_never().is_some(), upload)
         };
-        let uploads = [32 << 20, 32 << 20, 5 << 20, 100_000, 32 << 20].map(begin);
-        assert_eq!(uploads.each_ref().map(|(has_begun, _)| *has_begun), [true, true, true, true, false]);
-        assert!(MemoryReservation::empty(&capacity.memory.redis).resize(32 << 20).now_or_never().is_none());
+        let uploads = [32 << 20, 32 << 20, 1 << 20, 5 << 20].map(begin);
+        assert_eq!(uploads.each_ref().map(|(has_begun, _)| *has_begun), [true, true, true, false]);
+        assert!(MemoryReservation::empty(&capacity.memory.redis).resize(32 << 20).now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -87,27 +87,16 @@ impl MemoryReservation {
             return;
         }
         let budget = Arc::clone(&self.budget);
+        let lacking = permits_to_u32(permits_for(bytes) - self.permits());
+        let from_pool = Arc::clone(&budget.permits).acquire_many_owned(lacking);
         let _waiting = WaiterCountGuard::begin(&budget.waiting);
         tokio::select! {
             biased;
-            () = self.grow_within_budget(bytes), if bytes <= budget.bytes => {}
+            more = from_pool, if bytes <= budget.bytes => self.add(more.expect("it is never closed")),
             overflow = Arc::clone(&budget.overflow_permits).acquire_owned() => {
                 self.overflow = Some(overflow.expect("it is never closed"));
             }
         }
-    }
-
-    /// Waits until the reservation covers `bytes`, which the budget must be able to hold, and takes no overflow permit.
-    pub(crate) async fn grow_within_budget(&mut self, bytes: usize) {
-        let lacking = permits_to_u32(permits_for(bytes).saturating_sub(self.permits()));
-        let more = Arc::clone(&self.budget.permits).acquire_many_owned(lacking).await;
-        self.add(more.expect("it is never closed"));
-    }
-
-    /// Waits until the reservation covers a large value of `bytes`. One that would take most of the budget gets an
-    /// overflow permit instead, so that its sender, however slow, leaves the budget to others.
-    pub(crate) async fn grow_for_large_value(&mut self, bytes: usize) {
-        self.resize(if self.budget.bytes / 2 < bytes { self.budget.bytes + 1 } else { bytes }).await;
     }
 
     fn add(&mut self, more: OwnedSemaphorePermit) {

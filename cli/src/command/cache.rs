@@ -38,7 +38,7 @@ Examples:
   steadfast list PREFIX             all keys, by name
 
 Leaders scan their keys incrementally while serving. USES are the reads and writes of the last one
-to two minutes, estimated from a sample.";
+to two minutes, estimated from a sample. Keys of the same name in several databases share a count.";
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum CacheSubcommand {
@@ -48,13 +48,14 @@ pub enum CacheSubcommand {
 }
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("order").required(true))]
 pub struct TopKeysCliArgs {
     /// Show the largest keys
-    #[arg(long, required_unless_present = "hot", conflicts_with = "hot")]
+    #[arg(long, group = "order")]
     big: bool,
 
     /// Show the most used keys
-    #[arg(long)]
+    #[arg(long, group = "order")]
     hot: bool,
 
     /// Number of keys to show

@@ -79,11 +79,13 @@ impl CacheStatsReport {
             format!("the fullest node is at {}", percent(part))
         });
         let quotas = if self.namespaces.is_empty() { "" } else { " and the policies of namespaces" };
+        let is_former = 0 < self.evicted && self.policy == "noeviction" && quotas.is_empty();
+        let by = if is_former { "before the policy became" } else { "by" };
         let rows = [
             ("hits", ratio),
             ("keys", self.keys.to_string()),
             ("data", format!("{:.1} MiB; {full}", self.bytes as f64 / MIB)),
-            ("evicted", format!("{} by {}{quotas}", self.evicted, self.policy)),
+            ("evicted", format!("{} {by} {}{quotas}", self.evicted, self.policy)),
             ("expired", self.expired.to_string()),
         ];
         let rows = rows.map(|(name, value)| vec![name.to_owned(), value]);

@@ -198,8 +198,8 @@ fn describe_moveless_change(change: &Change) -> &'static str {
     match change {
         Change::Drain { .. } => "no replica moves: only leadership is transferred",
         Change::Pause => "no replica moves until placement is resumed",
-        Change::Add { .. }
-        | Change::Replace { .. }
+        Change::Add { .. } => "no replica moves: the nodes' number and memory allow no better placement",
+        Change::Replace { .. }
         | Change::Remove { .. }
         | Change::Undrain { .. }
         | Change::Replicas { .. }

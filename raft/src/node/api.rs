@@ -162,6 +162,9 @@ pub enum InflightLimitKind {
     /// Not a count: a request across shards was not committed by its deadline.
     #[error("the transaction across shards took too long, or its shards were too busy")]
     Commits,
+    /// Not a count: a large write waited until its deadline for the leader's process to shrink. Since release 0.4.
+    #[error("the leader's process is too near its memory_limit for so large a write; send smaller ones, or raise it")]
+    ProcessMemory,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

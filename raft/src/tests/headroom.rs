@@ -180,8 +180,11 @@ fn large_write_waits_for_room_in_the_process_and_small_ones_go_on() {
         let hosts = start_hosts_with_data_limit(&fabric).await;
         let (leader, _) = bootstrap_one_shard(&hosts).await;
         sleep(Duration::from_secs(3)).await;
-        let (node, began) = (&hosts[leader].node, Instant::now());
+        let node = &hosts[leader].node;
         RESIDENT_BYTES.set(8 * NEARLY_FULL_BYTES);
+        let refused = run(node, &["SETRANGE", "long", "3000000", "x"]).await.expect_err("there is never room");
+        assert!(refused.to_string().contains("too near its memory_limit"), "{refused}");
+        let began = Instant::now();
         let pad = async || run(node, &["SETRANGE", "long", "3000000", "x"]).await.map(|_| began.elapsed().as_secs());
         let meanwhile = async {
             assert!(time_of_ten_writes(&hosts[leader], &hosts[leader]).await < Duration::from_millis(500));

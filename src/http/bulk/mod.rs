@@ -36,7 +36,7 @@ pub(super) async fn handle_import(
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let budget = Arc::clone(&app.capacity.memory.http_parsed);
+    let budget = Arc::clone(&app.capacity.memory.http_imports);
     let _running = app.node.status().track_running_import();
     let imported = import::run_import(&app.node, caller.stopping.clone(), budget, request).await;
     Ok(imported.unwrap_or_else(|stopped| {

@@ -6,6 +6,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_state::machine::meta::ClusterMap;
 
+use super::plan::PlannedReplicaMove;
 use super::policy::PlacementFacts;
 
 /// A node that takes another's place may get 1/N more than its limit, and an entry: as much as a full node holds.
@@ -35,15 +36,29 @@ impl PlannedNodeMemory {
         nodes.into_iter().map(of).collect()
     }
 
+    /// Returns the most that the node holds after any of `changes`: it may get a replica, and pass it on later.
+    pub(super) fn peak_bytes(self, changes: &[PlannedReplicaMove], facts: &PlacementFacts) -> u64 {
+        let held = changes.iter().scan(self.bytes_before, |bytes, change| {
+            let [before, after] = [&change.from, &change.to]
+                .map(|nodes| facts.data_bytes(nodes.contains(&self.node).then_some(change.shard).into_iter()));
+            *bytes = (*bytes + after).saturating_sub(before);
+            Some(*bytes)
+        });
+        held.fold(self.bytes_after, u64::max)
+    }
+
     /// Says why the node cannot take what the change gives it, if it cannot. `is_heir`: it replaces another node.
-    pub(super) fn why_overfilled(self, is_heir: bool) -> Option<String> {
+    pub(super) fn why_overfilled(self, peak_bytes: u64, is_heir: bool) -> Option<String> {
         let Self { node, bytes_before, bytes_after, bytes_max } = self;
         let bytes_max = bytes_max?;
         let overdraft = if is_heir { bytes_max / HEIR_OVERDRAFT_DIVISOR + limits::ENTRY_BYTES_MAX as u64 } else { 0 };
         let max = bytes_max as f64 / f64::from(1 << 20);
         // The text has no size that changes with each write: an operator confirms a plan again if its warnings differ.
-        (bytes_before < bytes_after && bytes_max + overdraft < bytes_after).then(|| {
-            format!("{node} would hold more than its memory_max of {max:.1} MiB, and so evict keys or refuse writes")
+        let when = if bytes_after <= bytes_max { " until replicas have moved on" } else { "" };
+        (bytes_before < peak_bytes && bytes_max + overdraft < peak_bytes).then(|| {
+            format!(
+                "{node} would hold more than its memory_max of {max:.1} MiB{when}, and so evict keys or refuse writes"
+            )
         })
     }
 }

@@ -118,7 +118,10 @@ pub(crate) fn plan_request(
     }
     let memory = if changes.is_empty() { Vec::new() } else { PlannedNodeMemory::of_nodes(map, &after, &cluster_state) };
     if blocked.is_empty() {
-        blocked = memory.iter().filter_map(|node| shard_that_overfills(*node, map, request, &changes)).collect();
+        blocked = memory
+            .iter()
+            .filter_map(|node| shard_that_overfills(*node, map, request, &changes, &cluster_state))
+            .collect();
     }
     let warnings = warnings_for(map, request, &cluster_state);
     Some(PlacementPlan { map_version: map.version(), changes, blocked, warnings, memory })
@@ -130,6 +133,7 @@ fn shard_that_overfills(
     map: &ClusterMap,
     request: &MembershipRequest,
     changes: &[PlannedReplicaMove],
+    cluster_state: &PlacementFacts,
 ) -> Option<PlacementBlockingShard> {
     let is_heir = match request {
         MembershipRequest::Replace { .. } => !map.nodes().contains_key(&memory.node),
@@ -143,7 +147,10 @@ fn shard_that_overfills(
         | MembershipRequest::Resume => return None,
     };
     let arrives = |it: &&PlannedReplicaMove| it.to.contains(&memory.node) && !it.from.contains(&memory.node);
-    let (shard, why) = (changes.iter().rfind(arrives)?.shard, memory.why_overfilled(is_heir)?);
+    let (shard, why) = (
+        changes.iter().rfind(arrives)?.shard,
+        memory.why_overfilled(memory.peak_bytes(changes, cluster_state), is_heir)?,
+    );
     Some(PlacementBlockingShard { shard, why, needs_another_node: false, lacks_memory: true })
 }
 

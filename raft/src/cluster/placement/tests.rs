@@ -313,6 +313,19 @@ fn dead_nodes_replicas_move_only_to_its_replacement() {
 }
 
 #[test]
+fn replacement_that_would_be_overfilled_only_for_a_while_is_refused() {
+    let mut cluster = PlacementTestCluster::new(5, 6);
+    cluster.run_until_stable();
+    cluster.up.shard_bytes = (1..=6).map(|shard| (ShardId(shard), 160 << 20)).collect();
+    cluster.up.memory_bytes_max = (1..=5).map(|node| (NodeId(node), 800 << 20)).collect();
+    cluster.up.memory_bytes_max.insert(plan::JOINING_NODE, 200 << 20);
+    let replace = MembershipRequest::Replace { node: NodeId(5), addresses: node_addresses(6), zone: String::new() };
+    let plan = cluster.plan_and_begin(replace).expect("it is there");
+    assert_eq!(plan.memory.last().map(|it| it.bytes_after >> 20), Some(160));
+    assert!(plan.blocked[0].why.starts_with("n6 would hold more than its memory_max of 200.0 MiB until"), "{plan:?}");
+}
+
+#[test]
 fn replicas_are_spread_over_zones() {
     let mut cluster = PlacementTestCluster::new(3, 12);
     for (node, zone) in [(1, "a"), (2, "a"), (3, "b")] {

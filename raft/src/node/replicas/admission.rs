@@ -9,9 +9,11 @@
 //! ```
 
 use steadfast_codec::limits;
+use steadfast_codec::types::ReleaseVersion;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::RestoreFence;
 use steadfast_state::entry::request::{UploadPiece, UploadStep};
+use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
 use tokio::time::{Instant, timeout_at};
 
@@ -28,8 +30,6 @@ const PASSING_GROWTH_BYTES: u64 = limits::ENTRY_BYTES_MAX as u64;
 /// The most steps of a trial that runs on the caller's thread. A step copies at most 4 KiB.
 const QUICK_TRIAL_STEPS_MAX: u64 = limits::QUICK_STEPS_MAX / 8;
 
-const OVERLOADED: RequestRefusal = RequestRefusal::Overloaded { bound: InflightLimitKind::ProposalBytes };
-
 impl LocalReplicas {
     /// Reserves the memory that a command adds, or refuses the command. `None`: there is nothing to reserve.
     pub(crate) async fn reserve_growth(
@@ -45,7 +45,7 @@ impl LocalReplicas {
             command.as_write_request().and_then(|request| request.upload.as_deref())
         {
             let room = self.wait_for_process_room(u64::from(*total_bytes));
-            Box::pin(timeout_at(deadline, room)).await.or(Err(OVERLOADED))?;
+            Box::pin(timeout_at(deadline, room)).await.map_err(|_elapsed| self.waited_in_vain())?;
         }
         if let Some(reservation) = self.reserve_by_arguments(shard, command) {
             return Ok(Some(reservation));
@@ -66,7 +66,16 @@ impl LocalReplicas {
             }
         }
         let reserved = Box::pin(timeout_at(deadline, self.reserve_in_turn(shard, command))).await;
-        reserved.unwrap_or(Err(OVERLOADED)).map(Some)
+        reserved.unwrap_or_else(|_elapsed| Err(self.waited_in_vain())).map(Some)
+    }
+
+    /// Returns the refusal of a write whose deadline has passed while it waited for memory.
+    fn waited_in_vain(&self) -> RequestRefusal {
+        let is_understood = ReleaseVersion::V0_4 <= self.ctx.with_cluster_map(ClusterMap::release);
+        let is_short = is_understood && self.capacity.process_growth_max() < self.awaited_bytes_max();
+        RequestRefusal::Overloaded {
+            bound: if is_short { InflightLimitKind::ProcessMemory } else { InflightLimitKind::ProposalBytes },
+        }
     }
 
     /// Reserves what a command's arguments add, if the command fits whatever the shard holds.
@@ -94,7 +103,8 @@ impl LocalReplicas {
             turn = kept_turn;
             if self.must_wait_for_process(growth, growth_max) {
                 drop(turn);
-                self.wait_for_process_room(growth.bytes).await;
+                // A trial that was cut short has not shown how much room it takes.
+                self.wait_for_process_room(growth.bytes.min(2 * growth_max)).await;
                 turn = in_flight.wait_for_turn().await;
                 continue;
             }

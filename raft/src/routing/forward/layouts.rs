@@ -63,7 +63,7 @@ layout!(enum RequestRefusal, "refusal" {
     17 => Idempotency(error),
     20 => Restore(refusal),
 } except Forbidden);
-layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 4 => Uploads, 5 => LargeReplies, 6 => Locks, 7 => Commits });
+layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 4 => Uploads, 5 => LargeReplies, 6 => Locks, 7 => Commits, 8 => ProcessMemory });
 
 layout!(enum UnknownOutcomeCause, "doubt" {
     1 => Deadline { shard, waited_ms },

@@ -78,7 +78,8 @@ impl<'a> KeysHandle<'a> {
             return Ok(None);
         }
         // Near its memory limit, the node uploads one request at a time.
-        let has_room = bytes as u64 <= MemoryHeadroom(self.inner.ctx.io.memory).growth_max(0);
+        let headroom = MemoryHeadroom(self.inner.ctx.io.memory).unless_overcommitted(self.node.memory_bytes_max());
+        let has_room = bytes as u64 <= headroom.growth_max(0);
         let all = self.node.tuning().request_limits.request_bytes_max;
         let permits = u32::try_from(if has_room { bytes.min(all) } else { all });
         let permit = self.inner.upload_bytes.acquire_many(permits.expect("a request is bounded"));

@@ -86,7 +86,7 @@ impl ImportLineReader {
         loop {
             if SMALL_BYTES < self.held_bytes && self.memory.is_empty() {
                 let began = Instant::now();
-                self.memory.grow_within_budget(WINDOW_MEMORY_BYTES).await;
+                self.memory.resize(WINDOW_MEMORY_BYTES).await;
                 deadline += began.elapsed();
             }
             let end = self.buffer[self.searched_bytes..].iter().position(|byte| *byte == b'\n');
