@@ -20,6 +20,7 @@ use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::events::pubsub::PubSubMemoryBudget;
+use steadfast_raft::sys::memory::ProcessMemory;
 use tokio::sync::Semaphore;
 
 use crate::allocator;
@@ -58,6 +59,8 @@ const MESSAGES_DIVISOR: u64 = 8;
 const SLACK_DIVISOR: u64 = 5;
 /// Within the last 1/N of the memory limit, freed pages are released every `RELEASE_INTERVAL`.
 const RELEASE_DIVISOR: u64 = 4;
+/// What the shards leave free for requests and replies that are on their way, which do not wait for the process to shrink.
+const ARRIVING_BYTES: u64 = 40 << 20;
 /// With less than this left of the memory limit, freed pages are released at once: large writes can free as much between
 /// two checks.
 const PROMPT_RELEASE_BYTES: u64 = 384 << 20;
@@ -215,6 +218,11 @@ pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Opt
         "a memory limit of {limit}MiB has room for {room}MiB of data, but memory_max is {data}MiB: under load \
          this node may exceed the limit; raise it, or lower memory_max or log_memory_bytes_max"
     ))
+}
+
+/// Returns the limit by which shards hold back large writes and scripts.
+pub(crate) fn process_memory(limit_bytes: u64) -> ProcessMemory {
+    ProcessMemory { limit_bytes: limit_bytes.saturating_sub(ARRIVING_BYTES), resident_bytes }
 }
 
 /// Returns the resident size of this process; 0 where the system does not say, so that nothing is slowed.

@@ -15,7 +15,6 @@ use steadfast_raft::service::Node;
 use steadfast_raft::snapshot::SledSnapshotStore;
 use steadfast_raft::sys::clock::SystemClock;
 use steadfast_raft::sys::disk::RealDisk;
-use steadfast_raft::sys::memory::ProcessMemory;
 use steadfast_raft::sys::net::{PeerAddress, TcpNetwork};
 use steadfast_raft::sys::runtime::{RuntimeHandlePool, spawn, with_seed};
 use tokio::net::TcpListener;
@@ -288,8 +287,7 @@ fn production_io(
             None => Arc::new(TcpNetwork),
         },
         snapshots: Arc::new(snapshots),
-        memory: memory_limit_bytes
-            .map(|limit_bytes| ProcessMemory { limit_bytes, resident_bytes: memory::resident_bytes }),
+        memory: memory_limit_bytes.map(memory::process_memory),
         threads,
     })
 }

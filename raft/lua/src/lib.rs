@@ -73,6 +73,8 @@ const COMPILED_SCRIPTS_MAX: usize = 500;
 const COMPILING_BYTES_MAX: usize = ScriptLimits::V0_3.bytes_max;
 /// An interpreter is replaced if it keeps more memory than this between scripts.
 const KEPT_BYTES_MAX: usize = 16 << 20;
+/// If a script leaves more garbage than this, it is collected at once: the thread may run no other script for long.
+const GARBAGE_BYTES_MAX: usize = 1 << 20;
 
 /// The failure of a script that `SCRIPT KILL` has ended.
 pub const KILLED: Failure =
@@ -108,9 +110,10 @@ pub fn run_killable_script(
     INTERPRETER.with_borrow_mut(|kept| {
         let interpreter = kept.get_or_insert_with(|| LuaInterpreter::new().expect("Lua starts"));
         interpreter.running.is_killed.replace(is_killed);
+        let bytes_before = interpreter.lua.used_memory();
         let ran = interpreter.run_script(script, stage);
         interpreter.running.is_killed.take();
-        if interpreter.is_memory_high_after_gc() {
+        if interpreter.is_memory_high_after_gc(bytes_before) {
             *kept = None;
         }
         ran
@@ -306,9 +309,10 @@ impl LuaInterpreter {
         Ok(Self { lua, running, enter, compiled: BTreeMap::new() })
     }
 
-    /// Whether so much garbage remains that a new interpreter is better.
-    fn is_memory_high_after_gc(&self) -> bool {
-        KEPT_BYTES_MAX < self.lua.used_memory()
+    /// Collects what a script has left beyond `bytes_before`, if that is much. Returns whether so much remains that a new
+    /// interpreter is better.
+    fn is_memory_high_after_gc(&self, bytes_before: usize) -> bool {
+        KEPT_BYTES_MAX.min(bytes_before + GARBAGE_BYTES_MAX) < self.lua.used_memory()
             && (self.lua.gc_collect().is_err() || KEPT_BYTES_MAX < self.lua.used_memory())
     }
 
@@ -341,7 +345,9 @@ impl LuaInterpreter {
         let chunk = self.get_or_compile(script.text)?.chunk.clone();
         // The arguments do not count, nor does one copy of them: they may be as large as the limit.
         let input_bytes: usize = script.keys.iter().chain(script.args).map(|arg| LUA_ARG_BYTES + arg.len()).sum();
-        let limited = self.lua.set_memory_limit(self.running.limits.get().bytes_max + 2 * input_bytes);
+        // Nor does what earlier scripts have left.
+        let free_bytes = self.running.limits.get().bytes_max + 2 * input_bytes;
+        let limited = self.lua.set_memory_limit(self.lua.used_memory() + free_bytes);
         limited.map_err(|error| error.to_string())?;
         // One at a time: mlua can hold only a few thousand references at once.
         let list = |words: &[Bytes]| {

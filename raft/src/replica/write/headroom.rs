@@ -32,8 +32,8 @@ const COPIED_BYTES_PER_COMMAND: usize = 2 << 10;
 const SMALL_WRITE_BYTES: u64 = limits::ENTRY_BYTES_MAX as u64;
 /// How often what a write adds may be in a node's memory at once: staged or tried, applied, and retained by a view.
 const COPIES: u64 = 3;
-/// What a script may take however large the process is. Its interpreter takes some of that.
-const SCRIPT_BYTES_MIN: usize = 16 << 20;
+/// What a script may take however large the process is.
+const SCRIPT_BYTES_MIN: usize = 4 << 20;
 /// A write whose size is not known counts as at most 1/N of the process's memory limit.
 const UNKNOWN_WRITE_DIVISOR: u64 = 8;
 /// The most bytes that one estimated step of a write stores.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{ShardId, Slot};
 use steadfast_codec::{Encode, limits};
-use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, CrossShardKeyspace, ShardPart};
+use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, CrossShardKeyspace, Interruption, ShardPart};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
 use steadfast_state::entry::tag::TaggedCommand;
@@ -90,6 +90,7 @@ impl Coordinator<'_> {
         if let Some(id) = self.undecided.take().filter(|id| id.term == term) {
             self.log_abort(&meta, id).await;
         }
+        self.send_away_if_unavailable(&mut batch);
         let Some(hold_time) = batch.iter().map(|it| it.plan.hold_time.min(HOLD_TIME_MAX)).max() else { return };
         let mut executor = BatchExecutor::new(router, term, hold_time, started + hold_time + ENTRY_TIMEOUT);
         let Some(ExecutedBatch { results, shards }) =
@@ -123,6 +124,20 @@ impl Coordinator<'_> {
         let was_alone = batch.len() == 1;
         for (request, executed) in batch.into_iter().zip(results) {
             drop(request.outcome.send(attempt_outcome(executed, outcome.as_ref().err(), plan, was_alone)));
+        }
+    }
+
+    /// Takes the requests that name an unavailable shard out of a batch. They would pause their other shards in vain,
+    /// and the batch would wait for each of those that has failed too. A script need not use the keys that it names.
+    fn send_away_if_unavailable(&self, batch: &mut Vec<QueuedRequest>) {
+        let unavailable = self.router.coordinator.unavailable_shards().clone();
+        let table = self.router.ctx.routing_table();
+        for shard in unavailable {
+            let is_there = |key: &[u8]| table.shard_for_slot(Slot::for_key_bytes(key)) == Some(shard);
+            let needs_shard = |it: &mut QueuedRequest| !it.request.has_scripts() && it.request.keys().any(is_there);
+            for queued in batch.extract_if(.., needs_shard) {
+                drop(queued.outcome.send(AttemptOutcome::Interrupted(Interruption::Unavailable(shard))));
+            }
         }
     }
 
