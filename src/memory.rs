@@ -225,10 +225,16 @@ pub(crate) fn process_memory(limit_bytes: u64) -> ProcessMemory {
     ProcessMemory { limit_bytes: limit_bytes.saturating_sub(ARRIVING_BYTES), resident_bytes }
 }
 
+/// Where the system says how large this process is. Each script asks, so the file stays open.
+static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
+
+/// Opens the file that [`resident_bytes`] reads, before clients can use up the process's descriptors.
+pub(crate) fn prepare_measuring() {
+    LazyLock::force(&STATM);
+}
+
 /// Returns the resident size of this process; 0 where the system does not say, so that nothing is slowed.
 pub(crate) fn resident_bytes() -> u64 {
-    // Each script asks, so the file stays open.
-    static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
     let mut text = [0; 160];
     let length = STATM.as_ref().and_then(|file| file.read_at(&mut text, 0).ok()).unwrap_or(0);
     StatM::from_read(&text[..length]).map_or(0, |pages| pages.resident * procfs::page_size())

@@ -55,6 +55,7 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     }
     let tls = config.tls().map(TlsContext::load).transpose()?;
     let files = raise_file_limit();
+    memory::prepare_measuring();
     directory::prepare_data_dir(&config.data)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
