@@ -109,7 +109,7 @@ fn six_shards_without_eviction_stay_within_1_gib() {
 }
 
 #[test]
-#[ignore = "for an optimised build: see CONTRIBUTING.md"]
+#[ignore = "needs an optimised build: see CONTRIBUTING.md"]
 fn optimised_build_stays_within_the_limit_in_the_other_shapes() {
     check_peak(256, 1, "allkeys-lru");
     check_peak(256, 6, "noeviction");

@@ -79,7 +79,7 @@ fn measure_all(shards: u32) -> Vec<(f64, Duration)> {
 }
 
 #[test]
-#[ignore = "for an optimised build: see CONTRIBUTING.md"]
+#[ignore = "needs an optimised build: see CONTRIBUTING.md"]
 fn optimised_build_has_no_small_write_wait_a_second_beside_any_client() {
     for shards in [1, 6] {
         let results = measure_all(shards);

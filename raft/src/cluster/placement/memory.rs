@@ -6,7 +6,6 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_state::machine::meta::ClusterMap;
 
-use super::plan::PlannedReplicaMove;
 use super::policy::PlacementFacts;
 
 /// A node that takes another's place may get 1/N more than its limit, and an entry: as much as a full node holds.
@@ -34,17 +33,6 @@ impl PlannedNodeMemory {
             bytes_max: facts.memory_bytes_max.get(node).copied(),
         };
         nodes.into_iter().map(of).collect()
-    }
-
-    /// Returns the most that the node holds after any of `changes`: it may get a replica, and pass it on later.
-    pub(super) fn peak_bytes(self, changes: &[PlannedReplicaMove], facts: &PlacementFacts) -> u64 {
-        let held = changes.iter().scan(self.bytes_before, |bytes, change| {
-            let [before, after] = [&change.from, &change.to]
-                .map(|nodes| facts.data_bytes(nodes.contains(&self.node).then_some(change.shard).into_iter()));
-            *bytes = (*bytes + after).saturating_sub(before);
-            Some(*bytes)
-        });
-        held.fold(self.bytes_after, u64::max)
     }
 
     /// Says why the node cannot take what the change gives it, if it cannot. `is_heir`: it replaces another node.

@@ -149,9 +149,20 @@ fn shard_that_overfills(
     let arrives = |it: &&PlannedReplicaMove| it.to.contains(&memory.node) && !it.from.contains(&memory.node);
     let (shard, why) = (
         changes.iter().rfind(arrives)?.shard,
-        memory.why_overfilled(memory.peak_bytes(changes, cluster_state), is_heir)?,
+        memory.why_overfilled(peak_bytes(memory, changes, cluster_state), is_heir)?,
     );
     Some(PlacementBlockingShard { shard, why, needs_another_node: false, lacks_memory: true })
+}
+
+/// Returns the most that a node holds after any of `changes`: it may get a replica, and pass it on later.
+fn peak_bytes(memory: PlannedNodeMemory, changes: &[PlannedReplicaMove], facts: &PlacementFacts) -> u64 {
+    let held = changes.iter().scan(memory.bytes_before, |bytes, change| {
+        let [before, after] = [&change.from, &change.to]
+            .map(|nodes| facts.data_bytes(nodes.contains(&memory.node).then_some(change.shard).into_iter()));
+        *bytes = (*bytes + after).saturating_sub(before);
+        Some(*bytes)
+    });
+    held.fold(memory.bytes_after, u64::max)
 }
 
 fn warnings_for(map: &ClusterMap, request: &MembershipRequest, cluster_state: &PlacementFacts) -> Vec<String> {
