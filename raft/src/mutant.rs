@@ -73,6 +73,9 @@ mutants! {
     IdempotencyKeyIgnored "idempotency-key-ignored" "a write that is repeated with its idempotency key runs again"
     UnconfirmedChanges "unconfirmed-changes" "a node tells a near cache what has changed without asking a majority"
     NearCacheIgnoresConfirmation "near-cache-ignores-confirmation" "the harness's near caches serve without confirmation"
+    DeriveBeforeSeal "derive-before-seal" "the child of a split or merge begins from parents that still take writes"
+    RetireBeforeSnapshots "retire-before-snapshots" "the parents of a split or merge are erased before their children are saved"
+    WatchKeepsItsShards "watch-keeps-its-shards" "a watch or a tail stays with a shard that has been split or merged"
     // Faults that release 0.3 had.
     ScriptIgnoresLocks "script-ignores-locks" "on a single shard, a script uses keys that a commit has locked"
     DeadlineNotShifted "deadline-not-shifted" "a key that changes shards keeps its deadline, whatever their clocks"

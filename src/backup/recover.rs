@@ -80,7 +80,7 @@ fn plan(cluster: &StoppedCluster, data: &Path, answering: Vec<String>) -> Result
     let (mut memory_bytes, mut memory_bytes_before) = (0, 0);
     let sources = cluster.visit_shards(|shard, state| {
         memory_bytes += state.bytes();
-        if map.shards()[&shard].replicas.iter().any(|replica| replica.node() == node) {
+        if map.current_and_pending_replicas(shard).iter().any(|replica| replica.node() == node) {
             memory_bytes_before += state.bytes();
         }
         Ok(state.key_count())
@@ -129,7 +129,13 @@ fn write_new_cluster(old: &StoppedCluster, mut meta: ShardStateMachine, data: &P
         state.end_sessions_and_commits(&ephemeral);
         state.skip_lost_revisions(now);
         state.copy_restore_fence(&meta);
-        directory.add_shard(&map.shards()[&shard], state).map(|()| 0)
+        let record = map.shards().get(&shard).ok_or_else(|| {
+            io::Error::other(format!(
+                "shard {shard} is newer than any copy of the cluster map in these directories; add the directory of \
+                 another node, or save the keys with `steadfast export --data`"
+            ))
+        })?;
+        directory.add_shard(record, state).map(|()| 0)
     };
     for lost in old.visit_shards(&mut add)?.missing {
         add(ShardId(lost.shard), ShardStateMachine::replacing(&map.shards()[&ShardId(lost.shard)]))?;

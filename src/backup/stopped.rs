@@ -10,10 +10,11 @@ use steadfast_cli::command::CliError;
 use steadfast_cli::output::offline_export::{
     DamagedLog, OfflineExportSummary, OfflineShardSummary, ShardBeforeDamage, UnexportedShard,
 };
-use steadfast_codec::types::{ShardId, SlotMapEpoch};
+use steadfast_codec::types::{GroupId, ShardId, SlotMapEpoch};
 use steadfast_raft::backup::shards_in_order;
 use steadfast_raft::node::NodeStartError;
 use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanced_replicas};
+use steadfast_raft::replica::snapshots::OfflineReplica;
 use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_raft::transport::hello::MemberId;
 use steadfast_state::machine::ShardStateMachine;
@@ -51,10 +52,18 @@ impl StoppedCluster {
                 "name those of one",
             ));
         }
-        let found = most_advanced_replicas(&nodes, with_uncommitted).map_err(unreadable)?.remove(&ShardId::META);
+        let found = most_advanced_replicas(&nodes, with_uncommitted).map_err(unreadable)?;
+        let meta = found.get(&ShardId::META).copied();
         let meta =
-            found.map(|(group, node)| node.read_replica(group, with_uncommitted)).transpose().map_err(unreadable)?;
-        let (meta, lost) = meta.flatten().map(|read| (read.content.state, read.lost)).unzip();
+            meta.map(|(group, node)| node.read_replica(group, with_uncommitted)).transpose().map_err(unreadable)?;
+        let (mut meta, lost) = meta.flatten().map(|read| (read.content.state, read.lost)).unzip();
+        if let Some(meta) = &mut meta {
+            // A child is begun only once that is decided, whether or not this copy of shard 0 has heard of it.
+            let map = Arc::clone(meta.cluster_map());
+            let begun =
+                map.unfinished_reshards().filter(|it| it.children.iter().any(|child| found.contains_key(&child.id())));
+            begun.for_each(|reshard| meta.decide_reshard(reshard.operation));
+        }
         Ok(Self { nodes, with_uncommitted, meta, meta_lost_entries: lost.unwrap_or(0), _scratch: scratch })
     }
 
@@ -76,14 +85,14 @@ impl StoppedCluster {
     ) -> io::Result<OfflineExportSummary> {
         let found = most_advanced_replicas(&self.nodes, self.with_uncommitted).map_err(io::Error::other)?;
         let map: Arc<ClusterMap> = self.meta.as_ref().map(|meta| Arc::clone(meta.cluster_map())).unwrap_or_default();
-        let unmapped = found.keys().copied().filter(|shard| !map.shards().contains_key(shard));
+        let unmapped =
+            found.keys().copied().filter(|shard| map.running_shard(*shard).is_none() && !map.is_past_shard(*shard));
         let mut summary = OfflineExportSummary::default();
         let mut lost_entries = BTreeMap::from([(ShardId::META, self.meta_lost_entries)]);
         for shard in shards_in_order(&map).into_iter().chain(unmapped).filter(|shard| *shard != ShardId::META) {
-            let read = found.get(&shard).map(|(group, node)| node.read_replica(*group, self.with_uncommitted));
-            let read = read.transpose().map_err(io::Error::other)?.flatten();
-            // A replica that has not got as far as its slots has nothing, and would never serve.
-            let Some(mut read) = read.filter(|it| SlotMapEpoch(0) < it.content.state.epoch()) else {
+            let Some((mut read, node)) =
+                self.read_shard(shard, found.get(&shard).copied()).map_err(io::Error::other)?
+            else {
                 let nodes = map.current_and_pending_replicas(shard).iter().map(|replica| replica.node().0).collect();
                 summary.missing.push(UnexportedShard { shard: shard.0, nodes });
                 continue;
@@ -97,7 +106,7 @@ impl StoppedCluster {
             summary.keys += keys;
             summary.shards.push(OfflineShardSummary {
                 shard: shard.0,
-                node: found[&shard].1.member().node.0,
+                node: node.member().node.0,
                 keys,
                 entry: read.content.position.map_or(0, |position| position.index),
                 as_of_ms,
@@ -123,5 +132,30 @@ impl StoppedCluster {
         summary.shards.sort_by_key(|it| it.shard);
         summary.missing.sort_by_key(|it| it.shard);
         Ok(summary)
+    }
+
+    /// Reads a shard from its most advanced replica, or else derives it from its parents on any node that has them.
+    fn read_shard<'a>(
+        &'a self,
+        shard: ShardId,
+        best: Option<(GroupId, &'a OfflineDataDirectory)>,
+    ) -> Result<Option<(OfflineReplica, &'a OfflineDataDirectory)>, NodeStartError> {
+        // A replica that has not got as far as its slots has nothing, and would never serve.
+        let has_slots = |read: &OfflineReplica| SlotMapEpoch(0) < read.content.state.epoch();
+        let reshard =
+            self.meta.as_ref().and_then(|meta| Some((meta, meta.cluster_map().unfinished_reshard_of(shard)?)));
+        let as_child = reshard.and_then(|(meta, reshard)| Some((meta, (reshard, reshard.child(shard)?))));
+        for node in best.map(|(_, node)| node).into_iter().chain(&self.nodes) {
+            let own = best.filter(|(_, its_node)| its_node.path() == node.path());
+            let own = own.map(|(group, _)| node.read_replica(group, self.with_uncommitted)).transpose()?;
+            let read = match (own.flatten().filter(has_slots), as_child) {
+                (None, Some((meta, child))) => node.read_child(child, meta, self.with_uncommitted)?,
+                (own, _) => own,
+            };
+            if let Some(read) = read {
+                return Ok(Some((read, node)));
+            }
+        }
+        Ok(None)
     }
 }

@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
+use steadfast_cli::command::cluster::bootstrap::ShardCount;
 use steadfast_cli::launch::ScratchDir;
 use steadfast_client::curl::quoted;
 
@@ -21,7 +22,7 @@ const TOPOLOGY_FILE: &str = "dev.toml";
 #[serde(deny_unknown_fields)]
 pub(super) struct DevTopology {
     pub(super) nodes: u16,
-    pub(super) shards: u32,
+    pub(super) shards: ShardCount,
     pub(super) base_port: u16,
 }
 
@@ -39,7 +40,7 @@ pub(crate) enum DevDirectoryError {
          cannot be changed: omit the flag, or use another --data",
         path.display()
     )]
-    Mismatch { path: PathBuf, flag: &'static str, is: u32, asked: u32 },
+    Mismatch { path: PathBuf, flag: &'static str, is: String, asked: String },
     #[error(
         "{} is neither empty nor a `steadfast dev` directory; nothing was started or changed. \
          Choose another with --data",
@@ -73,7 +74,7 @@ impl DevDirectory {
 pub(super) fn prepare_directory(flags: &DevFlags, program: &Path) -> anyhow::Result<(DevDirectory, DevTopology)> {
     let asked = DevTopology {
         nodes: flags.nodes.unwrap_or(3),
-        shards: flags.shards.unwrap_or(6),
+        shards: flags.shards.unwrap_or_default(),
         base_port: flags.base_port.unwrap_or(7300),
     };
     let Some(path) = &flags.data else {
@@ -94,7 +95,7 @@ pub(super) fn prepare_directory(flags: &DevFlags, program: &Path) -> anyhow::Res
             if fs::read_dir(&path).with_context(unusable)?.next().is_some() {
                 return Err(DevDirectoryError::Foreign { path }.into());
             }
-            let text = toml::to_string(&asked).context("three numbers become TOML")?;
+            let text = toml::to_string(&asked).context("the topology becomes TOML")?;
             // Write and rename: a truncated file would later look corrupt.
             let fresh = path.join("dev.toml.new");
             fs::write(&fresh, text).with_context(unusable)?;
@@ -109,12 +110,12 @@ pub(super) fn prepare_directory(flags: &DevFlags, program: &Path) -> anyhow::Res
 /// Rejects flags that contradict the cluster in the directory `path`.
 fn check_flags_match(path: &Path, flags: &DevFlags, there: DevTopology) -> Result<(), DevDirectoryError> {
     let pairs = [
-        ("nodes", flags.nodes.map(u32::from), u32::from(there.nodes)),
-        ("shards", flags.shards, there.shards),
-        ("base-port", flags.base_port.map(u32::from), u32::from(there.base_port)),
+        ("nodes", flags.nodes.map(|it| it.to_string()), there.nodes.to_string()),
+        ("shards", flags.shards.map(|it| it.to_string()), there.shards.to_string()),
+        ("base-port", flags.base_port.map(|it| it.to_string()), there.base_port.to_string()),
     ];
     for (flag, asked, is) in pairs {
-        if let Some(asked) = asked.filter(|&asked| asked != is) {
+        if let Some(asked) = asked.filter(|asked| *asked != is) {
             return Err(DevDirectoryError::Mismatch { path: path.to_owned(), flag, is, asked });
         }
     }

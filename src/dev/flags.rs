@@ -2,11 +2,13 @@
 
 use std::path::PathBuf;
 
+use steadfast_cli::command::cluster::bootstrap::ShardCount;
+
 pub(crate) const HELP: &str = "\
 Runs a local cluster in the foreground, for development.
 
 Examples:
-  steadfast dev
+  steadfast dev --shards auto
   steadfast dev --data ./cluster            keep the data across runs
   steadfast dev --nodes 5 --shards 12
   steadfast dev --nodes 1                   one node: starts fastest, for tests
@@ -29,9 +31,9 @@ pub(crate) struct DevFlags {
     #[arg(long, value_name = "COUNT", value_parser = parse_node_count)]
     pub(super) nodes: Option<u16>,
 
-    /// Number of data shards [default: 6]
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(super) shards: Option<u32>,
+    /// `auto` for one data shard that splits as needed, which is fastest, or a number [default: 6]
+    #[arg(long, value_name = "auto|COUNT", value_parser = parse_shard_count)]
+    pub(super) shards: Option<ShardCount>,
 
     /// Data directory, created if needed [default: a temporary one]
     #[arg(long, value_name = "DIR")]
@@ -45,6 +47,10 @@ pub(crate) struct DevFlags {
     /// Enable TLS with generated certificates
     #[arg(long)]
     pub(super) tls: bool,
+}
+
+fn parse_shard_count(text: &str) -> Result<ShardCount, &'static str> {
+    text.parse().ok().filter(|count| *count != ShardCount::Fixed(0)).ok_or("give `auto`, or a number from 1")
 }
 
 fn parse_node_count(text: &str) -> Result<u16, String> {

@@ -26,6 +26,7 @@
 
 use anyhow::Context;
 use steadfast_cli::command::GlobalCliOptions;
+use steadfast_cli::command::cluster::bootstrap::DEFAULT_SHARDS_HINT;
 
 use crate::certs::DevClusterCertificates;
 
@@ -70,6 +71,9 @@ async fn run_cluster(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Res
         }
     };
     print_line(&startup::welcome_message(&nodes, &raised, &place, access));
+    if flags.shards.is_none() && raised.is_new {
+        print_line(DEFAULT_SHARDS_HINT);
+    }
     session::run_interactive(&mut nodes, &mut signals, client.no_color).await;
     if place.is_persistent() {
         session::stop_nodes(&mut nodes, &mut signals).await;

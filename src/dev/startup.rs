@@ -4,15 +4,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use steadfast_cli::command::cluster::bootstrap::bootstrap;
 use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::{ServerStartupWaitError, wait_until_ready};
-use steadfast_client::api::cluster::{InitRequest, REPLICAS_DEFAULT};
+use steadfast_client::api::cluster::REPLICAS_DEFAULT;
 use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal};
 use steadfast_client::curl::quoted;
 use steadfast_client::tls::{CA_ENV, Tls};
 use steadfast_client::token::{TOKEN_FILE_ENV, Token};
 use steadfast_client::{Client, ENDPOINTS_DEFAULT};
+use steadfast_codec::types::Slot;
 use tokio::time::Instant;
 
 use super::data_dir::{DevDirectory, DevTopology};
@@ -33,7 +35,7 @@ pub(super) struct DevCluster {
 pub(super) struct DevClusterStartupReport {
     report: ClusterReport,
     took: Duration,
-    is_new: bool,
+    pub(super) is_new: bool,
 }
 
 impl DevCluster {
@@ -114,9 +116,8 @@ pub(super) async fn start_cluster(
     nodes.update_console_targets();
     let deadline = started + STARTUP_TIMEOUT;
     wait_until(nodes, deadline, "all nodes respond", |report| report.silent.is_empty()).await?;
-    let peers = nodes.nodes.iter().map(|node| node.peer.to_string()).collect();
-    let request = InitRequest { nodes: peers, shards: shape.shards, replicas: REPLICAS_DEFAULT };
-    let init = async || match nodes.client.init(&request).await {
+    let peers: Vec<_> = nodes.nodes.iter().map(|node| node.peer.to_string()).collect();
+    let init = async || match bootstrap(&nodes.client, &peers, shape.shards, REPLICAS_DEFAULT).await {
         // All nodes responded earlier, so the machine is just overloaded.
         Err(error) if error.exit() == Exit::Unavailable => Err(error),
         answered => Ok(answered),
@@ -129,8 +130,8 @@ pub(super) async fn start_cluster(
         Err(ServerStartupWaitError::Exited) => return Err(nodes.startup_exit_error()),
     };
     let report = wait_until(nodes, deadline, "the cluster is healthy", |it| {
-        // The data shards plus the meta shard.
-        it.meets_goal(ClusterWaitGoal::Healthy) && it.shards.len() == 1 + shape.shards as usize
+        let slots = it.shards.iter().filter_map(|shard| shard.slots).map(|(first, last)| u32::from(last - first) + 1);
+        it.meets_goal(ClusterWaitGoal::Healthy) && slots.sum::<u32>() == u32::from(Slot::COUNT)
     })
     .await?;
     Ok(DevClusterStartupReport { report, took: started.elapsed(), is_new })

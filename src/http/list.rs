@@ -273,6 +273,8 @@ mod tests {
             stopping: false,
             map_version: SlotMapEpoch(0),
             paused: false,
+            has_auto_shards: false,
+            slots: Vec::new(),
             nodes: vec![],
             shards: vec![],
         };

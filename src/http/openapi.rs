@@ -532,7 +532,7 @@ fn key_parameters() -> Value {
         },
         "shard": {
             "name": "id", "in": "path", "required": true, "description": "A shard ID.",
-            "schema": { "type": "integer", "minimum": 0, "maximum": limits::SHARDS_MAX },
+            "schema": { "type": "integer", "minimum": 0, "maximum": u32::MAX },
         },
         "ttl": pattern_query_param("ttl", DURATION, "The TTL, such as `60s`; at most a hundred years."),
         "timeout": pattern_query_param("timeout", TIMEOUT, "The request timeout, up to `30s`."),

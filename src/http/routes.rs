@@ -23,7 +23,9 @@ use steadfast_client::api::library::{LibraryAnswer, LibraryRequest};
 use steadfast_client::api::limits::Limits;
 use steadfast_client::api::list::ListAnswer;
 use steadfast_client::api::many::{BatchRequest, ManyAnswer, MgetRequest};
-use steadfast_client::api::membership::{FinishedUpgrade, JoinRequest, Operation, Operations, Plan, ReplicasRequest};
+use steadfast_client::api::membership::{
+    FinishedUpgrade, JoinRequest, MergeRequest, Operation, Operations, Plan, ReplicasRequest, ShardingRequest,
+};
 use steadfast_client::api::namespace::{NamespaceRequest, NamespacesView};
 use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
 use steadfast_client::api::routing::Routing;
@@ -123,6 +125,12 @@ impl HttpRoute {
         self.parameters(&["allow_eviction", "dry_run", "plan", "reason", "timeout"])
             .responses(PLANNED_OR_STARTED)
             .error_statuses(&[400, 403, 408, 409, 412, 413, 503, 504])
+    }
+
+    const fn with_reshard_docs(self) -> Self {
+        self.parameters(&["shard", "allow_eviction", "dry_run", "plan", "reason", "timeout"])
+            .responses(PLANNED_OR_STARTED)
+            .error_statuses(&[400, 403, 404, 408, 409, 412, 413, 415, 503, 504])
     }
 
     const fn with_backup_step_docs(self) -> Self {
@@ -535,6 +543,18 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .body(json_body::<ReplicasRequest>())
         .with_cluster_change_docs()
         .error_statuses(&[400, 403, 408, 409, 412, 413, 415, 503, 504]),
+    declare_route("POST", "/v1/cluster/shards", "setSharding", call!(membership::set_sharding))
+        .summary("Chooses whether shards split and merge by themselves.")
+        .body(json_body::<ShardingRequest>())
+        .with_cluster_change_docs()
+        .error_statuses(&[400, 403, 408, 409, 412, 413, 415, 503, 504]),
+    declare_route("POST", "/v1/shards/{id}/split", "splitShard", call!(membership::split_shard))
+        .summary("Splits a shard in two.")
+        .with_reshard_docs(),
+    declare_route("POST", "/v1/shards/{id}/merge", "mergeShards", call!(membership::merge_shards))
+        .summary("Merges a shard with a neighbour.")
+        .body(json_body::<MergeRequest>())
+        .with_reshard_docs(),
     declare_route("POST", "/v1/cluster/finish-upgrade", "finishUpgrade", call!(membership::finish_upgrade))
         .summary("Ends an upgrade that nodes hold open. Idempotent.")
         .parameters(&["timeout"])

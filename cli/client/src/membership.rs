@@ -7,7 +7,7 @@ use reqwest::{Method, StatusCode};
 
 use super::{ApiRequest, Client, ClientError, append_query_parameter};
 use crate::api::membership::{Already, JoinRequest, OPERATIONS_PATH, Operation, Operations, Plan};
-use crate::api::membership::{FinishedUpgrade, ReplicasRequest};
+use crate::api::membership::{FinishedUpgrade, MergeRequest, ReplicasRequest, ShardingRequest};
 
 /// Timeout for planning or starting a change, which first contacts any new node. It equals the
 /// server's default.
@@ -62,6 +62,21 @@ pub enum Change {
     Replicas {
         /// How many replicas each shard is to have.
         count: u16,
+    },
+    /// Split a shard in two.
+    Split {
+        /// The shard to split.
+        shard: u32,
+    },
+    /// Merge two shards whose slots are adjacent.
+    Merge {
+        /// The shards to merge, in any order.
+        shards: [u32; 2],
+    },
+    /// Choose whether the cluster splits and merges its shards by itself.
+    Sharding {
+        /// Whether it does.
+        auto: bool,
     },
 }
 
@@ -143,13 +158,13 @@ impl Client {
     pub async fn operations(&self) -> Result<Vec<Operation>, ClientError> {
         let response =
             self.send(ApiRequest::get_node_local(OPERATIONS_PATH).with_default_timeout(VIEW_TIMEOUT)).await?;
-        Ok(response.parse_json::<Operations>(false)?.operations)
+        Ok(response.parse_json::<Operations>(false)?.into_all())
     }
 
     /// Returns the recent operations as known to the node at `endpoint`, which need not be one of the client's own.
     pub async fn operations_at(&self, endpoint: &str) -> Result<Vec<Operation>, ClientError> {
         let call = ApiRequest::get_node_local(OPERATIONS_PATH).with_default_timeout(VIEW_TIMEOUT);
-        Ok(self.fetch_json_from_node::<Operations>(endpoint, call).await?.operations)
+        Ok(self.fetch_json_from_node::<Operations>(endpoint, call).await?.into_all())
     }
 
     /// Returns how far a membership operation has come.
@@ -177,6 +192,13 @@ impl Change {
             Self::Replicas { count } => {
                 ApiRequest::post_json("/v1/cluster/replicas".to_owned(), &ReplicasRequest { replicas: *count })
             }
+            Self::Split { shard } => post(format!("/v1/shards/{shard}/split")),
+            Self::Merge { shards: [shard, with] } => {
+                ApiRequest::post_json(format!("/v1/shards/{shard}/merge"), &MergeRequest { with: *with })
+            }
+            Self::Sharding { auto } => {
+                ApiRequest::post_json("/v1/cluster/shards".to_owned(), &ShardingRequest { auto: *auto })
+            }
         };
         call.with_default_timeout(CHANGE_TIMEOUT)
     }
@@ -197,6 +219,9 @@ mod tests {
             (Change::Undrain { node: 2 }, "POST", "/nodes/2/undrain", ""),
             (Change::Pause, "POST", "/placement/pause", ""),
             (Change::Resume, "POST", "/placement/resume", ""),
+            (Change::Split { shard: 4 }, "POST", "/shards/4/split", ""),
+            (Change::Merge { shards: [4, 2] }, "POST", "/shards/4/merge", r#"{"with":2}"#),
+            (Change::Sharding { auto: true }, "POST", "/cluster/shards", r#"{"auto":true}"#),
         ] {
             let call = change.to_request();
             assert_eq!((call.method.as_str(), &call.body[..]), (method, body.as_bytes()));

@@ -96,7 +96,7 @@ impl AwaitedChangeFlags {
 
 /// Whether a change removes nothing and is reversible.
 fn needs_no_confirmation(change: &Change) -> bool {
-    matches!(change, Change::Undrain { .. } | Change::Pause | Change::Resume)
+    matches!(change, Change::Undrain { .. } | Change::Pause | Change::Resume | Change::Sharding { auto: false })
 }
 
 /// Shows the plan, asks for confirmation, and starts only that plan. The cluster map changes

@@ -66,7 +66,7 @@ pub enum CliCommand {
     /// Set a quota, eviction policy and TTL per key prefix
     #[command(subcommand, long_about = cache::NAMESPACE_HELP)]
     Namespace(cache::NamespaceSubcommand),
-    /// Inspect shards, transfer leadership, take snapshots
+    /// Inspect, split and merge shards; transfer leadership; take snapshots
     #[command(subcommand, long_about = shard::HELP)]
     Shard(shard::ShardSubcommand),
     /// Manage roles
@@ -154,7 +154,7 @@ impl CliCommand {
             Self::Cache(command) => command.run(&client).await,
             Self::Namespace(command) => command.run(&client).await,
             Self::Keys(command) => command.run(&client).await,
-            Self::Shard(command) => command.run(&client).await,
+            Self::Shard(command) => command.run(&client, globals.quiet).await,
             Self::Role(command) => command.run(&client).await,
             Self::User(command) => command.run(&client).await,
             Self::Token(command) => command.run(&client).await,

@@ -1,18 +1,21 @@
 //! `steadfast shard`, and the commands below it.
 
 use super::args::{parse_node_id, parse_shard_id};
+use super::change::AwaitedChangeFlags;
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
 use crate::api::health::ShardSummary;
 use crate::client::Client;
+use crate::client::membership::Change;
 use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\
-Inspects shards, transfers leadership, and takes snapshots.
+Inspects, splits and merges shards, transfers leadership, and takes snapshots.
 
 Examples:
   steadfast shard list
   steadfast shard show 1                        the state of each replica
+  steadfast shard split 1 --wait
   steadfast shard transfer-leader 1 --to 2
   steadfast shard snapshot 1
 
@@ -20,7 +23,7 @@ Keys are hashed to shards. Each shard has replicas on several nodes, one of whic
 Shard 0 holds the cluster map and no keys.";
 
 const LIST_HELP: &str = "\
-Lists the shards with their leader, voters and size.
+Lists the shards with their leader, voters, size and slots.
 
 Examples:
   steadfast shard list
@@ -36,6 +39,27 @@ Examples:
   steadfast shard show s1 -o json
 
 Works with nodes down and without a quorum. Exits with 3 if the shard does not exist.";
+
+const SPLIT_HELP: &str = "\
+Splits a shard into two of about the same size, on the same nodes, while the cluster serves.
+
+Examples:
+  steadfast shard split 1 --dry-run             the slots of the two new shards
+  steadfast shard split 1 --wait
+
+The shard ends, and the new ones get new IDs. All its nodes must be up. Its requests wait for a moment,
+and none fails. With `steadfast cluster shards auto`, the cluster does this by itself.";
+
+const MERGE_HELP: &str = "\
+Merges two shards into one, while the cluster serves. Their slots must be adjacent.
+
+Examples:
+  steadfast shard list                          shows the slots
+  steadfast shard merge 1 2 --dry-run
+  steadfast shard merge 1 2 --wait
+
+Replicas first move until both shards are on the same nodes. Then both end, and the new shard gets a
+new ID. With `steadfast cluster shards auto`, the cluster does this by itself.";
 
 const SNAPSHOT_HELP: &str = "\
 Snapshots a shard now, so that its log can be compacted.
@@ -65,6 +89,25 @@ pub enum ShardSubcommand {
     /// Show the replicas of a shard
     #[command(long_about = SHOW_HELP)]
     Show(ShardIdCliArg),
+    /// Split a shard in two
+    #[command(long_about = SPLIT_HELP)]
+    Split {
+        #[command(flatten)]
+        shard: ShardIdCliArg,
+        #[command(flatten)]
+        flags: AwaitedChangeFlags,
+    },
+    /// Merge two shards whose slots are adjacent
+    #[command(long_about = MERGE_HELP)]
+    Merge {
+        #[command(flatten)]
+        shard: ShardIdCliArg,
+        /// ID of its neighbour
+        #[arg(value_name = "ID", value_parser = parse_shard_id)]
+        other: u32,
+        #[command(flatten)]
+        flags: AwaitedChangeFlags,
+    },
     /// Transfer a shard's leadership to a node
     #[command(long_about = TRANSFER_LEADER_HELP)]
     TransferLeader {
@@ -87,7 +130,7 @@ pub struct ShardIdCliArg {
 }
 
 impl ShardSubcommand {
-    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
         Ok(match self {
             Self::List => CliCommandResult::Shards(fetch_shard_report(client).await?),
             Self::Show(ShardIdCliArg { id }) => {
@@ -95,6 +138,12 @@ impl ShardSubcommand {
                 let known = shards.iter().map(|shard| format!("s{}", shard.id)).collect();
                 let shard = shards.into_iter().find(|shard| shard.id == id);
                 CliCommandResult::Shard(shard.ok_or(CliError::NoSuchShard { shard: id, known })?)
+            }
+            Self::Split { shard, flags } => {
+                flags.plan_and_execute(Change::Split { shard: shard.id }, client, quiet).await?
+            }
+            Self::Merge { shard, other, flags } => {
+                flags.plan_and_execute(Change::Merge { shards: [shard.id, other] }, client, quiet).await?
             }
             Self::TransferLeader { shard, to } => {
                 CliCommandResult::LeaderTransferred(client.transfer_leader(shard.id, to).await?)

@@ -45,6 +45,9 @@ pub(super) fn write_cluster_status(
     if !report.shards.is_empty() {
         writeln!(out, "\n{}", shard_table(&report.shards, style))?;
     }
+    if report.auto_shards {
+        writeln!(out, "\n the shards split and merge by themselves; `steadfast cluster history` says when and why")?;
+    }
     Ok(())
 }
 
@@ -87,8 +90,10 @@ fn node_table(nodes: &[NodeSummary], style: TerminalStyle) -> String {
 }
 
 pub(super) fn shard_table(shards: &[ShardSummary], style: TerminalStyle) -> String {
+    let header = ["SHARD", "LEADER", "VOTERS UP", "KEYS", "BYTES", "LAST", "TERM", "BEHIND", "SLOTS"];
+    let columns = header.len() - usize::from(shards.iter().all(|shard| shard.slots.is_none()));
     let row = |shard: &ShardSummary| {
-        vec![
+        let row = [
             format!("s{}", shard.id),
             or_dash(shard.leader.map(|node| format!("n{node}"))),
             format!("{}/{}", shard.voters_up.len(), shard.voters.len()),
@@ -97,11 +102,12 @@ pub(super) fn shard_table(shards: &[ShardSummary], style: TerminalStyle) -> Stri
             or_dash(shard.last_index.map(|index| index.to_string())),
             shard.term.clone(),
             format_replica_lag(&shard.behind),
-        ]
+            or_dash(shard.slots.map(|(first, last)| format!("{first}-{last}"))),
+        ];
+        row[..columns].to_vec()
     };
-    let header = ["SHARD", "LEADER", "VOTERS UP", "KEYS", "BYTES", "LAST", "TERM", "BEHIND"];
     let numbers = ["VOTERS UP", "KEYS", "BYTES", "LAST", "TERM"];
-    table_fitted_to_width(&header, shards.iter().map(row).collect(), &numbers, style)
+    table_fitted_to_width(&header[..columns], shards.iter().map(row).collect(), &numbers, style)
 }
 
 /// Prints a shard's replicas, one per line, including those whose node is down or did not respond.

@@ -116,7 +116,17 @@ fn next_step_hint(operation: &Operation) -> Option<String> {
         (State::Done, Kind::Drain) => Some(format!("`steadfast node undrain {node}` cancels the drain")),
         (State::Done, Kind::Pause) => Some("`steadfast placement resume` lets replicas move again".into()),
         (State::Failed, _) => Some("the cluster is unchanged".into()),
-        (State::Done, Kind::Add | Kind::Undrain | Kind::Resume | Kind::Replicas) => None,
+        (
+            State::Done,
+            Kind::Add
+            | Kind::Undrain
+            | Kind::Resume
+            | Kind::Replicas
+            | Kind::Split
+            | Kind::Merge
+            | Kind::AutoShards
+            | Kind::FixedShards,
+        ) => None,
     }
 }
 
@@ -132,6 +142,10 @@ pub(crate) fn confirmation_prompt(change: &Change) -> String {
         Change::Pause => "Pause placement?".to_owned(),
         Change::Resume => "Resume placement?".to_owned(),
         Change::Replicas { count } => format!("Keep {count} replicas of each shard?"),
+        Change::Split { shard } => format!("Split s{shard}?"),
+        Change::Merge { shards: [one, other] } => format!("Merge s{one} and s{other}?"),
+        Change::Sharding { auto: true } => "Let the shards split and merge by themselves?".to_owned(),
+        Change::Sharding { auto: false } => "Keep the shards as they are?".to_owned(),
     }
 }
 
@@ -154,6 +168,9 @@ fn write_plan(change: &Change, plan: &Plan, style: TerminalStyle, out: &mut dyn 
     if let Some(already) = &plan.already {
         writeln!(out, "{}; there is nothing to do", already.why)?;
     } else {
+        for (first, last) in &plan.children {
+            writeln!(out, "a new shard gets slots {first}-{last}")?;
+        }
         write_planned_changes(change, plan, style, out)?;
     }
     plan.warnings.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))
@@ -199,7 +216,13 @@ fn describe_moveless_change(change: &Change) -> &'static str {
         Change::Drain { .. } => "no replica moves: only leadership is transferred",
         Change::Pause => "no replica moves until placement is resumed",
         Change::Add { .. } => "no replica moves: the nodes' number and memory allow no better placement",
-        Change::Replace { .. }
+        Change::Sharding { auto: true } => {
+            "shards that fit into one are merged now; later, a shard is split when it is large, or when a new node has room"
+        }
+        Change::Sharding { auto: false }
+        | Change::Split { .. }
+        | Change::Merge { .. }
+        | Change::Replace { .. }
         | Change::Remove { .. }
         | Change::Undrain { .. }
         | Change::Replicas { .. }

@@ -36,6 +36,7 @@ mod topology;
 pub(crate) mod users;
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a command has one result")]
 pub enum CliCommandResult {
     // `meta`: the version is wanted rather than the value.
     Read { key: Vec<u8>, read: Read, meta: bool },

@@ -5,6 +5,7 @@
 //! lines and test scripts readable.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -236,6 +237,16 @@ impl Slot {
 
     pub fn new(number: u16) -> Option<Self> {
         (number < Self::COUNT).then_some(Self(number))
+    }
+
+    /// Returns the part of a key that decides its slot: its hash tag, or else all of it.
+    pub fn hashed_part(key: &[u8]) -> &[u8] {
+        hash_tag(key)
+    }
+
+    /// Returns how many slots a range has.
+    pub fn count_in(slots: &RangeInclusive<Self>) -> u64 {
+        u64::from(slots.end().0 + 1 - slots.start().0)
     }
 
     /// Returns the slot's number, below [`Slot::COUNT`].

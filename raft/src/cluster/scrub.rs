@@ -56,7 +56,7 @@ impl Scrubber {
         }
     }
 
-    async fn ask_for_comparison(&self, shard: &Shard) {
+    pub(crate) async fn ask_for_comparison(&self, shard: &Shard) {
         if shard.is_leader() && ReleaseVersion::V0_3 <= self.ctx.routing_table().cluster_map().release() {
             let (shard, deadline) = (shard.group().shard, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
             let request = ShardAdminCommandRequest { shard, command: LogCommand::Meta(MetaCommand::CompareStates) };

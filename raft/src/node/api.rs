@@ -199,6 +199,10 @@ pub struct LocalClusterStatus {
     pub map_version: SlotMapEpoch,
     /// Whether replica moves are paused in the node's cluster map.
     pub paused: bool,
+    /// Whether the cluster splits and merges its shards by itself.
+    pub has_auto_shards: bool,
+    /// The ranges of slots, ascending, each with its shard.
+    pub slots: Vec<(RangeInclusive<Slot>, ShardId)>,
     /// The nodes of the cluster, by id.
     pub nodes: Vec<NodeReachability>,
     /// The shards that this node keeps a replica of, by id.

@@ -20,6 +20,7 @@ use steadfast_state::entry::TimestampedLogCommands;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::keyspace::{AppliedKeyChanges, access_stats};
+use steadfast_state::machine::ShardStateMachine;
 use tokio::sync::Notify;
 
 use super::content::{AppliedMembership, AppliedReplicaState, CommittedEntry};
@@ -63,7 +64,7 @@ pub(crate) struct SharedReplicaState {
     pub(super) cursors: Arc<ShardScanCursors>,
     recency: Mutex<KeyRecencyTable>,
     pub(super) hot_keys: HotKeys,
-    outcomes: Mutex<WriteOutcomes>,
+    pub(super) outcomes: Arc<Mutex<WriteOutcomes>>,
     evicted: AtomicU64,
     expired: AtomicU64,
     applied: watch::LatestValueSender<ApplyProgress>,
@@ -75,7 +76,7 @@ pub(crate) struct SharedReplicaState {
     pub(super) hashes: StateHashes,
     /// The thread that frees discarded states.
     thread: DiskIoThreadMode,
-    /// Waiters for key changes.
+    /// The node's waiters for key changes.
     pub waits: KeyWaitQueues,
     pub history: Arc<ShardEventHistory>,
     /// Seconds that applying each batch took.
@@ -92,6 +93,8 @@ pub struct ApplyProgress {
     pub now: LogTime,
     /// When the next key or idempotency record expires, if one will.
     pub next_deadline: Option<LogTime>,
+    /// Whether the shard has been split or merged, so that the revision and the time stay as they are.
+    pub is_sealed: bool,
 }
 
 impl SharedReplicaState {
@@ -102,7 +105,11 @@ impl SharedReplicaState {
         capacity: NodeMemoryCapacity,
         history_bytes_max: usize,
     ) -> Self {
-        let bytes = content.state.bytes();
+        let bytes = counted_bytes(&content.state);
+        let history = ShardEventHistory::new(WatchEventCursor::after_applied(content.position), history_bytes_max);
+        if content.state.seal().is_some() {
+            history.seal();
+        }
         capacity.update_usage(0, bytes);
         let mut outcomes = WriteOutcomes::default();
         outcomes.skip_to(content.position);
@@ -110,10 +117,7 @@ impl SharedReplicaState {
             group,
             applied: watch::LatestValueSender::new(ApplyProgress::from_content(&content)),
             has_deadline: Notify::new(),
-            history: Arc::new(ShardEventHistory::new(
-                WatchEventCursor::after_applied(content.position),
-                history_bytes_max,
-            )),
+            history: Arc::new(history),
             content: RwLock::new(content),
             bytes: AtomicU64::new(bytes),
             capacity,
@@ -122,7 +126,7 @@ impl SharedReplicaState {
             cursors: Arc::default(),
             recency: Mutex::default(),
             hot_keys: HotKeys::default(),
-            outcomes: Mutex::new(outcomes),
+            outcomes: Arc::new(Mutex::new(outcomes)),
             evicted: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             halted: OnceLock::new(),
@@ -136,6 +140,11 @@ impl SharedReplicaState {
 
     pub(super) fn with_scripts(mut self, runner: ScriptRunner, cursors: ShardScanCursors) -> Self {
         (self.script_runner, self.cursors) = (runner, cursors.into());
+        self
+    }
+
+    pub(super) fn with_waits(mut self, waits: KeyWaitQueues) -> Self {
+        self.waits = waits;
         self
     }
 
@@ -187,6 +196,10 @@ impl SharedReplicaState {
     /// Returns the state's accounted bytes after the last batch of applied entries, without a lock.
     pub(crate) fn state_bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn progress(&self) -> ApplyProgress {
+        *self.applied.borrow()
     }
 
     pub(super) fn applied_position(&self) -> Option<LogPosition> {
@@ -246,6 +259,9 @@ impl SharedReplicaState {
         self.waits.wake(&changes.wakeups);
         self.hot_keys.record(changes.keys.len(), |index| [changes.keys[index].as_bytes()]);
         let state = &content.state;
+        if state.seal().is_some() {
+            self.history.seal();
+        }
         let eviction = committed.command_batch().and_then(|entry| entry.eviction.as_ref());
         if let Some(eviction) = eviction.filter(|it| it.policy != EvictionPolicy::NoEviction) {
             // Evicted keys come last.
@@ -254,8 +270,8 @@ impl SharedReplicaState {
             let keys = usize::try_from(state.key_count()).unwrap_or(usize::MAX);
             self.lock_recency().record_uses(eviction.reads.iter().copied().chain(written), state.now(), keys);
         }
-        let has_grown = self.state_bytes() < state.bytes();
-        self.set_state_bytes(state.bytes());
+        let has_grown = self.state_bytes() < counted_bytes(state);
+        self.set_state_bytes(counted_bytes(state));
         self.capacity.signal_pressure_after_apply(has_grown, 0 < changes.evicted);
         self.evicted.fetch_add(changes.evicted, Ordering::Relaxed);
         self.expired.fetch_add(changes.expired, Ordering::Relaxed);
@@ -273,14 +289,22 @@ impl SharedReplicaState {
 
     fn replace_content(&self, content: AppliedReplicaState) -> AppliedReplicaState {
         let progress = ApplyProgress::from_content(&content);
-        self.set_state_bytes(content.state.bytes());
+        self.set_state_bytes(counted_bytes(&content.state));
         self.lock_outcomes().skip_to(content.position);
         let before = std::mem::replace(&mut *self.write_content(), content);
         self.publish_progress(progress);
         self.waits.wake_all();
         self.history.reset(progress.position);
+        if progress.is_sealed {
+            self.history.seal();
+        }
         before
     }
+}
+
+/// Returns the bytes that a state counts against the node's limit. The keys of a sealed shard count in its children.
+fn counted_bytes(state: &ShardStateMachine) -> u64 {
+    if state.seal().is_some() { 0 } else { state.bytes() }
 }
 
 impl Drop for SharedReplicaState {
@@ -293,12 +317,14 @@ impl Drop for SharedReplicaState {
 
 impl ApplyProgress {
     pub(super) fn from_content(content: &AppliedReplicaState) -> Self {
-        let state = &content.state;
+        let (state, is_sealed) = (&content.state, content.state.seal().is_some());
+        let deadlines = state.next_deadline().into_iter().chain(state.idempotency().next_deadline());
         Self {
             position: content.position,
             applied: state.revision(),
             now: state.now(),
-            next_deadline: state.next_deadline().into_iter().chain(state.idempotency().next_deadline()).min(),
+            next_deadline: deadlines.min().filter(|_| !is_sealed),
+            is_sealed,
         }
     }
 }
@@ -375,7 +401,7 @@ impl RaftStateMachine<OpenraftTypeConfig> for StateMachineAdapter {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<MachineSnapshot>> {
-        self.outlast_shortage(|| self.snapshots.newest()).await
+        Ok(self.outlast_shortage(|| self.snapshots.newest()).await?.or_else(|| self.snapshots.stand_in()))
     }
 }
 

@@ -54,6 +54,7 @@ mod recency;
 pub mod response;
 pub mod rpc;
 pub(crate) mod scrub;
+pub(crate) mod sealed;
 pub mod snapshots;
 pub mod time;
 pub mod types;
@@ -86,6 +87,7 @@ use self::snapshots::receive::IncomingSnapshotSlot;
 use self::snapshots::snapshot_data::SnapshotData;
 use self::time::ShardClock;
 use self::types::OpenraftTypeConfig;
+use self::waits::KeyWaitQueues;
 use self::write::capacity::NodeMemoryCapacity;
 use self::write::eviction::EvictionTracker;
 use self::write::headroom::MemoryHeadroom;
@@ -146,6 +148,7 @@ pub(crate) struct ShardOpenParams {
     pub script_runner: write::script_runner::ScriptRunner,
     pub headroom: MemoryHeadroom,
     pub cursors: ShardScanCursors,
+    pub waits: KeyWaitQueues,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
 }
@@ -217,7 +220,7 @@ impl Shard {
         let ShardOpenParams { group, me, timers, log, snapshots, content, network, time, .. } = parts;
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
-        let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history);
+        let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history).with_waits(parts.waits);
         let replica = Arc::new(replica.with_scripts(parts.script_runner, parts.cursors).with_headroom(parts.headroom));
         let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),

@@ -25,6 +25,16 @@ pub(crate) enum WriteOutcome<T> {
     Forgotten,
 }
 
+impl<T> WriteOutcome<T> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> WriteOutcome<U> {
+        match self {
+            Self::Applied(result) => WriteOutcome::Applied(convert(result)),
+            Self::NotApplied => WriteOutcome::NotApplied,
+            Self::Forgotten => WriteOutcome::Forgotten,
+        }
+    }
+}
+
 /// A write's result, with the shard's revision and time after the write.
 pub(crate) type AppliedResult = (WriteResult, Revision, LogTime);
 

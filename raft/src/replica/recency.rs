@@ -12,7 +12,7 @@ const SLOTS_MIN: usize = 1 << 10;
 const KEYS_PER_SLOT_MAX: usize = 2;
 
 /// Times of last use, by the hashes of keys. Empty until eviction is in force.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct KeyRecencyTable {
     /// When the first use was noted.
     start: LogTime,

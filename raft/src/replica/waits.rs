@@ -8,14 +8,14 @@
 //! wakeups are harmless. None is missed: a waiter registers first and then reads the key, so any later
 //! change wakes it. Expiry is not a write, so the waiter must time that itself.
 //!
-//! Without waiters, an entry costs one atomic load.
+//! The queues are the node's, so a waiter keeps its place when its shard is split or merged. Without waiters, an entry costs one atomic load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use steadfast_codec::types::Key;
+use steadfast_codec::types::{Key, Slot};
 use tokio::sync::Notify;
 
 use super::Shard;
@@ -52,7 +52,12 @@ impl KeyWaitQueues {
         woken.for_each(|it| it.notify_one());
     }
 
-    /// Wakes all waiters, for when the replica's state was replaced.
+    /// Returns how many waiters are single requests.
+    pub(crate) fn request_count(&self) -> usize {
+        self.0.single_requests.load(Ordering::Acquire)
+    }
+
+    /// Wakes all waiters, for when a replica's state was replaced.
     pub(crate) fn wake_all(&self) {
         self.0.by_key.lock().values().flatten().for_each(|it| it.notify_one());
     }
@@ -98,18 +103,11 @@ impl std::fmt::Debug for KeyWaitRegistration {
 }
 
 impl Shard {
-    /// Registers a waiter for `key`, on behalf of a single request or of many. The node limits the number of waiters.
-    pub(crate) fn register_key_waiter(&self, key: Key, is_requests: bool) -> KeyWaitRegistration {
-        KeyWaitRegistration::new(self.inner.replica.waits.clone(), key, is_requests)
-    }
-
+    /// Returns how many waiters wait for keys of this shard.
     pub(crate) fn key_waiter_count(&self) -> u64 {
-        self.inner.replica.waits.0.count.load(Ordering::Acquire) as u64
-    }
-
-    /// Returns how many waiters are single requests.
-    pub(crate) fn waiting_request_count(&self) -> usize {
-        self.inner.replica.waits.0.single_requests.load(Ordering::Acquire)
+        let content = self.read_applied_state();
+        let lines = self.inner.replica.waits.0.by_key.lock();
+        lines.iter().filter(|(key, _)| content.state.owns_slot(Slot::for_key(key))).map(|(_, it)| it.len() as u64).sum()
     }
 }
 

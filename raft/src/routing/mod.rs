@@ -33,6 +33,7 @@ pub(crate) mod read;
 pub(crate) mod request;
 pub(crate) mod resend;
 mod router;
+pub(crate) mod sealed;
 pub(crate) mod sessions;
 pub(crate) mod write;
 

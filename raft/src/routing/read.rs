@@ -17,6 +17,7 @@ use crate::node::api::{
     FoundKey, FreshnessGuarantee, InflightLimitKind, ReadConsistency, RequestRefusal, ResponseHeader, ScanRequest,
     ShardResponse, ShardScanPage,
 };
+use crate::node::context::RoutingTable;
 use crate::replica::Shard;
 use crate::replica::lookup::{ReadQuery, ShardReadError};
 use crate::replica::read::stale::StalenessBounds;
@@ -47,6 +48,10 @@ pub(crate) trait ReadQueryWireCodec: ReadQuery + Encode {
 
     fn encode_body(body: &Self::Body, out: &mut impl ByteSink);
     fn decode_body(input: &mut Bytes) -> Result<Self::Body, DecodeError>;
+
+    fn calls(&self) -> &[RedisCall] {
+        &[]
+    }
 }
 
 /// The response's body is a zero byte, or a [`FoundKey`], whose first byte is never zero.
@@ -80,6 +85,10 @@ impl ReadQueryWireCodec for Vec<RedisCall> {
         expect_tag(input.read()?, 1)?;
         LIST32.get(input)
     }
+
+    fn calls(&self) -> &[RedisCall] {
+        self
+    }
 }
 
 impl<Q: ReadQueryWireCodec> ShardCodec for ReadRequest<Q> {
@@ -103,6 +112,11 @@ impl<Q: ReadQueryWireCodec> ShardCodec for ReadRequest<Q> {
 impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     fn destination(&self) -> ShardDestination {
         ShardDestination::OwnerOf(self.query.slot().expect("a client's read concerns a key"))
+    }
+
+    fn spans_shards(&self, table: &RoutingTable) -> bool {
+        let calls = self.query.calls();
+        table.spans_shards(calls.iter().flat_map(RedisCall::keys), calls.iter())
     }
 
     fn is_safe_to_resend(&self) -> bool {
@@ -251,6 +265,10 @@ impl RequestRouter {
             }
             ShardReadError::Locked => RequestRefusal::Overloaded { bound: InflightLimitKind::Locks }.into(),
             ShardReadError::Overloaded => RequestRefusal::Overloaded { bound: InflightLimitKind::Reads }.into(),
+            // Its first leader is about to be elected, or its children are about to serve.
+            ShardReadError::TooStale(_) if replica.is_new_child() || replica.is_sealed() => {
+                ServeAttemptError::Retry(None)
+            }
             ShardReadError::TooStale(staleness) => {
                 RequestRefusal::TooStale { shard, node, staleness_ms: staleness.map(to_millis) }.into()
             }

@@ -61,6 +61,11 @@ pub(super) fn expect_tag(tag: u8, expected: u8) -> Result<(), DecodeError> {
 pub(crate) trait ShardRequest: ShardCodec + Send + Sync + Sized {
     fn destination(&self) -> ShardDestination;
 
+    /// Whether the request needs several shards of `table`, as it may once the shard that it was meant for is split.
+    fn spans_shards(&self, _table: &RoutingTable) -> bool {
+        false
+    }
+
     /// Whether the request may be sent again when its outcome is unknown: it only reads, or is idempotent.
     fn is_safe_to_resend(&self) -> bool;
 

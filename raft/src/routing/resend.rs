@@ -69,6 +69,7 @@ layout!(struct OutcomeQuery { shard, id, sent_after });
 #[derive(Debug)]
 pub(super) struct PendingWrites {
     boot: BootNumber,
+    /// By shard id, modulo their number. Shards that share a window only keep their results a little longer.
     shards: Box<[Mutex<SequenceWindow>]>,
 }
 
@@ -91,7 +92,7 @@ impl PendingWrites {
     }
 
     fn begin(&self, node: NodeId, shard: ShardId) -> PendingWrite<'_> {
-        let window = &self.shards[shard.0 as usize];
+        let window = &self.shards[shard.0 as usize % self.shards.len()];
         let mut locked = window.lock();
         let older_pending = u32::try_from(locked.is_pending.len()).expect("no attempt outlasts billions of others");
         let id = WriteId { node, boot: self.boot, sequence: locked.oldest_pending + u64::from(older_pending) };
@@ -149,6 +150,9 @@ impl RequestRouter {
         attempt: Attempt<'_>,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let Attempt { target, deadline, .. } = attempt;
+        if self.is_about_to_open(attempt) {
+            return Err(ServeAttemptError::Retry(None));
+        }
         if target.local_replica.is_none() {
             self.check_has_map_and_not_stopping(target)?;
         }
@@ -170,15 +174,19 @@ impl RequestRouter {
             return Err(ServeAttemptError::Retry(None));
         }
         let query = OutcomeQuery { shard, id: pending.tag.id, sent_after };
-        match Box::pin(self.route_and_serve_with_retries(&query, ForwardingMode::Proxy, deadline)).await {
-            Ok(WriteOutcome::Applied(response)) => Ok(response),
-            Ok(WriteOutcome::NotApplied) => Err(ServeAttemptError::Retry(None)),
-            Ok(WriteOutcome::Forgotten) => {
+        let outcome = match Box::pin(self.route_and_serve_with_retries(&query, ForwardingMode::Proxy, deadline)).await {
+            Ok(outcome) => Some(outcome),
+            Err(_) => Box::pin(self.ask_sealed_replicas(query, deadline)).await,
+        };
+        match outcome {
+            Some(WriteOutcome::Applied(response)) => Ok(response),
+            Some(WriteOutcome::NotApplied) => Err(ServeAttemptError::Retry(None)),
+            Some(WriteOutcome::Forgotten) => {
                 tracing::warn!(%shard, "the leader no longer has the result of a write that may have been applied");
                 Err(doubt.into())
             }
             // Whatever is said of the question, the write stays in doubt.
-            Err(_) => Err(doubt.into()),
+            None => Err(doubt.into()),
         }
     }
 }
@@ -280,14 +288,10 @@ impl ShardRequest for OutcomeQuery {
         let term = barrier.map(|it| it.term).filter(|term| self.sent_after.term <= *term);
         let term = term.ok_or(ServeAttemptError::Retry(None))?;
         let outcome = shard.write_outcomes().find(self.id, self.sent_after);
-        Ok(match outcome {
-            WriteOutcome::Applied((result, applied, log_time)) => {
-                let header = router.leader_header(shard, term, applied, log_time);
-                WriteOutcome::Applied(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result))
-            }
-            WriteOutcome::NotApplied => WriteOutcome::NotApplied,
-            WriteOutcome::Forgotten => WriteOutcome::Forgotten,
-        })
+        Ok(outcome.map(|(result, applied, log_time)| {
+            let header = router.leader_header(shard, term, applied, log_time);
+            ShardResponse::new(header, FreshnessGuarantee::Linearizable, result)
+        }))
     }
 }
 

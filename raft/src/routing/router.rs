@@ -13,6 +13,9 @@
 //! A leader whose disk is full refuses a write before it is proposed, and hands over. The write waits
 //! for the next leader, as long as a majority has room. At a full log it waits for a snapshot to make room.
 //!
+//! A request for one key follows it when its shard is split or merged. Any other is refused at once if its shard has
+//! gone, and whoever placed it on that shard places it again.
+//!
 //! A forwarded request is never forwarded again. One whose [`ForwardingMode`] forbids forwarding waits for a
 //! leader and is told where it is, or reads from a follower ([`crate::replica::read::read_index`]).
 
@@ -28,6 +31,7 @@ use super::RequestRouter;
 use super::forward;
 use super::request::{Attempt, AttemptResult, RequestRoute, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::node::api::{ForwardingMode, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause};
+use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::sys::runtime;
@@ -46,6 +50,9 @@ const FORWARD_GRACE: Duration = Duration::from_millis(200);
 const HUNG_LEADER_POLL: Duration = Duration::from_millis(50);
 /// How long a write waits for a leader with a full disk to hand over leadership: there may be no successor.
 const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// How long a request waits for this node to open the child of a split or merge, before it goes to another node.
+const CHILD_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// The leaders that have refused a write because their disks are full.
 #[derive(Default)]
@@ -66,6 +73,13 @@ impl RequestRouter {
         let mut full = DiskFullLeaders::default();
         loop {
             let target = self.resolve_target(request.destination());
+            if target.table.has_resharded() && is_misplaced(request, &target.table) {
+                let shard = target.shard.unwrap_or(ShardId::META);
+                return Err(RequestError::NotApplied(RequestRefusal::NoLeader {
+                    shard,
+                    waited_ms: elapsed_ms(started),
+                }));
+            }
             let attempt = Attempt { target: &target, route, leader_hint: told, tries, started, deadline };
             let leader = match request.attempt(self, attempt).await {
                 Ok(response) => return Ok(response),
@@ -150,9 +164,10 @@ impl RequestRouter {
     async fn wait_for_route_change(&self, target: &RequestRoute) {
         let mut tables = self.ctx.watch_routing_table();
         let led_anew = async {
-            match &target.local_replica {
-                Some(shard) => shard.wait_leadership_change().await,
-                None => std::future::pending().await,
+            match (&target.local_replica, target.shard) {
+                (Some(shard), _) => shard.wait_leadership_change().await,
+                (None, Some(shard)) => drop(self.replicas.wait_until_open(shard).await),
+                (None, None) => std::future::pending().await,
             }
         };
         tokio::select! {
@@ -170,6 +185,7 @@ impl RequestRouter {
     ) -> AttemptResult<R::Response> {
         let Attempt { target, route, deadline, .. } = attempt;
         let destination = match (&target.local_replica, route) {
+            (None, _) if self.is_about_to_open(attempt) => None,
             (Some(shard), _) if request.allows_any_replica() => return request.serve(self, shard, deadline).await,
             (_, ForwardingMode::Redirect | ForwardingMode::Local) => {
                 return self.serve_without_forwarding(target, request, route, deadline).await;
@@ -185,6 +201,14 @@ impl RequestRouter {
         };
         let (group, node) = destination.ok_or(ServeAttemptError::Retry(None))?;
         self.forward_to_node(group, node, request, attempt).await
+    }
+
+    /// Whether the shard is the child of a split or merge, whose replica here is worth waiting for: the other nodes are
+    /// hardly further, and a client that was redirected would stay away.
+    pub(super) fn is_about_to_open(&self, Attempt { target, started, .. }: Attempt<'_>) -> bool {
+        target.local_replica.is_none()
+            && target.shard.is_some_and(|shard| target.table.is_new_child_on(shard, self.ctx.node_id()))
+            && started.elapsed() < CHILD_WAIT_MAX
     }
 
     /// Serves a request that is not to be forwarded, if the local replica leads or can serve it as a follower.
@@ -320,6 +344,13 @@ impl RequestRouter {
             return RequestRefusal::Bootstrapping { shard };
         }
         RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) }
+    }
+}
+
+fn is_misplaced(request: &impl ShardRequest, table: &RoutingTable) -> bool {
+    match request.destination() {
+        ShardDestination::OwnerOf(_) => request.spans_shards(table),
+        ShardDestination::Shard(shard) => table.cluster_map().is_past_shard(shard),
     }
 }
 

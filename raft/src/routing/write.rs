@@ -4,6 +4,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{LeaderTerm, LogTime, Revision, ShardId, SlotMapEpoch};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
 use steadfast_state::entry::call::ScriptTimeLimit;
+use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
@@ -21,6 +22,7 @@ use crate::node::api::{
     FreshnessGuarantee, InflightLimitKind, RequestRefusal, ResponseHeader, ShardResponse, UnknownOutcomeCause,
     WriteTimings,
 };
+use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::write::propose::{AppliedProposal, ProposalError};
@@ -67,6 +69,10 @@ impl ShardCodec for WriteRequest {
 impl ShardRequest for WriteRequest {
     fn destination(&self) -> ShardDestination {
         ShardDestination::OwnerOf(self.slot().expect("a client's write concerns a key"))
+    }
+
+    fn spans_shards(&self, table: &RoutingTable) -> bool {
+        table.spans_shards(self.keys(), self.calls())
     }
 
     fn is_safe_to_resend(&self) -> bool {
@@ -268,9 +274,15 @@ impl RequestRouter {
         deadline: Instant,
     ) -> AttemptResult<AppliedProposal> {
         let (id, started) = (shard.group().shard, Instant::now());
+        if shard.is_sealed() {
+            return Err(ServeAttemptError::Retry(None));
+        }
         let _growth = self.replicas.reserve_growth(shard, &command, deadline).await?;
-        let ends_commit = matches!(command, LogCommand::TwoPhase(TwoPhaseStep::Finish { .. }));
-        let room = self.reserve_log(codec::command_encoded_len(&command), ends_commit)?;
+        let unblocks_keys = matches!(
+            command,
+            LogCommand::TwoPhase(TwoPhaseStep::Finish { .. }) | LogCommand::Meta(MetaCommand::Seal(_))
+        );
+        let room = self.reserve_log(codec::command_encoded_len(&command), unblocks_keys)?;
         shard.write(command, tag, room, deadline).await.map_err(|error| match error {
             ProposalError::ExpiredInQueue if shard.prepared_commit().is_some() => {
                 overloaded_error(InflightLimitKind::Locks)
@@ -296,11 +308,11 @@ impl RequestRouter {
         })
     }
 
-    /// Reserves `bytes` of the log. An entry that ends a commit across shards (`ends_commit`) may use what is kept free
-    /// for followers, so that a full log leaves no key locked.
-    pub(super) fn reserve_log(&self, bytes: usize, ends_commit: bool) -> Result<WalReservation, RequestRefusal> {
+    /// Reserves `bytes` of the log. An entry that ends a commit across shards or a shard (`unblocks_keys`) may use what is
+    /// kept free for followers, so that a full log leaves no key unreadable.
+    pub(super) fn reserve_log(&self, bytes: usize, unblocks_keys: bool) -> Result<WalReservation, RequestRefusal> {
         let (node, wal, bytes) = (self.ctx.node_id(), self.ctx.directory.wal(), bytes as u64);
-        let room = if ends_commit { wal.reserve_for_follower_append(bytes) } else { wal.reserve_for_proposal(bytes) };
+        let room = if unblocks_keys { wal.reserve_for_follower_append(bytes) } else { wal.reserve_for_proposal(bytes) };
         room.map_err(|full| match full {
             WalFullError::Log => RequestRefusal::LogFull { node },
             WalFullError::Disk => {

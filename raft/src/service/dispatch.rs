@@ -17,8 +17,10 @@ use super::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use super::keys::views::VIEW;
 use super::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS, InspectionTopic};
 use super::status::probe::PROBE_HISTORY;
+use crate::cluster::membership::reshards::survey::SHARD_SURVEY;
 use crate::cluster::membership::upgrade::{PIN_RELEASE, check_release};
 use crate::node::leaders::transfer::OPERATOR_TRANSFER;
+use crate::node::replicas::children::CHILD_PROGRESS;
 use crate::node::replicas::memory::MEMORY_BUDGET;
 use crate::replica::Shard;
 use crate::replica::network::serve::serve_raft;
@@ -29,6 +31,7 @@ use crate::replica::rpc::messages::{
 use crate::replica::scrub::STATE_HASH;
 use crate::replica::snapshots::fetch::{FETCH_CHUNK, FETCH_MANIFEST};
 use crate::routing::confirm::CONFIRM_LEADERSHIP;
+use crate::routing::sealed::SEALED_OUTCOME;
 use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, MEMORY_LIMIT, UNCLAIM};
 use crate::transport::call::RawBody;
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
@@ -124,19 +127,18 @@ impl NodeInner {
                 ready(self.replica_or_refuse(group).map(|shard| shard.state_hash_at(position)))
             }),
             Kind::Publish => PUBLISH.serve(body, move |frame| ready(self.channels.handle_publish(from, frame))),
-            Kind::PubSubQuery => {
-                PUBSUB_QUERY.serve(body, move |query| ready(Ok(self.channels.handle_pubsub_query(query))))
-            }
+            Kind::PubSubQuery => PUBSUB_QUERY.serve(body, move |it| ready(Ok(self.channels.handle_pubsub_query(it)))),
             Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |setting| {
                 self.channels.handle_notify_flags(setting).await;
                 Ok(())
             }),
-            Kind::ShardEvents => SHARD_EVENTS.serve(body, async move |request| {
-                self.feed.handle_shard_events(self.replica_or_refuse(group)?, request).await
-            }),
-            Kind::ScriptCache => {
-                SCRIPT_CACHE.serve(body, move |request| ready(Ok(self.scripts.handle_peer_request(request))))
+            Kind::ShardEvents => {
+                SHARD_EVENTS.serve(body, async move |it| self.feed.handle_shard_events(group, it).await)
             }
+            Kind::ChildProgress => CHILD_PROGRESS.serve(body, move |()| ready(Ok(self.replicas.child_progress(group)))),
+            Kind::ShardSurvey => SHARD_SURVEY.serve(body, move |()| ready(Ok(self.membership.survey_here(group)))),
+            Kind::SealedOutcome => SEALED_OUTCOME.serve(body, move |it| ready(Ok(self.router.sealed_outcome_here(it)))),
+            Kind::ScriptCache => SCRIPT_CACHE.serve(body, move |it| ready(Ok(self.scripts.handle_peer_request(it)))),
             Kind::ScriptKill => SCRIPT_KILL.serve(body, move |()| ready(Ok(self.kill_slow_scripts()))),
             Kind::MemoryLimit => MEMORY_LIMIT.serve(body, move |()| ready(Ok(self.memory_bytes_max()))),
             Kind::CursorLookup => {

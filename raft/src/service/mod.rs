@@ -156,7 +156,7 @@ impl Node {
     }
 
     pub(crate) fn local_data_shards(&self) -> Vec<Shard> {
-        let mut shards = self.inner.replicas.all();
+        let mut shards = self.inner.replicas.serving();
         shards.retain(|shard| shard.group().shard != ShardId::META);
         shards
     }

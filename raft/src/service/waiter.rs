@@ -9,7 +9,6 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ShardId, Slot};
 
 use crate::node::api::{InflightLimitKind, Redirect, RequestError, RequestRefusal};
-use crate::replica::Shard;
 use crate::replica::waits::KeyWaitRegistration;
 use crate::routing::request::ShardDestination;
 use crate::service::Node;
@@ -78,14 +77,15 @@ impl Node {
     fn enqueue_key_waiter(&self, key: &Key, is_requests: bool) -> Result<KeyWaitLocation, RequestError> {
         let target = self.inner.router.resolve_target(ShardDestination::OwnerOf(Slot::for_key(key)));
         let refuse = |refusal: RequestRefusal| RequestError::NotApplied(refusal);
-        if let Some(here) = &target.local_replica {
-            let waiting = || self.inner.replicas.all().iter().map(Shard::waiting_request_count).sum::<usize>();
-            if is_requests && limits::KEY_WAITS_MAX <= waiting() {
+        let is_coming = |shard| self.inner.ctx.routing_table().is_new_child_on(shard, self.id());
+        if target.local_replica.is_some() || target.shard.is_some_and(is_coming) {
+            let waits = &self.inner.replicas.waits;
+            if is_requests && limits::KEY_WAITS_MAX <= waits.request_count() {
                 return Err(refuse(RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits }));
             }
             // In this order: a replica that halts wakes those in line once, and then nobody.
-            let place = here.register_key_waiter(key.clone(), is_requests);
-            if here.halt_reason().is_none() {
+            let place = KeyWaitRegistration::new(waits.clone(), key.clone(), is_requests);
+            if target.local_replica.as_ref().is_none_or(|here| here.halt_reason().is_none()) {
                 return Ok(KeyWaitLocation::Local(place));
             }
         }

@@ -118,10 +118,16 @@ pub enum PeerRequestKind {
     InitMetaShard = 35,
     /// Before a node joins: how much data may you hold?
     MemoryLimit = 49,
+    /// Asks how far a node has come with the child of a split or merge.
+    ChildProgress = 52,
+    /// Asks a replica where its shard should be split.
+    ShardSurvey = 53,
+    /// Asks what became of a write to a shard that has been split or merged.
+    SealedOutcome = 54,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 36] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -148,6 +154,9 @@ impl PeerRequestKind {
         Self::CursorLookup,
         Self::View,
         Self::StateHash,
+        Self::ChildProgress,
+        Self::ShardSurvey,
+        Self::SealedOutcome,
         Self::ProbeHistory,
         Self::InspectHttp,
         Self::InspectRedisClients,

@@ -26,17 +26,44 @@ const DEADLINE: u8 = 2;
 const ITEM_OVERHEAD_BYTES: u64 = 12;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct IdempotencyTable(ItemSequence);
+pub struct IdempotencyTable {
+    items: ItemSequence,
+    /// The bytes of the records that a split or merge has brought, and their last deadline. Until then they count
+    /// against no limit: records name no slot, so both children of a split get them all.
+    pub(crate) inherited: (u64, LogTime),
+}
 
 impl IdempotencyTable {
+    /// Returns the records of all `parents`. Of two with one id, the later request's stays.
+    pub(crate) fn inherited_from<'a>(parents: impl Iterator<Item = &'a Self>) -> Self {
+        let mut parents: Vec<_> = parents.collect();
+        parents.sort_by_key(|it| it.bytes());
+        let mut table = parents.pop().cloned().unwrap_or_default();
+        for item in parents.into_iter().flat_map(Self::encoded_records) {
+            let (_, record): (u8, IdempotencyRecord) = decode(item.bytes());
+            if table.get(record.id).is_none_or(|it| (it.sequence, it.deadline) < (record.sequence, record.deadline)) {
+                table.put(&record);
+            }
+        }
+        let last = table.items.iter_rev().next().map(|(_, item)| decode::<(u8, LogTime, u128)>(item.bytes()).1);
+        table.inherited = (table.bytes(), last.unwrap_or_default());
+        table
+    }
+
+    /// Returns the bytes that count against the limit on a shard's records at `now`.
+    pub fn own_bytes(&self, now: LogTime) -> u64 {
+        let (inherited_bytes, last_deadline) = self.inherited;
+        self.bytes().saturating_sub(if now < last_deadline { inherited_bytes } else { 0 })
+    }
+
     pub fn bytes(&self) -> u64 {
-        self.0.bytes() + self.0.len() as u64 * ITEM_OVERHEAD_BYTES
+        self.items.bytes() + self.items.len() as u64 * ITEM_OVERHEAD_BYTES
     }
 
     /// Returns the record of the request, if it has run before. An error: it must not run.
     pub fn find(&self, request: &Idempotency, now: LogTime) -> Result<Option<IdempotencyRecord>, IdempotencyError> {
         match self.get(request.id) {
-            None if request.table_bytes_max <= self.bytes() => Err(IdempotencyError::TableFull),
+            None if request.table_bytes_max <= self.own_bytes(now) => Err(IdempotencyError::TableFull),
             None => Ok(None),
             Some(record) if record.deadline <= now || record.sequence < request.sequence => Ok(None),
             Some(record) if (record.sequence, record.fingerprint) == (request.sequence, request.fingerprint) => {
@@ -50,33 +77,34 @@ impl IdempotencyTable {
         if let Some(replaced) = self.get(record.id) {
             self.remove((DEADLINE, replaced.deadline, replaced.id));
         }
-        self.0.upsert_sorted(&(RECORD, record).to_bytes(), (RECORD, record.id).encoded_len());
-        self.0.insert_sorted(&(DEADLINE, record.deadline, record.id).to_bytes());
+        self.items.upsert_sorted(&(RECORD, record).to_bytes(), (RECORD, record.id).encoded_len());
+        self.items.insert_sorted(&(DEADLINE, record.deadline, record.id).to_bytes());
     }
 
     pub fn next_deadline(&self) -> Option<LogTime> {
-        self.0.get(self.0.len() / 2).map(|item| decode::<(u8, LogTime, u128)>(item.bytes()).1)
+        self.items.get(self.items.len() / 2).map(|item| decode::<(u8, LogTime, u128)>(item.bytes()).1)
     }
 
     /// Removes expired records, at most as many as one log entry can add.
     pub(crate) fn remove_expired(&mut self, now: LogTime) {
-        if self.0.is_empty() {
+        if self.items.is_empty() {
             return;
         }
         // Half of the items are deadlines, and they come last.
-        let first = self.0.len() / 2;
-        let deadlines = self.0.range(first..self.0.len()).map(|item| decode::<(u8, LogTime, u128)>(item.bytes()));
+        let first = self.items.len() / 2;
+        let deadlines =
+            self.items.range(first..self.items.len()).map(|item| decode::<(u8, LogTime, u128)>(item.bytes()));
         let expired = deadlines.take(limits::ENTRY_COMMANDS_MAX).take_while(|(_, deadline, _)| *deadline <= now);
         let ids: Vec<_> = expired.map(|(_, _, id)| id).collect();
         if !ids.is_empty() {
-            self.0.remove(first..first + ids.len());
+            self.items.remove(first..first + ids.len());
             ids.into_iter().for_each(|id| self.remove((RECORD, id)));
         }
     }
 
     /// Returns the encoded records, for a snapshot. The table's index by deadline is rebuilt from them.
     pub(crate) fn encoded_records(&self) -> SequenceIter<'_> {
-        self.0.range(0..self.0.len() / 2)
+        self.items.range(0..self.items.len() / 2)
     }
 
     pub(crate) fn load(&mut self, item: &[u8]) -> Result<(), DecodeError> {
@@ -84,13 +112,13 @@ impl IdempotencyTable {
     }
 
     fn get(&self, id: u128) -> Option<IdempotencyRecord> {
-        self.0.find(&(RECORD, id).to_bytes()).map(|item| decode::<(u8, _)>(item.bytes()).1)
+        self.items.find(&(RECORD, id).to_bytes()).map(|item| decode::<(u8, _)>(item.bytes()).1)
     }
 
     fn remove(&mut self, prefix: impl Encode) {
-        let (at, item) = self.0.search(&prefix.to_bytes());
+        let (at, item) = self.items.search(&prefix.to_bytes());
         assert!(item.is_some(), "both items of a record are written together");
-        self.0.remove(at..at + 1);
+        self.items.remove(at..at + 1);
     }
 }
 

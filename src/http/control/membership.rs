@@ -1,4 +1,4 @@
-//! Membership changes: add, remove, replace and drain nodes.
+//! Membership changes: add, remove, replace and drain nodes; split and merge shards.
 //!
 //! ```text
 //!   request -> dry_run=true   plan     200 the plan; nothing was started
@@ -18,10 +18,10 @@ use steadfast_client::api::membership::{
     Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan, PlannedChange, PlannedMemory,
     REASON_BYTES_MAX, State, Unsafe,
 };
-use steadfast_client::api::membership::{FinishedUpgrade, ReplicasRequest};
+use steadfast_client::api::membership::{FinishedUpgrade, MergeRequest, ReplicasRequest, ShardingRequest};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
+use steadfast_codec::types::{MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
 use steadfast_raft::cluster::membership::changes::{self, MembershipChangeError, MembershipChangeRequest};
 use steadfast_raft::cluster::membership::progress::MembershipOperationProgress;
 use steadfast_raft::cluster::placement::memory::PlannedNodeMemory;
@@ -31,6 +31,7 @@ use steadfast_raft::sys::net::PeerAddress;
 use steadfast_state::entry::membership::MembershipRequest;
 use tokio::time::Instant;
 
+use super::shards::shard_id_from_path;
 use super::{init, setting};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::problem::{ErrorCode, extended_problem_response, no_cluster};
@@ -43,6 +44,8 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 
 const JOIN_EXAMPLE: &str = "send {\"peer\": \"d:7401\"} as application/json; add \"replaces\": 2 to replace node 2";
 const REPLICAS_EXAMPLE: &str = "send {\"replicas\": 5} as application/json";
+const MERGE_EXAMPLE: &str = "send {\"with\": 2} as application/json";
+const SHARDING_EXAMPLE: &str = "send {\"auto\": true} as application/json";
 const EMPTY_EXAMPLE: &str = "send no body, or {} as application/json";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,8 +62,8 @@ struct MembershipRequestOptions {
 
 pub(in crate::http) fn handle_list_operations(app: &HttpSharedState) -> HttpHandlerResult {
     require_node_in_cluster(&app.node)?;
-    let operations = app.node.admin().membership_operations().iter().map(operation_to_wire).collect();
-    Ok(json_response(StatusCode::OK, &Operations { operations }))
+    let operations: Operations = app.node.admin().membership_operations().iter().map(operation_to_wire).collect();
+    Ok(json_response(StatusCode::OK, &operations))
 }
 
 pub(in crate::http) fn handle_get_operation(
@@ -97,6 +100,41 @@ pub(in crate::http) async fn set_replica_count(
     request: Request,
 ) -> HttpHandlerResult {
     handle_change_with_body(app, caller, request, (REPLICAS_EXAMPLE, parse_replicas)).await
+}
+
+pub(in crate::http) async fn split_shard(
+    app: &HttpSharedState,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    auth::check_origin(request.headers())?;
+    let shard = shard_id_from_path(request.uri().path())?;
+    handle_bodiless_member_change(app, caller, request, MembershipChangeRequest::Split { shard }).await
+}
+
+pub(in crate::http) async fn merge_shards(
+    app: &HttpSharedState,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let shard = shard_id_from_path(request.uri().path());
+    let parse = |bytes: &[u8]| {
+        let MergeRequest { with } = body::parse_json_object(bytes, MERGE_EXAMPLE)?;
+        Ok(MembershipChangeRequest::Merge { shards: [shard?, ShardId(with)] })
+    };
+    handle_change_with_body(app, caller, request, (MERGE_EXAMPLE, parse)).await
+}
+
+pub(in crate::http) async fn set_sharding(
+    app: &HttpSharedState,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let parse = |bytes: &[u8]| {
+        let ShardingRequest { auto } = body::parse_json_object(bytes, SHARDING_EXAMPLE)?;
+        Ok(MembershipChangeRequest::SetAutoShards { is_on: auto })
+    };
+    handle_change_with_body(app, caller, request, (SHARDING_EXAMPLE, parse)).await
 }
 
 async fn handle_change_with_body(
@@ -271,6 +309,7 @@ fn plan_to_wire(plan: &plan::PlacementPlan, asked: &MembershipChangeRequest) -> 
         already: None,
         hint: refused.then(|| hint_for_blocked_plan(plan, asked)),
         memory: plan.memory.iter().map(memory_to_wire).collect(),
+        children: plan.children.iter().map(|slots| (slots.start().number(), slots.end().number())).collect(),
     }
 }
 
@@ -290,6 +329,7 @@ fn noop_plan(already: &changes::RedundantMembershipChange) -> Plan {
         already: Some(Already { why: already.why.clone(), operation }),
         hint: None,
         memory: Vec::new(),
+        children: Vec::new(),
     }
 }
 
@@ -310,7 +350,8 @@ fn blocked_to_wire(blocked: &plan::PlacementBlockingShard) -> Blocked {
 }
 
 pub(super) fn operation_to_wire(progress: &MembershipOperationProgress) -> Operation {
-    let MembershipOperationProgress { operation, record, changes_left, bytes_left, stall_reason, warnings } = progress;
+    let MembershipOperationProgress { operation, record, changes_left, bytes_left, stall_reason, warnings, children } =
+        progress;
     let (kind, replaces, peer) = match &record.request {
         MembershipRequest::Add { addresses, .. } => (Kind::Add, None, Some(&addresses.peer)),
         MembershipRequest::Replace { node, addresses, .. } => (Kind::Replace, Some(node.0), Some(&addresses.peer)),
@@ -320,6 +361,10 @@ pub(super) fn operation_to_wire(progress: &MembershipOperationProgress) -> Opera
         MembershipRequest::Pause => (Kind::Pause, None, None),
         MembershipRequest::Resume => (Kind::Resume, None, None),
         MembershipRequest::SetReplicas { .. } => (Kind::Replicas, None, None),
+        MembershipRequest::Split { .. } => (Kind::Split, None, None),
+        MembershipRequest::Merge { .. } => (Kind::Merge, None, None),
+        MembershipRequest::SetAutoShards { is_on: true } => (Kind::AutoShards, None, None),
+        MembershipRequest::SetAutoShards { is_on: false } => (Kind::FixedShards, None, None),
     };
     let (sender, reason) = record.requested_by.split_once(' ').unwrap_or((&record.requested_by, ""));
     let failed = record.ended.as_ref().and_then(|(_, failed)| failed.clone());
@@ -330,6 +375,8 @@ pub(super) fn operation_to_wire(progress: &MembershipOperationProgress) -> Opera
         replaces,
         peer: peer.cloned(),
         replicas: if let MembershipRequest::SetReplicas { count } = record.request { Some(count) } else { None },
+        parents: record.request.shards_to_replace().iter().map(|shard| shard.0).collect(),
+        children: children.iter().map(|shard| shard.0).collect(),
         by: sender.to_owned(),
         reason: Some(reason.to_owned()).filter(|reason| !reason.is_empty()),
         begun_ms: record.started_at.0,
@@ -416,7 +463,7 @@ fn hint_for_blocked_plan(plan: &plan::PlacementPlan, asked: &MembershipChangeReq
 mod tests {
     use steadfast_client::api::membership::{Kind, State};
     use steadfast_client::api::problem::{Outcome, Retry};
-    use steadfast_codec::types::{LogTime, ShardId};
+    use steadfast_codec::types::LogTime;
     use steadfast_raft::cluster::membership::changes::RedundantMembershipChange;
     use steadfast_raft::cluster::placement::plan::{PlacementBlockingShard, PlacementPlan};
     use steadfast_state::entry::membership::NodeAddresses;
@@ -485,13 +532,14 @@ mod tests {
             needs_another_node,
             lacks_memory: false,
         };
-        MembershipChangeError::Unsafe(PlacementPlan {
+        MembershipChangeError::Unsafe(Box::new(PlacementPlan {
             map_version: SlotMapEpoch(9),
             changes: Vec::new(),
             memory: Vec::new(),
             blocked: vec![blocked],
             warnings: Vec::new(),
-        })
+            children: Vec::new(),
+        }))
     }
 
     #[test]
@@ -598,6 +646,7 @@ mod tests {
             bytes_left: 1 << 20,
             stall_reason: None,
             warnings: Vec::new(),
+            children: Vec::new(),
         };
         let running = operation_to_wire(&progress);
         assert_eq!((running.kind, running.state), (Kind::Replace, State::Running));

@@ -83,7 +83,7 @@ pub(in crate::http) async fn handle_shard_hash(
 }
 
 /// Returns the shard that `/v1/shards/{id}/...` names.
-fn shard_id_from_path(path: &str) -> Result<ShardId, Box<Problem>> {
+pub(super) fn shard_id_from_path(path: &str) -> Result<ShardId, Box<Problem>> {
     let id = path.split('/').nth(3).unwrap_or("");
     let number = id.parse().ok().filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()));
     number.map(ShardId).ok_or_else(|| ErrorCode::NoSuchShard.with_detail(format!("{id:?} is not a shard ID")))

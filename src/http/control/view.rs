@@ -1,7 +1,9 @@
 //! Converts the node's status to wire types.
 
+use std::ops::RangeInclusive;
+
 use steadfast_client::api::{cluster as wire, routing};
-use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole};
+use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole, ShardId, Slot};
 use steadfast_raft::cluster::status::health::ClusterConditions;
 use steadfast_raft::node::api::{
     BootstrappedCluster, ClientRoutingTable, LocalClusterStatus, LocalShardStatus, NodeReachability, NodeReport,
@@ -27,6 +29,8 @@ pub(super) fn status_to_wire(
         age_ms: 0,
         map_version: status.map_version.0,
         paused: status.paused,
+        auto_shards: status.has_auto_shards,
+        slots: status.slots.iter().map(slots_to_wire).collect(),
         nodes: status.nodes.iter().map(|node| node_to_wire(node, conditions)).collect(),
         shards: status.shards.iter().map(shard_to_wire).collect(),
         warnings,
@@ -76,6 +80,10 @@ pub(super) fn init_result_to_wire(response: &BootstrappedCluster) -> wire::InitA
 pub(super) fn hash_to_wire(hash: ReplicaStateHash) -> wire::ShardHash {
     let ReplicaStateHash { shard, applied, hash } = hash;
     wire::ShardHash { shard: shard.0, applied: applied.map(position_to_wire), hash: format!("{hash:032x}") }
+}
+
+fn slots_to_wire((slots, shard): &(RangeInclusive<Slot>, ShardId)) -> wire::ShardSlots {
+    wire::ShardSlots { shard: shard.0, slots: (slots.start().number(), slots.end().number()) }
 }
 
 fn node_to_wire(node: &NodeReachability, conditions: &ClusterConditions) -> wire::NodeView {
@@ -200,6 +208,8 @@ mod tests {
             stopping: false,
             map_version: SlotMapEpoch(41),
             paused: true,
+            has_auto_shards: false,
+            slots: Vec::new(),
             nodes: vec![NodeReachability {
                 node: NodeId(2),
                 phase: NodePhase::Draining,
@@ -241,7 +251,7 @@ mod tests {
             "certificate_days": 364,
             "age_ms": 0,
             "map_version": 41,
-            "paused": true,
+            "paused": true, "auto_shards": false, "slots": [],
             "nodes": [{
                 "id": 2, "state": "draining", "peer": "b:7401", "http": null, "heard_ms_ago": 12,
                 "unreachable": null, "unready": "behind",
@@ -311,6 +321,8 @@ mod tests {
             stopping: false,
             map_version: SlotMapEpoch(41),
             paused: false,
+            has_auto_shards: false,
+            slots: Vec::new(),
             nodes: vec![heard, never],
             shards: Vec::new(),
         };
@@ -361,7 +373,7 @@ mod tests {
 
     #[test]
     fn routing_table_json_gives_a_shards_slots_replicas_and_leader() {
-        let slot = |number| steadfast_codec::types::Slot::new(number).expect("a slot");
+        let slot = |number| Slot::new(number).expect("a slot");
         let routing = ClientRoutingTable {
             cluster: Some(ClusterId(0xabc)),
             epoch: SlotMapEpoch(4),

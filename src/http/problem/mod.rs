@@ -269,6 +269,8 @@ mod tests {
             stopping: false,
             map_version: SlotMapEpoch(0),
             paused: false,
+            has_auto_shards: false,
+            slots: Vec::new(),
             nodes: vec![node],
             shards: vec![],
         }

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
 use std::mem::take;
+use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::types::{ShardId, Slot};
+use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::events::watch::tail::InvalidationFeed;
@@ -69,8 +70,8 @@ pub(crate) struct ActiveTracking {
     pub(in crate::resp) mode: TrackingMode,
     pub(in crate::resp) is_noloop: bool,
     pub(in crate::resp) caching: CachingException,
-    /// The shards that the client has written to since its last replies. `None` stands for all.
-    written: BTreeSet<Option<ShardId>>,
+    /// The slots that the client has written to since its last replies. `None` stands for all.
+    written: BTreeSet<Option<Slot>>,
 }
 
 /// Whether `CLIENT CACHING` reverses the mode's default.
@@ -238,7 +239,6 @@ impl ActiveTracking {
     }
 
     fn register<'a>(&mut self, calls: impl IntoIterator<Item = &'a RedisCall>, tracks_reads: bool) {
-        let shard_of = self.port.node.commands().slot_to_shard_fn();
         let mut table = self.port.tracking.lock();
         for call in calls {
             let script = call.as_script().filter(|script| script.operation.is_none());
@@ -251,7 +251,7 @@ impl ActiveTracking {
             if call.is_write() && !script.is_some_and(|script| script.is_read_only) {
                 // A script may write keys that it does not name.
                 self.written.extend(call.as_script().map(|_| None));
-                self.written.extend(call.keys().map(|key| shard_of(Slot::for_key_bytes(key))));
+                self.written.extend(call.keys().map(|key| Some(Slot::for_key_bytes(key))));
             }
             if self.is_noloop && may_prove_change(call) {
                 call.keys().for_each(|key| table.begin_write(self.id, key));
@@ -274,7 +274,10 @@ impl ActiveTracking {
         if written.is_empty() {
             return;
         }
-        let has_caught_up = self.tail.catch_up(|shard| written.contains(&None) || written.contains(&Some(shard))).await;
+        let has_any_of =
+            |slots: &RangeInclusive<Slot>| written.range(Some(*slots.start())..=Some(*slots.end())).next().is_some();
+        let has_caught_up =
+            self.tail.catch_up(|shard| written.contains(&None) || shard.slots.iter().any(has_any_of)).await;
         let mut table = self.port.tracking.lock();
         if !has_caught_up {
             table.invalidate_all();

@@ -57,7 +57,7 @@ const TYPES: [(&str, AclCategory); 7] = [
     ("Bloom filter", AclCategory::Bloom),
 ];
 /// The features that concern each key of a run.
-const OF_RUNS: [(&str, &[&str]); 15] = [
+const OF_RUNS: [(&str, &[&str]); 16] = [
     ("one shard", &["shards=1 "]),
     ("several shards", &["shards=2", "shards=3", "shards=4", "shards=5", "shards=6"]),
     ("memory limit", &["memory_max"]),
@@ -72,6 +72,7 @@ const OF_RUNS: [(&str, &[&str]); 15] = [
     ("disk trouble", &["-disk"]),
     ("wrong clock", &["3600000"]),
     ("membership", &["spares="]),
+    ("split or merge", &["fault split", "fault merge"]),
     ("transfer", &["transfer", "fault stop"]),
 ];
 

@@ -45,6 +45,8 @@ use self::script::Script;
 const FIXED_SEEDS: u64 = 56;
 /// Of so many fresh seeds, the one runs that promises the rarest meetings.
 const CANDIDATES: usize = 4;
+/// How many seeds in a row may lack the texts that `SIM_ONLY` asks for.
+const SKIPPED_SEEDS_MAX: usize = 10_000;
 /// How many violations of a run are printed.
 const VIOLATIONS_SHOWN: usize = 3;
 
@@ -103,9 +105,11 @@ impl Campaign {
             return None;
         }
         self.seeds_left = self.seeds_left.checked_sub(1)?;
-        let seeds = (self.next_seed..).take(if self.deadline.is_some() { CANDIDATES } else { 1 });
-        let scripts: Vec<_> = seeds.map(|seed| (seed, draw::draw_script(seed))).collect();
-        self.next_seed += scripts.len() as u64;
+        let wanted = std::env::var("SIM_ONLY").unwrap_or_default();
+        let scripts = (self.next_seed..).take(SKIPPED_SEEDS_MAX).map(|seed| (seed, draw::draw_script(seed)));
+        let scripts = scripts.filter(|(_, script)| wanted.split(',').any(|it| script.to_string().contains(it)));
+        let scripts: Vec<_> = scripts.take(if self.deadline.is_some() { CANDIDATES } else { 1 }).collect();
+        self.next_seed = scripts.last().expect("hardly any script has a text of SIM_ONLY").0 + 1;
         let promises = scripts.into_iter().map(|it| (self.deadline.map_or(0.0, |_| self.pairs.promise_of(&it.1)), it));
         promises.max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, script)| script)
     }

@@ -78,7 +78,7 @@ impl Script {
 
     /// Whether nothing happens that would excuse a request that fails or times out.
     pub(crate) fn is_calm(&self) -> bool {
-        let disturbs = |line: &Line| line.actor == FAULT || line.actor == OPERATOR;
+        let disturbs = |line: &Line| line.actor == FAULT && !line.reshards() || line.actor == OPERATOR;
         // A coordinator without a shard's replica makes a round trip for each step, which slow links add up to seconds.
         let options = self.options(CLUSTER);
         let is_far =
@@ -97,6 +97,10 @@ impl Script {
 }
 
 impl Line {
+    fn reshards(&self) -> bool {
+        ["split", "merge"].contains(&&*self.words[0])
+    }
+
     pub(crate) fn declares_client(&self) -> bool {
         self.words.first().is_some_and(|word| word == "connect")
     }

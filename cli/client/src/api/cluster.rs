@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct InitRequest {
     /// The nodes' peer addresses, `host:port`. The first becomes node 1, and so on.
     pub nodes: Vec<String>,
-    /// Number of data shards. Cannot be changed later.
+    /// Number of data shards to begin with.
     #[serde(default = "default_shard_count")]
     pub shards: u32,
     /// Replicas per shard: odd, and at most the number of nodes. A single-node cluster has one
@@ -96,6 +96,12 @@ pub struct ClusterView {
     /// Whether placement is paused, so no new replica moves start.
     #[serde(default)]
     pub paused: bool,
+    /// Whether the cluster splits and merges its shards by itself.
+    #[serde(default)]
+    pub auto_shards: bool,
+    /// Which shard has which slots, ascending. Nodes before release 0.4 do not say.
+    #[serde(default)]
+    pub slots: Vec<ShardSlots>,
     /// The nodes of the cluster, by id.
     pub nodes: Vec<NodeView>,
     /// The shards with a replica on this node, by id.
@@ -103,6 +109,15 @@ pub struct ClusterView {
     /// What an operator should fix, although all nodes may be ready. The most urgent is first.
     #[serde(default)]
     pub warnings: Vec<Warning>,
+}
+
+/// A range of slots, and the shard that has their keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ShardSlots {
+    /// The shard.
+    pub shard: u32,
+    /// The first slot and the last.
+    pub slots: (u16, u16),
 }
 
 /// A condition that costs writes or data.

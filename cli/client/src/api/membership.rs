@@ -45,6 +45,9 @@ pub struct Plan {
     /// Each node's data before and after the changes. Empty if no replica moves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub memory: Vec<PlannedMemory>,
+    /// For a split or merge, the first and last slot of each new shard.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub children: Vec<(u16, u16)>,
 }
 
 /// The data on one node, before and after a change.
@@ -109,8 +112,29 @@ pub struct Unsafe {
 /// The response to `GET /v1/operations`: recent administrative operations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Operations {
-    /// Oldest first.
+    /// Those of the kinds that release 0.3 has, oldest first.
     pub operations: Vec<Operation>,
+    /// Splits, merges and switches between automatic and fixed shards, oldest first. Older clients could not read them.
+    #[serde(default)]
+    pub shard_operations: Vec<Operation>,
+}
+
+impl Operations {
+    /// Returns the operations of both lists, oldest first.
+    pub fn into_all(mut self) -> Vec<Operation> {
+        self.operations.append(&mut self.shard_operations);
+        self.operations.sort_by_key(|operation| operation.id);
+        self.operations
+    }
+}
+
+impl FromIterator<Operation> for Operations {
+    fn from_iter<I: IntoIterator<Item = Operation>>(all: I) -> Self {
+        let is_of_shards =
+            |it: &Operation| matches!(it.kind, Kind::Split | Kind::Merge | Kind::AutoShards | Kind::FixedShards);
+        let (shard_operations, operations) = all.into_iter().partition(is_of_shards);
+        Self { operations, shard_operations }
+    }
 }
 
 /// An administrative operation and its progress.
@@ -129,7 +153,13 @@ pub struct Operation {
     /// The new replica count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u16>,
-    /// The address that the request came from.
+    /// The shards that a split or merge ends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parents: Vec<u32>,
+    /// The shards that it begins, once they have IDs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub children: Vec<u32>,
+    /// The address that the request came from, or `policy` if the cluster began it.
     pub by: String,
     /// The operator's reason.
     pub reason: Option<String>,
@@ -163,7 +193,7 @@ impl Operation {
         if let Some(why) = &self.failed {
             return format!("{} failed: {why}", self.title());
         }
-        let done = self.state == State::Done;
+        let (done, parents) = (self.state == State::Done, name_shards(&self.parents));
         match self.kind {
             Kind::Add if done => format!("{node} has joined"),
             Kind::Add => format!("{node} is joining"),
@@ -178,6 +208,13 @@ impl Operation {
             Kind::Resume => "placement is resumed".to_owned(),
             Kind::Replicas if done => format!("each shard has {} replicas", self.replicas.unwrap_or_default()),
             Kind::Replicas => format!("each shard is getting {} replicas", self.replicas.unwrap_or_default()),
+            Kind::Split if done => format!("{parents} is split{}", self.name_children()),
+            Kind::Split => format!("{parents} is being split"),
+            Kind::Merge if done => format!("{parents} are merged{}", self.name_children()),
+            Kind::Merge => format!("{parents} are being merged"),
+            Kind::AutoShards if done => "the shards split and merge by themselves".to_owned(),
+            Kind::AutoShards => "the shards are being split and merged to fit".to_owned(),
+            Kind::FixedShards => "the shards split and merge only on request".to_owned(),
         }
     }
 
@@ -194,7 +231,15 @@ impl Operation {
             Kind::Pause => "pause".to_owned(),
             Kind::Resume => "resume".to_owned(),
             Kind::Replicas => format!("{} replicas", self.replicas.unwrap_or_default()),
+            Kind::Split => format!("split {}{}", name_shards(&self.parents), self.name_children()),
+            Kind::Merge => format!("merge {}{}", name_shards(&self.parents), self.name_children()),
+            Kind::AutoShards => "shards auto".to_owned(),
+            Kind::FixedShards => "shards fixed".to_owned(),
         }
+    }
+
+    fn name_children(&self) -> String {
+        if self.children.is_empty() { String::new() } else { format!(" into {}", name_shards(&self.children)) }
     }
 
     /// Returns the changes and bytes that are left, if any.
@@ -206,6 +251,10 @@ impl Operation {
         };
         (0 < changes).then(|| format!("{}{bytes}", format_count(changes as usize, "change")))
     }
+}
+
+fn name_shards(shards: &[u32]) -> String {
+    shards.iter().map(|shard| format!("s{shard}")).collect::<Vec<_>>().join(" and ")
 }
 
 /// The type of an administrative operation.
@@ -228,6 +277,14 @@ pub enum Kind {
     Resume,
     /// Changes the replica count.
     Replicas,
+    /// Split a shard in two.
+    Split,
+    /// Merge two shards.
+    Merge,
+    /// Let the cluster split and merge its shards.
+    AutoShards,
+    /// Keep the shards as they are.
+    FixedShards,
 }
 
 /// The state of an operation.
@@ -248,6 +305,22 @@ pub enum State {
 pub struct ReplicasRequest {
     /// Replicas of each shard: odd, and at least 3.
     pub replicas: u16,
+}
+
+/// The body of `POST /v1/cluster/shards`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ShardingRequest {
+    /// Whether the cluster is to split and merge its shards by itself.
+    pub auto: bool,
+}
+
+/// The body of `POST /v1/shards/{id}/merge`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MergeRequest {
+    /// The other shard, whose slots lie right before or after.
+    pub with: u32,
 }
 
 /// The response to `POST /v1/cluster/finish-upgrade`.

@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
+use self::bootstrap::{DEFAULT_SHARDS_HINT, ShardCount, bootstrap};
 use self::survey::survey_cluster;
 use super::change::AwaitedChangeFlags;
 use super::change::wait_for_operation;
 use super::error::CliError;
 use super::stderr::print_stderr;
-use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT, Warning};
+use crate::api::cluster::{POLICIES, REPLICAS_DEFAULT, Warning};
 use crate::api::health::{ClusterReport, survey_until_settled};
 use crate::api::membership::State;
 use crate::client::membership::Change;
@@ -15,6 +16,7 @@ use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
 
+pub mod bootstrap;
 pub mod survey;
 mod wait;
 
@@ -40,10 +42,10 @@ pub enum ClusterSubcommand {
         /// A node's peer address, HOST:PORT, as in its --advertise-peer; repeat for each node
         #[arg(long = "node", value_name = "PEER_HOST:PORT", required = true, num_args = 1..)]
         nodes: Vec<String>,
-        /// Number of data shards; cannot be changed later. 1 is faster if most writes are transactions or scripts on
-        /// keys without a common {tag}, as in job queues, but all data must then fit on one node
-        #[arg(long, value_name = "COUNT", default_value_t = SHARDS_DEFAULT)]
-        shards: u32,
+        /// `auto` begins with one data shard, which is fastest, and splits it as data and nodes are added; a number
+        /// keeps that many [default: 6]
+        #[arg(long, value_name = "auto|COUNT")]
+        shards: Option<ShardCount>,
         /// Replicas per shard: odd, and at most the number of nodes unless there is only one
         #[arg(long, value_name = "COUNT", default_value_t = REPLICAS_DEFAULT)]
         replicas: u32,
@@ -82,6 +84,15 @@ pub enum ClusterSubcommand {
         #[command(flatten)]
         flags: AwaitedChangeFlags,
     },
+    /// Let shards split and merge by themselves, or keep them as they are
+    #[command(long_about = SHARDS_HELP)]
+    Shards {
+        /// Whether the cluster chooses its shards
+        #[arg(value_parser = ["auto", "fixed"])]
+        mode: String,
+        #[command(flatten)]
+        flags: AwaitedChangeFlags,
+    },
     /// End an upgrade that was held open; nodes can then no longer go back
     #[command(long_about = FINISH_UPGRADE_HELP)]
     FinishUpgrade,
@@ -98,7 +109,10 @@ impl ClusterSubcommand {
         match self {
             Self::Init { nodes, shards, replicas, eviction: policy } => {
                 let count = nodes.len();
-                let answer = client.init(&InitRequest { nodes, shards, replicas }).await?;
+                let answer = bootstrap(client, &nodes, shards.unwrap_or_default(), replicas).await?;
+                if shards.is_none() && answer.founded && !quiet {
+                    print_stderr(DEFAULT_SHARDS_HINT);
+                }
                 if policy.is_some() {
                     get_or_set_eviction(client, policy, quiet).await?;
                 }
@@ -109,6 +123,9 @@ impl ClusterSubcommand {
             Self::History { operation, wait } => show_membership_history(client, operation, wait, quiet).await,
             Self::Eviction { policy } => get_or_set_eviction(client, policy, quiet).await,
             Self::Replicas { count, flags } => flags.plan_and_execute(Change::Replicas { count }, client, quiet).await,
+            Self::Shards { mode, flags } => {
+                flags.plan_and_execute(Change::Sharding { auto: mode == "auto" }, client, quiet).await
+            }
             Self::FinishUpgrade => Ok(CliCommandResult::UpgradeFinished(client.finish_upgrade().await?)),
             Self::Recover(_) => unreachable!("the program runs it itself, since it reads data directories"),
             Self::Wait(command) => Ok(command.run(client).await?),
@@ -162,6 +179,17 @@ and five that of two, but each write then costs more.
 Examples:
   steadfast cluster replicas 5 --dry-run
   steadfast cluster replicas 5 --wait";
+
+const SHARDS_HELP: &str = "\
+Chooses whether shards split and merge by themselves. With `auto`, the cluster keeps as few shards as
+fit on its nodes, which is fastest. With `fixed`, they change only by `steadfast shard split` and
+`steadfast shard merge`.
+
+Examples:
+  steadfast cluster shards auto --wait          returns once the shards that fit into one are merged
+  steadfast cluster shards fixed
+
+The cluster serves throughout. All nodes must run release 0.4 or later.";
 
 const FINISH_UPGRADE_HELP: &str = "\
 Ends an upgrade that nodes hold open with STEADFAST_HOLD_UPGRADE=true. It enables the features of the
@@ -250,7 +278,7 @@ Bootstraps a cluster from running, uninitialised nodes.
 Examples:
   steadfast cluster init --node 127.0.0.1:7401 --node 127.0.0.1:7402 --node 127.0.0.1:7403
   steadfast cluster init --node a:7401 --node b:7401 --node c:7401 --endpoint http://a:7301
-  steadfast cluster init --node a:7401 --node b:7401 --node c:7401 --shards 12
+  steadfast cluster init --node a:7401 --node b:7401 --node c:7401 --shards auto
   steadfast cluster init --node 127.0.0.1:7401        a single node, without redundancy
 
 List the peer address of every node; the first becomes node 1, and so on. The request goes to one

@@ -20,6 +20,7 @@ fn empty_plan() -> Plan {
         already: None,
         hint: None,
         memory: Vec::new(),
+        children: Vec::new(),
     }
 }
 
@@ -31,6 +32,8 @@ fn sample_operation(kind: Kind, state: State) -> Operation {
         replaces: None,
         peer: None,
         replicas: None,
+        parents: Vec::new(),
+        children: Vec::new(),
         by: "10.0.0.7".to_owned(),
         reason: Some("new disk".to_owned()),
         begun_ms: 1_795_999_057_000,

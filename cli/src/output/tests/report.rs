@@ -24,6 +24,8 @@ fn cluster_view(node: u32, role: Role, hears: &[u32]) -> ClusterView {
         age_ms: 0,
         map_version: 41,
         paused: false,
+        auto_shards: false,
+        slots: Vec::new(),
         warnings: Vec::new(),
         nodes: (1..=3)
             .map(|id| NodeView {

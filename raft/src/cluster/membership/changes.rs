@@ -11,7 +11,7 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::ReleaseVersion;
-use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
+use steadfast_codec::types::{MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
 use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::LocalMembershipReconciler;
 use super::progress::MembershipOperationProgress;
+use super::reshards::requests::{check_can_reshard, describe_earlier_reshard};
 use super::upgrade::check_release;
 use crate::cluster::placement::plan::{self, PlacementPlan};
 use crate::cluster::placement::policy;
@@ -61,6 +62,18 @@ pub enum MembershipChangeRequest {
     SetReplicas {
         count: u16,
     },
+    /// Split a shard into two of about the same bytes.
+    Split {
+        shard: ShardId,
+    },
+    /// Merge two shards whose slots are adjacent, given in any order.
+    Merge {
+        shards: [ShardId; 2],
+    },
+    /// Have the cluster split and merge its shards by itself, or stop doing so.
+    SetAutoShards {
+        is_on: bool,
+    },
 }
 
 /// Why a change of membership was not begun. Nothing was changed, but for [`MembershipChangeError::Unknown`].
@@ -84,7 +97,7 @@ pub enum MembershipChangeError {
     ClientPort(PeerAddress),
     /// A shard could lose its majority, or a replica would have no place.
     #[error("{}", describe_blocked_plan(.0))]
-    Unsafe(PlacementPlan),
+    Unsafe(Box<PlacementPlan>),
     /// The cluster map has changed since the plan was made.
     #[error("the plan was made on version {planned} of the cluster map, which is now at {now}")]
     Outdated {
@@ -138,6 +151,9 @@ impl LocalMembershipReconciler {
         if self.ctx.directory.member().is_none() {
             return Err(MembershipChangeError::NoCluster);
         }
+        if let MembershipChangeRequest::SetAutoShards { .. } = asked {
+            self.wait_for_due_release(deadline).await;
+        }
         self.router
             .wait_for_newest_map(deadline)
             .await
@@ -151,13 +167,14 @@ impl LocalMembershipReconciler {
         if let Some(found) = find_duplicate_request(table.cluster_map(), asked) {
             return Err(self.already_done_error(&table, found));
         }
-        let request = self.validate_and_resolve_request(&table, asked, deadline).await?;
+        let (request, warning) = self.validate_and_resolve_request(&table, asked, deadline).await?;
         let joining_bytes_max = self.memory_limit_of_joining_node(asked, deadline).await?;
         let mut facts = self.monitor.placement_observations();
         facts.memory_bytes_max.extend(joining_bytes_max.map(|bytes| (plan::JOINING_NODE, bytes)));
         let plan = plan::plan_request(table.cluster_map(), &request, &facts);
-        let plan =
+        let mut plan =
             plan.ok_or_else(|| MembershipChangeError::Conflict(why_not_allowed(table.cluster_map(), &request)))?;
+        plan.warnings.extend(warning);
         Ok((request, plan))
     }
 
@@ -198,19 +215,20 @@ impl LocalMembershipReconciler {
         Ok(release)
     }
 
-    /// Validates an operator's request, and translates it into the request that the cluster map records.
+    /// Validates an operator's request, and translates it into the request that the cluster map records. Also returns
+    /// a warning, if there is one that the plan cannot know of.
     async fn validate_and_resolve_request(
         &self,
         table: &RoutingTable,
         asked: &MembershipChangeRequest,
         deadline: Instant,
-    ) -> Result<MembershipRequest, MembershipChangeError> {
+    ) -> Result<(MembershipRequest, Option<String>), MembershipChangeError> {
         let known = |node: &NodeId| {
             let nodes = table.cluster_map().nodes();
             let missing = || MembershipChangeError::NoNode { node: *node, nodes: nodes.keys().copied().collect() };
             if nodes.contains_key(node) { Ok(*node) } else { Err(missing()) }
         };
-        Ok(match asked {
+        let request = match asked {
             MembershipChangeRequest::Add { peer } => {
                 let (addresses, zone) = self.check_new_node(table, asked, peer, deadline).await?;
                 MembershipRequest::Add { addresses, zone }
@@ -230,7 +248,18 @@ impl LocalMembershipReconciler {
                 return Err(MembershipChangeError::Conflict(why.to_owned()));
             }
             MembershipChangeRequest::SetReplicas { count } => MembershipRequest::SetReplicas { count: *count },
-        })
+            MembershipChangeRequest::Split { shard } => {
+                return self.resolve_split(table.cluster_map(), *shard).await.map_err(MembershipChangeError::Conflict);
+            }
+            MembershipChangeRequest::Merge { shards } => {
+                self.resolve_merge(table.cluster_map(), *shards).map_err(MembershipChangeError::Conflict)?
+            }
+            MembershipChangeRequest::SetAutoShards { is_on } => {
+                check_can_reshard(table.cluster_map()).map_err(MembershipChangeError::Conflict)?;
+                MembershipRequest::SetAutoShards { is_on: *is_on }
+            }
+        };
+        Ok((request, None))
     }
 
     /// Identifies the node at `peer`. It must belong to no cluster and advertise that address.
@@ -291,6 +320,10 @@ fn why_not_allowed(map: &ClusterMap, request: &MembershipRequest) -> String {
         MembershipRequest::Pause => "placement is already paused".into(),
         MembershipRequest::Resume => "placement is not paused".into(),
         MembershipRequest::SetReplicas { .. } => "a shard needs a replica".into(),
+        MembershipRequest::SetAutoShards { .. } => "that is already set".into(),
+        MembershipRequest::Split { .. } | MembershipRequest::Merge { .. } => {
+            format!("a cluster has at most {} shards", limits::SHARDS_MAX)
+        }
         MembershipRequest::Add { addresses, .. } => {
             format!("a node at {} is already joining", addresses.peer)
         }
@@ -365,7 +398,14 @@ fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> 
         MembershipChangeRequest::SetReplicas { count } if has_or_is_getting_replicas(map, *count, earlier) => {
             format!("the replica count is already {count}")
         }
-        MembershipChangeRequest::SetReplicas { .. }
+        MembershipChangeRequest::Split { .. } | MembershipChangeRequest::Merge { .. } => {
+            describe_earlier_reshard(map, earlier?)?
+        }
+        MembershipChangeRequest::SetAutoShards { is_on } if *is_on == map.has_auto_shards() => {
+            format!("the shards are already {}", if *is_on { "automatic" } else { "fixed" })
+        }
+        MembershipChangeRequest::SetAutoShards { .. }
+        | MembershipChangeRequest::SetReplicas { .. }
         | MembershipChangeRequest::Drain { .. }
         | MembershipChangeRequest::Undrain { .. }
         | MembershipChangeRequest::Pause
@@ -438,6 +478,13 @@ fn is_same_request(asked: &MembershipChangeRequest, begun: &MembershipRequest) -
         | (MembershipChangeRequest::Resume, MembershipRequest::Resume) => true,
         (MembershipChangeRequest::SetReplicas { count }, MembershipRequest::SetReplicas { count: begun }) => {
             count == begun
+        }
+        (MembershipChangeRequest::Split { shard }, MembershipRequest::Split { shard: begun, .. }) => shard == begun,
+        (MembershipChangeRequest::Merge { shards }, MembershipRequest::Merge { lower, upper }) => {
+            shards.contains(lower) && shards.contains(upper)
+        }
+        (MembershipChangeRequest::SetAutoShards { is_on }, MembershipRequest::SetAutoShards { is_on: begun }) => {
+            is_on == begun
         }
         _ => false,
     }

@@ -23,6 +23,8 @@ use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, Node
 use tokio::time::{Instant, sleep, timeout};
 
 use super::LocalMembershipReconciler;
+use super::reshards::auto::AutoSharder;
+use super::reshards::driver::ReshardDriver;
 use crate::cluster::placement::policy::{self, PlacementFacts};
 use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
@@ -44,13 +46,16 @@ pub(super) async fn run_membership_controller(membership: Arc<LocalMembershipRec
         let before = meta.leadership();
         if before.leader == Some(meta.replica_id()) {
             let (term, since) = (before.term, Instant::now());
-            let leader = MetaLeaderMembershipDriver { membership: &membership, meta: &meta, term, since };
+            let auto = AutoSharder::new(&membership, &meta);
+            let leader = MetaLeaderMembershipDriver { membership: &membership, meta: &meta, auto: &auto, term, since };
             // The first to notice the end of the term ends all, so that none runs on alone.
             tokio::select! {
                 biased;
                 () = leader.admit_joining_nodes() => {}
                 () = leader.run_decision_loop() => {}
                 () = leader.run_cluster_version_bump_loop() => {}
+                () = ReshardDriver::new(&membership).run() => {}
+                () = auto.run() => {}
             }
         }
         if meta.leadership() == before {
@@ -63,6 +68,7 @@ pub(super) async fn run_membership_controller(membership: Arc<LocalMembershipRec
 struct MetaLeaderMembershipDriver<'a> {
     membership: &'a LocalMembershipReconciler,
     meta: &'a Shard,
+    auto: &'a AutoSharder<'a>,
     term: LeaderTerm,
     since: Instant,
 }
@@ -188,12 +194,13 @@ impl MetaLeaderMembershipDriver<'_> {
                 let rests = next.decision.is_none()
                     && next.blocked.is_empty()
                     && map.pending_changes().is_empty()
-                    && !map.is_paused();
-                let is_settled = |node| {
-                    rests
-                        && cluster_state.reachable.contains(&node)
+                    && !map.is_paused()
+                    && self.auto.is_at_rest(map, &cluster_state);
+                let is_served = |node| {
+                    cluster_state.reachable.contains(&node)
                         && policy::why_node_lacks_replicas(map, &cluster_state, node).is_none()
                 };
+                let is_settled = |node: Option<NodeId>| rests && node.is_none_or(is_served);
                 self.find_finished_operation(map, is_settled, &cluster_state, settled)
             })
             .or(next.decision)
@@ -228,7 +235,7 @@ impl MetaLeaderMembershipDriver<'_> {
     fn find_finished_operation(
         &self,
         map: &ClusterMap,
-        is_settled: impl Fn(NodeId) -> bool,
+        is_settled: impl Fn(Option<NodeId>) -> bool,
         cluster_state: &PlacementFacts,
         settled: &mut SettledOperations,
     ) -> Option<MembershipOperationStep> {
@@ -307,14 +314,14 @@ fn node_to_forget(map: &ClusterMap) -> Option<MembershipOperationStep> {
 fn operation_outcome(
     map: &ClusterMap,
     operation: &MembershipOperationRecord,
-    is_settled: impl Fn(NodeId) -> bool,
+    is_settled: impl Fn(Option<NodeId>) -> bool,
     leads: impl Fn(NodeId) -> bool,
 ) -> Option<Option<String>> {
     let phase = |node: NodeId| map.nodes().get(&node).map(|record| record.phase);
     match &operation.request {
         MembershipRequest::Add { .. } => match operation.node.and_then(phase) {
             Some(NodePhase::Joining) => None,
-            Some(NodePhase::Active | NodePhase::Draining) => operation.node.is_some_and(is_settled).then_some(None),
+            Some(NodePhase::Active | NodePhase::Draining) => is_settled(operation.node).then_some(None),
             Some(NodePhase::Leaving { .. }) | None => Some(Some("the node was removed".into())),
         },
         MembershipRequest::Remove { node } => phase(*node).is_none().then_some(None),
@@ -326,12 +333,19 @@ fn operation_outcome(
         MembershipRequest::Drain { node } if phase(*node) == Some(NodePhase::Draining) => {
             (!leads(*node)).then_some(None)
         }
-        MembershipRequest::Drain { .. } => Some(Some("it was cancelled".into())),
         MembershipRequest::SetReplicas { count } if map.replica_count() == usize::from(*count) => {
             (policy::has_replica_count(map) && map.pending_changes().is_empty()).then_some(None)
         }
         MembershipRequest::SetReplicas { .. } => Some(Some("another count was set".into())),
         MembershipRequest::Undrain { .. } | MembershipRequest::Pause | MembershipRequest::Resume => Some(None),
+        MembershipRequest::SetAutoShards { is_on } if *is_on == map.has_auto_shards() => {
+            is_settled(None).then_some(None)
+        }
+        MembershipRequest::Drain { .. } | MembershipRequest::SetAutoShards { .. } => {
+            Some(Some("it was cancelled".into()))
+        }
+        // Their driver ends them.
+        MembershipRequest::Split { .. } | MembershipRequest::Merge { .. } => None,
     }
 }
 
@@ -377,6 +391,7 @@ mod tests {
             let leader = MetaLeaderMembershipDriver {
                 membership: &membership,
                 meta: &meta,
+                auto: &AutoSharder::new(&membership, &meta),
                 term: LeaderTerm::default(),
                 since: Instant::now(),
             };

@@ -203,7 +203,7 @@ fn members_match_map(map: &ClusterMap, shard: ShardId, seen: &EffectiveMembershi
 
 /// Returns the members that `map` asks for in a shard whose current members are `seen`.
 fn target_members(map: &ClusterMap, shard: ShardId, seen: &EffectiveMembership) -> TargetMembership {
-    let old = map.shards().get(&shard).map(|record| to_replica_set(&record.replicas)).unwrap_or_default();
+    let old = map.running_shard(shard).map(|record| to_replica_set(&record.replicas)).unwrap_or_default();
     let voters = match map.pending_changes().get(&shard) {
         Some(change) => {
             let new = to_replica_set(&change.replicas);

@@ -7,6 +7,7 @@
 //!                                           +--> replicas     opened, closed, erased
 //!                                           +--> members      each leader changes its group
 //!                                           +--> controller   the meta leader picks the next change
+//!                                           +--> reshards     shards are split and merged
 //! ```
 //!
 //! The tasks end with the replica of the meta shard. A node that restarts has the map in its own
@@ -40,6 +41,7 @@ mod controller;
 mod members;
 pub(crate) mod peers;
 pub mod progress;
+pub(crate) mod reshards;
 pub(crate) mod upgrade;
 
 /// Time between attempts to erase the data of replicas that this node no longer has.
@@ -173,7 +175,7 @@ impl LocalMembershipReconciler {
     /// Returns the data replicas that the cluster map assigns to this node.
     fn assigned_replicas(&self) -> Vec<ReplicaAssignment> {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
-        let records = table.cluster_map().shards().values();
+        let records = table.cluster_map().running_shards();
         let assignment = |record: &ShardRecord| {
             let replicas = table.cluster_map().current_and_pending_replicas(record.group.shard);
             let mine = *replicas.iter().find(|replica| replica.node() == me)?;
@@ -247,7 +249,11 @@ async fn run_replica(membership: Arc<LocalMembershipReconciler>, assignment: Rep
         let Some(shard) = opened else { return std::future::pending().await };
         let reconciling = async {
             members::drive_new_shard_until_active(&membership, &shard).await;
-            members::run_raft_membership_reconciler(&membership, &shard).await;
+            join(
+                members::run_raft_membership_reconciler(&membership, &shard),
+                membership.take_part_in_reshards(&shard),
+            )
+            .await;
             std::future::pending().await
         };
         tokio::select! {

@@ -1,6 +1,6 @@
 //! The progress of operators' requests, as any node can tell from the map and its peers' reports.
 
-use steadfast_codec::types::{MembershipOperationId, NodeId};
+use steadfast_codec::types::{MembershipOperationId, NodeId, ShardId};
 use steadfast_state::entry::membership::MembershipRequest;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 
@@ -20,6 +20,8 @@ pub struct MembershipOperationProgress {
     pub stall_reason: Option<String>,
     /// What should be known before a drained node is stopped.
     pub warnings: Vec<String>,
+    /// The shards that a split or merge begins, once they have ids.
+    pub children: Vec<ShardId>,
 }
 
 /// The remaining work of all running membership operations.
@@ -84,6 +86,7 @@ impl LocalMembershipReconciler {
             bytes_left: 0,
             stall_reason: None,
             warnings: warnings.into_iter().flatten().collect(),
+            children: map.reshards().get(&operation).iter().flat_map(|it| &it.children).map(|it| it.id()).collect(),
         };
         if record.ended.is_none() {
             progress.changes_left = ahead.changes;

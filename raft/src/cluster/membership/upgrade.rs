@@ -18,6 +18,7 @@ use futures_util::future::try_join_all;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
 use steadfast_state::machine::meta::ClusterMap;
+use tokio::time::{Instant, timeout_at};
 
 use super::LocalMembershipReconciler;
 use crate::node::HELD_UPGRADE_SUFFIX;
@@ -42,6 +43,18 @@ impl LocalMembershipReconciler {
             announced.is_some_and(|it| it.build.ends_with(HELD_UPGRADE_SUFFIX))
         };
         map.nodes().keys().copied().filter(holds).collect()
+    }
+
+    /// Waits a moment while the cluster is about to record the release that its nodes run, as after its bootstrap.
+    pub(super) async fn wait_for_due_release(&self, deadline: Instant) {
+        let is_due = |map: &ClusterMap| {
+            let may_rise = self.lowest_running_release(map).is_none_or(|lowest| map.release() < lowest);
+            map.release() < build_release() && may_rise && self.nodes_holding_upgrade(map).is_empty()
+        };
+        let (mut tables, until) =
+            (self.ctx.watch_routing_table(), deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT));
+        // The caller finds out whether it has.
+        drop(timeout_at(until, tables.wait_for(|table| !is_due(table.cluster_map()))).await);
     }
 
     /// Has every node record a newer release that all of them run. Returns that release, to raise the cluster map to.

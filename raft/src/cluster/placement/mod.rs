@@ -29,8 +29,9 @@ use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 pub mod memory;
 pub mod plan;
 pub(crate) mod policy;
+pub(crate) mod resharding;
 
-pub(crate) const FIRST_EPOCH: SlotMapEpoch = SlotMapEpoch(1);
+pub(crate) const FIRST_EPOCH: SlotMapEpoch = ShardRecord::FIRST_EPOCH;
 /// The counter in the id of each replica that a new cluster starts with.
 pub(crate) const FIRST_COUNTER: u32 = 1;
 

@@ -1,8 +1,12 @@
 //! Dry runs: the policy is run to its end on a copy of the map, as if each change were instant.
 
+use std::ops::RangeInclusive;
+
 use steadfast_codec::limits;
-use steadfast_codec::types::{NodeId, ReplicaId, ShardId, SlotMapEpoch};
-use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PendingShardReplicaChange};
+use steadfast_codec::types::{NodeId, ReplicaId, ShardId, Slot, SlotMapEpoch};
+use steadfast_state::entry::membership::{
+    MembershipOperationStep, MembershipRequest, PendingShardReplicaChange, ReshardPhase,
+};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
 
@@ -24,6 +28,8 @@ pub struct PlacementPlan {
     pub warnings: Vec<String>,
     /// Each node's data before and after the changes. Empty if there are no changes.
     pub memory: Vec<PlannedNodeMemory>,
+    /// The slots of the shards that a split or merge begins.
+    pub children: Vec<RangeInclusive<Slot>>,
 }
 
 impl PlacementPlan {
@@ -102,7 +108,10 @@ pub(crate) fn plan_request(
         MembershipRequest::Add { .. }
         | MembershipRequest::Undrain { .. }
         | MembershipRequest::Pause
-        | MembershipRequest::Resume => Vec::new(),
+        | MembershipRequest::Resume
+        | MembershipRequest::Split { .. }
+        | MembershipRequest::Merge { .. }
+        | MembershipRequest::SetAutoShards { .. } => Vec::new(),
         MembershipRequest::Replace { .. } => {
             let (_, before, _) = run_policy_to_completion(map.clone(), &cluster_state);
             blocked.filter(|it| !before.iter().any(|stuck| stuck.shard == it.shard)).collect()
@@ -124,7 +133,8 @@ pub(crate) fn plan_request(
             .collect();
     }
     let warnings = warnings_for(map, request, &cluster_state);
-    Some(PlacementPlan { map_version: map.version(), changes, blocked, warnings, memory })
+    let children = map.slots_of_children(request).unwrap_or_default();
+    Some(PlacementPlan { map_version: map.version(), changes, blocked, warnings, memory, children })
 }
 
 /// Returns the last shard that `changes` bring to a node, if the node then has too much data.
@@ -137,14 +147,17 @@ fn shard_that_overfills(
 ) -> Option<PlacementBlockingShard> {
     let is_heir = match request {
         MembershipRequest::Replace { .. } => !map.nodes().contains_key(&memory.node),
-        MembershipRequest::Add { .. } | MembershipRequest::Remove { .. } | MembershipRequest::SetReplicas { .. } => {
-            false
-        }
+        MembershipRequest::Add { .. }
+        | MembershipRequest::Remove { .. }
+        | MembershipRequest::SetReplicas { .. }
+        | MembershipRequest::Merge { .. } => false,
         // The moves are those of earlier requests.
         MembershipRequest::Drain { .. }
         | MembershipRequest::Undrain { .. }
         | MembershipRequest::Pause
-        | MembershipRequest::Resume => return None,
+        | MembershipRequest::Resume
+        | MembershipRequest::Split { .. }
+        | MembershipRequest::SetAutoShards { .. } => return None,
     };
     let arrives = |it: &&PlannedReplicaMove| it.to.contains(&memory.node) && !it.from.contains(&memory.node);
     let (shard, why) = (
@@ -168,13 +181,22 @@ fn peak_bytes(memory: PlannedNodeMemory, changes: &[PlannedReplicaMove], facts: 
 fn warnings_for(map: &ClusterMap, request: &MembershipRequest, cluster_state: &PlacementFacts) -> Vec<String> {
     match request {
         MembershipRequest::Drain { node } => quorum_warnings_if_node_stops(map, *node, cluster_state),
+        MembershipRequest::Split { .. } if map.has_auto_shards() => {
+            vec!["the cluster merges shards that fit into one after an hour; `steadfast cluster shards fixed` stops that".into()]
+        }
         MembershipRequest::Add { .. }
         | MembershipRequest::Replace { .. }
         | MembershipRequest::Remove { .. }
+        | MembershipRequest::Merge { .. }
+        | MembershipRequest::SetAutoShards { is_on: true }
         | MembershipRequest::SetReplicas { .. } => {
             Vec::from_iter(map.is_paused().then(|| "placement is paused: no replica moves until it is resumed".into()))
         }
-        MembershipRequest::Undrain { .. } | MembershipRequest::Pause | MembershipRequest::Resume => Vec::new(),
+        MembershipRequest::Undrain { .. }
+        | MembershipRequest::Pause
+        | MembershipRequest::Resume
+        | MembershipRequest::Split { .. }
+        | MembershipRequest::SetAutoShards { is_on: false } => Vec::new(),
     }
 }
 
@@ -325,6 +347,17 @@ fn simulate_pending_changes_done(mut map: ClusterMap) -> ClusterMap {
         let (shard, number, completed) = (*shard, change.number, !change.is_rolling_back);
         let after = map.preview(&MetaCommand::MembershipChanged { shard, number, completed });
         map = after.expect("the change is on its way");
+    }
+    // The sizes of children that are still drafted are not known, so their parents stand in for them.
+    let unfinished: Vec<_> = map.unfinished_reshards().map(|it| (it.operation, it.phase)).collect();
+    for (operation, phase) in unfinished {
+        let step = match phase {
+            ReshardPhase::Drafting => MembershipOperationStep::End { operation, failed: None },
+            ReshardPhase::Decided | ReshardPhase::Retired => {
+                MembershipOperationStep::Reshard { operation, phase: ReshardPhase::Retired }
+            }
+        };
+        map = apply_decision(&map, step).expect("the reshard is on its way");
     }
     map
 }

@@ -6,9 +6,11 @@
 //! 1. The meta shard has 5 voters, or 3 where there are fewer than 5 nodes.
 //! 2. Replicas leave nodes that leave: to the heir, if there is one.
 //! 3. Every shard has as many replicas as the map asks for, or the greatest odd number that the nodes allow.
-//! 4. No shard has two replicas in one zone while another zone has a node without one.
-//! 5. Replicas are spread in proportion to the nodes' memory limits: of equal nodes, none has two more than another.
-//! 6. No node is to lead two shards more than another.
+//! 4. Two shards that are to be merged come to the same nodes.
+//! 5. No shard has two replicas in one zone while another zone has a node without one.
+//! 6. Replicas are spread in proportion to the nodes' memory limits: of equal nodes, none has two more than another.
+//!    Shards that [split by themselves](super::resharding) differ in size, so their bytes are spread instead.
+//! 7. No node is to lead two shards more than another.
 //!
 //! A cluster that began with one node has one replica of each shard until it has three nodes: two would
 //! survive no more, and be lost or stand still twice as often. Till then they stay together, too.
@@ -19,19 +21,20 @@
 //! # What is kept from moving
 //!
 //! - A replica comes only to a node that is active, can be reached, runs all replicas that it has,
-//!   and has room on its disk. For steps 4 and 5 it must have the memory, too. Steps 2 and 3 are an operator's wish,
+//!   and has room on its disk. For steps 5 and 6 it must have the memory, too. Steps 2 to 4 are an operator's wish,
 //!   whose [plan](super::plan) has counted the memory.
 //! - A change begins only while a majority of the old and of the new replicas can be reached
 //!   (invariant 9). The shard's leader looks again before each step.
-//! - Of all shards at most [`limits::MEMBERSHIP_CHANGES_MAX`] change at a time, and one for each node
-//!   that receives.
+//! - One shard changes at a time for each node that receives. Beyond [`limits::MEMBERSHIP_CHANGES_MAX`] changes, also
+//!   one for each node that sends, and one for every two nodes.
+//! - A shard stays where it is while it is split or merged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use steadfast_codec::limits::{self, SNAPSHOTS_KEPT};
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
 use steadfast_state::entry::membership::MembershipOperationStep;
-use steadfast_state::entry::meta::GroupCreationPhase;
+use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
 /// Voters of the meta shard where there are nodes enough.
@@ -43,6 +46,11 @@ const REPLICAS_MIN: usize = limits::REPLICAS_MIN as usize;
 const WEIGHT_MAX: u64 = 16;
 /// A multiple of every weight, by which loads are whole numbers.
 const LOAD_SCALE: u64 = 720_720;
+
+/// Bytes are spread only from a node that is fuller than this, in thousandths of its limit.
+pub(super) const HALF_FULL_PERMILLE: u64 = 500;
+/// A replica is moved for its bytes only if the fuller of the two nodes is then emptier by this much.
+pub(super) const EVEN_PERMILLE: u64 = 20;
 
 /// The next step in placing replicas on nodes, and the moves of replicas that cannot be made now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,6 +73,7 @@ pub(crate) struct BlockedReplicaMove {
 pub(crate) struct PlacementFacts {
     pub(crate) reachable: BTreeSet<NodeId>,
     pub(crate) shard_bytes: BTreeMap<ShardId, u64>,
+    pub(crate) shard_keys: BTreeMap<ShardId, u64>,
     /// The nodes that have replicas which do not run.
     pub(crate) degraded: BTreeSet<NodeId>,
     /// The bytes that can still be written to each node's disk, where that is known.
@@ -88,6 +97,32 @@ impl PlacementFacts {
         shards.filter(|shard| *shard != ShardId::META).filter_map(|shard| self.shard_bytes.get(&shard)).sum()
     }
 
+    /// Returns how many thousandths of a node's `memory_max` these bytes are. `None`: it has no limit.
+    pub(super) fn permille_of_memory(&self, node: NodeId, bytes: u64) -> Option<u64> {
+        self.memory_bytes_max.get(&node).map(|max| bytes.saturating_mul(1_000) / max.max(&1))
+    }
+
+    /// Whether a node can be reached, and runs all replicas that it has.
+    pub(super) fn is_fit(&self, node: NodeId) -> bool {
+        self.reachable.contains(&node) && !self.degraded.contains(&node)
+    }
+
+    /// Whether the size of every shard has been reported. That of a split's or merge's child is not at first.
+    pub(crate) fn knows_all_sizes(&self, map: &ClusterMap) -> bool {
+        self.unreported.is_empty() && map.shards().keys().all(|shard| self.shard_bytes.contains_key(shard))
+    }
+
+    /// Returns the one of two shards whose nodes get both for a merge, and then the other.
+    pub(super) fn staying_and_moving<'a>(
+        &self,
+        lower: &'a ShardRecord,
+        upper: &'a ShardRecord,
+    ) -> (&'a ShardRecord, &'a ShardRecord) {
+        // A shard that grows a little meanwhile must not turn the moves around.
+        let size = |record: &ShardRecord| self.data_bytes([record.id()].into_iter());
+        if 2 * size(lower) < size(upper) { (upper, lower) } else { (lower, upper) }
+    }
+
     /// Whether a node's disk can take a shard: two snapshots of it, and its log.
     fn has_disk_space_for(&self, node: NodeId, shard: ShardId) -> bool {
         let bytes = self.shard_bytes.get(&shard).copied().unwrap_or(0);
@@ -107,8 +142,9 @@ pub(crate) fn next_placement_step(map: &ClusterMap, cluster_state: &PlacementFac
     decision = decision.or_else(|| view.evacuate_leaving_nodes(&mut blocked));
     decision = decision.or_else(|| view.add_missing_replicas());
     decision = decision.or_else(|| view.remove_surplus_replicas());
+    decision = decision.or_else(|| view.bring_parents_together());
     decision = decision.or_else(|| view.spread_over_zones());
-    decision = decision.or_else(|| view.balance_replicas());
+    decision = decision.or_else(|| if view.weighs_bytes() { view.balance_bytes() } else { view.balance_replicas() });
     decision = decision.or_else(|| view.balance_preferred_leaders());
     PlacementDecision { decision, blocked }
 }
@@ -191,8 +227,7 @@ impl<'a> PlacementPlannerState<'a> {
     /// Returns the nodes that can take a replica.
     fn eligible_targets(&self) -> impl Iterator<Item = NodeId> + '_ {
         let nodes = self.map.nodes().keys().copied();
-        let fit = |it: &NodeId| self.cluster_state.reachable.contains(it) && !self.cluster_state.degraded.contains(it);
-        nodes.filter(move |node| self.is_active(*node) && fit(node))
+        nodes.filter(move |node| self.is_active(*node) && self.cluster_state.is_fit(*node))
     }
 
     fn count_in_same_zone(&self, node: NodeId, nodes: &[NodeId]) -> usize {
@@ -201,9 +236,14 @@ impl<'a> PlacementPlannerState<'a> {
         nodes.iter().filter(|it| **it != node && !own.is_empty() && zone(it) == own).count()
     }
 
+    /// Returns the shards of which a node has a replica, or is getting one.
+    fn shards_on(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
+        self.target_nodes.iter().filter(move |(_, nodes)| nodes.contains(&node)).map(|(shard, _)| *shard)
+    }
+
     /// Whether a node can hold `shard` beside the replicas that it has, or is getting.
     fn has_memory_for(&self, node: NodeId, shard: ShardId) -> bool {
-        let own = self.target_nodes.iter().filter(|(_, nodes)| nodes.contains(&node)).map(|(shard, _)| *shard);
+        let own = self.shards_on(node);
         let bytes_max = self.cluster_state.memory_bytes_max.get(&node).filter(|_| shard != ShardId::META);
         !self.cluster_state.unreported.contains(&node)
             && bytes_max.is_none_or(|max| self.cluster_state.data_bytes(own.chain([shard])) <= *max)
@@ -224,14 +264,17 @@ impl<'a> PlacementPlannerState<'a> {
     }
 
     /// Whether a move of a data shard's replica to the node `to` may start now.
-    fn can_start_move_to(&self, to: NodeId) -> bool {
+    fn can_start_move_to(&self, shard: ShardId, to: NodeId) -> bool {
         let under_way = self.map.pending_changes().iter().filter(|(shard, _)| **shard != ShardId::META);
         let changes: Vec<_> = under_way.collect();
         let comes_to = |shard: &ShardId, replicas: &[ReplicaId]| {
             let old = &self.map.shards()[shard].replicas;
             replicas.iter().any(|it| it.node() == to && !old.contains(it))
         };
-        changes.len() < limits::MEMBERSHIP_CHANGES_MAX
+        let sender = |shard: &ShardId| self.map.shards()[shard].replicas.first().map(|it| it.node());
+        let has_free_pair = changes.len() < self.map.nodes().len() / 2
+            && changes.iter().all(|(other, _)| sender(other) != sender(&shard));
+        (changes.len() < limits::MEMBERSHIP_CHANGES_MAX || has_free_pair)
             && !changes.iter().any(|(shard, change)| comes_to(shard, &change.replicas))
     }
 
@@ -251,7 +294,12 @@ impl<'a> PlacementPlannerState<'a> {
     }
 
     fn is_changing(&self, shard: ShardId) -> bool {
-        self.map.pending_changes().contains_key(&shard)
+        self.map.pending_changes().contains_key(&shard) || self.map.unfinished_reshard_of(shard).is_some()
+    }
+
+    /// Whether a shard may be moved for no more than a better spread.
+    fn is_movable(&self, shard: ShardId) -> bool {
+        !self.is_changing(shard) && self.map.operation_resharding(shard).is_none()
     }
 
     fn data_shards_not_being_changed(&self) -> impl Iterator<Item = (ShardId, &Vec<NodeId>)> {
@@ -316,7 +364,7 @@ impl<'a> PlacementPlannerState<'a> {
                 stuck.push(BlockedReplicaMove { shard, why, needs_another_node: true });
                 continue;
             };
-            if !self.can_start_move_to(to) {
+            if !self.can_start_move_to(shard, to) {
                 continue;
             }
             let decision = self.place_or_record_block(shard, old, with_node_replaced(old, old[at], to), stuck);
@@ -334,7 +382,7 @@ impl<'a> PlacementPlannerState<'a> {
         few.into_iter().find_map(|(shard, old)| {
             let mut new = old.clone();
             while new.len() < wanted {
-                new.push(self.best_target_node(shard, &new).filter(|to| self.can_start_move_to(*to))?);
+                new.push(self.best_target_node(shard, &new).filter(|to| self.can_start_move_to(shard, *to))?);
             }
             self.place_if_safe(shard, old, new)
         })
@@ -357,8 +405,23 @@ impl<'a> PlacementPlannerState<'a> {
         })
     }
 
+    /// Moves a replica of one of two shards that are to be merged to a node of the other.
+    fn bring_parents_together(&self) -> Option<MembershipOperationStep> {
+        let running = self.map.operations().values().filter(|record| record.ended.is_none());
+        running.into_iter().find_map(|record| {
+            let [lower, upper] = record.request.shards_to_replace()[..] else { return None };
+            let resting = |shard| self.map.shards().get(&shard).filter(|_| !self.is_changing(shard));
+            let (staying, moving) = self.cluster_state.staying_and_moving(resting(lower)?, resting(upper)?);
+            let (wanted, old) = (&self.target_nodes[&staying.id()], &self.target_nodes[&moving.id()]);
+            let (from, to) =
+                (old.iter().rfind(|it| !wanted.contains(it))?, wanted.iter().find(|it| !old.contains(it))?);
+            let may_move = !self.is_leaving(*to) && self.can_start_move_to(moving.id(), *to);
+            self.place_if_safe(moving.id(), old, with_node_replaced(old, *from, *to)).filter(|_| may_move)
+        })
+    }
+
     fn spread_over_zones(&self) -> Option<MembershipOperationStep> {
-        let mut shards = self.target_nodes.iter().filter(|(shard, _)| !self.is_changing(**shard));
+        let mut shards = self.target_nodes.iter().filter(|(shard, _)| self.is_movable(**shard));
         shards.find_map(|(&shard, old)| {
             // The last of those that share a zone goes: the first are those that should lead.
             let crowded = old.iter().rev().find(|node| 0 < self.count_in_same_zone(**node, old))?;
@@ -366,7 +429,7 @@ impl<'a> PlacementPlannerState<'a> {
             let to = self.best_target_node(shard, &staying).filter(|to| self.has_memory_for(*to, shard))?;
             let better = self.count_in_same_zone(to, &staying) < self.count_in_same_zone(*crowded, &staying);
             let new = with_node_replaced(old, *crowded, to);
-            let has_turn = shard == ShardId::META || self.can_start_move_to(to);
+            let has_turn = shard == ShardId::META || self.can_start_move_to(shard, to);
             if better && has_turn { self.place_if_safe(shard, old, new) } else { None }
         })
     }
@@ -378,20 +441,7 @@ impl<'a> PlacementPlannerState<'a> {
         for from in takers.iter().rev() {
             let load = self.load(*from, 0);
             for &(to, _) in with_one_more.iter().filter(|(_, its_load)| *its_load < load) {
-                if !self.can_start_move_to(*to) {
-                    continue;
-                }
-                let fits = |shard: ShardId, old: &[NodeId]| {
-                    let staying: Vec<_> = old.iter().copied().filter(|it| it != from).collect();
-                    REPLICAS_MIN <= old.len()
-                        && old.contains(from)
-                        && !old.contains(to)
-                        && self.count_in_same_zone(*to, &staying) <= self.count_in_same_zone(*from, &staying)
-                        && self.cluster_state.has_disk_space_for(*to, shard)
-                        && self.has_memory_for(*to, shard)
-                };
-                let mut fitting: Vec<_> =
-                    self.data_shards_not_being_changed().filter(|(shard, old)| fits(*shard, old)).collect();
+                let mut fitting: Vec<_> = self.shards_that_may_move(*from, *to).collect();
                 // One that is not led there moves without a change of leader.
                 fitting.sort_by_key(|(_, old)| old.first() == Some(from));
                 let moved = fitting
@@ -403,6 +453,47 @@ impl<'a> PlacementPlannerState<'a> {
             }
         }
         None
+    }
+
+    /// Returns the data shards whose replica on `from` may go to `to` now, each with its nodes.
+    fn shards_that_may_move(&self, from: NodeId, to: NodeId) -> impl Iterator<Item = (ShardId, &Vec<NodeId>)> {
+        self.data_shards_not_being_changed().filter(move |(shard, old)| {
+            let staying = || old.iter().copied().filter(|it| *it != from).collect::<Vec<_>>();
+            REPLICAS_MIN <= old.len()
+                && old.contains(&from)
+                && !old.contains(&to)
+                && self.can_start_move_to(*shard, to)
+                && self.is_movable(*shard)
+                && self.count_in_same_zone(to, &staying()) <= self.count_in_same_zone(from, &staying())
+                && self.cluster_state.has_disk_space_for(to, *shard)
+                && self.has_memory_for(to, *shard)
+        })
+    }
+
+    fn weighs_bytes(&self) -> bool {
+        self.map.has_auto_shards()
+            && self.eligible_targets().all(|it| self.cluster_state.memory_bytes_max.contains_key(&it))
+    }
+
+    /// Makes the move that most relieves the fullest node which can be relieved.
+    fn balance_bytes(&self) -> Option<MembershipOperationStep> {
+        let facts = Some(self.cluster_state).filter(|facts| facts.knows_all_sizes(self.map))?;
+        let bytes_of = |node: NodeId| facts.data_bytes(self.shards_on(node));
+        let permille = |node: NodeId, bytes: u64| facts.permille_of_memory(node, bytes).unwrap_or(0);
+        let mut nodes: Vec<_> = self.eligible_targets().map(|node| (node, bytes_of(node))).collect();
+        nodes.sort_by_key(|&(node, bytes)| permille(node, bytes));
+        let mut crowded = nodes.iter().rev().take_while(|&&(node, bytes)| HALF_FULL_PERMILLE < permille(node, bytes));
+        crowded.find_map(|&(from, from_bytes)| {
+            let moves = nodes.iter().flat_map(|&(to, to_bytes)| {
+                self.shards_that_may_move(from, to).map(move |(shard, old)| {
+                    let bytes = facts.data_bytes([shard].into_iter());
+                    (permille(from, from_bytes - bytes).max(permille(to, to_bytes + bytes)), shard, to, old)
+                })
+            });
+            let (_, shard, to, old) =
+                moves.min().filter(|(fuller, ..)| fuller + EVEN_PERMILLE < permille(from, from_bytes))?;
+            self.place_if_safe(shard, old, with_node_replaced(old, from, to))
+        })
     }
 
     /// Evens out the nodes' counts of preferred leaders where they differ by two, if necessary along a chain of shards

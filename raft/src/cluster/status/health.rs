@@ -129,7 +129,7 @@ impl StatusMonitor {
         let lacks_space = |shard: &Shard| shard.snapshots().lacked_space_within(SNAPSHOT_FAILURE_REPORT_TIME);
         NodeHazards {
             holds_upgrade: self.ctx.directory.is_holding_upgrade(),
-            lacks_snapshot_space: self.replicas.all().iter().any(lacks_space),
+            lacks_snapshot_space: self.replicas.serving().iter().any(lacks_space),
             token_fingerprints: self.ctx.config.token.fingerprints(),
             connected_peers: self.leaders.connected_peers(),
         }
@@ -144,7 +144,7 @@ impl StatusMonitor {
         let sizes = |shard: &Shard| {
             let applied = shard.read_applied_state();
             let (session_bytes, idempotency_bytes) =
-                (applied.state.sessions().bytes(), applied.state.idempotency().bytes());
+                (applied.state.sessions().bytes(), applied.state.idempotency().own_bytes(applied.state.now()));
             TableSizes { shard: shard.group().shard, session_bytes, idempotency_bytes }
         };
         ClusterConditions {
@@ -153,7 +153,7 @@ impl StatusMonitor {
             hosts: records.map(|it| it.replicas.iter().copied().map(ReplicaId::node).collect()).collect(),
             is_restoring: table.cluster_map().has_unfinished_restore(),
             probe_violation,
-            tables: self.replicas.all().iter().map(sizes).collect(),
+            tables: self.replicas.serving().iter().map(sizes).collect(),
             idempotency_bytes_max,
         }
     }
@@ -171,13 +171,13 @@ impl StatusMonitor {
         let can_evict = |shard: &Shard| {
             policy != EvictionPolicy::NoEviction && 0 < shard.read_applied_state().state.evictable_bytes(policy)
         };
-        has_refused || bytes_max <= bytes_with_margin && !self.replicas.all().iter().any(can_evict)
+        has_refused || bytes_max <= bytes_with_margin && !self.replicas.serving().iter().any(can_evict)
     }
 
     pub(super) fn evicted_by_imports(&self) -> u64 {
         // Locked first, so that counts are taken in in the order in which they were read.
         let mut imports = self.imports.lock();
-        imports.tally_evictions_during_import(self.replicas.all().iter().map(|shard| shard.stats().evicted).sum())
+        imports.tally_evictions_during_import(self.replicas.serving().iter().map(|shard| shard.stats().evicted).sum())
     }
 }
 

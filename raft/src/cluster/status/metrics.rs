@@ -91,7 +91,7 @@ impl StatusMonitor {
     }
 
     pub(crate) fn register_shard_metrics(&self, registry: &mut Registry) {
-        let shards = self.replicas.all();
+        let shards = self.replicas.serving();
         let mut family = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
             let family = PerShardGauges::default();
             for shard in &shards {
@@ -125,7 +125,7 @@ impl StatusMonitor {
     }
 
     pub(crate) fn register_snapshot_counters(&self, registry: &mut Registry) {
-        let shards = self.replicas.all();
+        let shards = self.replicas.serving();
         let mut count = |name: &str, help: &str, of: fn(&SnapshotMetrics) -> &Counter| {
             let counts = shards.iter().map(|it| (it.group().shard.0, of(&it.snapshots().metrics).get()));
             registry.register(name, help, labelled_counters("shard", counts));
@@ -170,7 +170,7 @@ impl StatusMonitor {
 
     /// Registers the shards' counts that only grow: each with the suffix `_total`, and without it as a gauge.
     pub(crate) fn register_shard_counters(&self, registry: &mut Registry) {
-        let shards = self.replicas.all();
+        let shards = self.replicas.serving();
         let mut count = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
             let old = PerShardGauges::default();
             let counts: Vec<_> = shards.iter().map(|it| (it.group().shard.0, value(it))).collect();
@@ -202,7 +202,7 @@ impl StatusMonitor {
     pub(crate) fn register_histograms(&self, registry: &mut Registry) {
         let help = "Log fdatasync latency";
         registry.register("log_sync_seconds", help, self.ctx.directory.wal().fsync_latency_histogram().clone());
-        let shards = self.replicas.all();
+        let shards = self.replicas.serving();
         let mut family = |name: &str, help: &str, of: &dyn Fn(&Shard) -> &Histogram| {
             let histograms = shards.iter().map(|it| (it.group().shard.0, of(it).clone()));
             registry.register(name, help, PerShardHistograms(histograms.collect()));

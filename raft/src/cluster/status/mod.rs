@@ -151,7 +151,7 @@ impl StatusMonitor {
 
     /// Describes the local replicas, including those that cannot be opened.
     pub(crate) fn shard_statuses(&self) -> Vec<LocalShardStatus> {
-        let mut statuses: Vec<_> = self.replicas.all().iter().map(|it| self.shard_status(it)).collect();
+        let mut statuses: Vec<_> = self.replicas.serving().iter().map(|it| self.shard_status(it)).collect();
         let table = self.ctx.routing_table();
         let absent = self.replicas.unopened_shards();
         statuses.extend(absent.iter().map(|shard| {

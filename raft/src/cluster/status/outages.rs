@@ -103,7 +103,7 @@ impl StatusMonitor {
             let why = || peer.unreachable_reason().map_or_else(|| "no answer".to_owned(), |it| it.why);
             (peer.node_id(), (!peer.is_connected()).then(why))
         });
-        let voters = self.replicas.all().into_iter().map(|shard| (shard.group().shard, shard.voter_sets()));
+        let voters = self.replicas.serving().into_iter().map(|shard| (shard.group().shard, shard.voter_sets()));
         Connectivity { peers: peers.collect(), voters: voters.collect() }
     }
 }

@@ -233,7 +233,7 @@ impl StatusMonitor {
     pub(crate) fn placement_observations(&self) -> PlacementFacts {
         let peers = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
         let reachable: BTreeSet<_> = peers.map(|peer| peer.node_id()).chain([self.ctx.node_id()]).collect();
-        let (mut shard_bytes, mut free_bytes) = (BTreeMap::new(), BTreeMap::new());
+        let (mut shard_bytes, mut shard_keys, mut free_bytes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut degraded = BTreeSet::new();
         for facts in self.node_reports() {
             if 0 < facts.disk_total_bytes {
@@ -246,6 +246,8 @@ impl StatusMonitor {
             for replica in &facts.replicas {
                 let most: &mut u64 = shard_bytes.entry(replica.group.shard).or_default();
                 *most = replica.bytes.max(*most);
+                let most: &mut u64 = shard_keys.entry(replica.group.shard).or_default();
+                *most = replica.keys.max(*most);
             }
         }
         let (table, own) = (self.ctx.routing_table(), self.ctx.node_id());
@@ -256,7 +258,7 @@ impl StatusMonitor {
         let limits = limits.filter(|(node, _)| table.cluster_map().nodes().contains_key(node));
         let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect();
         let unreported = reachable.iter().copied().filter(|node| *node != own && !latest.contains_key(node)).collect();
-        PlacementFacts { reachable, shard_bytes, degraded, free_bytes, memory_bytes_max, unreported }
+        PlacementFacts { reachable, shard_bytes, shard_keys, degraded, free_bytes, memory_bytes_max, unreported }
     }
 
     fn own_report(&self) -> NodeReport {
@@ -294,7 +296,7 @@ impl StatusMonitor {
     /// Reports the local replicas, including those that cannot be opened.
     fn replica_reports(&self) -> Vec<ReplicaReport> {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
-        let mut facts: Vec<_> = self.replicas.all().iter().map(|it| self.replica_report(it)).collect();
+        let mut facts: Vec<_> = self.replicas.serving().iter().map(|it| self.replica_report(it)).collect();
         let absent = self.replicas.unopened_shards();
         facts.extend(absent.into_iter().filter_map(|shard| {
             let replicas = table.cluster_map().current_and_pending_replicas(shard);

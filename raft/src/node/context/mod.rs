@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use steadfast_codec::types::{GroupId, NodeId, ReplicaId};
+use steadfast_codec::types::{GroupId, NodeId, ReplicaId, SlotMapEpoch};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -88,6 +89,34 @@ impl NodeContext {
     /// Reads the cluster map, without cloning the `Arc` as [`NodeContext::routing_table`] does.
     pub(crate) fn with_cluster_map<T>(&self, read: impl FnOnce(&ClusterMap) -> T) -> T {
         read(self.current_table.load().cluster_map())
+    }
+
+    /// Reads the routing table, without cloning the `Arc`.
+    pub(crate) fn with_routing_table<T>(&self, read: impl FnOnce(&RoutingTable) -> T) -> T {
+        read(&self.current_table.load())
+    }
+
+    /// Returns the version of the slot map. A request that has failed while it changed is placed on shards again.
+    pub(crate) fn slot_map_epoch(&self) -> SlotMapEpoch {
+        self.current_table.load().slot_map_epoch()
+    }
+
+    /// Repeats `attempt`, which places a read or an idempotent request on shards, if it fails while shards are split or
+    /// merged.
+    pub(crate) async fn place_again_if_resharded<T, E, F>(&self, mut attempt: impl FnMut() -> F) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        loop {
+            let (epoch, result) = (self.slot_map_epoch(), attempt().await);
+            if result.is_ok() || !self.has_resharded_since(epoch) {
+                return result;
+            }
+        }
+    }
+
+    pub(crate) fn has_resharded_since(&self, epoch: SlotMapEpoch) -> bool {
+        epoch.max(ShardRecord::FIRST_EPOCH) < self.slot_map_epoch()
     }
 
     pub(crate) fn watch_routing_table(&self) -> watch::LatestValueReceiver<Arc<RoutingTable>> {

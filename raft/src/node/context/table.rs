@@ -7,7 +7,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{GroupId, ReplicaId, ShardId, Slot, SlotMapEpoch};
+use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId, Slot, SlotMapEpoch};
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
 
@@ -16,6 +17,7 @@ pub(crate) struct RoutingTable {
     meta: Arc<ClusterMap>,
     /// The ranges of slots, ascending and disjoint, each with its shard.
     slots: Vec<(RangeInclusive<Slot>, ShardId)>,
+    slot_map_epoch: SlotMapEpoch,
 }
 
 impl RoutingTable {
@@ -26,7 +28,7 @@ impl RoutingTable {
         };
         let mut slots: Vec<_> = meta.shards().values().flat_map(ranges).collect();
         slots.sort_by_key(|(range, _)| *range.start());
-        Self { meta, slots }
+        Self { slot_map_epoch: meta.slot_map_epoch(), meta, slots }
     }
 
     pub(crate) fn cluster_map(&self) -> &ClusterMap {
@@ -49,8 +51,47 @@ impl RoutingTable {
         range.contains(&slot).then_some(*shard)
     }
 
+    pub(crate) fn slot_ranges(&self) -> &[(RangeInclusive<Slot>, ShardId)] {
+        &self.slots
+    }
+
+    pub(crate) fn slot_map_epoch(&self) -> SlotMapEpoch {
+        self.slot_map_epoch
+    }
+
+    /// Whether a shard has ever been split or merged.
+    pub(crate) fn has_resharded(&self) -> bool {
+        ShardRecord::FIRST_EPOCH < self.slot_map_epoch
+    }
+
+    /// Returns the shards that own slots, ascending.
+    pub(crate) fn data_shards(&self) -> Vec<ShardId> {
+        self.meta.shards().keys().copied().filter(|shard| *shard != ShardId::META).collect()
+    }
+
+    /// Whether `keys` are on several shards, or the key patterns of `calls`, as in `SORT BY`, may name keys on several
+    /// shards.
+    pub(crate) fn spans_shards<'a>(
+        &self,
+        mut keys: impl Iterator<Item = &'a [u8]>,
+        mut calls: impl Iterator<Item = &'a RedisCall>,
+    ) -> bool {
+        let (2.., Some(first), Some(second)) = (self.slots.len(), keys.next(), keys.next()) else { return false };
+        let owner_of = |key| self.shard_for_slot(Slot::for_key_bytes(key));
+        let shard = owner_of(first);
+        std::iter::once(second).chain(keys).any(|key| owner_of(key) != shard)
+            || calls.any(RedisCall::has_patterns_across_slots)
+    }
+
+    /// Returns the record of a shard that has replicas, even if it has lost its slots or has yet to get them.
     pub(crate) fn shard_record(&self, shard: ShardId) -> Option<&ShardRecord> {
-        self.meta.shards().get(&shard)
+        self.meta.running_shard(shard)
+    }
+
+    /// Whether `node` is to have a replica of `shard`, which is the child of a split or merge under way.
+    pub(crate) fn is_new_child_on(&self, shard: ShardId, node: NodeId) -> bool {
+        let child = self.meta.unfinished_reshard_of(shard).and_then(|reshard| reshard.child(shard));
+        child.is_some_and(|record| record.replicas.iter().any(|replica| replica.node() == node))
     }
 
     /// Returns the record of a group's shard, unless another group has replaced `group`.
@@ -73,7 +114,7 @@ impl RoutingTable {
 #[cfg(test)]
 mod tests {
 
-    use steadfast_codec::types::{ClusterId, LogTime, NodeId};
+    use steadfast_codec::types::{ClusterId, LogTime};
     use steadfast_state::entry::membership::NodeAddresses;
     use steadfast_state::entry::meta::{InitialClusterMap, MetaCommand};
     use steadfast_state::entry::{LogCommand, TimestampedLogCommands};

@@ -11,11 +11,16 @@ use steadfast_codec::types::{GroupId, ShardId};
 use super::identity::{self, FoundIdentity};
 use super::{directory_io_error, to_start_error};
 use crate::node::NodeStartError;
-use crate::replica::snapshots::{OfflineReplica, ReplicaExtent};
+use crate::replica::content::AppliedReplicaState;
+use crate::replica::snapshots::{OfflineReplica, ReplicaExtent, first_content_of_child};
 use crate::snapshot::SledSnapshotStore;
 use crate::sys::disk::{Disk, DiskFile, WriteProtectedDisk};
 use crate::transport::hello::MemberId;
 use crate::wal::{ReadOnlyWal, WalError};
+use steadfast_state::entry::meta::ShardRecord;
+use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::draft::ChildDraft;
+use steadfast_state::machine::meta::reshards::Reshard;
 
 #[derive(Debug)]
 pub struct OfflineDataDirectory {
@@ -75,7 +80,38 @@ impl OfflineDataDirectory {
 
     /// Reads a replica, with uncommitted entries if `all`. `None`: no snapshot of the replica is readable.
     pub fn read_replica(&self, group: GroupId, all: bool) -> Result<Option<OfflineReplica>, NodeStartError> {
-        OfflineReplica::read(&self.snapshots, &self.log, group, all).map_err(to_start_error)
+        OfflineReplica::read(&self.snapshots, &self.log, (group, &AppliedReplicaState::default()), all)
+            .map_err(to_start_error)
+    }
+
+    /// Reads the child of a split or merge that has no snapshot yet: from its parents, and then its own log. `None`: a
+    /// parent cannot be read here. `meta` is the state of shard 0.
+    pub fn read_child(
+        &self,
+        (reshard, child): (&Reshard, &ShardRecord),
+        meta: &ShardStateMachine,
+        all: bool,
+    ) -> Result<Option<OfflineReplica>, NodeStartError> {
+        let Some(seal) = reshard.seal() else { return Ok(None) };
+        // A node that has begun a child has applied the seals, whether or not it has noted that they are committed.
+        let has_begun = self.log.group_ids().iter().any(|group| reshard.child(group.shard).is_some());
+        let (mut states, mut last) = (Vec::new(), None);
+        for parent in &reshard.parents {
+            let read = self.read_replica(parent.group, all || has_begun)?;
+            let Some(mut read) = read.filter(|it| it.content.state.epoch() == parent.epoch) else { return Ok(None) };
+            read.content.state.apply_part_if_committed(parent.id(), meta);
+            read.content.state.seal_here(seal);
+            states.push(std::mem::take(&mut read.content.state));
+            last = Some(read);
+        }
+        let mut draft = ChildDraft::new(reshard.operation, child.slots[0].clone());
+        draft.follow(states);
+        let Some(first) = draft.first_state().map(|it| first_content_of_child(it, &child.replicas)) else {
+            return Ok(None);
+        };
+        let read =
+            OfflineReplica::read(&self.snapshots, &self.log, (child.group, &first), all).map_err(to_start_error)?;
+        Ok(if has_begun { read } else { last.map(|parent| OfflineReplica { content: first, ..parent }) })
     }
 
     /// Returns how the node's log is damaged, if it is. Replicas are then read up to the damage.

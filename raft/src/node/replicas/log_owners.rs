@@ -148,6 +148,12 @@ impl LocalReplicas {
                 self.erase_group_data(&mut log_owners, group).await?;
             }
         }
+        // So long after a split or merge, no map that this node may start with lists its parents. The next save drops them.
+        let table = self.ctx.routing_table();
+        let is_forgotten = |shard| {
+            table.cluster_map().is_past_shard(shard) && table.cluster_map().present_or_past_shard(shard).is_none()
+        };
+        log_owners.owners.retain(|group, held| !held.is_retired || !is_forgotten(group.shard));
         Ok(())
     }
 

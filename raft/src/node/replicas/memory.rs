@@ -56,7 +56,7 @@ impl LocalReplicas {
 
     /// Returns the replicas of data shards, each with its budget for growth if the node's memory is half full.
     fn recompute_memory_budgets(&self) -> Vec<(Shard, Option<ReplicaGrowthBudget>)> {
-        let mut shards = self.all();
+        let mut shards = self.serving();
         shards.retain(|shard| shard.group().shard != ShardId::META);
         // Each is asked, so that each is refreshed.
         self.capacity.update_lag_flag(|| shards.iter().filter(|shard| !shard.is_leader_or_barely_stale()).count() == 0);

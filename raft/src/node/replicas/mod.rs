@@ -20,6 +20,7 @@ use steadfast_state::commands::key::cursors::{ScanCursors, ShardScanCursors};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
+use self::children::{DerivedChild, Lineage};
 use super::api::RequestRefusal;
 use super::context::NodeContext;
 use super::is_age_within;
@@ -30,6 +31,7 @@ use crate::replica::snapshots::compaction::SnapshotQueue;
 use crate::replica::snapshots::fetch::SnapshotFetchError;
 use crate::replica::snapshots::{RecoveredShardState, ShardRecoveryError, ShardSnapshots, fetch};
 use crate::replica::time::ShardClock;
+use crate::replica::waits::KeyWaitQueues;
 use crate::replica::write::capacity::NodeMemoryCapacity;
 use crate::replica::write::headroom::MemoryHeadroom;
 use crate::replica::write::pacer::ProposalPacer;
@@ -41,6 +43,7 @@ use crate::transport::bootstrap::BootstrapClaim;
 use crate::transport::peer::PeerHandle;
 
 mod admission;
+pub(crate) mod children;
 mod log_owners;
 pub(crate) mod memory;
 pub mod snapshot;
@@ -115,6 +118,9 @@ pub(crate) struct LocalReplicas {
     pub(crate) cursors: Arc<ScanCursors>,
     pub(crate) script_runner: ScriptRunner,
     snapshot_queue: SnapshotQueue,
+    pub(crate) waits: KeyWaitQueues,
+    lineage: Lineage,
+    opened: Notify,
 }
 
 impl LocalReplicas {
@@ -132,6 +138,9 @@ impl LocalReplicas {
             long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
             capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max, headroom),
             snapshot_queue: SnapshotQueue::default(),
+            waits: KeyWaitQueues::default(),
+            lineage: Lineage::default(),
+            opened: Notify::new(),
             ctx,
         }
     }
@@ -146,6 +155,21 @@ impl LocalReplicas {
 
     pub(crate) fn all(&self) -> Vec<Shard> {
         self.shards.load().values().cloned().collect()
+    }
+
+    /// Returns the open replicas but those of shards that have been split or merged, whose keys count in their children.
+    pub(crate) fn serving(&self) -> Vec<Shard> {
+        self.shards.load().values().filter(|shard| !shard.is_sealed()).cloned().collect()
+    }
+
+    pub(crate) async fn wait_until_open(&self, shard: ShardId) -> Shard {
+        loop {
+            let opened = self.opened.notified();
+            if let Some(replica) = self.get(shard) {
+                return replica;
+            }
+            opened.await;
+        }
     }
 
     /// Takes the waiting linearizable reads of all shards, for one quorum check.
@@ -183,8 +207,7 @@ impl LocalReplicas {
         if !table.has_cluster_map() {
             return Err(self.no_map_refusal());
         }
-        let shards = table.cluster_map().shards().keys().copied();
-        Ok(shards.filter(|shard| *shard != ShardId::META).collect())
+        Ok(table.data_shards())
     }
 
     /// Whether the replica leads and a quorum has confirmed that recently.
@@ -208,6 +231,7 @@ impl LocalReplicas {
         loop {
             beat.tick().await;
             self.ctx.stalls.observe();
+            self.forget_old_sealed();
             self.all().iter().for_each(Shard::trigger_heartbeats);
         }
     }
@@ -256,6 +280,14 @@ impl LocalReplicas {
                 {
                     source.to_string()
                 }
+                Err(OpenReplicaError::StaleMap)
+                    if self.ctx.with_cluster_map(|map| {
+                        map.is_past_shard(group.shard) && map.running_shard(group.shard).is_none()
+                    }) =>
+                {
+                    self.absent.lock().remove(&group.shard);
+                    return None;
+                }
                 Err(error @ OpenReplicaError::StaleMap) => error.to_string(),
                 Err(error) => {
                     let what = format!("cannot be opened: {error}");
@@ -288,6 +320,7 @@ impl LocalReplicas {
     /// second replica open on the same log.
     pub(crate) async fn close(&self, shard: &Shard) {
         shard.stop().await;
+        self.keep_if_sealed(shard);
         self.set_replica(shard.group().shard, None);
     }
 
@@ -300,6 +333,9 @@ impl LocalReplicas {
         let id = shard.group().shard;
         self.absent.lock().remove(&id);
         self.set_replica(id, Some(shard));
+        self.opened.notify_waiters();
+        // Its keys may have changed without an entry that was applied here.
+        self.waits.wake_all();
     }
 
     fn set_replica(&self, id: ShardId, replica: Option<&Shard>) {
@@ -363,6 +399,25 @@ impl LocalReplicas {
         opened
     }
 
+    /// Reads a replica's stored state. The child of a split or merge that has none is derived from its parents, which
+    /// are returned too.
+    async fn recover_or_derive(
+        &self,
+        &ReplicaAssignment { group, me, .. }: &ReplicaAssignment,
+        snapshots: &ShardSnapshots,
+    ) -> Result<(RecoveredShardState, Vec<Shard>), OpenReplicaError> {
+        let recovered = snapshots.recover(&self.snapshot_queue).await?;
+        let is_child = self.ctx.routing_table().is_new_child_on(group.shard, me.node());
+        if !is_child || snapshots.has_verified() || !snapshots.can_start_as_child() {
+            return Ok((recovered, Vec::new()));
+        }
+        match self.derive_child(group).await.map_err(|source| ShardRecoveryError::Io { group, source })? {
+            Some(DerivedChild { content, parents }) => Ok((snapshots.start_as_child(content).await?, parents)),
+            None if self.ctx.routing_table().lists_replica(group, me) => Ok((recovered, Vec::new())),
+            None => Err(OpenReplicaError::StaleMap),
+        }
+    }
+
     async fn recover_and_start_replica(
         &self,
         assignment: &ReplicaAssignment,
@@ -372,7 +427,8 @@ impl LocalReplicas {
         let log = wal.group_log(group);
         let store = Arc::clone(&self.ctx.io.snapshots);
         let snapshots = ShardSnapshots::new(group, store, log.clone());
-        let content = match snapshots.recover(&self.snapshot_queue).await? {
+        let (recovered, parents) = self.recover_or_derive(assignment, &snapshots).await?;
+        let content = match recovered {
             RecoveredShardState::Content(content) => *content,
             RecoveredShardState::SnapshotMissing => {
                 tracing::error!(%group, "no snapshot is readable and the earlier log is gone");
@@ -408,10 +464,12 @@ impl LocalReplicas {
             script_runner: self.script_runner.clone(),
             headroom: MemoryHeadroom(self.ctx.io.memory),
             cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, &[group.shard]),
+            waits: self.waits.clone(),
             history_bytes_max: self.ctx.routing_table().watch_history_bytes_per_shard(),
         };
         let (thread, opening) = (group.shard.0 as usize, Box::pin(Shard::open(parts)));
         let shard = self.ctx.io.threads.poll_in_runtime_context(thread, opening).await?;
+        shard.take_over_from(&parents);
         self.insert(&shard);
         tracing::info!(%group, %me, "replica open");
         Ok(Some(shard))

@@ -49,6 +49,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::mutant::Mutant;
 use crate::replica::Shard;
+use crate::replica::snapshots::CHILD_START;
 use crate::replica::types;
 use crate::sys::runtime;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
@@ -78,7 +79,7 @@ impl Shard {
     /// Returns this replica's vote from openraft's task, which does not reply while it is saving a vote. A campaign
     /// based on the metrics or the log would queue in that task during the disk write, and then undo the election that
     /// had just begun. `None`: the shard has stopped.
-    async fn current_vote(&self) -> Option<Vote> {
+    pub(in crate::replica) async fn current_vote(&self) -> Option<Vote> {
         self.raft().with_raft_state(|state| types::from_raft_vote(state.vote_ref())).await.ok()
     }
 
@@ -150,7 +151,7 @@ pub(crate) struct RestartElectionGuard {
 impl RestartElectionGuard {
     /// Returns the guard against early elections for a replica that is being opened on a log whose status is `log`.
     pub(crate) fn new(log: &GroupLogStatus, lease: Duration) -> Self {
-        let is_pristine = log.vote.is_none() && log.last.is_none() && log.purged.is_none();
+        let is_pristine = log.vote.is_none() && log.last.max(log.purged) <= Some(CHILD_START);
         Self { until: (!is_pristine && honours_earlier_leases()).then(|| Instant::now() + lease) }
     }
 

@@ -69,7 +69,7 @@ impl ShardEventHistory {
             }
             ring.push(WatchEventChunk { end: cursor, records: records.into() });
         }
-        ring.end = WatchEventCursor::after_entry(index);
+        ring.end = ring.end.max(WatchEventCursor::after_entry(index));
         drop(ring);
         self.grown.notify_waiters();
     }
@@ -83,7 +83,7 @@ impl ShardEventHistory {
         if !page.records.is_empty() {
             ring.push(WatchEventChunk { end: page.end, records: page.records[..].into() });
         }
-        ring.end = page.end;
+        ring.end = ring.end.max(page.end);
         drop(ring);
         self.grown.notify_waiters();
     }
@@ -91,6 +91,16 @@ impl ShardEventHistory {
     /// Drops all watch events, because a snapshot as of `applied` has replaced the shard's state.
     pub(crate) fn reset(&self, applied: Option<LogPosition>) {
         self.append_page(&WatchEventPage::empty(WatchEventCursor::after_applied(applied)));
+    }
+
+    /// Notes that no event will follow, because the shard is sealed.
+    pub(crate) fn seal(&self) {
+        self.ring.lock().end = WatchEventCursor::SEALED;
+        self.grown.notify_waiters();
+    }
+
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.end_cursor() == WatchEventCursor::SEALED
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

@@ -36,6 +36,9 @@ pub struct WatchEventCursor {
 }
 
 impl WatchEventCursor {
+    /// The cursor after all events of a sealed shard. The events of its slots go on in its children.
+    pub(crate) const SEALED: Self = Self { index: u64::MAX, offset: 0 };
+
     /// Returns the cursor after all events of the entry at `index`.
     pub(crate) fn after_entry(index: u64) -> Self {
         Self { index: index + 1, offset: 0 }

@@ -66,7 +66,7 @@ pub(crate) struct ReplicaNetwork {
     /// The first entry that the log retains for followers, even if one needs earlier ones.
     retained_from: watch::LatestValueSender<u64>,
     /// A node, and the index whose commit it waits to learn of.
-    awaited_commit: watch::LatestValueSender<(NodeId, u64)>,
+    awaited_commit: watch::LatestValueSender<(Option<NodeId>, u64)>,
 }
 
 /// Called with a node that has lost entries it had acknowledged.
@@ -106,8 +106,13 @@ impl ReplicaNetwork {
     /// Tells a node of a commit without [waiting for an entry to carry it](stream).
     pub(crate) fn announce_commit_to(&self, node: NodeId, index: u64) {
         if node != self.from.node() {
-            self.awaited_commit.send_replace((node, index));
+            self.awaited_commit.send_replace((Some(node), index));
         }
+    }
+
+    /// Has all followers told at once that the entry at `index` is committed.
+    pub(crate) fn announce_commit_to_all(&self, index: u64) {
+        self.awaited_commit.send_replace((None, index));
     }
 
     /// Takes note of the voters, which decide whose entries can be [deferred](deferral).

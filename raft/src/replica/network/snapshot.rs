@@ -23,6 +23,10 @@ pub(super) async fn send_snapshot(
     vote: RaftVote,
     snapshot: &SnapshotData,
 ) -> Result<SnapshotResponse<OpenraftTypeConfig>, StreamingError<OpenraftTypeConfig>> {
+    if snapshot.manifest().chunks == 0 {
+        let unwritten = std::io::Error::other("the first snapshot of this shard is not written yet");
+        return Err(StreamingError::Unreachable(Unreachable::new(&unwritten)));
+    }
     let peer = route.peer().map_err(|error| unreachable_error(&error))?;
     let link = peer.connect_for_snapshot().await.map_err(|error| unreachable_error(&error))?;
     let (transfer, group, to) = (runtime::task_rng().random(), route.network.group, route.to);

@@ -154,7 +154,7 @@ where
     async fn next_response(
         &mut self,
         kept_from: &mut watch::LatestValueReceiver<u64>,
-        awaited_commit: &mut watch::LatestValueReceiver<(NodeId, u64)>,
+        awaited_commit: &mut watch::LatestValueReceiver<(Option<NodeId>, u64)>,
     ) -> Option<AppendEntriesStreamResult> {
         loop {
             tokio::select! {
@@ -272,7 +272,7 @@ where
     /// Whether the follower's node waits for a commit that it has not been sent.
     fn is_commit_awaited(&self) -> bool {
         let (node, index) = *self.route.network.awaited_commit.borrow();
-        node == self.route.to.node() && self.sent_commit.map_or(0, |it| it.index) < index
+        node.is_none_or(|node| node == self.route.to.node()) && self.sent_commit.map_or(0, |it| it.index) < index
     }
 
     /// Returns openraft's next append. One without entries is delayed briefly, in case one with entries replaces it.

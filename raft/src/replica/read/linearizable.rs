@@ -82,6 +82,15 @@ impl Shard {
         Ok(stamp)
     }
 
+    /// Asks the followers whether this replica still leads. Returns `false` if no majority says so by `deadline`.
+    pub(crate) async fn confirm_majority(&self, deadline: Instant) -> bool {
+        self.is_sole_voter()
+            || matches!(
+                tokio::time::timeout_at(deadline, self.inner.reads.queue.request()).await,
+                Ok(Ok(Ok(_)) | Err(CoalescingError::Overloaded))
+            )
+    }
+
     pub(crate) fn has_applied(&self, index: u64) -> bool {
         self.read_applied_state().position.is_some_and(|position| index <= position.index)
     }

@@ -44,13 +44,14 @@
 //! read retries until its deadline. A replica that has not reached the index by then fails the read, as does one
 //! that has halted.
 
-use steadfast_codec::layout;
 use steadfast_codec::types::{LogTime, NodeId, Revision};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::linearizable::ReadConfirmError;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
+use crate::replica::history::WatchEventCursor;
 use crate::replica::lookup::{ReadQuery, ShardReadError};
 use crate::replica::machine::ApplyProgress;
 use crate::replica::response::{FreshnessGuarantee, ShardResponse};
@@ -63,7 +64,7 @@ pub(crate) const READ_INDEX: RaftCall<(), ReadIndexResponse> = raft_call(PeerReq
 /// A leader's reply to a read index request.
 ///
 /// ```text
-/// index u64 | applied u64 | stamp u64
+/// index u64 | applied u64 | stamp u64 | 1, only if the shard is sealed
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndexResponse {
@@ -73,6 +74,22 @@ pub struct ReadIndexResponse {
     applied: Revision,
     /// The leader's time.
     stamp: LogTime,
+    is_sealed: bool,
+}
+
+/// A last field that takes a byte only if it is set, and so none before release 0.4.
+struct TrailingFlag;
+
+impl CustomFieldCodec<bool> for TrailingFlag {
+    fn put(&self, is_set: &bool, out: &mut impl ByteSink) {
+        if *is_set {
+            true.put(out);
+        }
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<bool, DecodeError> {
+        if input.remaining_bytes().starts_with(&[1]) { input.read() } else { Ok(false) }
+    }
 }
 
 impl ReadIndexResponse {
@@ -125,20 +142,23 @@ impl Shard {
         }
     }
 
-    /// Returns a committed index that covers all that any replica had applied before the call. `None`: no leader
-    /// confirms one now.
-    pub(crate) async fn confirmed_read_index(&self) -> Option<u64> {
-        Some(self.inner.indexes.request().await.ok()??.index)
+    /// Returns the cursor after all events that any replica had applied before the call. `None`: no leader confirms one
+    /// now.
+    pub(crate) async fn confirmed_cursor(&self) -> Option<WatchEventCursor> {
+        let ReadIndexResponse { index, is_sealed, .. } = self.inner.indexes.request().await.ok()??;
+        Some(if is_sealed { WatchEventCursor::SEALED } else { WatchEventCursor::after_entry(index) })
     }
 
-    /// Returns an index by which every write that was acknowledged or read before the call is applied. The read index
+    /// Returns a cursor by which every write that was acknowledged or read before the call is applied. The read index
     /// is not enough: a commit across shards takes effect when it is decided, and its part in this shard may only be
     /// prepared.
-    pub(crate) async fn settled_read_index(&self, deadline: Instant) -> Option<u64> {
+    pub(crate) async fn settled_cursor(&self, deadline: Instant) -> Option<WatchEventCursor> {
         let index = self.inner.indexes.request().await.ok()??;
         self.wait_for_read_index(&index, deadline).await.ok()?;
         self.wait_for_finish(deadline).await.ok()?;
-        self.read_applied_state().position.map(|position| position.index)
+        let content = self.read_applied_state();
+        let applied = content.position.map(|position| WatchEventCursor::after_entry(position.index));
+        content.state.seal().map(|_| WatchEventCursor::SEALED).or(applied)
     }
 
     async fn wait_for_read_index(&self, index: &ReadIndexResponse, deadline: Instant) -> Result<(), ShardReadError> {
@@ -189,8 +209,8 @@ impl Shard {
             self.inner.proposer.request_entry_even_if_empty();
         }
         let (index, applied) = (content.position?.index, content.state.revision());
-        Some(ReadIndexResponse { index, applied, stamp })
+        Some(ReadIndexResponse { index, applied, stamp, is_sealed: content.state.seal().is_some() })
     }
 }
 
-layout!(struct ReadIndexResponse as RaftWireFormat { index, applied, stamp });
+layout!(struct ReadIndexResponse as RaftWireFormat { index, applied, stamp, is_sealed: TrailingFlag });

@@ -30,7 +30,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Revision;
 use steadfast_state::entry::two_phase::CommitId;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::replica::Shard;
 use crate::replica::history::ShardEventHistory;
@@ -98,6 +98,12 @@ impl StalenessTracker {
             wanted: Notify::new(),
             stalled_commit: Mutex::default(),
         }
+    }
+
+    /// Makes a new child as fresh as the stalest of its parents, whose last states it begins with.
+    pub(in crate::replica) fn inherit<'a>(&self, parents: impl Iterator<Item = &'a Self>) {
+        let fresh_at = parents.map(Self::fresh_at).min().flatten();
+        self.state.send_modify(|known| known.fresh_at = known.fresh_at.max(fresh_at));
     }
 
     fn fresh_at(&self) -> Option<Duration> {
@@ -190,15 +196,29 @@ impl Shard {
 
     /// Returns the replica's recent watch events, unless it has halted or fallen behind its leader.
     pub(crate) fn watch_history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
-        let is_fresh = self.inner.freshness.current_staleness_bound()? <= limits::WATCH_STALENESS_MAX;
+        let is_fresh =
+            self.is_sealed() || self.inner.freshness.current_staleness_bound()? <= limits::WATCH_STALENESS_MAX;
         (is_fresh && self.halt_reason().is_none()).then(|| Arc::clone(&self.inner.replica.history))
     }
 
+    /// Waits until the replica has reached a revision. The child of a split or merge may be given another shard's, which
+    /// it never reaches, so for a child it is enough to have all that was acknowledged.
     pub(crate) async fn wait_for_revision(&self, wanted: Revision, deadline: Instant) -> Result<(), ShardReadError> {
         let mut progress = self.watch_progress();
-        let reached = progress.wait_for(|progress| wanted <= progress.applied);
-        match timeout_at(deadline, reached).await {
-            Ok(Ok(_)) => Ok(()),
+        let is_current = async {
+            while !self.read_applied_state().state.has_parents() || self.settled_cursor(deadline).await.is_none() {
+                sleep(REFRESH_INTERVAL_ACTIVE).await;
+            }
+        };
+        let reached = async {
+            tokio::select! {
+                biased;
+                reached = progress.wait_for(|it| wanted <= it.applied || it.is_sealed) => reached.map(drop),
+                () = is_current => Ok(()),
+            }
+        };
+        match timeout_at(deadline, Box::pin(reached)).await {
+            Ok(Ok(())) => Ok(()),
             Ok(Err(_closed)) => Err(ShardReadError::Halted),
             Err(_elapsed) => {
                 let applied = self.read_applied_state().state.revision();

@@ -17,7 +17,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,6 +59,22 @@ mod stagger;
 type RaftSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<OpenraftTypeConfig>;
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<OpenraftTypeConfig, SnapshotData>;
 
+/// The position of the first state of a split's or merge's child. No log has the entries up to it, so a replica that
+/// lacks that state cannot go on without a snapshot: it never applies the child's log to an empty state.
+pub(crate) const CHILD_START: LogPosition =
+    LogPosition { term: LeaderTerm { number: 0, leader: ReplicaId(0) }, index: 1 };
+
+/// Returns what the replicas of a split's or merge's child begin with.
+pub(crate) fn first_content_of_child(state: ShardStateMachine, voters: &[ReplicaId]) -> AppliedReplicaState {
+    first_content(CHILD_START, state, voters)
+}
+
+fn first_content(position: LogPosition, state: ShardStateMachine, voters: &[ReplicaId]) -> AppliedReplicaState {
+    let members = openraft::Membership::new_with_defaults(vec![voters.iter().map(|it| it.0).collect()], []);
+    let membership = AppliedMembership::new(Some(to_raft_log_id(position)), members);
+    AppliedReplicaState { state, position: Some(position), membership }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct ShardSnapshots {
     group: GroupId,
@@ -66,6 +82,8 @@ pub(crate) struct ShardSnapshots {
     log: GroupLog,
     /// The manifest that was last written or read: most often that of the newest snapshot.
     cached_manifest: Arc<Mutex<Option<SnapshotManifest>>>,
+    /// Describes a child's first state, which is in no file, to openraft until the child has a snapshot.
+    stand_in: Arc<OnceLock<SnapshotManifest>>,
     /// A snapshot that openraft is about to adopt.
     ready: Arc<Mutex<Option<LogPosition>>>,
     /// The published snapshots that were verified since the replica started.
@@ -104,6 +122,7 @@ impl ShardSnapshots {
             store,
             log,
             cached_manifest: Arc::default(),
+            stand_in: Arc::default(),
             ready: Arc::default(),
             verified: Arc::default(),
             mutant_previous_state: Arc::default(),
@@ -242,10 +261,7 @@ impl ShardSnapshots {
     ) -> Result<(), SnapshotError> {
         // In the term before the first election.
         let position = LogPosition { term: LeaderTerm { number: 0, leader: me }, index: 1 };
-        let members = openraft::Membership::new_with_defaults(vec![[me.0].into()], []);
-        let membership = AppliedMembership::new(Some(to_raft_log_id(position)), members);
-        let content = AppliedReplicaState { state, position: Some(position), membership };
-        write_and_report_if_verified(store, group, position, &content)?;
+        write_and_report_if_verified(store, group, position, &first_content(position, state, &[me]))?;
         snapshot::verify_snapshot(&mut *store.open_reader(group, position)?)
     }
 
@@ -265,6 +281,16 @@ impl ShardSnapshots {
         self.verified.lock().insert(position);
         self.metrics.bytes.set(bytes.cast_signed());
         Ok(self.log.note_snapshot_index_and_size(Some(position), bytes).await?)
+    }
+
+    pub(crate) fn has_verified(&self) -> bool {
+        !self.verified.lock().is_empty()
+    }
+
+    /// Returns a snapshot without chunks for a child's first state. openraft would otherwise have one written before it
+    /// starts.
+    pub(crate) fn stand_in(&self) -> Option<RaftSnapshot> {
+        to_raft_snapshot(SnapshotData::new(self.stand_in.get()?.clone(), Arc::clone(&self.store))).ok()
     }
 
     fn is_verified(&self, position: LogPosition) -> bool {
@@ -675,7 +701,8 @@ mod tests {
             let stored = ReadOnlyWal::open(disk, PathBuf::from("/data/log"), DirectoryId(1));
             let stored = stored.expect("it is whole");
             let read = |all| {
-                let read = OfflineReplica::read(&*bench.store, &stored, GROUP, all).expect("the disk answers");
+                let read = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()), all)
+                    .expect("the disk answers");
                 let read = read.expect("something can be read");
                 let reach = OfflineReplica::extent(&*bench.store, &stored, GROUP).expect("the disk answers");
                 assert_eq!(read.committed, reach.committed);
@@ -687,7 +714,8 @@ mod tests {
             bench.corrupt_snapshot(6);
             assert_eq!(read(false), (Some(position_at(7)), Some(position_at(7)), 2, 1));
             bench.corrupt_snapshot(3);
-            let none = OfflineReplica::read(&*bench.store, &stored, GROUP, false).expect("the disk answers");
+            let none = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()), false)
+                .expect("the disk answers");
             assert!(none.is_none(), "the log has no beginning");
             assert_eq!(bench.snapshot_indexes(), [6, 3], "nothing is removed");
         });

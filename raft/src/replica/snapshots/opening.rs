@@ -9,14 +9,15 @@
 
 use std::io;
 
-use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LogPosition};
+use steadfast_codec::{Encode, Formatted, limits};
 
-use super::{ShardSnapshots, load_and_verify};
+use super::{CHILD_START, ShardSnapshots, load_and_verify};
 use crate::replica::content::{AppliedReplicaState, CommittedEntry};
 use crate::replica::log::to_raft_entry;
+use crate::replica::rpc::RaftWireFormat;
 use crate::replica::snapshots::compaction::SnapshotQueue;
-use crate::snapshot::{SnapshotError, SnapshotStore};
+use crate::snapshot::{SnapshotChunkHasher, SnapshotError, SnapshotStore};
 use crate::wal::{LOST_DATA_ADVICE, LogEntry, ReadOnlyWal, WalClosedError};
 
 #[derive(Debug)]
@@ -80,6 +81,21 @@ impl ShardSnapshots {
         }
         self.log.note_snapshot_index_and_size(None, 0).await.map_err(|closed| refuse(closed.into()))?;
         self.start_log_and_replay(AppliedReplicaState::default()).await.map_err(refuse)
+    }
+
+    /// Whether the log still has all entries that follow a child's first state.
+    pub(crate) fn can_start_as_child(&self) -> bool {
+        self.log.has_no_gap_after_snapshot(Some(CHILD_START))
+    }
+
+    /// Starts the log after a child's first state, which has no snapshot yet, and applies committed entries.
+    pub(crate) async fn start_as_child(
+        &self,
+        first: AppliedReplicaState,
+    ) -> Result<RecoveredShardState, ShardRecoveryError> {
+        let membership = Formatted(RaftWireFormat, &first.membership).to_bytes();
+        self.stand_in.get_or_init(|| SnapshotChunkHasher::default().to_manifest(self.group, CHILD_START, membership));
+        self.start_log_and_replay(first).await.map_err(|source| ShardRecoveryError::classify(self.group, source))
     }
 
     async fn start_log_and_replay(&self, content: AppliedReplicaState) -> io::Result<RecoveredShardState> {
@@ -156,28 +172,29 @@ impl OfflineReplica {
     }
 
     /// Reads a replica, including entries not known to be committed if `all` is set. `None`: its log
-    /// continues from a missing or damaged snapshot.
+    /// continues from a missing or damaged snapshot. `first` is what its log begins with.
     pub(crate) fn read(
         store: &dyn SnapshotStore,
         log: &ReadOnlyWal,
-        group: GroupId,
+        (group, first): (GroupId, &AppliedReplicaState),
         all: bool,
     ) -> Result<Option<Self>, ShardRecoveryError> {
         let refuse = |source| ShardRecoveryError::classify(group, source);
         let mut damaged = Vec::new();
         let listed = store.list(group).map_err(refuse)?;
         for snapshot in listed.into_iter().map(Some).chain([None]) {
-            let Some(found) = log.after_snapshot(group, snapshot) else { continue };
+            let start = snapshot.or(first.position);
+            let Some(found) = log.after_snapshot(group, start) else { continue };
             let loaded = snapshot.map(|at| load_and_verify(&mut *store.open_reader(group, at)?)).transpose();
             let mut content = match loaded {
-                Ok(content) => content.unwrap_or_default(),
+                Ok(content) => content.unwrap_or_else(|| first.clone()),
                 Err(SnapshotError::Io(source)) => return Err(refuse(source)),
                 Err(error @ SnapshotError::Damaged { .. }) => {
                     damaged.push(error.to_string());
                     continue;
                 }
             };
-            let (after, committed) = (&found.range, found.status.committed.max(snapshot));
+            let (after, committed) = (&found.range, found.status.committed.max(start));
             let known = committed.map_or(0, |at| at.index + 1).clamp(after.start, after.end);
             let (mut next, end) = (after.start, if all { after.end } else { known });
             while next < end {

@@ -154,15 +154,15 @@ impl SharedReplicaState {
 }
 
 /// For a bug that fault tests plant: unlocks the copy of the state on which the scripts of `entry` run, unless that
-/// would change more than what those scripts may touch. A script that may not cross shards gets beyond the slot of its
-/// declared keys only in a cluster of one shard.
+/// would change more than what those scripts may touch. A script gets beyond the slot of its declared keys
+/// unchecked only in a cluster of one shard.
 fn mutant_unlock_copy(state: &mut ShardStateMachine, entry: &TimestampedLogCommands) {
     let Some(id) = state.prepared_part().map(|part| part.id) else { return };
     let heeds_lock = |command: &LogCommand| {
         let options = command.as_write_request().and_then(WriteRequest::batch_options);
         matches!(command, LogCommand::TwoPhase(_))
             || state.is_blocked(command)
-            || options.is_some_and(|it| it.may_cross_shards)
+            || options.is_some_and(|it| it.may_cross_shards) && !state.owns_all_slots()
     };
     let stamp = entry.stamp.max(state.now());
     if entry.commands.iter().any(heeds_lock) || state.next_deadline().is_some_and(|due| due <= stamp) {

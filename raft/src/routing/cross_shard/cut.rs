@@ -40,8 +40,10 @@ impl RequestRouter {
         self.route_and_serve_with_retries(&BackupCutRequest, ForwardingMode::Proxy, deadline).await
     }
 
-    async fn try_cut(&self, shards: &[ShardId], options: HoldOptions) -> Option<Cut> {
+    async fn try_cut(&self, meta: &Shard, options: HoldOptions) -> Option<Cut> {
         let _turn = self.coordinator.turn.lock().await;
+        let shards_now = || shards_in_order(meta.read_applied_state().state.cluster_map());
+        let shards = shards_now();
         let deadline = Instant::now() + options.hold_time;
         let hold =
             async |shard: ShardId| match self.ask_participant(shard, ParticipantStep::Hold(options), deadline).await {
@@ -49,7 +51,9 @@ impl RequestRouter {
                 Ok(_) | Err(_) => None,
             };
         let cut: Cut = join_all(shards.iter().copied().map(hold)).await.into_iter().flatten().collect();
-        let (is_whole, deadline) = (cut.len() == shards.len(), Instant::now() + CONFIRM_TIMEOUT);
+        // The map in the backup must list the shards that are in it.
+        let (is_whole, deadline) =
+            (cut.len() == shards.len() && shards == shards_now(), Instant::now() + CONFIRM_TIMEOUT);
         let end = |(shard, HoldGrant { token, .. }): (ShardId, HoldGrant)| {
             let step = if is_whole {
                 ParticipantStep::KeepForBackup { token }
@@ -86,9 +90,12 @@ impl ShardRequest for BackupCutRequest {
             };
             // So that no shard is held while another has no leader.
             let probes = shards.iter().map(|shard| router.ask_participant(*shard, ParticipantStep::Probe, deadline));
-            try_join_all(probes).await.map_err(ServeAttemptError::Failed)?;
+            match try_join_all(probes).await {
+                Err(_) if router.ctx.has_resharded_since(table.slot_map_epoch()) => break,
+                probed => probed.map_err(ServeAttemptError::Failed)?,
+            };
             let options = HoldOptions { coordinator: position.term, release, hold_time };
-            if let Some(cut) = Box::pin(router.try_cut(&shards, options)).await {
+            if let Some(cut) = Box::pin(router.try_cut(meta, options)).await {
                 return Ok(cut);
             }
         }

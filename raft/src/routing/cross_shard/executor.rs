@@ -136,15 +136,14 @@ impl<'a> BatchExecutor<'a> {
     /// Runs requests one after another, until the batch is large enough. `None`: the coordinator lacks the cluster
     /// map or the time, or the worker has failed.
     pub(super) async fn execute(&mut self, meta: &Shard, requests: Vec<Arc<WriteRequest>>) -> Option<ExecutedBatch> {
-        let (table, shards) =
-            (self.router.ctx.routing_table(), self.router.replicas.all_data_shard_ids_in_cluster().ok()?);
+        let table = Some(self.router.ctx.routing_table()).filter(|table| table.has_cluster_map())?;
         let keys = requests.iter().flat_map(|request| request.keys());
         let mut named: BTreeSet<_> = keys.filter_map(|key| table.shard_for_slot(Slot::for_key_bytes(key))).collect();
         if requests.iter().any(|request| request.slot().is_none()) {
-            named.extend(&shards);
+            named.extend(table.data_shards());
         }
         let opened = self.hold_all(named).await;
-        self.run(meta, requests, opened).await
+        self.run(meta, requests, table, opened).await
     }
 
     /// Runs a read-only request on copies of all shards as of one instant. The shards pause only until they are copied.
@@ -152,10 +151,11 @@ impl<'a> BatchExecutor<'a> {
     pub(super) async fn execute_on_views(&mut self, meta: &Shard, request: Arc<WriteRequest>) -> Option<ExecutedBatch> {
         let router = self.router;
         let turn = router.coordinator.turn.lock().await;
-        let opened = self.hold_all(router.replicas.all_data_shard_ids_in_cluster().ok()?.into_iter().collect()).await;
+        let table = Some(router.ctx.routing_table()).filter(|table| table.has_cluster_map())?;
+        let opened = self.hold_all(table.data_shards().into_iter().collect()).await;
         let are_current = self.ask_held(|token| ParticipantStep::KeepForReads { token }).await;
         drop(turn);
-        if are_current { self.run(meta, vec![request], opened).await } else { None }
+        if are_current { self.run(meta, vec![request], table, opened).await } else { None }
     }
 
     async fn hold_all(&mut self, shards: BTreeSet<ShardId>) -> OpenedWorkspaces {
@@ -167,10 +167,11 @@ impl<'a> BatchExecutor<'a> {
         &mut self,
         meta: &Shard,
         requests: Vec<Arc<WriteRequest>>,
+        table: Arc<RoutingTable>,
         opened: OpenedWorkspaces,
     ) -> Option<ExecutedBatch> {
         let RequestRouter { ctx, replicas, coordinator, .. } = self.router;
-        let (table, shards) = (ctx.routing_table(), replicas.all_data_shard_ids_in_cluster().ok()?);
+        let shards = table.data_shards();
         let (runner, short_time, growth_max) =
             (replicas.script_runner.clone(), self.short_script_time, replicas.trial_growth_max());
         let cursors = ShardScanCursors::new(Arc::clone(&replicas.cursors), table.cluster_map().cluster(), &shards);

@@ -22,7 +22,7 @@ use crate::routing::RequestRouter;
 use crate::routing::forward::request_tag;
 use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCall, ShardDestination, ShardRequest};
 
-/// How often a leader that is logging its part of a commit checks that it still has a majority.
+/// How often a leader that keeps its coordinator waiting checks that it still has a majority.
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One step of a commit across shards, on its way from the coordinator to the leader of `shard`.
@@ -150,6 +150,24 @@ impl ShardRequest for ParticipantRequest {
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<ParticipantReply> {
+        if matches!(self.step, ParticipantStep::Execute { .. } | ParticipantStep::Probe) {
+            return self.take_step(router, shard, deadline).await;
+        }
+        tokio::select! {
+            biased;
+            reply = self.take_step(router, shard, deadline) => reply,
+            refusal = wait_for_loss_of_majority(router, shard) => Err(refusal.into()),
+        }
+    }
+}
+
+impl ParticipantRequest {
+    async fn take_step(
+        &self,
+        router: &RequestRouter,
+        shard: &Shard,
+        deadline: Instant,
+    ) -> AttemptResult<ParticipantReply> {
         const ELSEWHERE: ServeAttemptError = ServeAttemptError::Retry(None);
         let is_accepted = match &self.step {
             ParticipantStep::Hold(options) if router.replicas.is_confirmed_leader(shard) => {
@@ -170,11 +188,7 @@ impl ShardRequest for ParticipantRequest {
                 router.replicas.check_growth_fits(shard, growth)?;
                 let room = router.reserve_log(step.encoded_len(), false)?;
                 let entry = HeldEntry { commands: vec![LogCommand::TwoPhase(step.clone())], tags: Vec::new() };
-                tokio::select! {
-                    biased;
-                    accepted = shard.propose_held(hold, entry, room, deadline) => accepted == Ok(true),
-                    refusal = wait_for_loss_of_majority(router, shard) => return Err(refusal.into()),
-                }
+                shard.propose_held(hold, entry, room, deadline).await == Ok(true)
             }
             ParticipantStep::Release { token, validates } => {
                 let hold = shard.close_workspace(*token);
@@ -209,13 +223,14 @@ async fn end_and_validate(shard: &Shard, hold: Option<Hold>, deadline: Instant) 
             && shard.log_expiry_until(time.unwrap_or_default(), deadline).await.is_ok()
 }
 
-/// Waits until a leader has not heard from a majority for an election timeout. The other shards of a commit stay locked
-/// for as long as its coordinator waits for this one.
+/// Waits until no majority has answered a leader for an election timeout. The other shards of a commit stay paused or
+/// locked for as long as its coordinator waits for this one. The answers need no disk, so a slow one does not count.
 async fn wait_for_loss_of_majority(router: &RequestRouter, shard: &Shard) -> RequestRefusal {
-    let started = Instant::now();
+    let (started, patience) = (Instant::now(), router.ctx.config.settings.election_min);
     loop {
         sleep(MAJORITY_CHECK_INTERVAL).await;
-        if !router.replicas.is_confirmed_leader(shard) {
+        let confirmed = shard.confirm_majority(Instant::now() + patience).await;
+        if !confirmed && shard.is_leader() {
             return RequestRefusal::NoLeader { shard: shard.group().shard, waited_ms: elapsed_ms(started) };
         }
     }

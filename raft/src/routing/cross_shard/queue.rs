@@ -35,7 +35,7 @@ pub(crate) struct CoordinatorQueue {
     /// Shards that did not grant a hold. Requests for them wait outside the batches.
     unavailable: Mutex<BTreeSet<ShardId>>,
     /// Locked by the running batch or cut. If a batch and a cut held shards at once, each would wait for the other.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(in crate::routing) turn: tokio::sync::Mutex<()>,
     /// Locked while a request's slow scripts are tried, so that one trial runs at a time.
     pub(super) trial: tokio::sync::Mutex<()>,
     pub(crate) stats: CrossShardStats,

@@ -135,9 +135,7 @@ impl RequestRouter {
         let now = meta.time().current_log_time().unwrap_or_default();
         let mut header = self.leader_header(meta, tag.term, Revision(0), now);
         // Shard 0 has no slots, and so no epoch of its own.
-        let table = self.ctx.routing_table();
-        let epochs = table.cluster_map().shards().values().map(|shard| shard.epoch);
-        header.map_epoch = epochs.max().unwrap_or(header.map_epoch);
+        header.map_epoch = self.ctx.slot_map_epoch();
         ShardResponse::new(header, FreshnessGuarantee::Linearizable, result)
     }
 
@@ -178,7 +176,10 @@ impl RequestRouter {
             let route = self.resolve_target(ShardDestination::Shard(shard));
             Err(RequestError::NotApplied(self.deadline_refusal(&route, started)))
         });
-        probed.map_err(ServeAttemptError::Failed)?;
+        // The next batch places the request on the children of a shard that has been split or merged.
+        if !self.ctx.with_cluster_map(|map| map.is_past_shard(shard)) {
+            probed.map_err(ServeAttemptError::Failed)?;
+        }
         self.coordinator.unavailable_shards().remove(&shard);
         Ok(())
     }

@@ -86,7 +86,7 @@ impl AdminHandle<'_> {
         for _ in 0..REPLAN_ATTEMPTS_MAX {
             let (request, plan) = self.plan_change(asked, planned, deadline).await?;
             if !plan.blocked.is_empty() {
-                return Err(MembershipChangeError::Unsafe(plan));
+                return Err(MembershipChangeError::Unsafe(plan.into()));
             }
             let history_max = limits::OPERATIONS_KEPT_MAX;
             let decision = MembershipOperationStep::Begin { request, requested_by: by.to_owned(), history_max };

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use steadfast_codec::types::{Database, LogTime, NodeId, ReleaseVersion, Revision, ShardId};
+use steadfast_codec::types::{Database, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_codec::{Encode, layout, limits};
 use steadfast_state::entry::access::UserDirectory;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -241,8 +241,9 @@ impl AdminHandle<'_> {
     }
 
     async fn send_to_all_data_shards(self, command: &MetaCommand, deadline: Instant) -> Result<(), RequestError> {
-        let shards: Vec<_> = self.inner.ctx.with_cluster_map(|map| map.shards().keys().copied().collect());
-        send_to_data_shards(self.inner, command, shards.into_iter(), deadline).await
+        let ctx = &self.inner.ctx;
+        let send = || send_to_data_shards(self.inner, command, ctx.routing_table().data_shards().into_iter(), deadline);
+        ctx.place_again_if_resharded(send).await
     }
 
     async fn replace_settings(
@@ -308,12 +309,14 @@ impl AdminHandle<'_> {
         Ok(found.map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" })))
     }
 
-    /// Checks that `total_bytes` of keys fit into each node's memory, assuming that they spread evenly over the shards.
+    /// Checks that `total_bytes` of keys fit into each node's memory, assuming that they spread evenly over the slots.
     fn check_fits(self, map: &ClusterMap, total_bytes: u64) -> Result<(), RestoreError> {
         let data_shards: Vec<_> = map.shards().values().filter(|record| record.group.shard != ShardId::META).collect();
         for (node, health) in self.inner.monitor.health_of_nodes() {
             let hosted = data_shards.iter().filter(|it| it.replicas.iter().any(|replica| replica.node() == node));
-            let bytes = (total_bytes / data_shards.len() as u64).saturating_mul(hosted.count() as u64);
+            let slots: u64 = hosted.map(|record| record.slot_count()).sum();
+            let bytes = u64::try_from(u128::from(total_bytes) * u128::from(slots) / u128::from(Slot::COUNT))
+                .unwrap_or(u64::MAX);
             if let Some(bytes_max) = health.memory_bytes_max.filter(|bytes_max| *bytes_max < bytes) {
                 return Err(RestoreError::TooLarge { node, bytes, bytes_max });
             }

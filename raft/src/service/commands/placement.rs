@@ -99,14 +99,10 @@ impl CommandsHandle<'_> {
     /// shards.
     pub fn spans_shards<'a>(
         self,
-        mut keys: impl Iterator<Item = &'a [u8]>,
-        mut calls: impl Iterator<Item = &'a RedisCall>,
+        keys: impl Iterator<Item = &'a [u8]>,
+        calls: impl Iterator<Item = &'a RedisCall>,
     ) -> bool {
-        let (Some(first), Some(second)) = (keys.next(), keys.next()) else { return false };
-        let owner_of = owners(self.inner.ctx.routing_table());
-        let shard = owner_of(first);
-        std::iter::once(second).chain(keys).any(|key| owner_of(key) != shard)
-            || calls.any(RedisCall::has_patterns_across_slots) && !self.has_one_shard()
+        self.inner.ctx.with_routing_table(|table| table.spans_shards(keys, calls))
     }
 
     /// Notes that a batch has begun on one shard, and that one of its scripts needs others.

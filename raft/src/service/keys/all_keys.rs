@@ -51,7 +51,23 @@ impl KeysHandle<'_> {
         let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
         self.node.check_db_supported(db.unwrap_or_default(), deadline).await.map_err(DeletePrefixError::NotApplied)?;
-        let mut shards = self.destinations_for_all_keys().map_err(refuse)?;
+        loop {
+            let epoch = self.inner.ctx.slot_map_epoch();
+            let shards = self.destinations_for_all_keys().await.map_err(refuse)?;
+            match self.delete_prefix_in(shards, db, prefix, deadline).await {
+                Err(DeletePrefixError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
+                deleted => return deleted,
+            }
+        }
+    }
+
+    async fn delete_prefix_in(
+        self,
+        mut shards: Vec<ShardId>,
+        db: Option<Database>,
+        prefix: &Bytes,
+        deadline: Instant,
+    ) -> Result<DeletePrefixResult, DeletePrefixError> {
         let mut sum = DeletePrefixResult { deleted: 0, complete: true };
         // A step that deletes no key may still revoke miss leases.
         let mut has_applied = false;
@@ -141,11 +157,13 @@ impl KeysHandle<'_> {
     pub async fn count_keys(self, db: Database, deadline: Instant) -> Result<u64, RequestError> {
         self.node.check_db_supported(db, deadline).await?;
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-        let shards = self.destinations_for_all_keys().map_err(RequestError::NotApplied)?;
         self.authorize_all_keys(db, &DBSIZE)?;
-        let counts =
-            shards.into_iter().map(|it| self.run_on_shard(it, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline));
-        let counts = try_join_all(counts).await?;
+        let count_all = || async {
+            let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
+            let count = |shard| self.run_on_shard(shard, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline);
+            try_join_all(shards.into_iter().map(count)).await
+        };
+        let counts = self.inner.ctx.place_again_if_resharded(count_all).await?;
         let count = |output: &RedisReply| {
             let RedisReply::Integer(count) = output else { unreachable!("it answers with a number") };
             u64::try_from(*count).unwrap_or(0)
@@ -156,8 +174,12 @@ impl KeysHandle<'_> {
     pub async fn random_key(self, db: Database, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
         self.node.check_db_supported(db, deadline).await?;
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-        let mut shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
         self.authorize_all_keys(db, &RANDOMKEY)?;
+        self.inner.ctx.place_again_if_resharded(|| self.draw_key(db, deadline)).await
+    }
+
+    async fn draw_key(self, db: Database, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
+        let mut shards = self.all_or_locally_led_shards().await.map_err(RequestError::NotApplied)?;
         while !shards.is_empty() {
             let number = runtime::task_rng().random::<u64>();
             let at = usize::try_from(number % shards.len() as u64).expect("a few shards");
@@ -173,8 +195,8 @@ impl KeysHandle<'_> {
 
     /// Returns the shards that calls about all keys go to. Where commits may cross shards, that is only shard 0, which
     /// runs the calls on all others at one instant.
-    fn destinations_for_all_keys(self) -> Result<Vec<ShardId>, RequestRefusal> {
-        let shards = self.all_or_locally_led_shards()?;
+    async fn destinations_for_all_keys(self) -> Result<Vec<ShardId>, RequestRefusal> {
+        let shards = self.all_or_locally_led_shards().await?;
         Ok(if 1 < shards.len() && self.node.commands().allows_cross_slot() { vec![ShardId::META] } else { shards })
     }
 

@@ -27,6 +27,20 @@ impl KeysHandle<'_> {
         self.node.commands().check_calls_supported(calls.iter())?;
         self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
         self.wait_for_due_flush_to_read(consistency, deadline).await?;
+        loop {
+            let (epoch, read) = (self.inner.ctx.slot_map_epoch(), self.read_calls(calls, consistency, deadline).await);
+            if read.is_ok() || !self.inner.ctx.has_resharded_since(epoch) {
+                return read;
+            }
+        }
+    }
+
+    async fn read_calls(
+        self,
+        calls: &mut Vec<RedisCall>,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
         if self.node.commands().spans_shards(calls.iter().flat_map(RedisCall::keys), calls.iter()) {
             if let Some(response) = Box::pin(self.read_across_shards(calls, consistency, deadline)).await? {
                 return Ok(response);

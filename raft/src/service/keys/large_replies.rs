@@ -121,10 +121,19 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> Result<ShardResponse<ReplyStream>, Failure> {
         self.node.authorize(|rights| rights.check_call(&call)).map_err(PagedReadError::from)?;
+        self.inner.ctx.place_again_if_resharded(|| self.open_reply_stream(call.clone(), consistency, deadline)).await
+    }
+
+    async fn open_reply_stream(
+        self,
+        call: RedisCall,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<ShardResponse<ReplyStream>, Failure> {
+        let shard = self.shard_of_slot(call.slot().expect("a client's read concerns a key"))?;
         if self.node.commands().spans_shards(call.keys(), std::iter::once(&call)) {
             return Box::pin(self.stream_across_shards(call, consistency, deadline)).await;
         }
-        let shard = self.shard_of_slot(call.slot().expect("a client's read concerns a key"))?;
         let opened = self
             .open_reply_view(PagedShardQuery { shard, query: PagedQuery::Call(call) }, consistency, &[], deadline)
             .await?;
@@ -177,19 +186,29 @@ impl<'a> KeysHandle<'a> {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ReplyStream, Failure> {
+        self.inner.ctx.place_again_if_resharded(|| self.open_values(&mget, &items, consistency, deadline)).await
+    }
+
+    async fn open_values(
+        self,
+        mget: &RedisCall,
+        items: &[MgetItem],
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<ReplyStream, Failure> {
         let (mut indexes, mut calls) = (BTreeMap::new(), Vec::new());
         let mut steps =
             vec![ReplyPartSource::Part(ReplyPart::Begin { shape: ReplyShape::List, len: items.len() as u64 })];
         for item in items {
             steps.push(match item {
-                MgetItem::Read(value) => ReplyPartSource::Part(ReplyPart::Whole(value)),
+                MgetItem::Read(value) => ReplyPartSource::Part(ReplyPart::Whole(value.clone())),
                 MgetItem::Unread(key) => {
-                    let shard = self.shard_of_slot(Slot::for_key_bytes(&key))?;
+                    let shard = self.shard_of_slot(Slot::for_key_bytes(key))?;
                     let view = *indexes.entry(shard).or_insert_with(|| {
-                        calls.push((shard, RedisCall { args: Vec::new(), ..mget }));
+                        calls.push((shard, RedisCall { args: Vec::new(), ..*mget }));
                         calls.len() - 1
                     });
-                    calls[view].1.args.push(key);
+                    calls[view].1.args.push(key.clone());
                     ReplyPartSource::Copy { view, count: 1 }
                 }
             });
@@ -208,10 +227,14 @@ impl<'a> KeysHandle<'a> {
     pub async fn stream_keys(self, db: Database, pattern: Bytes, deadline: Instant) -> Result<ReplyStream, Failure> {
         let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, literal_prefix(&pattern));
         let prefixes = prefixes.map_err(|denied| Failure::new(FailureKind::NoPermission, denied.to_string()))?;
-        let shards = self.all_or_locally_led_shards().map_err(|why| PagedReadError::Unavailable(why.to_string()))?;
         let query = PagedQuery::Keys { db, prefixes, pattern };
-        let queries = shards.into_iter().map(|shard| PagedShardQuery { shard, query: query.clone() }).collect();
-        let (views, lens) = self.open_lists(queries, ReadConsistency::Linearizable, deadline).await?;
+        let open = || async {
+            let shards =
+                self.all_or_locally_led_shards().await.map_err(|why| PagedReadError::Unavailable(why.to_string()))?;
+            let queries = shards.into_iter().map(|shard| PagedShardQuery { shard, query: query.clone() }).collect();
+            self.open_lists(queries, ReadConsistency::Linearizable, deadline).await
+        };
+        let (views, lens) = self.inner.ctx.place_again_if_resharded(open).await?;
         let begin = ReplyPartSource::Part(ReplyPart::Begin { shape: ReplyShape::List, len: lens.iter().sum() });
         let keys = lens.into_iter().enumerate().map(|(view, count)| ReplyPartSource::Copy { view, count });
         Ok(ReplyStream::new(views, [begin].into_iter().chain(keys).chain([ReplyPartSource::Part(ReplyPart::End)])))

@@ -14,7 +14,7 @@ use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::events::pubsub::SubscriptionKind;
 use super::{Node, NodeInner};
@@ -22,6 +22,7 @@ use crate::mutant::Mutant;
 use crate::node::api::{
     ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
+use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::routing::read::ReadRequest;
 use crate::routing::sessions::{check_not_refused, session_reply};
@@ -120,9 +121,10 @@ impl KeysHandle<'_> {
             Ok(request.has_scripts().then(|| rights.clone()))
         })?;
         self.wait_for_due_flush(deadline).await?;
+        // Also on one shard, which may be split before the script runs.
         let may_cross_shards = request.has_scripts()
             && ReleaseVersion::V0_3 <= self.node.cluster_release()
-            && self.node.commands().can_cross_shards();
+            && self.node.commands().allows_cross_slot();
         let reports_reads = self.asks_for_script_reads(request);
         if let Atomicity::Batch(options) = &mut request.mode {
             let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
@@ -143,9 +145,15 @@ impl KeysHandle<'_> {
                 }
             }
         }
-        let spans_shards = request.modifiers().needs_coordinator()
-            || self.node.commands().spans_shards(request.keys(), request.calls());
-        let mut response = self.send_until_final(request, spans_shards, large_reply, deadline).await?;
+        let (mut response, spans_shards) = loop {
+            let epoch = self.inner.ctx.slot_map_epoch();
+            let spans_shards = request.modifiers().needs_coordinator()
+                || self.node.commands().spans_shards(request.keys(), request.calls());
+            match self.send_until_final(request, spans_shards, large_reply, deadline).await {
+                Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
+                sent => break (sent?, spans_shards),
+            }
+        };
         if request.has_scripts() {
             self.report_script_reads(request, &mut response.body);
             Box::pin(self.publish_script_messages(&mut response.body)).await;
@@ -256,13 +264,34 @@ impl KeysHandle<'_> {
 
     /// Returns the shards for a request about all keys: all data shards, or without forwarding those that this node
     /// leads.
-    fn all_or_locally_led_shards(self) -> Result<Vec<ShardId>, RequestRefusal> {
+    async fn all_or_locally_led_shards(self) -> Result<Vec<ShardId>, RequestRefusal> {
         let mut shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
         if self.node.forwarding != ForwardingMode::Proxy {
+            // Until its first election, no node would answer for the child of a split or merge.
+            let (table, deadline) = (self.inner.ctx.routing_table(), Instant::now() + limits::READ_TIMEOUT_DEFAULT);
+            for child in shards.iter().filter(|shard| table.is_new_child_on(**shard, self.node.id())) {
+                Box::pin(self.wait_for_leader(*child, deadline)).await?;
+            }
             let led = |shard: Shard| shard.leadership().leader == Some(shard.replica_id());
             shards.retain(|shard| self.inner.replicas.get(*shard).is_some_and(led));
         }
         Ok(shards)
+    }
+
+    /// Waits until this node's replica of a shard is open, and knows its leader.
+    async fn wait_for_leader(self, shard: ShardId, deadline: Instant) -> Result<(), RequestRefusal> {
+        let started = Instant::now();
+        let waiting = async {
+            let replica = self.inner.replicas.wait_until_open(shard).await;
+            while let leadership = replica.leadership()
+                && leadership.leader.is_none()
+            {
+                replica.wait_leadership_change_from(&leadership).await;
+            }
+        };
+        timeout_at(deadline, waiting)
+            .await
+            .map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })
     }
 
     /// Stores a value under `prefix` and a number that is greater than any before. Returns that key and its revision.

@@ -142,7 +142,20 @@ impl KeysHandle<'_> {
         seen: &[ResponseHeader],
         deadline: Instant,
     ) -> Result<KeyListPage, RequestError> {
-        let shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
+        let fetch = || async {
+            let shards = self.all_or_locally_led_shards().await.map_err(RequestError::NotApplied)?;
+            self.fetch_page_of(shards, scan.clone(), (consistency, seen), deadline).await
+        };
+        self.inner.ctx.place_again_if_resharded(fetch).await
+    }
+
+    pub(super) async fn fetch_page_of(
+        self,
+        shards: Vec<ShardId>,
+        scan: ScanRequest,
+        (consistency, seen): (ReadConsistency, &[ResponseHeader]),
+        deadline: Instant,
+    ) -> Result<KeyListPage, RequestError> {
         let keys_max = usize::try_from(scan.keys_max).unwrap_or(usize::MAX);
         let page_bytes = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
         let share = page_bytes.min(limits::PAGE_BYTES_MAX) / shards.len().max(1);

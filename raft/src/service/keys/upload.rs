@@ -54,7 +54,14 @@ impl<'a> KeysHandle<'a> {
         let upload = Upload { id: runtime::task_rng().random(), slot };
         let args = u32::try_from(request.calls().map(|call| call.args.len()).sum::<usize>());
         let commit_timeout = timeout + COMMIT_TIME_PER_ARG * args.expect("a request is bounded");
+        let (epoch, table) = (self.inner.ctx.slot_map_epoch(), self.inner.ctx.routing_table());
         let result = match self.send_pieces(upload, &logged, timeout).await {
+            // The commit names no key, so nothing else would notice that the keys have come apart.
+            Ok(())
+                if self.inner.ctx.has_resharded_since(epoch) || table.spans_shards(request.keys(), request.calls()) =>
+            {
+                Err(NO_ROOM)
+            }
             Ok(()) => self.send_write(&upload.commit(request), Instant::now() + commit_timeout).await,
             Err(error) => Err(error),
         };

@@ -27,7 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngExt as _;
-use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, TtlMs};
+use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot, TtlMs};
 use steadfast_codec::{Decode, Encode, LIST32, OptionalValueCodec, layout, limits};
 use steadfast_state::commands::paged::{PagedReply, ReplyPart};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -296,8 +296,11 @@ impl KeysHandle<'_> {
     ) -> Result<Option<CollectionView>, PagedReadError> {
         self.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &key))?;
         let request = |_| ViewRequest::Open { key: key.clone(), min_applied: seen.applied };
-        let OpenedView { holder, answer, .. } =
-            self.open_at_any_replica(seen.shard, seen.node, request, deadline).await?;
+        let open = || {
+            let owner = self.inner.ctx.routing_table().shard_for_slot(Slot::for_key(&key));
+            self.open_at_any_replica(owner.unwrap_or(seen.shard), seen.node, request, deadline)
+        };
+        let OpenedView { holder, answer, .. } = self.inner.ctx.place_again_if_resharded(open).await?;
         Ok(Option::map(answer, |opened: OpenedCollection| {
             let view = ViewHandle { node: self.node.clone(), holder, number: opened.view };
             CollectionView { view, key, opened, next: Some(0) }
@@ -363,7 +366,7 @@ impl KeysHandle<'_> {
             if self.node.cluster_release() < ReleaseVersion::V0_3 && error != PagedReadError::Overloaded {
                 return Err(PagedReadError::OldRelease);
             }
-            if deadline <= Instant::now() {
+            if deadline <= Instant::now() || self.inner.ctx.with_cluster_map(|map| map.is_past_shard(shard)) {
                 return Err(error);
             }
             sleep(pause).await;

@@ -1,17 +1,18 @@
 //! Iteration over all keys, one shard after another. Unlike a [listing](super::scan) it is not
 //! sorted across shards, so a page costs the same however many shards there are.
 //!
-//! A key that exists throughout a walk is returned exactly once.
+//! A key that exists throughout a walk is returned exactly once. A walk keeps the shards that it began with: once
+//! one is split or merged, its slots are read from whichever shards have them.
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Database, ShardId};
+use steadfast_codec::types::{Database, ShardId, Slot};
+use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::permissions::CommandPermission;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::KeysHandle;
 use crate::node::api::{ForwardingMode, ListedKey, ReadConsistency, RequestError, RequestRefusal, ScanRequest};
-use crate::node::elapsed_ms;
 use crate::service::Node;
 
 /// An iteration over the keys with a prefix, one shard after another, as `SCAN` does it.
@@ -41,7 +42,7 @@ impl KeysHandle<'_> {
         Ok(KeyWalk {
             // A shard whose leader moves away during a page is still read.
             node: self.node.with_forwarding(ForwardingMode::Proxy),
-            shards: self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?,
+            shards: self.all_or_locally_led_shards().await.map_err(RequestError::NotApplied)?,
             db,
             prefixes,
             shard_index: 0,
@@ -53,18 +54,10 @@ impl KeysHandle<'_> {
     /// Waits until each local replica of a data shard knows its leader: during an election no node would list the
     /// shard.
     async fn wait_for_leaders(self) -> Result<(), RequestRefusal> {
-        let started = Instant::now();
+        let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
         for shard in self.inner.replicas.all_data_shard_ids_in_cluster()? {
-            let Some(replica) = self.inner.replicas.get(shard) else { continue };
-            loop {
-                let leadership = replica.leadership();
-                if leadership.leader.is_some() {
-                    break;
-                }
-                let changed = replica.wait_leadership_change_from(&leadership);
-                if timeout_at(started + limits::READ_TIMEOUT_DEFAULT, changed).await.is_err() {
-                    return Err(RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) });
-                }
+            if self.inner.replicas.get(shard).is_some() {
+                self.wait_for_leader(shard, deadline).await?;
             }
         }
         Ok(())
@@ -102,11 +95,11 @@ impl KeyWalk {
                 with_values: false,
             };
             let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-            let scanned = self.node.keys().scan_shard(shard, scan, ReadConsistency::Linearizable, deadline);
-            let page = scanned.await?.body;
-            let is_full = page.keys.len() == asked;
-            keys.extend(page.keys);
-            self.from = match page.covered_up_to {
+            let read = || self.read_slots_of(shard, scan.clone(), deadline);
+            let (page, covered_up_to) = self.node.inner.ctx.place_again_if_resharded(read).await?;
+            let is_full = page.len() == asked;
+            keys.extend(page);
+            self.from = match covered_up_to {
                 None if keys.len() <= count => {
                     self.prefix_index += 1;
                     continue;
@@ -117,5 +110,26 @@ impl KeyWalk {
             break;
         }
         Ok(keys)
+    }
+
+    /// Returns the next keys in the slots that `shard` has or had, and the last key that they cover if there are more.
+    async fn read_slots_of(
+        &self,
+        shard: ShardId,
+        scan: ScanRequest,
+        deadline: Instant,
+    ) -> Result<(Vec<ListedKey>, Option<Bytes>), RequestError> {
+        let (keys, table) = (self.node.keys(), self.node.inner.ctx.routing_table());
+        let map = table.cluster_map();
+        let Some(past) = map.reshard_that_ended(shard).and_then(|reshard| reshard.parent(shard)) else {
+            let page = keys.scan_shard(shard, scan, ReadConsistency::Linearizable, deadline).await?.body;
+            return Ok((page.keys, page.covered_up_to));
+        };
+        let heirs =
+            map.shards().values().filter(|record| record.shares_slots_with(past)).map(ShardRecord::id).collect();
+        let mut page =
+            Box::pin(keys.fetch_page_of(heirs, scan, (ReadConsistency::Linearizable, &[]), deadline)).await?;
+        page.keys.retain(|listed| past.owns(Slot::for_key_bytes(&listed.key)));
+        Ok((page.keys, page.covered_up_to))
     }
 }

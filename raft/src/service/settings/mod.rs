@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use steadfast_codec::limits;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{ShardId, Slot};
 use steadfast_lua::library;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::access::UserDirectory;
@@ -71,8 +71,15 @@ impl SettingsHandle<'_> {
                 }
             }
             // Even if nothing changed: this may repeat a request that failed midway.
-            let shards = table.cluster_map().shards().keys().copied().collect();
-            replicate_namespaces_to_shards(self.inner, &edited, shards, deadline).await?;
+            let replicate = || {
+                replicate_namespaces_to_shards(
+                    self.inner,
+                    &edited,
+                    self.inner.ctx.routing_table().data_shards(),
+                    deadline,
+                )
+            };
+            self.inner.ctx.place_again_if_resharded(replicate).await?;
             return Ok(Ok(edited));
         }
     }
@@ -222,7 +229,7 @@ pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
 /// Copies the namespaces to the shards that this node leads and that lack the latest change.
 async fn push_namespaces_to_led_shards(inner: &NodeInner) {
     let namespaces = Arc::clone(inner.ctx.routing_table().cluster_map().namespaces());
-    let mut behind = inner.replicas.all();
+    let mut behind = inner.replicas.serving();
     behind.retain(|it| {
         it.is_leader() && it.read_applied_state().state.namespaces().settings().version < namespaces.version
     });
@@ -237,7 +244,7 @@ async fn push_namespaces_to_led_shards(inner: &NodeInner) {
 /// leads and that lack its latest change, so that no shard stays blocked because another node failed.
 async fn push_restore_fence_to_led_shards(inner: &NodeInner) {
     let fence = inner.ctx.with_cluster_map(ClusterMap::restore_fence);
-    let mut behind = inner.replicas.all();
+    let mut behind = inner.replicas.serving();
     behind.retain(|it| it.is_leader() && it.read_applied_state().state.restore_fence().number < fence.number);
     let (behind, deadline) = (behind.iter().map(|it| it.group().shard), Instant::now() + limits::MEMORY_POLL_INTERVAL);
     if let Err(error) = send_to_data_shards(inner, &MetaCommand::RestoreFence(fence), behind, deadline).await {
@@ -270,12 +277,14 @@ async fn replicate_namespaces_to_shards(
     if shards.is_empty() {
         return Ok(());
     }
-    let data_shards = inner.ctx.routing_table().cluster_map().shards().len() as u64 - 1;
-    let command =
-        LogCommand::Meta(MetaCommand::Namespaces(namespaces.with_quotas_divided_per_shard(data_shards).into()));
-    let started = Instant::now();
+    let (table, started) = (inner.ctx.routing_table(), Instant::now());
     let copies = shards.into_iter().map(|shard| {
-        let change = ShardAdminCommandRequest { shard, command: command.clone() };
+        let share = match table.shard_record(shard).filter(|_| table.has_resharded()) {
+            Some(record) => namespaces.with_part_of_quotas(record.slot_count(), Slot::COUNT.into()),
+            None => namespaces.with_part_of_quotas(1, table.data_shards().len() as u64),
+        };
+        let change =
+            ShardAdminCommandRequest { shard, command: LogCommand::Meta(MetaCommand::Namespaces(share.into())) };
         async move {
             inner.router.route_and_serve_with_retries(&change, ForwardingMode::Proxy, deadline).await.map(drop).map_err(
                 |error| {

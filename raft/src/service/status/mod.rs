@@ -8,7 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use steadfast_codec::types::{Database, LeaderTerm, ShardId};
+use steadfast_codec::types::{Database, LeaderTerm, ShardId, Slot};
 use steadfast_state::keyspace::access_stats::key_hash;
 use steadfast_state::keyspace::usage::KeyTotals;
 use steadfast_state::machine::meta::ClusterMap;
@@ -55,6 +55,8 @@ impl StatusHandle<'_> {
             stopping: inner.ctx.tasks.is_stopping(),
             map_version: table.version(),
             paused: table.cluster_map().is_paused(),
+            has_auto_shards: table.cluster_map().has_auto_shards(),
+            slots: table.slot_ranges().to_vec(),
             nodes: inner.monitor.node_statuses(),
             shards: inner.monitor.shard_statuses(),
         }
@@ -79,7 +81,7 @@ impl StatusHandle<'_> {
         let nodes = self.cluster().nodes.into_iter();
         ClientRoutingTable {
             cluster: inner.ctx.directory.member().map(|member| member.cluster),
-            epoch: records.clone().map(|record| record.epoch).max().unwrap_or_default(),
+            epoch: table.slot_map_epoch(),
             age_ms: inner.monitor.leader_and_ms_since_contact(ShardId::META).and_then(|(_, age_ms)| age_ms),
             nodes: nodes.filter_map(|node| Some((node.node, node.http?))).collect(),
             shards: records
@@ -132,11 +134,15 @@ impl StatusHandle<'_> {
         self.inner.monitor.redis_nodes()
     }
 
-    /// Returns the route of the first shard that owns slots. If this node has no replica of that shard, its leader is
+    /// Returns the route of the shard that owns the first slot. If this node has no replica of that shard, its leader is
     /// the node that reports leading it.
     pub fn first_shard_route(self) -> Option<ShardRoute> {
         let (table, monitor) = (self.inner.ctx.routing_table(), &self.inner.monitor);
-        let record = table.cluster_map().shards().values().find(|record| !record.slots.is_empty())?;
+        let record = table
+            .cluster_map()
+            .shards()
+            .values()
+            .find(|record| Slot::new(0).is_some_and(|first| record.owns(first)))?;
         let mut route = monitor.shard_route(record);
         if self.inner.replicas.get(route.shard).is_none() {
             route.leader = monitor.peer_reports.latest_leader(record.group);

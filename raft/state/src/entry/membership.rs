@@ -4,7 +4,7 @@
 //! operators, or a deposed leader of the meta shard, never act on stale state. Reports (a node has joined,
 //! a shard's voters have changed) name the change they belong to instead.
 
-use steadfast_codec::types::{MembershipOperationId, NodeId, ReplicaId, ShardId};
+use steadfast_codec::types::{MembershipOperationId, NodeId, ReplicaId, ShardId, Slot};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipRequest {
@@ -37,6 +37,50 @@ pub enum MembershipRequest {
     SetReplicas {
         count: u16,
     },
+    /// Replaces a shard by two. Since 0.4, as are the two below.
+    Split {
+        shard: ShardId,
+        /// The first slot of the upper child.
+        at: Slot,
+    },
+    /// Replaces two shards whose slots are adjacent by one.
+    Merge {
+        lower: ShardId,
+        upper: ShardId,
+    },
+    /// Has the cluster split and merge its shards by itself, or stop doing so.
+    SetAutoShards {
+        is_on: bool,
+    },
+}
+
+impl MembershipRequest {
+    /// Returns the parents of a split or merge, by ascending slots.
+    pub fn shards_to_replace(&self) -> Vec<ShardId> {
+        match *self {
+            Self::Split { shard, .. } => vec![shard],
+            Self::Merge { lower, upper } => vec![lower, upper],
+            Self::Add { .. }
+            | Self::Replace { .. }
+            | Self::Remove { .. }
+            | Self::Drain { .. }
+            | Self::Undrain { .. }
+            | Self::Pause
+            | Self::Resume
+            | Self::SetReplicas { .. }
+            | Self::SetAutoShards { .. } => Vec::new(),
+        }
+    }
+}
+
+/// How far a [split or merge](crate::machine::meta::reshards) has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReshardPhase {
+    /// The parents serve, and their nodes prepare the children.
+    Drafting,
+    /// The children own the slots. The parents are kept until the children have snapshots.
+    Decided,
+    Retired,
 }
 
 /// A change of the cluster map that is valid for only one version of the map.
@@ -66,6 +110,8 @@ pub enum MembershipOperationStep {
         /// Why the operation failed, if it did.
         failed: Option<String>,
     },
+    /// Takes the split or merge of an operation to its next phase. The last ends the operation. Since 0.4.
+    Reshard { operation: MembershipOperationId, phase: ReshardPhase },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use steadfast_codec::types::{
-    ClusterId, GroupId, LogTime, NodeId, ReleaseVersion, ReplicaId, Revision, ShardId, Slot, SlotMapEpoch,
+    ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, Revision, ShardId, Slot,
+    SlotMapEpoch,
 };
 
 use super::access::UserDirectory;
@@ -88,6 +89,16 @@ pub enum MetaCommand {
         attempt: u64,
         command: Box<Self>,
     },
+    /// Ends a data shard for good, so that its children can begin with its state. Since 0.4.
+    Seal(Seal),
+}
+
+/// The last command of a shard that is split or merged. Nothing changes the shard's state after it, not even time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Seal {
+    pub operation: MembershipOperationId,
+    /// The version of the slot map that gave the shard's slots to its children.
+    pub epoch: SlotMapEpoch,
 }
 
 /// Keeps all writes but those of one restore out of a shard. Shard 0 sets the fence, and the others copy it.
@@ -172,6 +183,28 @@ pub struct ShardRecord {
     pub slots: Vec<RangeInclusive<Slot>>,
     /// The version of the slot map under which it owns them.
     pub epoch: SlotMapEpoch,
+}
+
+impl ShardRecord {
+    /// The version of the slot map under which the shards of a new cluster own their slots.
+    pub const FIRST_EPOCH: SlotMapEpoch = SlotMapEpoch(1);
+
+    pub fn id(&self) -> ShardId {
+        self.group.shard
+    }
+
+    pub fn slot_count(&self) -> u64 {
+        self.slots.iter().map(Slot::count_in).sum()
+    }
+
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.slots.iter().any(|range| range.contains(&slot))
+    }
+
+    pub fn shares_slots_with(&self, other: &Self) -> bool {
+        let begins_in = |one: &Self, other: &Self| one.slots.iter().any(|range| other.owns(*range.start()));
+        begins_in(self, other) || begins_in(other, self)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

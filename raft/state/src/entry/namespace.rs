@@ -103,13 +103,22 @@ impl NamespaceTable {
         Ok(())
     }
 
-    /// Returns the table for one of this many data shards, with its share of the quotas.
-    pub fn with_quotas_divided_per_shard(&self, shards: u64) -> Self {
-        let mut share = self.clone();
-        for namespace in share.list.iter_mut().filter(|it| !it.has_hash_tag()) {
-            namespace.quota_bytes = namespace.quota_bytes.map(|quota| quota / shards);
+    /// Returns the table for a data shard that gets `part` out of `whole` parts of the quotas.
+    pub fn with_part_of_quotas(&self, part: u64, whole: u64) -> Self {
+        self.with_quotas(|_, quota| Self::part_of_quota(quota, part, whole))
+    }
+
+    /// Returns the table with other shares of the quotas that shards divide. `share` gets a namespace's index and quota.
+    pub(crate) fn with_quotas(&self, share: impl Fn(usize, u64) -> u64) -> Self {
+        let mut table = self.clone();
+        for (index, namespace) in table.list.iter_mut().enumerate().filter(|(_, it)| !it.has_hash_tag()) {
+            namespace.quota_bytes = namespace.quota_bytes.map(|quota| share(index, quota));
         }
-        share
+        table
+    }
+
+    pub(crate) fn part_of_quota(bytes: u64, part: u64, whole: u64) -> u64 {
+        u64::try_from(u128::from(bytes) * u128::from(part) / u128::from(whole)).unwrap_or(u64::MAX)
     }
 
     pub fn encoded_bytes(&self) -> usize {
@@ -231,7 +240,7 @@ mod tests {
     fn quota_is_divided_unless_the_prefix_has_a_hash_tag() {
         for (prefix, share) in [("a", 2), ("a{", 2), ("{}{a}", 2), ("a{b}", 8)] {
             let all = NamespaceTable { version: 1, list: vec![test_namespace("n", prefix)] };
-            assert_eq!(all.with_quotas_divided_per_shard(4).list[0].quota_bytes, Some(share), "{prefix}");
+            assert_eq!(all.with_part_of_quotas(1, 4).list[0].quota_bytes, Some(share), "{prefix}");
         }
     }
 }

@@ -39,9 +39,11 @@ use crate::values::map::ORDERED_NAMES_MAX;
 use crate::values::range::{ItemForm, ItemRange};
 
 pub mod access_stats;
+mod difference;
 pub mod event;
 mod eviction;
 mod in_place;
+pub(crate) mod inheritance;
 mod locks;
 pub mod namespaces;
 mod owners;

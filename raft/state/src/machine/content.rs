@@ -8,6 +8,7 @@
 //!             | last commit id | commits of shard 0 | option prepared part | its pieces u32
 //!             since version 9: | last session id | last check for expiry: time, term | available since | records u32
 //!             | idempotency records u32 | the probe's counter u64
+//!             since version 10: | option seal | inherited idempotency records: bytes u64, last deadline u64
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
 //!   each piece of an upload
@@ -86,34 +87,9 @@ impl ShardStateMachine {
     /// Returns the state as a snapshot's stream of bytes, in chunks of [`CHUNK_BYTES`]; the last may be shorter.
     pub fn snapshot_chunks(&self) -> impl Iterator<Item = Bytes> {
         let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES);
-        let is_first = self.meta.release() == ReleaseVersion::FIRST && !self.keyspace.has_collections();
-        let access_stats = self.keyspace.access_stats();
-        let settings = [self.meta.users().version, self.meta.libraries().version, self.meta.namespaces().version];
-        let all_uses =
-            [access_stats].into_iter().chain(self.namespaces().eviction_states().iter().map(|it| &it.access_stats));
-        let pieces = self.uploads.pieces();
-        let is_latest = ReleaseVersion::V0_3 <= self.keyspace.release() || !self.uploads.is_empty();
-        let sessions = &self.keyspace.sessions;
+        let (version, all_uses, pieces) = (self.content_version(), self.all_access_stats(), self.uploads.pieces());
+        let (access_stats, sessions) = (self.keyspace.access_stats(), &self.keyspace.sessions);
         let idempotency_records = self.keyspace.idempotency.encoded_records();
-        let has_tables = !sessions.is_unused() || 0 < idempotency_records.len() || 0 < self.keyspace.probe_counter;
-        let has_fence = 0 < self.meta.restore_fence().number;
-        let version = if has_fence || ReleaseVersion::V0_4 <= self.keyspace.release().max(self.meta.release()) {
-            CONTENT_VERSION
-        } else if has_tables || self.meta.needs_version_9() {
-            CONTENT_VERSION_SESSIONS
-        } else if is_latest || !self.two_phase.is_unused() {
-            CONTENT_VERSION_TWO_PHASE
-        } else if all_uses.clone().any(EvictionAccessStats::has_s3_fifo_state) {
-            CONTENT_VERSION_QUEUES
-        } else if settings != [0; 3] {
-            CONTENT_VERSION_SETTINGS
-        } else if self.meta.eviction_policy() != EvictionPolicy::NoEviction || !access_stats.counts.pages().is_empty() {
-            CONTENT_VERSION_EVICTING
-        } else if is_first {
-            CONTENT_VERSION_FIRST
-        } else {
-            CONTENT_VERSION_TYPED
-        };
         (version, self.now(), self.revision(), self.epoch).put(&mut buffer);
         SLOTS.put(&self.slots.to_vec(), &mut buffer);
         self.meta.put(&mut buffer, version);
@@ -137,6 +113,9 @@ impl ShardStateMachine {
             buffer.put_len32(idempotency_records.len());
             self.keyspace.probe_counter.put(&mut buffer);
         }
+        if CONTENT_VERSION_SESSIONS < version {
+            (self.seal, self.keyspace.idempotency.inherited).put(&mut buffer);
+        }
         SnapshotChunkEncoder {
             buffer,
             version,
@@ -148,6 +127,41 @@ impl ShardStateMachine {
             long: None,
             uses: all_uses.flat_map(access_stats_parts),
         }
+    }
+
+    /// Returns the earliest version of the format that can hold the state.
+    fn content_version(&self) -> u8 {
+        let (keyspace, meta) = (&self.keyspace, &self.meta);
+        let settings = [meta.users().version, meta.libraries().version, meta.namespaces().version];
+        let has_tables = !keyspace.sessions.is_unused()
+            || 0 < keyspace.idempotency.encoded_records().len()
+            || 0 < keyspace.probe_counter;
+        if 0 < meta.restore_fence().number || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release()) {
+            CONTENT_VERSION
+        } else if has_tables || meta.needs_version_9() {
+            CONTENT_VERSION_SESSIONS
+        } else if ReleaseVersion::V0_3 <= keyspace.release() || !self.uploads.is_empty() || !self.two_phase.is_unused()
+        {
+            CONTENT_VERSION_TWO_PHASE
+        } else if self.all_access_stats().any(EvictionAccessStats::has_s3_fifo_state) {
+            CONTENT_VERSION_QUEUES
+        } else if settings != [0; 3] {
+            CONTENT_VERSION_SETTINGS
+        } else if meta.eviction_policy() != EvictionPolicy::NoEviction
+            || !keyspace.access_stats().counts.pages().is_empty()
+        {
+            CONTENT_VERSION_EVICTING
+        } else if meta.release() == ReleaseVersion::FIRST && !keyspace.has_collections() {
+            CONTENT_VERSION_FIRST
+        } else {
+            CONTENT_VERSION_TYPED
+        }
+    }
+
+    /// Returns the shard's access statistics, and then those of each namespace.
+    fn all_access_stats(&self) -> impl Iterator<Item = &EvictionAccessStats> {
+        let of_namespaces = self.namespaces().eviction_states().iter().map(|it| &it.access_stats);
+        std::iter::once(self.keyspace.access_stats()).chain(of_namespaces)
     }
 
     /// Returns xxh3-128 of the state's snapshot bytes.
@@ -414,6 +428,9 @@ impl SnapshotStateLoader {
             (state.keyspace.sessions.header, self.session_records_left, self.idempotency_records_left) =
                 input.read()?;
             state.keyspace.probe_counter = input.read()?;
+        }
+        if CONTENT_VERSION_SESSIONS < version {
+            (state.seal, state.keyspace.idempotency.inherited) = input.read()?;
         }
         (self.version, self.state, self.keys_left) = (version, state, Some(keys));
         let taken = self.buffer.len() - input.len();

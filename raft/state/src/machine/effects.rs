@@ -188,12 +188,11 @@ impl ShardStateMachine {
     }
 
     fn key_scope(&self, call: &RedisCall, options: &BatchExecutionContext) -> ScriptKeyScope {
-        let all = [0, Slot::COUNT - 1].map(Slot::new);
-        match (&self.slots[..], call.keys().next()) {
-            ([slots], _) if [Some(*slots.start()), Some(*slots.end())] == all => ScriptKeyScope::Everywhere,
+        match call.keys().next() {
+            _ if self.owns_all_slots() => ScriptKeyScope::Everywhere,
             _ if options.may_cross_shards => ScriptKeyScope::Shard(Arc::clone(&self.slots)),
-            (_, Some(key)) => ScriptKeyScope::Slot(Slot::for_key_bytes(key)),
-            (_, None) => ScriptKeyScope::Nowhere,
+            Some(key) => ScriptKeyScope::Slot(Slot::for_key_bytes(key)),
+            None => ScriptKeyScope::Nowhere,
         }
     }
 }

@@ -21,6 +21,7 @@
 //! 1. `now` is the greatest stamp of any applied entry; it never decreases.
 //! 2. Keys of slots that the shard does not own, or that are locked, are neither read nor changed.
 //! 3. The shard's rules are those of the latest release that an applied request has named, and of 0.2 until then.
+//! 4. A sealed shard owns no slot, and no later entry changes it.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ use crate::commands::{self, ReadAttempt};
 use crate::context::CommandContext;
 use crate::entry::call::RedisCall;
 use crate::entry::eviction::EvictionPolicy;
-use crate::entry::meta::MetaCommand;
+use crate::entry::meta::{MetaCommand, Seal, ShardRecord};
 use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{KeyCommand, Upload, UploadStep, WriteRequest};
@@ -51,6 +52,7 @@ use crate::sessions::SessionTable;
 
 pub mod content;
 mod cost;
+pub mod draft;
 pub mod effects;
 pub mod meta;
 pub mod recovery;
@@ -73,6 +75,7 @@ pub struct ShardStateMachine {
     meta: Arc<ClusterMap>,
     uploads: StagedUploads,
     two_phase: TwoPhaseState,
+    seal: Option<Seal>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -118,6 +121,21 @@ impl ShardStateMachine {
         1 < Arc::strong_count(&self.slots)
     }
 
+    /// Returns an empty state that counts as a view of this one, for whoever keeps its old values alive in another way.
+    pub fn view_marker(&self) -> Self {
+        Self { slots: Arc::clone(&self.slots), ..Self::default() }
+    }
+
+    /// Returns what has ended the shard, if it was split or merged.
+    pub fn seal(&self) -> Option<Seal> {
+        self.seal
+    }
+
+    /// Whether the shard began as the child of a split or merge.
+    pub fn has_parents(&self) -> bool {
+        ShardRecord::FIRST_EPOCH < self.epoch
+    }
+
     /// Brings the keys of an entry into the processor's cache.
     pub fn prefetch(&self, entry: &TimestampedLogCommands) {
         let commands = entry.commands.iter().filter_map(LogCommand::as_write_request).flat_map(|it| &it.commands);
@@ -126,6 +144,10 @@ impl ShardStateMachine {
 
     /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
     pub fn apply(&mut self, entry: &TimestampedLogCommands) -> ApplyOutcome {
+        if self.seal.is_some() {
+            let replies = entry.commands.iter().map(|command| self.reply_with(self.refusal_of_sealed(command)));
+            return ApplyOutcome { replies: replies.collect(), ..ApplyOutcome::default() };
+        }
         let requests = entry.commands.iter().filter_map(LogCommand::as_write_request);
         let mut changes = AppliedKeyChanges::with_capacity(requests.map(|it| it.commands.len()).sum());
         self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
@@ -186,7 +208,7 @@ impl ShardStateMachine {
 
     /// Checks that the shard can list its keys: it has its slots, and no two-phase commit has locked any.
     pub fn check_listable(&self) -> Result<(), SlotUnavailable> {
-        if self.epoch == SlotMapEpoch(0) {
+        if self.epoch == SlotMapEpoch(0) || self.seal.is_some() {
             return Err(SlotUnavailable::NotOwner { epoch: self.epoch });
         }
         self.prepared_part().map_or(Ok(()), |_| Err(SlotUnavailable::Locked))
@@ -251,9 +273,13 @@ impl ShardStateMachine {
         &self.meta
     }
 
-    pub(crate) fn owns_slot(&self, slot: Slot) -> bool {
+    pub fn owns_slot(&self, slot: Slot) -> bool {
         let at = self.slots.partition_point(|range| *range.end() < slot);
-        self.slots.get(at).is_some_and(|range| range.contains(&slot))
+        self.seal.is_none() && self.slots.get(at).is_some_and(|range| range.contains(&slot))
+    }
+
+    pub fn owns_all_slots(&self) -> bool {
+        self.slots.iter().map(Slot::count_in).sum::<u64>() == u64::from(Slot::COUNT)
     }
 
     /// Returns the number of keys, including expired ones not yet removed.
@@ -299,7 +325,8 @@ impl ShardStateMachine {
 
     /// Returns the earliest deadline of any stored key or partly logged request. It has passed if some await removal.
     pub fn next_deadline(&self) -> Option<LogTime> {
-        self.keyspace.next_deadline().into_iter().chain(self.uploads.next_deadline()).min()
+        let deadlines = self.keyspace.next_deadline().into_iter().chain(self.uploads.next_deadline());
+        deadlines.min().filter(|_| self.seal.is_none())
     }
 
     pub fn has_expired_keys(&self) -> bool {
@@ -308,6 +335,7 @@ impl ShardStateMachine {
 
     fn apply_command(&mut self, command: &LogCommand, changes: &mut AppliedKeyChanges) -> LogCommandReply {
         let result = match command {
+            _ if self.seal.is_some() => self.refusal_of_sealed(command),
             _ if self.is_blocked(command) => LogCommandResult::Locked,
             LogCommand::Write(request) => return self.apply_write(request, changes),
             LogCommand::TwoPhase(step) => {
@@ -319,6 +347,14 @@ impl ShardStateMachine {
                 .map_or_else(LogCommandResult::Restore, |it| self.apply_meta_command(it)),
         };
         self.reply_with(result)
+    }
+
+    fn refusal_of_sealed(&self, command: &LogCommand) -> LogCommandResult {
+        match command {
+            LogCommand::Write(_) => LogCommandResult::WrongShard { epoch: self.epoch },
+            LogCommand::TwoPhase(_) => LogCommandResult::TwoPhase { is_accepted: false },
+            LogCommand::OwnSlots { .. } | LogCommand::Meta(_) => LogCommandResult::Locked,
+        }
     }
 
     fn reply_with(&self, result: LogCommandResult) -> LogCommandReply {
@@ -421,7 +457,7 @@ impl ShardStateMachine {
     }
 
     fn owns_keys<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
-        keys.all(|key| self.owns_slot(Slot::for_key_bytes(key)))
+        self.seal.is_none() && keys.all(|key| self.owns_slot(Slot::for_key_bytes(key)))
     }
 
     fn assign_slots(&mut self, slots: &[RangeInclusive<Slot>], epoch: SlotMapEpoch) -> LogCommandResult {
@@ -436,6 +472,11 @@ impl ShardStateMachine {
         if let MetaCommand::RaiseRevision(floor) = command {
             self.keyspace.raise_revision(*floor);
         }
+        if let MetaCommand::Seal(seal) = command {
+            // No earlier snapshot format has the seal, nor what the children inherit.
+            self.keyspace.upgrade_release(ReleaseVersion::V0_4);
+            self.seal = Some(*seal);
+        }
         let changed = self.meta.is_changed_by(command);
         if changed {
             let now = self.now();
@@ -443,6 +484,8 @@ impl ShardStateMachine {
             if let MetaCommand::Namespaces(namespaces) = command {
                 self.keyspace.set_namespaces(Arc::clone(namespaces));
             }
+            self.two_phase
+                .forget_shards(|shard| self.meta.is_past_shard(shard) && self.meta.running_shard(shard).is_none());
         }
         LogCommandResult::Meta { version: self.meta.version(), changed }
     }

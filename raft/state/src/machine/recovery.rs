@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::types::{ClusterId, LogTime, NodeId, Revision};
+use steadfast_codec::types::{ClusterId, LogTime, MembershipOperationId, NodeId, Revision};
 
 use super::ShardStateMachine;
-use crate::entry::meta::ShardRecord;
+use crate::entry::membership::{MembershipOperationStep, ReshardPhase};
+use crate::entry::meta::{MetaCommand, Seal, ShardRecord};
 use crate::entry::session::EphemeralKey;
 use crate::keyspace::AppliedKeyChanges;
 
@@ -29,11 +30,11 @@ impl ShardStateMachine {
         state
     }
 
-    /// Drops the shard's sessions with their keys, its unfinished two-phase commits and its partly logged requests.
+    /// Drops the shard's sessions with their keys, its unfinished two-phase commits, partly logged requests and seal.
     /// `ephemeral` names the keys that release 0.3 has stored for sessions, on any shard.
     pub fn end_sessions_and_commits(&mut self, ephemeral: &[EphemeralKey]) {
         self.finish_prepared_part(false, &mut AppliedKeyChanges::default());
-        (self.two_phase, self.uploads) = Default::default();
+        (self.two_phase, self.uploads, self.seal) = Default::default();
         self.keyspace.sessions.clear();
         self.keyspace.remove_ephemeral_keys();
         for EphemeralKey { key, revision } in ephemeral {
@@ -41,6 +42,18 @@ impl ShardStateMachine {
                 self.keyspace.remove(key.sort_key());
             }
         }
+    }
+
+    /// Decides a split or merge in this copy of shard 0, which was read before it had learnt of that.
+    pub fn decide_reshard(&mut self, operation: MembershipOperationId) {
+        let decision = Box::new(MembershipOperationStep::Reshard { operation, phase: ReshardPhase::Decided });
+        self.apply_meta_command(&MetaCommand::Decide { at: self.meta.version(), decision });
+    }
+
+    /// Seals this copy of a shard where it is, if it was read before its seal. A part that is still prepared is dropped.
+    pub fn seal_here(&mut self, seal: Seal) {
+        self.finish_prepared_part(false, &mut AppliedKeyChanges::default());
+        self.apply_meta_command(&MetaCommand::Seal(seal));
     }
 
     pub fn skip_lost_revisions(&mut self, now: LogTime) {

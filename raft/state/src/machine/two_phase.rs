@@ -48,6 +48,13 @@ impl TwoPhaseState {
         self.last_id == CommitId::default()
     }
 
+    /// Drops the last commits of the shards that are gone.
+    pub(super) fn forget_shards(&mut self, is_gone: impl Fn(ShardId) -> bool) {
+        if self.committed.keys().any(|shard| is_gone(*shard)) {
+            Arc::make_mut(&mut self.committed).retain(|shard, _| !is_gone(*shard));
+        }
+    }
+
     fn received_bytes(&self) -> usize {
         self.writes.iter().map(Bytes::len).sum()
     }
@@ -100,7 +107,10 @@ impl ShardStateMachine {
             // The part's writes depend on these.
             LogCommand::OwnSlots { .. }
             | LogCommand::Meta(
-                MetaCommand::Namespaces(_) | MetaCommand::RaiseRevision(_) | MetaCommand::RestoreFence(_),
+                MetaCommand::Namespaces(_)
+                | MetaCommand::RaiseRevision(_)
+                | MetaCommand::RestoreFence(_)
+                | MetaCommand::Seal(_),
             ) => self.prepared_part().is_some(),
             LogCommand::Meta(_) | LogCommand::TwoPhase(_) => false,
         }

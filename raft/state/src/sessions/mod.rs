@@ -59,6 +59,11 @@ impl SessionTable {
         self.records.bytes()
     }
 
+    /// Makes the next check for expiry count as the first after a failover: another shard's terms say nothing here.
+    pub(crate) fn forget_checked_term(&mut self) {
+        self.header.checked_term = LeaderTerm::default();
+    }
+
     /// Returns the expired sessions that have ephemeral keys, and so must be closed by a commit across shards.
     pub fn expired_with_keys(&self) -> impl Iterator<Item = SessionId> {
         self.records.has_keys().then(|| self.expired()).into_iter().flatten().filter(|id| self.has_keys(*id))

@@ -262,6 +262,7 @@ impl ReferenceStateModel {
             MetaCommand::SetZone { .. }
             | MetaCommand::Joined { .. }
             | MetaCommand::MembershipChanged { .. }
+            | MetaCommand::Seal(_)
             | MetaCommand::Release(_)
             | MetaCommand::SetEvictionPolicy(_)
             | MetaCommand::SetSentinelMaster(_)

@@ -9,7 +9,9 @@ const ROWS_MAX = 100;
 /** One failure causes an election in many shards, within about this time. */
 const BURST_MS = 3000;
 
-function operationTitle({ kind, node, replaces, replicas }) {
+function operationTitle({ kind, node, replaces, replicas, parents = [], children = [] }) {
+  const names = (shards) => shards.map((id) => `s${id}`).join(" and ");
+  const shards = children.length ? `${names(parents)} into ${names(children)}` : names(parents);
   const titles = {
     add: `Add n${node}`,
     replace: `Replace n${replaces} with n${node}`,
@@ -19,6 +21,10 @@ function operationTitle({ kind, node, replaces, replicas }) {
     pause: "Pause placement",
     resume: "Resume placement",
     replicas: `Keep ${replicas} replicas of each shard`,
+    split: `Split ${shards}`,
+    merge: `Merge ${shards}`,
+    auto_shards: "Let the shards split and merge by themselves",
+    fixed_shards: "Keep the shards as they are",
   };
   return titles[kind] ?? kind;
 }
@@ -33,7 +39,7 @@ function describeOperation(operation) {
     outcome,
     " ",
     reason && showText(reason),
-    h("small", ` from ${by}`, took),
+    h("small", by === "policy" ? " by the cluster" : ` from ${by}`, took),
     failed && h("p", prose(failed)),
   ];
 }

@@ -24,7 +24,9 @@ function shardDetails(shard, nodes) {
     ["Keys", (node) => count(replica(node).keys), "number"],
     ["Data", (node) => size(replica(node).bytes), "number extra"],
   ];
-  const summary = `${shard.voters_up.length} of ${plural(shard.voters.length, "voter")} up${shard.id === 0 ? "; it holds the cluster map, users and settings" : ""}`;
+  const slots = shard.slots ? `; slots ${shard.slots.join("–")}` : "";
+  const holds = shard.id === 0 ? "; it holds the cluster map, users and settings" : slots;
+  const summary = `${shard.voters_up.length} of ${plural(shard.voters.length, "voter")} up${holds}`;
   return h(
     "div.shard",
     h(
@@ -73,8 +75,8 @@ function nodeTable(nodes, detailsOf) {
 }
 
 async function loadEvents(status) {
-  const [{ operations }, elections] = await Promise.all([get("/v1/operations"), loadElections(status)]);
-  return { operations, elections };
+  const [listed, elections] = await Promise.all([get("/v1/operations"), loadElections(status)]);
+  return { operations: [...listed.operations, ...(listed.shard_operations ?? [])], elections };
 }
 
 export function topologyPage({ signal, params, status, me }) {
@@ -87,6 +89,7 @@ export function topologyPage({ signal, params, status, me }) {
     return [
       moves(events.data?.operations ?? []),
       matrix(report, (id) => detailsOf(id).zone ?? "", shard?.id),
+      report.auto_shards && h("p.muted", "The shards split and merge by themselves. The history says when and why."),
       shard && shardDetails(shard, report.nodes),
     ];
   };

@@ -22,13 +22,14 @@ pub(crate) mod machine;
 mod network;
 pub(crate) mod trace;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
+use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast::simulated::SimulatedSettings;
 use steadfast_codec::limits::ScriptLimits;
@@ -152,7 +153,14 @@ impl SimCluster {
 
     /// Draws one of all shards, the meta shard among them.
     pub(crate) fn random_shard(&self, random: &mut Xoshiro256PlusPlus) -> ShardId {
-        ShardId(random.random_range(0..=self.shards))
+        self.current_shards().into_iter().choose(random).unwrap_or_default()
+    }
+
+    /// Returns the shards that the newest cluster map gives slots, and the meta shard.
+    fn current_shards(&self) -> BTreeSet<ShardId> {
+        let newest =
+            self.members().into_iter().map(|(_, node)| node.status().cluster()).max_by_key(|it| it.map_version);
+        newest.into_iter().flat_map(|it| it.slots).map(|(_, shard)| shard).chain([ShardId::META]).collect()
     }
 
     pub(crate) fn add_note(&self, what: &str) {
@@ -280,7 +288,8 @@ impl SimCluster {
             });
         }
         let are_equal = |all: &Vec<(_, usize)>| all.iter().all(|it| *it == all[0] && it.1 <= all.len());
-        let is_at_rest = replicas.len() == self.shards as usize + 1 && replicas.values().all(are_equal);
+        let is_at_rest =
+            1 < replicas.len() && replicas.keys().eq(&self.current_shards()) && replicas.values().all(are_equal);
         (!is_at_rest).then(|| format!("the replicas do not become equal: {replicas:?}"))
     }
 }

@@ -56,6 +56,11 @@ impl Draw {
         self.has("registers", 8)
     }
 
+    /// The registers name their shards. A merge may move replicas, as a change of members does.
+    fn reshards(&self) -> bool {
+        self.has("reshards", 30) && !self.has_registers() && (self.nodes <= 3 || !self.has_wrong_clocks())
+    }
+
     fn has_memory_max(&self) -> bool {
         self.has("memory limit", 25) && !self.has_large_values()
     }
@@ -87,7 +92,7 @@ impl Draw {
             (self.has("slow scripts", 25), "slow_scripts".to_owned()),
             (self.has_users(), "token".to_owned()),
             (self.has_registers(), "registers".to_owned()),
-            (is_plain && self.has("settles", 2), "settles".to_owned()),
+            (is_plain && !self.reshards() && self.has("settles", 2), "settles".to_owned()),
         ];
         self.add(0, CLUSTER, &join_chosen(options));
         let settings = [
@@ -153,6 +158,24 @@ impl Draw {
         }
         if self.has("faults", 70) {
             self.add_faults();
+        }
+        if self.reshards() {
+            self.add_reshards();
+        }
+    }
+
+    /// Each takes a fraction of a second, which faults at random times would seldom meet.
+    fn add_reshards(&mut self) {
+        for _ in 0..self.number(1..=2 + self.end_ms / 700) {
+            let (at_ms, asked) = (self.number(1..=self.end_ms), self.number(1..=self.nodes));
+            let kind = self.pick(&["split", "merge"]);
+            self.add(at_ms, FAULT, &format!("{kind} {asked}"));
+            if self.has("faults", 70) && self.chance(50) {
+                let fault_ms = at_ms + self.number(1..=300);
+                let kind = self.pick(&["kill", "power-cut", "crash-writing", "crash-all", "isolate", "freeze", "stop"]);
+                let kind = if self.has_wrong_clocks() && kind == "crash-all" { "kill" } else { kind };
+                self.add_fault(fault_ms, kind);
+            }
         }
     }
 
@@ -257,6 +280,14 @@ impl Draw {
         if self.has("administration", 15) {
             choices.extend([self.administration(), self.administration()]);
         }
+        if self.reshards() {
+            let shard = self.number(1..=self.shards + 2);
+            choices.extend([
+                format!("POST /v1/shards/{shard}/split"),
+                format!("POST /v1/shards/{shard}/merge {}", json!({"with": shard + 1})),
+                format!("POST /v1/cluster/shards {}", json!({"auto": self.chance(70)})),
+            ]);
+        }
         self.pick(&choices)
     }
 
@@ -303,23 +334,27 @@ impl Draw {
         if self.has_registers() && !self.changes_members() {
             kinds.extend(if self.shards == 1 { ["trap"; 2] } else { ["trap", "trap-commit"] });
         }
-        let machines = self.nodes + if self.changes_members() { 2 } else { 0 };
         for _ in 0..if kinds.is_empty() { 0 } else { self.number(1..=2 + self.end_ms / 1_200) } {
-            let (kind, machine, other) = (self.pick(&kinds), self.number(1..=machines), self.number(1..=machines));
-            let arguments = match kind {
-                "crash-all" | "ring" | "trap" | "trap-commit" => String::new(),
-                "cut" | "sever" | "reset" => format!("{machine} {other}"),
-                "slow-link" => format!("{machine} {other} {}", self.number(20..=400)),
-                "slow-disk" => format!("{machine} {}", self.number(20..=400)),
-                "fill-disk" => format!("{machine} {}", self.pick(&[0, 50_000, 300_000])),
-                "clock" => format!("{machine} {}", self.clock_error_ms()),
-                _ => machine.to_string(),
-            };
-            let at_ms = self.number(1..=self.end_ms);
-            self.add(at_ms, FAULT, &format!("{kind} {arguments}"));
-            let healed_ms = at_ms + self.pick(&[30, 300, 900, 1_800, 3_000]);
-            self.add(healed_ms, FAULT, "heal");
+            let (kind, at_ms) = (self.pick(&kinds), self.number(1..=self.end_ms));
+            self.add_fault(at_ms, kind);
         }
+    }
+
+    fn add_fault(&mut self, at_ms: u64, kind: &str) {
+        let machines = self.nodes + if self.changes_members() { 2 } else { 0 };
+        let (machine, other) = (self.number(1..=machines), self.number(1..=machines));
+        let arguments = match kind {
+            "crash-all" | "ring" | "trap" | "trap-commit" => String::new(),
+            "cut" | "sever" | "reset" => format!("{machine} {other}"),
+            "slow-link" => format!("{machine} {other} {}", self.number(20..=400)),
+            "slow-disk" => format!("{machine} {}", self.number(20..=400)),
+            "fill-disk" => format!("{machine} {}", self.pick(&[0, 50_000, 300_000])),
+            "clock" => format!("{machine} {}", self.clock_error_ms()),
+            _ => machine.to_string(),
+        };
+        self.add(at_ms, FAULT, &format!("{kind} {arguments}"));
+        let healed_ms = at_ms + self.pick(&[30, 300, 900, 1_800, 3_000]);
+        self.add(healed_ms, FAULT, "heal");
     }
 }
 

@@ -13,6 +13,7 @@
 //! | `slow-link M N MS`, `slow-disk M MS`, `fill-disk M BYTES` | Messages or syncs take long, or the disk has little room. |
 //! | `clock M MS` | The wall clock is off by so much. |
 //! | `transfer M` | An operator wants some shard led elsewhere. |
+//! | `split M`, `merge M` | An operator has some shard split, or merged with the next. That excuses no error. |
 //! | `trap`, `trap-commit` | Several of these, made for one promise: [`scenarios`], [`commits`]. |
 //! | `heal` | Dead processes start, and all else but the clocks is mended. |
 
@@ -21,7 +22,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
+use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
+use steadfast_raft::cluster::membership::changes::MembershipChangeRequest;
 use steadfast_raft::sys::disk::sim::TornWriteMode;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -37,6 +40,9 @@ mod scenarios;
 const DOOM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most disk changes that a doomed process makes before it dies.
 const DOOMED_CHANGES_MAX: u64 = 60;
+
+/// How long the next fault may be delayed by a request for a split or merge.
+const RESHARD_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Carries out faults, one after another.
 #[derive(Debug)]
@@ -88,6 +94,7 @@ impl FaultInjector {
             "fill-disk" => self.machine(machine).disk.set_free_bytes(amount),
             "clock" => self.machine(machine).clock.skew_ms.store(number(2), Ordering::Relaxed),
             "transfer" => self.transfer_random_leader(machine).await,
+            "split" | "merge" => Box::pin(self.reshard(machine, words[0] == "merge")).await,
             "trap" => Box::pin(self.run_random_scenario()).await,
             "trap-commit" => Box::pin(self.interrupt_commit()).await,
             "heal" => self.heal_and_start_all().await,
@@ -249,6 +256,24 @@ impl FaultInjector {
         let shard = self.cluster.random_shard(&mut self.random);
         let to = self.random.random_range(0..self.machine_count());
         self.cluster.transfer_leader(machine, shard, to).await;
+    }
+
+    /// Begins a split or merge, which a node may refuse. The only shard is split in either case.
+    async fn reshard(&mut self, machine: usize, prefers_merge: bool) {
+        let Some(process) = self.machine(machine).process() else { return };
+        let shards: Vec<_> = process.node.status().cluster().slots.into_iter().map(|(_, shard)| shard).collect();
+        let request = match shards.windows(2).choose(&mut self.random).filter(|_| prefers_merge) {
+            Some(pair) => MembershipChangeRequest::Merge { shards: [pair[0], pair[1]] },
+            None => MembershipChangeRequest::Split {
+                shard: shards.into_iter().choose(&mut self.random).unwrap_or_default(),
+            },
+        };
+        self.add_note(&format!("an operator asks m{} for {request:?}", machine + 1));
+        let deadline = Instant::now() + RESHARD_REQUEST_TIMEOUT;
+        let asking = async { process.node.admin().begin_membership_change(&request, "test", None, deadline).await };
+        if let Ok(Err(refusal)) = timeout(RESHARD_REQUEST_TIMEOUT, process.freezer.clone().run(asking)).await {
+            self.add_note(&format!("the operator is told: {refusal}"));
+        }
     }
 
     fn cut_link(&mut self, from: usize, to: usize) {

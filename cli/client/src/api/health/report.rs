@@ -60,6 +60,8 @@ pub struct ClusterReport {
     pub silent: Vec<UnresponsiveEndpoint>,
     /// Whether rebalancing is paused.
     pub paused: bool,
+    /// Whether the cluster splits and merges its shards by itself.
+    pub auto_shards: bool,
     /// The endpoint whose node has the newest map of the cluster.
     #[serde(skip)]
     pub newest: Option<String>,
@@ -134,6 +136,8 @@ pub struct ShardSummary {
     pub keys: u64,
     /// Bytes at the most advanced replica.
     pub bytes: u64,
+    /// Its first slot and its last. Null for shard 0, and if the nodes are older than release 0.4.
+    pub slots: Option<(u16, u16)>,
 }
 
 /// A replica, as it reports itself.
@@ -193,7 +197,14 @@ impl ClusterReport {
         let clusters: BTreeSet<_> = views.keys().map(|(cluster, _)| cluster.clone()).collect();
         let views: Vec<_> = views.into_values().collect();
         let mut nodes = summarize_nodes(&views);
-        let shards = summarize_shards(&views, &nodes, heard);
+        let mut shards = summarize_shards(&views, &nodes, heard);
+        let newest_view = views.iter().max_by_key(|view| (view.map_version, view.slots.len()));
+        let (auto_shards, slots) = newest_view.map_or((false, &[][..]), |view| (view.auto_shards, &view.slots));
+        for shard in &mut shards {
+            shard.slots = slots.iter().find(|it| it.shard == shard.id).map(|it| it.slots);
+        }
+        // A node that lags still reports the shards that have been split or merged.
+        shards.retain(|shard| shard.id == 0 || shard.slots.is_some() || slots.is_empty());
         for node in &mut nodes {
             node.leads = shards.iter().filter(|shard| shard.leader == Some(node.id)).count();
         }
@@ -209,7 +220,7 @@ impl ClusterReport {
         let newest = Some(newest).filter(|_| !clusters.is_empty());
         let cluster = clusters.first().cloned();
         let warnings = dedupe_warnings_by_code(&views);
-        Self { verdict, cluster, can_lose, warnings, notices, nodes, shards, silent, paused, newest }
+        Self { verdict, cluster, can_lose, warnings, notices, nodes, shards, silent, paused, auto_shards, newest }
     }
 
     /// Adds the reasons and progress of recent membership operations, given oldest first.
@@ -410,6 +421,7 @@ fn summarize_shard(
         replicas: replicas.iter().map(|(node, view)| (*node, summarize_replica(view))).collect(),
         keys: speaker.map_or(0, |view| view.keys),
         bytes: speaker.map_or(0, |view| view.bytes),
+        slots: None,
     }
 }
 

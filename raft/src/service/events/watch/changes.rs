@@ -9,14 +9,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use steadfast_codec::types::{Database, ReleaseVersion};
 use steadfast_state::permissions::CommandPermission;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
+use super::InvalidatedKeys;
 use super::follower::ShardFollower;
-use super::{InvalidatedKeys, format_resume_token, parse_resume_token};
+use super::lineage::{first_cursor_of_child, leads_to};
+use super::position::{format_position, parse_position};
+use super::remote::HistoryRequest;
 use crate::node::api::RequestRefusal;
 use crate::node::elapsed_ms;
 use crate::replica::history::WatchEventCursor;
@@ -49,21 +51,25 @@ impl EventsHandle<'_> {
             self.node.authorize(|rights| rights.in_db(db).check_access(permission, [&prefix[..]]))?;
         }
         let (feed, started) = (&self.inner.feed, Instant::now());
-        let shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
-        let cluster = feed.ctx.directory.member().ok_or(RequestRefusal::NoCluster)?.cluster;
-        if feed.ctx.routing_table().cluster_map().release() < ReleaseVersion::V0_3 {
+        self.inner.replicas.all_data_shard_ids_in_cluster()?;
+        if self.node.cluster_release() < ReleaseVersion::V0_3 {
             return Err(RequestRefusal::OldRelease);
         }
-        let heads = try_join_all(shards.iter().map(|shard| feed.settled_cursor(*shard, deadline))).await?;
-        let position = format_resume_token(cluster, heads.iter().copied());
-        let is_usable = |cursors: &Vec<WatchEventCursor>| {
-            cursors.len() == heads.len() && cursors.iter().zip(&heads).all(|(cursor, head)| cursor <= head)
-        };
-        let Some(cursors) = after.and_then(|after| parse_resume_token(cluster, after)).filter(is_usable) else {
+        let heads = feed.heads(|_| true, &HistoryRequest::SettledHead, deadline).await?;
+        let (position, table) = (format_position(feed.cluster(), &heads), feed.ctx.routing_table());
+        let cursors = after.and_then(|after| parse_position(feed.cluster(), after));
+        let Some(mut cursors) = cursors.filter(|cursors| leads_to(table.cluster_map(), cursors, &heads)) else {
             return Ok(ConfirmedChanges { keys: None, position });
         };
         let (mut keys, mut bytes) = (BTreeSet::new(), 0);
-        for ((shard, cursor), head) in shards.into_iter().zip(cursors).zip(heads) {
+        // A child's id is above those of its parents, so each shard comes once.
+        while let Some((shard, cursor)) = cursors.pop_first() {
+            let head = heads.get(&shard).copied().unwrap_or(WatchEventCursor::SEALED);
+            if let Some(reshard) =
+                table.cluster_map().reshard_that_ended(shard).filter(|_| head == WatchEventCursor::SEALED)
+            {
+                cursors.extend(reshard.children.iter().map(|child| (child.id(), first_cursor_of_child())));
+            }
             let mut follower = ShardFollower::new(shard, cursor);
             while follower.cursor < head {
                 let changed = timeout_at(deadline, follower.fetch_changes(feed, prefix)).await;

@@ -42,10 +42,15 @@ impl ShardFollower {
         Self { shard, cursor, mirror: None }
     }
 
+    /// Whether all events of a shard that has been split or merged have been passed on.
+    pub(super) fn is_drained(&self) -> bool {
+        self.cursor == WatchEventCursor::SEALED
+    }
+
     /// Returns the shard's recent events, from the local replica or as copied from another node: replicas come, go and
     /// fall behind.
     pub(super) fn history(&mut self, feed: &Arc<ChangeFeed>) -> Result<Arc<ShardEventHistory>, WatchStalledError> {
-        if let Some(history) = self.local_history(feed) {
+        if let Some(history) = feed.local_history(self.shard) {
             self.mirror = None;
             return Ok(history);
         }
@@ -70,7 +75,7 @@ impl ShardFollower {
     /// shard's events. The shard must have committed beyond the cursor.
     pub(super) async fn fetch_changes(&mut self, feed: &ChangeFeed, prefix: &Bytes) -> InvalidatedKeys {
         loop {
-            if let Some(history) = self.local_history(feed)
+            if let Some(history) = feed.local_history(self.shard)
                 && timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(self.cursor)).await.is_ok()
             {
                 return self.advance(history.read_page(self.cursor, prefix));
@@ -80,10 +85,6 @@ impl ShardFollower {
                 None => sleep(limits::WATCH_RETRY_INTERVAL).await,
             }
         }
-    }
-
-    fn local_history(&self, feed: &ChangeFeed) -> Option<Arc<ShardEventHistory>> {
-        feed.replicas.get(self.shard)?.watch_history_if_fresh()
     }
 
     /// Moves to the end of a page of events, and returns what has changed on the way.

@@ -9,7 +9,8 @@
 //!
 //! # Invariants
 //!
-//! 1. From its position on, a watch yields each event of a shard once and in order, or a gap in its place.
+//! 1. From its position on, a watch yields each event of a shard once and in order, or a gap in its place. When
+//!    shards are split or merged, it yields [the parents' events first](lineage).
 //! 2. A new watch yields every write that begins after it was opened, and none that was acknowledged before.
 //! 3. A watch pulls. Between two calls it holds one page, and nothing that others wait for.
 //! 4. A watch that cannot follow a shard fails instead of staying silent.
@@ -17,22 +18,25 @@
 //!    however many entries are applied.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write};
+use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use futures_util::future::{select_all, try_join_all};
+use futures_util::future::select_all;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Database, ShardId};
 use steadfast_state::keyspace::event::KeyEvent;
+use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use self::follower::ShardFollower;
-use self::remote::HistoryMirror;
+use self::lineage::{drained_reshard, first_cursor_of_child, leads_to};
+use self::position::{Cursors, format_position, parse_position};
+use self::remote::{HistoryMirror, HistoryRequest};
 use super::EventsHandle;
 use crate::node::api::RequestRefusal;
 use crate::node::context::NodeContext;
@@ -42,6 +46,8 @@ use crate::service::Node;
 
 pub mod changes;
 mod follower;
+mod lineage;
+mod position;
 pub(crate) mod remote;
 pub mod tail;
 
@@ -66,6 +72,35 @@ impl ChangeFeed {
             backfills: Semaphore::new(limits::WATCH_BACKFILLS_MAX),
             watches: Arc::default(),
         }
+    }
+
+    fn cluster(&self) -> ClusterId {
+        self.ctx.with_cluster_map(ClusterMap::cluster)
+    }
+
+    /// Returns the cursors that `position` stands for, where today's shards end at `heads`.
+    fn cursors_to_resume(&self, position: &str, heads: Cursors) -> Option<Cursors> {
+        let (position, table) = (parse_position(self.cluster(), position)?, self.ctx.routing_table());
+        let map = table.cluster_map();
+        if position.keys().any(|shard| map.is_past_shard(*shard) && map.present_or_past_shard(*shard).is_none()) {
+            // So long ago that the map has forgotten those shards: the watch begins with gaps.
+            return Some(heads.into_keys().map(|shard| (shard, WatchEventCursor::default())).collect());
+        }
+        leads_to(map, &position, &heads).then_some(position)
+    }
+
+    /// Watches all databases of one shard up to its seal: from `start`, or else from now on.
+    pub(crate) async fn watch_shard(
+        self: &Arc<Self>,
+        shard: ShardId,
+        start: Option<WatchEventCursor>,
+        deadline: Instant,
+    ) -> Result<PrefixWatch, RequestRefusal> {
+        let cursor = match start {
+            Some(cursor) => cursor,
+            None => self.find_head(shard, &HistoryRequest::Head, deadline).await?,
+        };
+        Ok(PrefixWatch { follows_children: false, ..PrefixWatch::new(self, [(shard, cursor)].into(), Bytes::new()) })
     }
 }
 
@@ -104,6 +139,8 @@ pub struct PrefixWatch {
     /// The node, acting for the client. `None`: the node watches for itself.
     client: Option<Node>,
     shards: Vec<WatchedShard>,
+    /// Whether the watch goes on with the children of a shard that is split or merged.
+    follows_children: bool,
     /// The index of the shard that was read last. Shards take turns.
     current: usize,
     /// The events that were read from the current shard and are not yielded yet.
@@ -119,7 +156,15 @@ pub struct PrefixWatch {
 struct WatchedShard {
     follower: ShardFollower,
     /// Whether the current round has read the shard to its end.
-    is_drained: bool,
+    has_had_turn: bool,
+    /// Since when the watch has been at the shard's seal without knowing its children.
+    sealed_at: Option<Instant>,
+}
+
+impl WatchedShard {
+    fn new((shard, cursor): (ShardId, WatchEventCursor)) -> Self {
+        Self { follower: ShardFollower::new(shard, cursor), has_had_turn: false, sealed_at: None }
+    }
 }
 
 impl EventsHandle<'_> {
@@ -132,12 +177,12 @@ impl EventsHandle<'_> {
         deadline: Instant,
     ) -> Result<PrefixWatch, OpenWatchError> {
         self.authorize_watch(db, &prefix).map_err(RequestRefusal::from)?;
-        let shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
-        let mut watch = PrefixWatch::open(&self.inner.feed, &shards, prefix, deadline).await?;
+        let feed = &self.inner.feed;
+        let mut cursors = feed.heads(|_| true, &HistoryRequest::Head, deadline).await?;
         if let Some(after) = after {
-            watch.rewind(after).ok_or(OpenWatchError::BadPosition)?;
+            cursors = feed.cursors_to_resume(after, cursors).ok_or(OpenWatchError::BadPosition)?;
         }
-        Ok(PrefixWatch { db: Some(db), client: Some(self.node.clone()), ..watch })
+        Ok(PrefixWatch { db: Some(db), client: Some(self.node.clone()), ..PrefixWatch::new(feed, cursors, prefix) })
     }
 
     fn authorize_watch(self, db: Database, prefix: &[u8]) -> Result<(), AccessDenied> {
@@ -148,33 +193,21 @@ impl EventsHandle<'_> {
 }
 
 impl PrefixWatch {
-    /// Watches all databases of these shards, of which there is at least one, from now on.
-    pub(crate) async fn open(
-        feed: &Arc<ChangeFeed>,
-        shards: &[ShardId],
-        prefix: Bytes,
-        deadline: Instant,
-    ) -> Result<Self, RequestRefusal> {
-        let cluster = feed.ctx.directory.member().ok_or(RequestRefusal::NoCluster)?.cluster;
-        let follow = |shard| async move {
-            let cursor = feed.head_cursor(shard, deadline).await?;
-            Ok::<_, RequestRefusal>(WatchedShard { follower: ShardFollower::new(shard, cursor), is_drained: false })
-        };
-        let shards = try_join_all(shards.iter().copied().map(follow)).await?;
-        let watches = Arc::clone(&feed.watches);
-        let (feed, page, next_round) = (Arc::clone(feed), WatchEventPage::default(), Instant::now());
-        let (client, current) = (None, 0);
-        Ok(Self { feed, cluster, db: None, prefix, client, shards, current, page, next_round, watches })
-    }
-
-    /// Moves a new watch back to a position. A position in the future would skip events, and is refused.
-    fn rewind(&mut self, position: &str) -> Option<()> {
-        let cursors = parse_resume_token(self.cluster, position)?;
-        let cursors = (cursors.len() == self.shards.len()).then_some(cursors)?;
-        for (WatchedShard { follower, .. }, cursor) in self.shards.iter_mut().zip(cursors) {
-            follower.cursor = (cursor <= follower.cursor).then_some(cursor)?;
+    /// Watches all databases of these shards, of which there is at least one.
+    fn new(feed: &Arc<ChangeFeed>, cursors: Cursors, prefix: Bytes) -> Self {
+        Self {
+            feed: Arc::clone(feed),
+            cluster: feed.cluster(),
+            db: None,
+            prefix,
+            client: None,
+            shards: cursors.into_iter().map(WatchedShard::new).collect(),
+            follows_children: true,
+            current: 0,
+            page: WatchEventPage::default(),
+            next_round: Instant::now(),
+            watches: Arc::clone(&feed.watches),
         }
-        Some(())
     }
 
     /// Fails once the client may watch no key with the watch's prefix. The watch then yields nothing, and keeps its
@@ -187,7 +220,12 @@ impl PrefixWatch {
 
     /// Returns the position right after the last item that the watch has yielded.
     pub fn resume_token(&self) -> String {
-        format_resume_token(self.cluster, self.shards.iter().map(|watched| watched.follower.cursor))
+        format_position(self.cluster, &self.shards.iter().map(|it| (it.follower.shard, it.follower.cursor)).collect())
+    }
+
+    /// Whether a watch that does not follow children has yielded all events of its shards.
+    pub(crate) fn has_ended(&self) -> bool {
+        !self.follows_children && self.shards.iter().all(|watched| watched.follower.is_drained())
     }
 
     /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. Meanwhile the watch's
@@ -196,7 +234,7 @@ impl PrefixWatch {
         let deadline = Instant::now() + limits::WATCH_PROGRESS_INTERVAL;
         loop {
             let item = self.next_buffered();
-            if item.is_some() || deadline <= Instant::now() || self.authorize().is_err() {
+            if item.is_some() || deadline <= Instant::now() || self.authorize().is_err() || self.has_ended() {
                 return Ok(item);
             }
             // A long way through history must not keep the node from its other work.
@@ -233,12 +271,18 @@ impl PrefixWatch {
         if self.next_round <= Instant::now() {
             self.schedule_next_poll_round();
         }
+        let mut tables = self.feed.ctx.watch_routing_table();
+        let table = Arc::clone(&tables.borrow_and_update());
+        self.replace_sealed_shards(table.cluster_map())?;
         let mut idle = Vec::new();
         for step in 1..=self.shards.len() {
             let at = (self.current + step) % self.shards.len();
+            if self.shards[at].follower.is_drained() {
+                continue;
+            }
             let history = self.shards[at].follower.history(&self.feed)?;
-            let WatchedShard { follower: ShardFollower { shard, cursor, .. }, is_drained } = self.shards[at];
-            if is_drained || history.end_cursor() <= cursor {
+            let WatchedShard { follower: ShardFollower { shard, cursor, .. }, has_had_turn, .. } = self.shards[at];
+            if has_had_turn || history.end_cursor() <= cursor {
                 idle.push((history, cursor));
                 continue;
             }
@@ -247,7 +291,7 @@ impl PrefixWatch {
                 let older = self.feed.backfill(shard, cursor, &self.prefix).await;
                 page = older.filter(|older| older.start < page.start).unwrap_or(page);
             }
-            self.shards[at].is_drained = history.end_cursor() <= page.end;
+            self.shards[at].has_had_turn = history.end_cursor() <= page.end;
             (self.current, self.page) = (at, page);
             return Ok(());
         }
@@ -255,8 +299,34 @@ impl PrefixWatch {
         let waits = idle.iter().map(|(history, cursor)| Box::pin(history.wait_for_events_after(*cursor)));
         tokio::select! {
             biased;
-            _first = select_all(waits) => {}
+            () = async { drop(select_all(waits).await) }, if !idle.is_empty() => {}
+            _changed = tables.changed() => {}
             () = sleep_until(deadline) => {}
+        }
+        Ok(())
+    }
+
+    /// Goes on with the children of the shards that are read to their seals.
+    fn replace_sealed_shards(&mut self, map: &ClusterMap) -> Result<(), WatchStalledError> {
+        let mut at = 0;
+        while let Some(watched) = self.shards.get_mut(at).filter(|_| self.follows_children) {
+            let shard = watched.follower.shard;
+            at += 1;
+            if !watched.follower.is_drained() {
+                continue;
+            }
+            let waited = watched.sealed_at.get_or_insert_with(Instant::now).elapsed();
+            if map.reshard_that_ended(shard).is_none() && limits::WATCH_STALENESS_MAX < waited {
+                return Err(WatchStalledError(shard));
+            }
+            let is_drained =
+                |shard| self.shards.iter().any(|it| it.follower.shard == shard && it.follower.is_drained());
+            if let Some(reshard) = drained_reshard(map, shard, is_drained) {
+                self.shards.retain(|watched| reshard.parent(watched.follower.shard).is_none());
+                self.shards
+                    .extend(reshard.children.iter().map(|it| WatchedShard::new((it.id(), first_cursor_of_child()))));
+                (self.current, self.page, at) = (0, WatchEventPage::default(), 0);
+            }
         }
         Ok(())
     }
@@ -265,67 +335,12 @@ impl PrefixWatch {
         let watches = u32::try_from(Arc::strong_count(&self.watches)).unwrap_or(u32::MAX);
         let length = limits::WAKE_INTERVAL_PER_WATCH.saturating_mul(watches);
         self.next_round = Instant::now() + length.max(limits::WATCH_WAKE_INTERVAL_MIN);
-        self.shards.iter_mut().for_each(|followed| followed.is_drained = false);
+        self.shards.iter_mut().for_each(|followed| followed.has_had_turn = false);
     }
 }
 
 impl fmt::Debug for ChangeFeed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Feed({})", self.ctx.node_id())
-    }
-}
-
-/// Writes a cursor for each shard and a checksum that covers the cluster id, all in hexadecimal:
-/// `index[.offset]- ... checksum`, such as `1f-2a.3-9-5c0e11d7`.
-fn format_resume_token(cluster: ClusterId, cursors: impl Iterator<Item = WatchEventCursor>) -> String {
-    let mut text = String::new();
-    for WatchEventCursor { index, offset } in cursors {
-        let written = match offset {
-            0 => write!(text, "{index:x}-"),
-            _ => write!(text, "{index:x}.{offset:x}-"),
-        };
-        written.expect("a string grows");
-    }
-    let mut checksum = crc32fast::Hasher::new();
-    checksum.update(&cluster.0.to_be_bytes());
-    checksum.update(text.as_bytes());
-    format!("{text}{:08x}", checksum.finalize())
-}
-
-/// Accepts exactly what [`format_resume_token()`] returns for this cluster.
-fn parse_resume_token(cluster: ClusterId, text: &str) -> Option<Vec<WatchEventCursor>> {
-    let cursor = |text: &str| {
-        let (index, offset) = text.split_once('.').unwrap_or((text, "0"));
-        let index = u64::from_str_radix(index, 16).ok()?;
-        Some(WatchEventCursor { index, offset: u32::from_str_radix(offset, 16).ok()? })
-    };
-    let (cursors, _checksum) = text.rsplit_once('-')?;
-    let cursors: Vec<_> = cursors.split('-').map(cursor).collect::<Option<_>>()?;
-    (format_resume_token(cluster, cursors.iter().copied()) == text).then_some(cursors)
-}
-
-#[cfg(test)]
-mod tests {
-    use rand::rngs::StdRng;
-    use rand::seq::IndexedRandom;
-    use rand::{RngExt, SeedableRng};
-
-    use super::*;
-
-    #[test]
-    fn watch_position_is_refused_when_damaged_or_foreign() {
-        let mut random = StdRng::seed_from_u64(1);
-        for shards in (1..5).cycle().take(2_000) {
-            let cursor = |_| WatchEventCursor { index: random.random(), offset: random.random_range(0..3) };
-            let cursors: Vec<_> = (0..shards).map(cursor).collect();
-            let text = format_resume_token(ClusterId(7), cursors.iter().copied());
-            assert_eq!(parse_resume_token(ClusterId(7), &text), Some(cursors));
-            assert_eq!(parse_resume_token(ClusterId(8), &text), None);
-            let (at, mut damaged) = (random.random_range(0..text.len()), text.clone());
-            assert_eq!(parse_resume_token(ClusterId(7), &text[..at]), None);
-            let other = ["", "-", ".", "+", "0", "ff", "\u{e9}"].choose(&mut random).unwrap();
-            damaged.replace_range(at..=at, other);
-            assert_eq!(parse_resume_token(ClusterId(7), &damaged).is_some(), damaged == text, "{damaged}");
-        }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use steadfast_codec::types::{NodeId, ReleaseVersion, ShardId};
+use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{layout, limits};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -40,7 +40,7 @@ pub(super) struct HistoryMirror {
 impl HistoryMirror {
     /// Returns the copied history, unless no replica has responded for too long.
     pub(super) fn history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
-        let is_fresh = self.updated.lock().elapsed() <= limits::WATCH_STALENESS_MAX;
+        let is_fresh = self.history.is_sealed() || self.updated.lock().elapsed() <= limits::WATCH_STALENESS_MAX;
         is_fresh.then(|| Arc::clone(&self.history))
     }
 }
@@ -48,8 +48,13 @@ impl HistoryMirror {
 /// What a node asks of another replica's history of events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HistoryRequest {
+    /// Asks for the cursor after all that the shard has committed.
     Head,
-    Read { from: WatchEventCursor, prefix: RawBody },
+    Read {
+        from: WatchEventCursor,
+        prefix: RawBody,
+    },
+    /// Asks for a cursor after the events of all writes that have taken effect, including those across shards.
     SettledHead,
 }
 
@@ -57,17 +62,22 @@ layout!(enum HistoryRequest, "request for events" { 0 => Head, 1 => Read { from,
 
 /// Answers a request for the cursor at the end of a shard's log.
 async fn replica_head(replica: &Shard, request: &HistoryRequest) -> Option<WatchEventCursor> {
-    let index = if *request != HistoryRequest::SettledHead {
-        replica.confirmed_read_index().await
+    if *request != HistoryRequest::SettledHead {
+        replica.confirmed_cursor().await
     } else if Mutant::UnconfirmedChanges.is_enabled() {
-        return replica.watch_history_if_fresh().map(|history| history.end_cursor());
+        replica.watch_history_if_fresh().map(|history| history.end_cursor())
     } else {
-        replica.settled_read_index(Instant::now() + limits::HISTORY_RESPONSE_TIMEOUT).await
-    };
-    index.map(WatchEventCursor::after_entry)
+        replica.settled_cursor(Instant::now() + limits::HISTORY_RESPONSE_TIMEOUT).await
+    }
 }
 
 impl ChangeFeed {
+    /// Returns the events of this node's replica of a shard, unless it has fallen behind.
+    pub(super) fn local_history(&self, shard: ShardId) -> Option<Arc<ShardEventHistory>> {
+        let open = self.replicas.get(shard).and_then(|replica| replica.watch_history_if_fresh());
+        open.or_else(|| Some(self.replicas.sealed(shard)?.history))
+    }
+
     /// Returns this node's running copy of a shard's events. A new copy begins at `start`.
     pub(super) fn get_or_start_mirror(self: &Arc<Self>, shard: ShardId, start: WatchEventCursor) -> Arc<HistoryMirror> {
         let mut mirrors = self.mirrors.lock();
@@ -76,13 +86,14 @@ impl ChangeFeed {
         }
         let history = Arc::new(ShardEventHistory::new(start, self.ctx.routing_table().watch_history_bytes_per_shard()));
         let mirror = Arc::new(HistoryMirror { history, updated: Mutex::new(Instant::now()) });
+        mirrors.retain(|_, mirror| 0 < mirror.strong_count());
         mirrors.insert(shard, Arc::downgrade(&mirror));
         self.ctx.tasks.add(runtime::spawn(Arc::clone(self).run_mirror_fetch_loop(shard, Arc::downgrade(&mirror))));
         mirror
     }
 
     async fn run_mirror_fetch_loop(self: Arc<Self>, shard: ShardId, mirror: Weak<HistoryMirror>) {
-        while let Some(mirror) = mirror.upgrade() {
+        while let Some(mirror) = mirror.upgrade().filter(|it| !it.history.is_sealed()) {
             let page = self.fetch_page_from_replicas(shard, mirror.history.end_cursor(), &Bytes::new()).await;
             let Some(page) = page else {
                 sleep(limits::WATCH_RETRY_INTERVAL).await;
@@ -107,25 +118,9 @@ impl ChangeFeed {
         self.fetch_page_from_replicas(shard, from, prefix).await
     }
 
-    /// Returns the cursor after all that the shard has committed, linearizably.
-    pub(super) async fn head_cursor(
-        &self,
-        shard: ShardId,
-        deadline: Instant,
-    ) -> Result<WatchEventCursor, RequestRefusal> {
-        self.find_head(shard, &HistoryRequest::Head, deadline).await
-    }
-
-    /// Returns a cursor after the events of all writes that have taken effect, including those across shards.
-    pub(super) async fn settled_cursor(
-        &self,
-        shard: ShardId,
-        deadline: Instant,
-    ) -> Result<WatchEventCursor, RequestRefusal> {
-        self.find_head(shard, &HistoryRequest::SettledHead, deadline).await
-    }
-
-    async fn find_head(
+    /// Returns the cursor at the end of a shard's log, linearizably. It is [`WatchEventCursor::SEALED`] if the shard has
+    /// been split or merged.
+    pub(super) async fn find_head(
         &self,
         shard: ShardId,
         request: &HistoryRequest,
@@ -134,6 +129,9 @@ impl ChangeFeed {
         let started = Instant::now();
         let attempts = async {
             while !self.ctx.tasks.is_stopping() {
+                if self.ctx.with_cluster_map(|map| map.is_past_shard(shard)) {
+                    return Ok(WatchEventCursor::SEALED);
+                }
                 if let Some(here) = self.replicas.get(shard)
                     && let Some(head) = replica_head(&here, request).await
                 {
@@ -173,13 +171,20 @@ impl ChangeFeed {
                 page => with_gaps.extend(page),
             }
         }
-        with_gaps.into_iter().min_by_key(|page| page.start)
+        // The events of a retired shard are kept only for a while, so a reader must not wait for them.
+        let is_retired =
+            self.ctx.with_cluster_map(|map| map.is_past_shard(shard) && map.running_shard(shard).is_none());
+        let lost = (is_retired && self.local_history(shard).is_none())
+            .then(|| WatchEventPage::empty(WatchEventCursor::SEALED));
+        with_gaps.into_iter().min_by_key(|page| page.start).or(lost)
     }
 
     /// Returns the other nodes with a replica, most recent contact first.
     fn history_sources(&self, shard: ShardId) -> Vec<NodeId> {
-        let mut nodes =
-            self.ctx.other_nodes(&self.ctx.routing_table().cluster_map().current_and_pending_replicas(shard));
+        let mut nodes = self.ctx.with_cluster_map(|map| match map.reshard_that_ended(shard) {
+            Some(reshard) => self.ctx.other_nodes(&reshard.parents[0].replicas),
+            None => self.ctx.other_nodes(&map.current_and_pending_replicas(shard)),
+        });
         let silence_ms = |node| self.ctx.transport().peer(node)?.heard_ms_ago();
         nodes.sort_by_cached_key(|node| silence_ms(*node).unwrap_or(u64::MAX));
         nodes
@@ -191,14 +196,15 @@ impl ChangeFeed {
         shard: ShardId,
         request: &HistoryRequest,
     ) -> Option<WatchEventPage> {
-        let (peer, group) = (self.ctx.transport().peer(node)?, self.ctx.routing_table().shard_record(shard)?.group);
+        let group = self.ctx.with_cluster_map(|map| Some(map.present_or_past_shard(shard)?.group))?;
+        let peer = self.ctx.transport().peer(node)?;
         let page = peer.call(SHARD_EVENTS, group, request).await;
         page.inspect_err(|error| tracing::debug!(%node, %shard, %error, "no history")).ok()
     }
 
     pub(crate) async fn handle_shard_events(
         &self,
-        replica: Shard,
+        group: GroupId,
         request: HistoryRequest,
     ) -> Result<WatchEventPage, PeerRequestRefusal> {
         let not_now = |why| PeerRequestRefusal::new(PeerRefusalReason::NotNow, why);
@@ -206,11 +212,15 @@ impl ChangeFeed {
             return Err(not_now("this node is stopping"));
         }
         Ok(match request {
-            request @ (HistoryRequest::Head | HistoryRequest::SettledHead) => WatchEventPage::empty(
-                replica_head(&replica, &request).await.ok_or_else(|| not_now("no leader answers"))?,
-            ),
+            request @ (HistoryRequest::Head | HistoryRequest::SettledHead) => {
+                let replica = self.replicas.get_by_group(group).ok_or_else(|| not_now("there is no replica here"))?;
+                WatchEventPage::empty(
+                    replica_head(&replica, &request).await.ok_or_else(|| not_now("no leader answers"))?,
+                )
+            }
             HistoryRequest::Read { from, prefix } => {
-                let history = replica.watch_history_if_fresh().ok_or_else(|| not_now("this replica is stale"))?;
+                let history =
+                    self.local_history(group.shard).ok_or_else(|| not_now("no replica here is up to date"))?;
                 match timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(from)).await {
                     Ok(()) => history.read_page(from, &prefix.0),
                     Err(_elapsed) => WatchEventPage::empty(from),

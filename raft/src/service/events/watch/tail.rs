@@ -10,17 +10,20 @@
 //! 2. Silence proves nothing. A shard counts as followed only while the tail keeps reaching positions that a quorum
 //!    has just confirmed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
+use steadfast_state::entry::meta::ShardRecord;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::follower::ShardFollower;
+use super::remote::HistoryRequest;
 use super::{ChangeFeed, InvalidatedKeys};
 use crate::node::api::RequestRefusal;
 use crate::replica::history::WatchEventCursor;
@@ -30,23 +33,16 @@ use crate::sys::runtime::watch;
 /// How long a shard may go without a quorum confirming that its changes are all reported, before all keys count as
 /// changed.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How often an `InvalidationFeed` confirms that it has reported all that a shard has committed.
+/// How often an `InvalidationFeed` confirms that it has reported all that the shards have committed.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reports every key that changes from now on, in all shards, to caches that must never stay stale.
 #[derive(Debug)]
 pub struct InvalidationFeed {
     feed: Arc<ChangeFeed>,
-    shards: Vec<TailedShard>,
-}
-
-/// How far an [`InvalidationFeed`] has come in one shard.
-#[derive(Debug)]
-struct TailedShard {
-    shard: ShardId,
-    /// All events before this cursor have been reported.
-    reported: watch::LatestValueSender<WatchEventCursor>,
-    /// Every change that the shard acknowledged before this time has been reported.
+    /// For each shard, the cursor before which all its events, and those of its ancestors, have been reported.
+    reported: Mutex<BTreeMap<ShardId, Arc<watch::LatestValueSender<WatchEventCursor>>>>,
+    /// Every change that was acknowledged before this time has been reported.
     confirmed_at: Mutex<Instant>,
 }
 
@@ -54,48 +50,46 @@ impl EventsHandle<'_> {
     /// Returns a feed of the changes of all keys, whatever the caller's rights. The feed does nothing until it is
     /// [run](InvalidationFeed::run).
     pub fn tail_changes(self) -> Result<InvalidationFeed, RequestRefusal> {
-        let tailed = |shard| TailedShard {
-            shard,
-            reported: watch::LatestValueSender::default(),
-            confirmed_at: Mutex::new(Instant::now()),
-        };
-        let shards = self.inner.replicas.all_data_shard_ids_in_cluster()?.into_iter().map(tailed).collect();
-        Ok(InvalidationFeed { feed: Arc::clone(&self.inner.feed), shards })
+        self.inner.replicas.all_data_shard_ids_in_cluster()?;
+        let (feed, confirmed_at) = (Arc::clone(&self.inner.feed), Mutex::new(Instant::now()));
+        Ok(InvalidationFeed { feed, reported: Mutex::default(), confirmed_at })
     }
 }
 
 impl InvalidationFeed {
     /// Passes the changed keys to `report`, and never returns.
     pub async fn run(&self, report: impl Fn(InvalidatedKeys)) {
-        let shards = self.shards.iter().map(|it| join(self.follow(it, &report), self.keep_confirming(it)));
-        join(join_all(shards), self.report_silence(&report)).await;
+        let following = async {
+            loop {
+                let shards = self.feed.ctx.routing_table().data_shards();
+                self.feed.follow_all(shards, |shard, start| self.follow(shard, start, &report)).await;
+            }
+        };
+        join3(following, self.keep_confirming(), self.report_silence(&report)).await;
     }
 
     /// Waits until every change that the chosen shards have acknowledged is reported. Returns false if that takes too
     /// long.
-    pub async fn catch_up(&self, is_chosen: impl Fn(ShardId) -> bool) -> bool {
-        let chosen = self.shards.iter().filter(|it| is_chosen(it.shard));
-        join_all(chosen.map(|it| self.confirm(it))).await.into_iter().all(|is_confirmed| is_confirmed)
+    pub async fn catch_up(&self, is_chosen: impl Fn(&ShardRecord) -> bool) -> bool {
+        let deadline = Instant::now() + SILENCE_MAX;
+        let Ok(heads) = self.feed.heads(is_chosen, &HistoryRequest::Head, deadline).await else { return false };
+        let reach = async |(shard, head): (ShardId, WatchEventCursor)| {
+            self.reported_of(shard).subscribe().wait_for(|cursor| head <= *cursor).await.is_ok()
+        };
+        timeout_at(deadline, join_all(heads.into_iter().map(reach))).await.is_ok_and(|all| !all.contains(&false))
     }
 
-    async fn confirm(&self, tailed: &TailedShard) -> bool {
-        let began = Instant::now();
-        let deadline = began + SILENCE_MAX;
-        let Ok(head) = self.feed.head_cursor(tailed.shard, deadline).await else { return false };
-        let mut reported = tailed.reported.subscribe();
-        let is_reached = timeout_at(deadline, reported.wait_for(|cursor| head <= *cursor)).await.is_ok();
-        if is_reached {
-            let mut confirmed_at = tailed.confirmed_at.lock();
-            *confirmed_at = began.max(*confirmed_at);
-        }
-        is_reached
+    fn reported_of(&self, shard: ShardId) -> Arc<watch::LatestValueSender<WatchEventCursor>> {
+        Arc::clone(self.reported.lock().entry(shard).or_default())
     }
 
-    async fn keep_confirming(&self, tailed: &TailedShard) {
+    async fn keep_confirming(&self) {
         loop {
-            let next = Instant::now() + CONFIRM_INTERVAL;
-            self.confirm(tailed).await;
-            sleep_until(next).await;
+            let began = Instant::now();
+            if self.catch_up(|_| true).await {
+                *self.confirmed_at.lock() = began;
+            }
+            sleep_until(began + CONFIRM_INTERVAL).await;
         }
     }
 
@@ -103,10 +97,8 @@ impl InvalidationFeed {
     /// still succeed.
     async fn report_silence(&self, report: &impl Fn(InvalidatedKeys)) {
         loop {
-            let confirmed_at = |it: &TailedShard| *it.confirmed_at.lock();
-            let now = Instant::now();
-            let due = self.shards.iter().map(confirmed_at).min().unwrap_or(now) + SILENCE_MAX;
-            if now < due {
+            let due = *self.confirmed_at.lock() + SILENCE_MAX;
+            if Instant::now() < due {
                 sleep_until(due).await;
             } else {
                 report(InvalidatedKeys::All);
@@ -115,20 +107,25 @@ impl InvalidationFeed {
         }
     }
 
-    async fn follow(&self, tailed: &TailedShard, report: &impl Fn(InvalidatedKeys)) {
-        let cursor = loop {
-            match self.feed.head_cursor(tailed.shard, Instant::now() + SILENCE_MAX).await {
-                Ok(cursor) => break cursor,
-                Err(_unreachable) => sleep(limits::WATCH_RETRY_INTERVAL).await,
+    /// Reports a shard's changes up to its seal: from `start`, or else from now on.
+    async fn follow(&self, shard: ShardId, start: Option<WatchEventCursor>, report: &impl Fn(InvalidatedKeys)) {
+        let mut start = start;
+        while start.is_none() {
+            start = self.feed.find_head(shard, &HistoryRequest::Head, Instant::now() + SILENCE_MAX).await.ok();
+            match start {
+                // Keys may have been read before this position was known.
+                Some(_) => report(InvalidatedKeys::All),
+                None => sleep(limits::WATCH_RETRY_INTERVAL).await,
             }
-        };
-        // Keys may have been read before this position was known.
-        report(InvalidatedKeys::All);
-        let mut follower = ShardFollower::new(tailed.shard, cursor);
-        loop {
-            tailed.reported.send_replace(follower.cursor);
+        }
+        let (mut follower, reported) = (ShardFollower::new(shard, start.unwrap_or_default()), self.reported_of(shard));
+        reported.send_replace(follower.cursor);
+        while !follower.is_drained() {
             report(follower.next_changes(&self.feed).await);
+            reported.send_replace(follower.cursor);
             yield_now().await;
         }
+        let table = self.feed.ctx.routing_table();
+        self.reported.lock().retain(|shard, _| table.cluster_map().present_or_past_shard(*shard).is_some());
     }
 }

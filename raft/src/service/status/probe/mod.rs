@@ -103,7 +103,9 @@ impl StatusHandle<'_> {
         let started_us = probe.read_clock().now_us;
         let response =
             self.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + TIMEOUT).await;
-        let Ok([RedisReply::Integer(value)]) = response.as_ref().map(|it| &it.body[..]) else {
+        // The key's shard may have been split or merged meanwhile.
+        let Ok((shard, [RedisReply::Integer(value)])) = response.as_ref().map(|it| (it.header.shard, &it.body[..]))
+        else {
             tracing::debug!(%shard, increments, ?response, "an operation of the probe failed");
             probe.stats.lock().failures += 1;
             return;

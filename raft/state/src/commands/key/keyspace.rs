@@ -231,7 +231,8 @@ impl KeyspaceRequest<'_> {
         let ShardScanCursors { cache, codec } = self.cursors;
         let shard = codec.shard_of_cursor(scan.cursor).ok_or(UNKNOWN)?;
         if let Some(key) = cache.redeem(scan.cursor) {
-            return Ok((shard, key));
+            // Or the shards have been split or merged since. A scan may repeat keys, and must miss none.
+            return Ok(if codec.cursor_for(shard, &key) == scan.cursor { (shard, key) } else { self.start() });
         }
         // Another node has issued it.
         let is_meant = |key: &Bytes, _| Ok(codec.cursor_for(shard, key) == scan.cursor);

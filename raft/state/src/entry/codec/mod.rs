@@ -22,10 +22,12 @@ use steadfast_codec::{
 };
 
 use super::eviction::EvictionRequest;
-use super::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange};
+use super::membership::{
+    MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange, ReshardPhase,
+};
 use super::meta::{
-    GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal, SentinelMaster,
-    ShardRecord,
+    GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal, Seal,
+    SentinelMaster, ShardRecord,
 };
 use super::{LogCommand, TimestampedLogCommands};
 
@@ -184,7 +186,9 @@ layout!(enum MetaCommand, "meta command" {
     19 => EndFlush(time),
     20 => RestoreFence(fence),
     21 => ByRestore { attempt, command: NestedMetaCommand },
+    22 => Seal(seal),
 });
+layout!(struct Seal { operation, epoch });
 layout!(struct RestoreFence { number, holder });
 layout!(enum RestoreRefusal, "refusal of a fence" { 1 => InProgress, 2 => Superseded });
 layout!(struct RestoreRecord { backup, is_complete });
@@ -200,7 +204,9 @@ layout!(enum MembershipOperationStep, "decision" {
     3 => RollBack { shard },
     4 => RemoveNode { node },
     5 => End { operation, failed },
+    6 => Reshard { operation, phase },
 });
+layout!(enum ReshardPhase, "phase of a reshard" { 0 => Drafting, 1 => Decided, 2 => Retired });
 layout!(enum MembershipRequest, "request" {
     1 => Add { addresses, zone },
     2 => Replace { node, addresses, zone },
@@ -210,5 +216,8 @@ layout!(enum MembershipRequest, "request" {
     6 => Pause,
     7 => Resume,
     8 => SetReplicas { count },
+    9 => Split { shard, at },
+    10 => Merge { lower, upper },
+    11 => SetAutoShards { is_on },
 });
 layout!(struct PendingShardReplicaChange { number, is_rolling_back, replicas: REPLICAS });

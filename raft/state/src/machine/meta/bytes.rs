@@ -19,15 +19,19 @@
 //!   in version 10:
 //!   option (epoch u64 | master of Sentinel u32)
 //!   | option time of the scheduled flush u64 | number of the restore fence u64 | option its holder u64
+//!   | has auto shards u8 | last shard u32
+//!   | reshards u16                   operation u64 | phase u8 | since u64 | parents u16 | record ... | children, likewise
 //!
 //!   addresses, records, change, request, users, libraries, namespaces: as in entries
 //! ```
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, NODE_OR_ZERO, layout};
 
+use super::reshards::Reshard;
 use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
 use crate::entry::codec::{SHARD_RECORDS, sorted_node_list_codec};
 
@@ -61,6 +65,8 @@ impl ClusterMap {
             self.sentinel_master.put(out);
             self.scheduled_flush.put(out);
             self.restore_fence.put(out);
+            (self.has_auto_shards, self.last_shard).put(out);
+            out.put_list16(self.reshards.values());
         }
     }
 
@@ -101,12 +107,17 @@ impl ClusterMap {
             meta.sentinel_master = input.read()?;
             meta.scheduled_flush = input.read()?;
             meta.restore_fence = input.read()?;
+            let reshards: Vec<Reshard>;
+            (meta.has_auto_shards, meta.last_shard, reshards) = input.read()?;
+            meta.reshards = Arc::new(reshards.into_iter().map(|it| (it.operation, it)).collect());
         }
         Ok(meta)
     }
 }
 
 layout!(struct MembershipOperationRecord { node: NODE_OR_ZERO, requested_by, started_at, changes_made, ended, request });
+
+layout!(struct Reshard { operation, phase, since, parents, children });
 
 impl Encode for NodePhase {
     fn put(&self, out: &mut impl ByteSink) {

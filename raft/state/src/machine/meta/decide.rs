@@ -6,7 +6,9 @@
 use steadfast_codec::types::{LogTime, MembershipOperationId, NodeId, ReplicaId, ShardId};
 
 use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
-use crate::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange};
+use crate::entry::membership::{
+    MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange, ReshardPhase,
+};
 use crate::entry::meta::GroupCreationPhase;
 
 impl ClusterMap {
@@ -21,7 +23,9 @@ impl ClusterMap {
             MembershipOperationStep::RemoveNode { node } => self.can_remove_node(*node),
             MembershipOperationStep::End { operation, .. } => {
                 self.operations.get(operation).is_some_and(|it| it.ended.is_none())
+                    && self.reshards.get(operation).is_none_or(|it| it.phase == ReshardPhase::Drafting)
             }
+            MembershipOperationStep::Reshard { operation, phase } => self.is_valid_reshard_step(*operation, *phase),
         }
     }
 
@@ -41,6 +45,8 @@ impl ClusterMap {
             MembershipRequest::Pause => !self.paused,
             MembershipRequest::Resume => self.paused,
             MembershipRequest::SetReplicas { count } => 0 < *count,
+            MembershipRequest::Split { .. } | MembershipRequest::Merge { .. } => self.is_valid_reshard_request(request),
+            MembershipRequest::SetAutoShards { is_on } => self.has_auto_shards != *is_on,
         }
     }
 
@@ -56,6 +62,7 @@ impl ClusterMap {
         let now = record.replicas.iter().map(|replica| replica.node());
         record.phase == GroupCreationPhase::Active
             && !self.changes.contains_key(&shard)
+            && self.unfinished_reshard_of(shard).is_none()
             && !nodes.is_empty()
             && nodes.iter().all(joined)
             && nodes.iter().enumerate().all(is_once)
@@ -82,7 +89,10 @@ impl ClusterMap {
                 let node = self.apply_membership_request(request);
                 let is_done = matches!(
                     request,
-                    MembershipRequest::Undrain { .. } | MembershipRequest::Pause | MembershipRequest::Resume
+                    MembershipRequest::Undrain { .. }
+                        | MembershipRequest::Pause
+                        | MembershipRequest::Resume
+                        | MembershipRequest::SetAutoShards { is_on: false }
                 );
                 let record = MembershipOperationRecord {
                     request: request.clone(),
@@ -103,10 +113,12 @@ impl ClusterMap {
             }
             MembershipOperationStep::RemoveNode { node } => self.remove_node(*node),
             MembershipOperationStep::End { operation, failed } => {
+                self.cancel_reshard(*operation);
                 if let Some(operation) = self.operations.get_mut(operation) {
                     operation.ended = Some((now, failed.clone()));
                 }
             }
+            MembershipOperationStep::Reshard { operation, phase } => self.apply_reshard_step(*operation, *phase, now),
         }
     }
 
@@ -143,6 +155,11 @@ impl ClusterMap {
                 self.replica_count = Some(*count);
                 None
             }
+            MembershipRequest::SetAutoShards { is_on } => {
+                self.has_auto_shards = *is_on;
+                None
+            }
+            MembershipRequest::Split { .. } | MembershipRequest::Merge { .. } => None,
         }
     }
 

@@ -32,6 +32,7 @@ use steadfast_codec::types::{
     ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, ShardId, SlotMapEpoch,
 };
 
+use self::reshards::Reshard;
 use crate::entry::access::UserDirectory;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::library::FunctionLibraries;
@@ -43,6 +44,7 @@ use crate::entry::namespace::NamespaceTable;
 
 mod bytes;
 mod decide;
+pub mod reshards;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMap {
@@ -68,6 +70,10 @@ pub struct ClusterMap {
     last_backup_at: Option<LogTime>,
     restore: Option<RestoreRecord>,
     pub(super) restore_fence: RestoreFence,
+    has_auto_shards: bool,
+    /// The highest id that a reshard has given to a shard. 0: there has been none.
+    last_shard: ShardId,
+    reshards: Arc<BTreeMap<MembershipOperationId, Reshard>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,8 +202,15 @@ impl ClusterMap {
             paused: false,
             operations: BTreeMap::new(),
             replica_count: u16::try_from(self.replica_count()).ok(),
+            reshards: self.finished_reshards().into(),
             ..self.clone()
         })
+    }
+
+    /// Returns what a data shard has of the map when it begins as the child of shards with these maps.
+    pub(super) fn of_child<'a>(parents: impl Iterator<Item = &'a Self>, namespaces: Arc<NamespaceTable>) -> Self {
+        let fence = parents.map(|it| it.restore_fence).max_by_key(|fence| fence.number);
+        Self { namespaces, restore_fence: fence.unwrap_or_default(), ..Self::default() }
     }
 
     pub fn last_node_id(&self) -> NodeId {
@@ -209,7 +222,7 @@ impl ClusterMap {
         node <= self.last_node && !self.nodes.contains_key(&node)
     }
 
-    /// Returns the shards, the meta shard included.
+    /// Returns the shards that own slots, and the meta shard.
     pub fn shards(&self) -> &BTreeMap<ShardId, ShardRecord> {
         &self.shards
     }
@@ -229,7 +242,7 @@ impl ClusterMap {
     /// Returns the replicas of `shard` in the map: current ones (staying or leaving), then incoming ones.
     /// In the meta shard every node that has joined has one.
     pub fn current_and_pending_replicas(&self, shard: ShardId) -> Vec<ReplicaId> {
-        let old = self.shards.get(&shard).map(|record| &record.replicas[..]).unwrap_or_default();
+        let old = self.running_shard(shard).map(|record| &record.replicas[..]).unwrap_or_default();
         let new = self.changes.get(&shard).map(|change| &change.replicas[..]).unwrap_or_default();
         let mut replicas = old.to_vec();
         replicas.extend(new.iter().filter(|replica| !old.contains(replica)));
@@ -277,7 +290,10 @@ impl ClusterMap {
             MetaCommand::BackupStored(taken_at) => self.last_backup_at < Some(*taken_at),
             MetaCommand::Restore(record) => self.restore != Some(*record),
             MetaCommand::RestoreFence(fence) => self.restore_fence.number < fence.number,
-            MetaCommand::RaiseRevision(_) | MetaCommand::CompareStates | MetaCommand::ByRestore { .. } => false,
+            MetaCommand::RaiseRevision(_)
+            | MetaCommand::CompareStates
+            | MetaCommand::ByRestore { .. }
+            | MetaCommand::Seal(_) => false,
         }
     }
 
@@ -323,7 +339,10 @@ impl ClusterMap {
             // The cluster was empty, and a flush was not meant for the backup's keys.
             MetaCommand::Restore(record) => (self.restore, self.scheduled_flush) = (Some(*record), None),
             MetaCommand::RestoreFence(fence) => self.restore_fence = *fence,
-            MetaCommand::RaiseRevision(_) | MetaCommand::CompareStates | MetaCommand::ByRestore { .. } => {}
+            MetaCommand::RaiseRevision(_)
+            | MetaCommand::CompareStates
+            | MetaCommand::ByRestore { .. }
+            | MetaCommand::Seal(_) => {}
         }
     }
 

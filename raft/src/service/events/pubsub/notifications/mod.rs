@@ -14,7 +14,10 @@
 
 use std::fmt::{self, Write};
 
-use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+use crate::replica::history::WatchEventCursor;
 use futures_util::future::{join, join_all};
 use steadfast_codec::types::{ReleaseVersion, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, limits};
@@ -144,30 +147,39 @@ impl PubSubBroker {
         self.notifications.adopt_setting(setting).await;
     }
 
-    /// Publishes the notifications of all shards. Returns only while the cluster's map is not known.
+    /// Publishes the notifications of all shards. Returns only if the cluster's map does not say which to follow.
     async fn publish_events_of_all_shards(&self) {
         let Ok(shards) = self.replicas.all_data_shard_ids_in_cluster() else {
             return sleep(limits::WATCH_RETRY_INTERVAL).await;
         };
-        let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard))).await;
+        let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard, None))).await;
+        let opened: BTreeMap<_, _> = shards.iter().copied().zip(watches).collect();
+        let opened = Mutex::new(opened);
         self.notifications.is_watching.send_replace(true);
-        let each = shards.into_iter().zip(watches);
-        join_all(each.map(|(shard, watch)| self.publish_shard_events(shard, watch))).await;
+        let publish = |shard, start| self.publish_shard_events(shard, start, opened.lock().remove(&shard).flatten());
+        self.feed.follow_all(shards, publish).await;
     }
 
-    async fn watch_shard(&self, shard: ShardId) -> Option<PrefixWatch> {
-        let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-        let opened = PrefixWatch::open(&self.feed, &[shard], Bytes::new(), deadline).await;
+    async fn watch_shard(&self, shard: ShardId, start: Option<WatchEventCursor>) -> Option<PrefixWatch> {
+        let opened = self.feed.watch_shard(shard, start, Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
         opened.inspect_err(|error| tracing::debug!(%error, "notifications cannot begin yet")).ok()
     }
 
-    async fn publish_shard_events(&self, shard: ShardId, mut watch: Option<PrefixWatch>) {
+    /// Publishes a shard's events up to its seal: from `start`, or else from now on.
+    async fn publish_shard_events(
+        &self,
+        shard: ShardId,
+        start: Option<WatchEventCursor>,
+        mut watch: Option<PrefixWatch>,
+    ) {
         // Nobody else would learn of a gap: the protocol has no message for it.
         let mut warned: Option<Instant> = None;
-        loop {
+        while !watch.as_ref().is_some_and(PrefixWatch::has_ended) {
             let Some(open) = &mut watch else {
-                sleep(limits::WATCH_RETRY_INTERVAL).await;
-                watch = self.watch_shard(shard).await;
+                if start.is_none() {
+                    sleep(limits::WATCH_RETRY_INTERVAL).await;
+                }
+                watch = self.watch_shard(shard, start).await;
                 continue;
             };
             match open.next().await {
@@ -266,7 +278,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         for length in (0..20).cycle().take(2_000) {
             let letter = |_| *b"AKEg$lshzxetdnm\xff".choose(&mut random).unwrap();
-            if let Ok(setting) = NotifySetting::from_bytes((0..length).map(letter).collect::<Bytes>()) {
+            if let Ok(setting) = NotifySetting::from_bytes((0..length).map(letter).collect::<bytes::Bytes>()) {
                 assert_eq!(NotifySetting::from_bytes(setting.to_bytes()), Ok(setting));
             }
         }

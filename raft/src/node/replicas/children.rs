@@ -1,0 +1,162 @@
+//! How the child of a split or merge gets its first state on this node, and what is left of its parents (decision 46).
+//!
+//! A child opens from its own snapshot if it has one. Otherwise it is drafted from the parents' replicas here, until
+//! those are sealed. Once the parents are retired, it gets a peer's snapshot as any new replica does.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use steadfast_codec::types::{GroupId, ReleaseVersion, ShardId};
+use steadfast_codec::{layout, limits};
+use steadfast_state::entry::meta::ShardRecord;
+use steadfast_state::machine::draft::ChildDraft;
+use steadfast_state::machine::meta::reshards::Reshard;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::LocalReplicas;
+use crate::mutant::Mutant;
+use crate::replica::Shard;
+use crate::replica::content::AppliedReplicaState;
+use crate::replica::sealed::SealedReplica;
+use crate::replica::snapshots::first_content_of_child;
+use crate::replica::write::headroom::MemoryHeadroom;
+use crate::transport::call::PeerCall;
+use crate::transport::frame::PeerRequestKind;
+
+pub(crate) const CHILD_PROGRESS: PeerCall<(), ChildProgress> =
+    PeerCall::new(PeerRequestKind::ChildProgress).since(ReleaseVersion::V0_4).timeout(Duration::from_secs(1));
+
+/// How often a draft follows its parents' changes.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(10);
+/// A draft is ready once it follows no more keys at a time. Requests wait for as many after the seal.
+const READY_CHANGES_MAX: usize = 4_096;
+/// The memory that the trees of all children take for each key of their parents.
+const DRAFT_BYTES_PER_KEY: u64 = 32;
+/// How long a closed replica of a sealed shard is still asked for its events and outcomes.
+const SEALED_KEPT_TIME: Duration = limits::TIMEOUT_MAX.saturating_mul(2);
+
+/// How far a node has come with the child of a split or merge.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ChildProgress {
+    #[default]
+    NotReady,
+    /// A draft would take the process past its memory limit.
+    LacksMemory,
+    /// The child could serve within milliseconds of its parents' seals.
+    Drafted,
+    /// The child has a verified snapshot, and so needs its parents no more.
+    Saved,
+}
+
+layout!(enum ChildProgress, "progress of a child" { 0 => NotReady, 1 => LacksMemory, 2 => Drafted, 3 => Saved });
+
+/// The children that this node is drafting, and the sealed replicas that it has lately closed.
+#[derive(Debug, Default)]
+pub(super) struct Lineage {
+    drafts: Mutex<BTreeMap<GroupId, ChildProgress>>,
+    /// Oldest first, each with the time at which it was closed.
+    closed: Mutex<VecDeque<(ShardId, SealedReplica, Instant)>>,
+}
+
+/// A child's first state, and the replicas that it was derived from.
+pub(super) struct DerivedChild {
+    pub(super) content: AppliedReplicaState,
+    pub(super) parents: Vec<Shard>,
+}
+
+impl LocalReplicas {
+    pub(crate) fn child_progress(&self, group: GroupId) -> ChildProgress {
+        match self.get_by_group(group) {
+            Some(child) if child.snapshots().has_verified() => ChildProgress::Saved,
+            Some(_) | None => self.lineage.drafts.lock().get(&group).copied().unwrap_or_default(),
+        }
+    }
+
+    /// Returns what this node has of a sealed shard, whether its replica is still open or not.
+    pub(crate) fn sealed(&self, shard: ShardId) -> Option<SealedReplica> {
+        self.get(shard).and_then(|open| open.as_sealed()).or_else(|| {
+            self.lineage.closed.lock().iter().find(|(id, ..)| *id == shard).map(|(_, sealed, _)| sealed.clone())
+        })
+    }
+
+    pub(super) fn keep_if_sealed(&self, closing: &Shard) {
+        let kept = closing.as_sealed().map(|sealed| (closing.group().shard, sealed, Instant::now()));
+        self.lineage.closed.lock().extend(kept);
+    }
+
+    /// Forgets the sealed replicas that were closed long ago, or whose events take more memory than a node's history.
+    pub(super) fn forget_old_sealed(&self) {
+        let mut closed = self.lineage.closed.lock();
+        while let Some((.., closed_at)) = closed.front() {
+            let bytes: usize = closed.iter().map(|(_, sealed, _)| sealed.history.memory_bytes()).sum();
+            if closed_at.elapsed() < SEALED_KEPT_TIME && bytes <= limits::HISTORY_BYTES_MAX {
+                return;
+            }
+            closed.pop_front();
+        }
+    }
+
+    /// Drafts the child `group` until its parents are sealed here. `None`: it is not the child of a reshard under way,
+    /// or has ceased to be.
+    pub(super) async fn derive_child(&self, group: GroupId) -> io::Result<Option<DerivedChild>> {
+        let Some((reshard, child)) = self.reshard_of_child(group) else { return Ok(None) };
+        let derived = self.follow_parents(&reshard, &child).await;
+        self.lineage.drafts.lock().remove(&group);
+        derived
+    }
+
+    fn reshard_of_child(&self, group: GroupId) -> Option<(Reshard, ShardRecord)> {
+        self.ctx.with_cluster_map(|map| {
+            let reshard = map.unfinished_reshard_of(group.shard)?;
+            Some((reshard.clone(), reshard.child(group.shard)?.clone()))
+        })
+    }
+
+    async fn follow_parents(&self, reshard: &Reshard, child: &ShardRecord) -> io::Result<Option<DerivedChild>> {
+        let thread = self.ctx.io.disk.io_thread_mode();
+        let (mut draft, mut has_begun) = (ChildDraft::new(reshard.operation, child.slots[0].clone()), false);
+        while let Some((reshard, _)) = self.reshard_of_child(child.group) {
+            let parents: Option<Vec<_>> = reshard.parents.iter().map(|it| self.get_by_group(it.group)).collect();
+            let Some(parents) = parents else {
+                sleep(FOLLOW_INTERVAL).await;
+                continue;
+            };
+            let mut states: Vec<_> = parents.iter().map(|parent| parent.read_applied_state().state.clone()).collect();
+            let draft_bytes = DRAFT_BYTES_PER_KEY * states.iter().map(|it| it.key_count()).sum::<u64>();
+            if !has_begun && reshard.seal().is_none() && !MemoryHeadroom(self.ctx.io.memory).has_room_for(draft_bytes) {
+                self.lineage.drafts.lock().insert(child.group, ChildProgress::LacksMemory);
+                drop(states);
+                sleep(FOLLOW_INTERVAL).await;
+                continue;
+            }
+            if let Some(seal) = reshard.seal().filter(|_| Mutant::DeriveBeforeSeal.is_enabled()) {
+                states.iter_mut().for_each(|state| state.seal_here(seal));
+            }
+            let follow = move || Ok::<_, io::Error>((draft.follow(states), draft.first_state(), draft));
+            let (changes, first_state);
+            (changes, first_state, draft) = thread.run(follow).await?;
+            if let Some(state) = first_state {
+                thread.drop_in_background(draft);
+                return Ok(Some(DerivedChild { content: first_content_of_child(state, &child.replicas), parents }));
+            }
+            let is_ready = changes <= READY_CHANGES_MAX && parents.iter().all(Shard::is_leader_or_barely_stale);
+            let progress = if is_ready { ChildProgress::Drafted } else { ChildProgress::NotReady };
+            self.lineage.drafts.lock().insert(child.group, progress);
+            has_begun = true;
+            if parents
+                .iter()
+                .all(|it| it.read_applied_state().state.seal().is_some_and(|it| it.operation != reshard.operation))
+            {
+                // This reshard was cancelled, which the map here has yet to say.
+                sleep(FOLLOW_INTERVAL).await;
+            } else if changes <= READY_CHANGES_MAX {
+                drop(timeout(FOLLOW_INTERVAL, join_all(parents.iter().map(Shard::wait_until_sealed))).await);
+            }
+        }
+        thread.drop_in_background(draft);
+        Ok(None)
+    }
+}

@@ -1,0 +1,116 @@
+//! What the child of a split or merge takes over from the keyspaces of its parents (decision 46).
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use steadfast_codec::types::Slot;
+
+use super::difference::KeyDifference;
+use super::namespaces::NamespaceEvictionState;
+use super::removals::RemovedKeyTable;
+use super::stored::StoredKeyValue;
+use super::tree::KeyTreeNode;
+use super::{Keyspace, accounted_bytes};
+use crate::entry::namespace::NamespaceTable;
+use crate::entry::session;
+use crate::idempotency::IdempotencyTable;
+
+/// A parent of a split or merge, as one of its children sees it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Parent<'a> {
+    pub(crate) keyspace: &'a Keyspace,
+    pub(crate) slots: &'a RangeInclusive<Slot>,
+}
+
+impl Keyspace {
+    /// Makes the changes to keys of `slots` by which `later` differs from `earlier`. Returns how many keys differ.
+    pub(crate) fn copy_changes(&mut self, earlier: &Self, later: &Self, slots: &RangeInclusive<Slot>) -> usize {
+        let (is_own, mut count) = (|stored: &StoredKeyValue| slots.contains(&Slot::for_key_bytes(stored.key())), 0);
+        later.stored.for_each_difference(&earlier.stored, |difference| {
+            count += 1;
+            match difference {
+                KeyDifference::Stored(stored) if is_own(stored) => drop(self.store(stored.clone())),
+                KeyDifference::Removed(stored) if is_own(stored) => drop(self.remove(stored.sort_key())),
+                KeyDifference::Stored(_) | KeyDifference::Removed(_) => {}
+            }
+        });
+        count
+    }
+
+    /// Takes over all but the keys, which it has already. No time, revision or counter goes back.
+    pub(crate) fn inherit(&mut self, parents: &[Parent<'_>], slots: &RangeInclusive<Slot>) {
+        let all = || parents.iter().map(|parent| parent.keyspace);
+        let largest = all().max_by_key(|it| it.len()).expect("a child has a parent");
+        for parent in all() {
+            self.now = self.now.max(parent.now);
+            self.applied = self.applied.max(parent.applied);
+            self.release = self.release.max(parent.release);
+            self.probe_counter = self.probe_counter.max(parent.probe_counter);
+        }
+        self.removals = match parents {
+            [only] => only.keyspace.removals.clone(),
+            _ => RemovedKeyTable::with_floor(self.applied),
+        };
+        self.access_stats = Arc::clone(&largest.access_stats);
+        self.idempotency = IdempotencyTable::inherited_from(all().map(|it| &it.idempotency));
+        let home = Slot::for_key(session::routing_key());
+        if let Some(parent) = parents.iter().find(|it| it.slots.contains(&home) && slots.contains(&home)) {
+            self.sessions = parent.keyspace.sessions.clone();
+            self.sessions.forget_checked_term();
+        }
+        self.inherit_namespaces(parents, slots);
+    }
+
+    fn inherit_namespaces(&mut self, parents: &[Parent<'_>], slots: &RangeInclusive<Slot>) {
+        // If a change has reached only one parent, the child is sent it again.
+        let version = |parent: &&Parent<'_>| parent.keyspace.namespaces.settings.version;
+        let oldest = parents.iter().min_by_key(version).expect("a child has a parent");
+        let parents: Vec<_> = parents.iter().filter(|it| version(it) == version(&oldest)).collect();
+        let settings = &oldest.keyspace.namespaces.settings;
+        self.set_namespaces(Arc::clone(settings));
+        let shares = settings.with_quotas(|index, _| self.share_of_quota(index, &parents, slots));
+        self.set_namespaces(shares.into());
+
+        let state_of = |index: usize| {
+            let states = parents.iter().map(|it| (it, &it.keyspace.namespaces.eviction_states()[index]));
+            let counted = states.clone().filter(|(parent, _)| slots.contains(parent.slots.start()));
+            let largest = states.max_by_key(|(parent, _)| parent.keyspace.namespaces.usage(index).keys);
+            NamespaceEvictionState {
+                evicted: counted.map(|(_, state)| state.evicted).sum(),
+                access_stats: largest.map(|(_, state)| state.access_stats.clone()).unwrap_or_default(),
+            }
+        };
+        self.set_namespace_eviction_states((0..settings.list().len()).map(state_of).collect());
+    }
+
+    /// Returns what the child uses of a namespace, plus its slots' part of what the parents had free. Half of a quota
+    /// would refuse or evict what fitted a moment before.
+    fn share_of_quota(&self, index: usize, parents: &[&Parent<'_>], slots: &RangeInclusive<Slot>) -> u64 {
+        let sum = |of: &dyn Fn(&Parent<'_>) -> u64| parents.iter().fold(0_u64, |sum, it| sum.saturating_add(of(it)));
+        let quota = sum(&|it| it.keyspace.namespaces.settings.list()[index].quota_bytes.unwrap_or_default());
+        let used = sum(&|it| it.keyspace.namespaces.usage(index).bytes);
+        let (own_slots, all_slots) = (Slot::count_in(slots), sum(&|it| Slot::count_in(it.slots)));
+        let own = self.namespaces.usage(index).bytes;
+        match quota.checked_sub(used) {
+            _ if all_slots <= own_slots => NamespaceTable::part_of_quota(quota, own_slots, all_slots),
+            Some(free) => own + NamespaceTable::part_of_quota(free, own_slots, all_slots),
+            None => NamespaceTable::part_of_quota(quota, own, used),
+        }
+    }
+
+    /// Returns `count` keys at even steps through the accounted bytes, so a large key may come several times.
+    pub fn sample_by_bytes(&self, count: u64) -> impl Iterator<Item = &StoredKeyValue> {
+        (0..count).filter_map(move |step| self.key_at_byte(self.bytes() * (2 * step + 1) / (2 * count)))
+    }
+
+    fn key_at_byte(&self, mut offset: u64) -> Option<&StoredKeyValue> {
+        let mut is_within = |bytes: u64| offset.checked_sub(bytes).inspect(|rest| offset = *rest).is_none();
+        let mut node = &self.stored.root;
+        loop {
+            match &**node {
+                KeyTreeNode::Branch(children) => node = &children.iter().find(|it| is_within(it.usage.bytes))?.node,
+                KeyTreeNode::Leaf(leaf) => return leaf.items.iter().find(|it| is_within(accounted_bytes(it))),
+            }
+        }
+    }
+}
