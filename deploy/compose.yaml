@@ -42,7 +42,8 @@ services:
   # Bootstraps the cluster. Idempotent.
   init:
     image: steadfast:0.4.0
-    command: [cluster, init, --endpoint, "http://n1:7301", --node, n1:7401, --node, n2:7401, --node, n3:7401]
+    command:
+      [cluster, init, --shards, auto, --endpoint, "http://n1:7301", --node, n1:7401, --node, n2:7401, --node, n3:7401]
     depends_on: [n1, n2, n3]
     restart: on-failure
 

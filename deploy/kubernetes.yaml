@@ -160,6 +160,7 @@ spec:
           args:
             - cluster
             - init
+            - --shards=auto
             - --endpoint=http://steadfast-0.steadfast-nodes:7301
             - --node=steadfast-0.steadfast-nodes.$(NAMESPACE).svc:7401
             - --node=steadfast-1.steadfast-nodes.$(NAMESPACE).svc:7401

@@ -273,7 +273,7 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
     ("unconfirmed-release", LAPSED_HOLD_IS_RARE, "a_batch_runs_again_if_one_hold_lapses_before_the_next"),
 ];
 
-/// Faults of release 0.3, which the random simulation must find unaided. The harness does not hunt them.
+/// Faults of release 0.3, and of splits and merges, which the random simulation must find unaided. The harness does not hunt them.
 pub(crate) const CAUGHT_BY_SIMULATION: &[&str] = &[
     "script-ignores-locks",
     "deadline-not-shifted",
@@ -283,6 +283,9 @@ pub(crate) const CAUGHT_BY_SIMULATION: &[&str] = &[
     "tracking-ignores-database",
     "restore-refuses-producers",
     "error-text-reruns-write",
+    "derive-before-seal",
+    "retire-before-snapshots",
+    "watch-keeps-its-shards",
 ];
 
 pub fn mutant_names() -> BTreeSet<&'static str> {

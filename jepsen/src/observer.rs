@@ -66,6 +66,16 @@ impl JepsenClusterObserver {
         }
     }
 
+    /// Returns the shards that have slots, in their order, by the newest map of any node that responds.
+    pub(crate) async fn data_shards(&self) -> Vec<u32> {
+        let newest = self.fetch_views().await.into_iter().map(|(_, view)| view).max_by_key(|view| view.map_version);
+        match newest {
+            // Releases before 0.4 do not name the slots.
+            Some(view) if view.slots.is_empty() => view.shards.iter().map(|it| it.id).filter(|id| *id != 0).collect(),
+            view => view.iter().flat_map(|view| &view.slots).map(|it| it.shard).collect(),
+        }
+    }
+
     /// Returns the node that leads a shard: of several that say so the one in the highest term.
     pub(crate) async fn find_leader(&self, shard: u32) -> Option<ObservedNode> {
         self.find_by_role(shard, Role::Leader).await
@@ -150,10 +160,13 @@ impl ReplicaHashPoller {
     }
 
     /// Polls one shard after the other, until dropped.
-    pub(crate) async fn poll_continuously(&self, shards: u32) -> Infallible {
+    pub(crate) async fn poll_continuously(&self, observer: &JepsenClusterObserver) -> Infallible {
+        let mut turn = 0_usize;
         loop {
-            for shard in 1..=shards {
-                tokio::time::sleep(WATCH_INTERVAL).await;
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            let shards = observer.data_shards().await;
+            turn += 1;
+            if let Some(shard) = turn.checked_rem(shards.len()).map(|place| shards[place]) {
                 let members = self.nodes.iter().filter(|node| node.node_id().is_some());
                 let members: Vec<_> = members.cloned().collect();
                 let mut seen = self.poll_replicas(shard, &members).await;

@@ -262,11 +262,11 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
     let machines = client_machines(&env, options.nodes);
     let shared = Arc::new(workload_context(options, &recorder, &machines));
     let compare = ReplicaHashPoller::new(&shared.machines, &recorder, None).map_err(|error| cluster_error(&error))?;
-    let testbed = NemesisTestbed::new(env, machines.clone(), observer.clone(), options.shards);
+    let testbed = NemesisTestbed::new(env, machines.clone(), observer.clone());
     if schedule.fault_kinds().contains(&FaultKind::OldDirectory) {
         testbed.back_up_directories()?;
     }
-    let mut driver = NemesisDriver::new(testbed, Arc::clone(&recorder));
+    let mut driver = NemesisDriver::new(testbed, Arc::clone(&recorder), &schedule);
     let worked = async {
         let clients = options.workload.spawn_clients(&shared, options.concurrency);
         tokio::time::sleep(options.fault_free_start).await;
@@ -290,7 +290,7 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
         biased;
         worked = worked => worked?,
         never = show_live_counts(options.quiet, &shared.counts) => match never {},
-        never = compare.poll_continuously(options.shards) => match never {},
+        never = compare.poll_continuously(&observer) => match never {},
         never = observer.poll_node_ids(&machines), if changes_members => match never {},
     };
     // Those that refuse to go on are not compared, nor those without a replica of anything.

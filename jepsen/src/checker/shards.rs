@@ -229,7 +229,7 @@ pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<Chec
 ///
 /// After the last heal, each shard in the history must serve one quorum operation (a mutation or a
 /// non-stale read) within a time limit. Failing that is a violation; if the history ends too early,
-/// the verdict is unknown.
+/// the verdict is unknown. A shard that has been split or merged need not.
 ///
 /// Checks what came after the last heal, if anything was broken.
 pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> Option<CheckerFinding> {
@@ -252,6 +252,8 @@ pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> O
             *first = Some(first.unwrap_or(end.time_ns).min(end.time_ns));
         }
     }
+    let ended = history.faults.iter().filter_map(|event| event.fault.as_ref()?.get("ended")?.as_array()).flatten();
+    shards.retain(|shard, first| first.is_some() || !ended.clone().any(|id| id == shard));
     let patience_ms = timeout.as_millis();
     let mut verdict = CheckerVerdict::Valid;
     let mut slowest_ns = 0;

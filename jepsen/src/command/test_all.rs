@@ -291,13 +291,13 @@ impl JepsenSuiteProfile {
     fn scenarios(self) -> Vec<JepsenScenario> {
         use FaultKind::{
             BitFlip, ClockJump, ClockStrobe, DamagedLog, DiskFreeze, DiskFull, Kill, Membership, OldDirectory,
-            Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError, Transfer, Truncate,
+            Partition, Pause, PowerCut, PowerCutAll, Reshard, SlowSync, Snapshot, SyncError, Transfer, Truncate,
         };
         match self {
             // Long enough for each fault to have its turn, whatever the seed.
             Self::Ci => vec![
                 JepsenScenario::new(WorkloadKind::Register, &[Kill, Partition, Pause, Membership], 25),
-                JepsenScenario::new(WorkloadKind::Txn, &[Kill, Transfer], 12),
+                JepsenScenario::new(WorkloadKind::Txn, &[Kill, Transfer, Reshard], 12),
                 JepsenScenario::new(WorkloadKind::Ttl, &[Kill, Snapshot, ClockJump, ClockStrobe], 20),
                 // Separate, because a node that refuses to start is not hit again.
                 JepsenScenario::new(WorkloadKind::Cas, &[BitFlip], 6).over_redis(),
@@ -344,6 +344,7 @@ impl JepsenSuiteProfile {
                     }
                     cells.push(JepsenScenario::failover(workload, 60));
                     cells.push(JepsenScenario::new(workload, &[Membership, Kill, Partition], 90));
+                    cells.push(JepsenScenario::new(workload, &[Reshard, Kill, Partition, Pause], 60));
                     cells
                 };
                 WorkloadKind::value_variants()

@@ -22,7 +22,7 @@ const SETTLE_PERIOD: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(crate) struct NemesisDriver {
     pub(crate) testbed: NemesisTestbed,
-    /// Whether there are spare machines, so that nodes may come and go.
+    /// Whether nodes or shards may come and go.
     changes_members: bool,
     recorder: Arc<HistoryRecorder>,
     active: BTreeMap<usize, (ScheduledFault, ActiveFault)>,
@@ -40,8 +40,8 @@ pub(crate) struct FaultTally {
 }
 
 impl NemesisDriver {
-    pub(crate) fn new(testbed: NemesisTestbed, recorder: Arc<HistoryRecorder>) -> Self {
-        let changes_members = !testbed.spare_machines().is_empty();
+    pub(crate) fn new(testbed: NemesisTestbed, recorder: Arc<HistoryRecorder>, schedule: &FaultSchedule) -> Self {
+        let changes_members = schedule.fault_kinds().into_iter().any(FaultKind::is_operation);
         let (active, queued_changes, fault_counts) = Default::default();
         Self { testbed, changes_members, recorder, active, queued_changes, fault_counts }
     }
@@ -62,7 +62,7 @@ impl NemesisDriver {
         for (at_ms, begins, i) in moments {
             self.tick_active_faults_until(began + Duration::from_millis(at_ms)).await?;
             let step = &schedule.steps[i];
-            if begins && step.fault.name == FaultKind::Membership {
+            if begins && step.fault.name.is_operation() {
                 self.queued_changes.push_back((i, step.clone()));
                 self.advance_membership_changes().await?;
             } else if begins {

@@ -100,6 +100,7 @@ impl NemesisTestbed {
             FaultKind::Membership => {
                 Ok(to_active_fault(ActiveFault::MembershipChanging, self.spawn_membership_change(hit[0], fault.change)))
             }
+            FaultKind::Reshard => Ok(to_active_fault(ActiveFault::MembershipChanging, self.spawn_reshard(fault.change).await)),
             // These choose their targets elsewhere.
             FaultKind::BitFlip | FaultKind::Truncate => Ok((ActiveFault::Nothing, Value::Null)),
         }
@@ -216,10 +217,10 @@ impl NemesisTestbed {
     }
 
     async fn take_snapshots(&self) -> Vec<Value> {
-        let mut taken = Vec::new();
+        let (mut taken, shards) = (Vec::new(), self.observer.data_shards().await);
         for node in self.env.nodes.iter().filter(|node| node.server.is_running()) {
             let Some(client) = self.client(Some(node.http_endpoint())) else { continue };
-            for shard in 1..=self.shards {
+            for &shard in &shards {
                 // One that is refused is not counted.
                 if let Ok(response) = client.snapshot(shard).await {
                     taken.push(json!({ "shard": shard, "node": response.node, "to": response.index }));

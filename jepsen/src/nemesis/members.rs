@@ -6,7 +6,8 @@
 //!   node     1  2  3  -  -   ----------------------------->  1  -  3  4  -      and 2 is a spare again
 //! ```
 //!
-//! It also drains a node, and undrains it once it leads nothing.
+//! It also drains a node, and undrains it once it leads nothing. The nemesis `reshard` splits and merges shards the same
+//! way.
 //!
 //! It uses the operators' API, so the fault ends when the cluster reports the operation done. The
 //! evidence is the completed changes of shard membership. A request that is rejected until the
@@ -31,6 +32,8 @@ use crate::nemesis::testbed::NemesisTestbed;
 use crate::workload::JepsenNodeEndpoints;
 
 const NODES_MIN: usize = 3;
+/// So many shards are merged, whatever the schedule says.
+const SHARDS_MAX: usize = 8;
 /// How long to repeat a request that is refused: longer than most other faults last.
 const REQUEST_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const REQUEST_RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -66,13 +69,13 @@ impl NemesisTestbed {
         let (members, spares) = (self.member_machines(), self.spare_machines());
         let spare = spares.into_iter().find(|id| self.env.nodes[*id as usize - 1].server.is_running());
         let node = self.machines[hit as usize - 1].node_id()?;
-        use MembershipFaultKind::{Drain, Grow, Replace, ReplaceDead, Shrink};
+        use MembershipFaultKind::{Drain, Grow, Merge, Replace, ReplaceDead, Shrink, Split};
         let change = change.unwrap_or(Replace);
         let peer = spare.map(|id| self.node(id).config.advertise_peer.to_string());
         let (change, wish) = match (change, peer) {
             (Drain, _) => (change, Change::Drain { node }),
             (Shrink, _) | (_, None) if NODES_MIN < members.len() => (Shrink, Change::Remove { node }),
-            (_, None) => return None,
+            (_, None) | (Split | Merge, _) => return None,
             (Grow | Shrink, Some(peer)) => (Grow, Change::Add { peer }),
             (Replace | ReplaceDead, Some(peer)) => (change, Change::Replace { node, peer }),
         };
@@ -82,11 +85,25 @@ impl NemesisTestbed {
         let comes = spare.filter(|_| !matches!(change, Shrink | Drain));
         let machines: Vec<_> = goes.into_iter().chain(comes).collect();
         let evidence = json!({ "nodes": machines, "did": change, "id": goes.and(Some(node)) });
+        Some((self.spawn_request(wish, killed_machine), evidence))
+    }
+
+    /// Starts a split or merge. `None`: no node says which shards there are.
+    pub(super) async fn spawn_reshard(&self, change: Option<MembershipFaultKind>) -> Option<(NemesisMembershipTask, Value)> {
+        let (shards, turn) = (self.observer.data_shards().await, usize::try_from(self.fault_count).ok()?);
+        let merges = change == Some(MembershipFaultKind::Merge) || SHARDS_MAX <= shards.len();
+        let wish = match shards.windows(2).cycle().nth(turn).filter(|_| merges) {
+            Some(pair) => Change::Merge { shards: [pair[0], pair[1]] },
+            None => Change::Split { shard: *shards.iter().cycle().nth(turn)? },
+        };
+        Some((self.spawn_request(wish, None), json!({})))
+    }
+
+    fn spawn_request(&self, change: Change, killed_machine: Option<u32>) -> NemesisMembershipTask {
         let reason = format!("jepsen {}", self.fault_count);
-        let operator = MembershipChangeRequester { machines: self.machines.clone(), change: wish, reason };
         let mut task = JoinSet::new();
-        task.spawn(operator.execute());
-        Some((NemesisMembershipTask { task, result: None, killed_machine }, evidence))
+        task.spawn(MembershipChangeRequester { machines: self.machines.clone(), change, reason }.execute());
+        NemesisMembershipTask { task, result: None, killed_machine }
     }
 
     /// Returns the result of a finished membership change, and restarts the node that was killed for it.
@@ -189,8 +206,9 @@ impl MembershipChangeRequester {
 
 /// Returns the record of a finished operation that started `after` the first request.
 fn completed_change_record(operation: &Operation, after: Duration) -> Value {
-    let Operation { id, kind, node, changes_made, state, failed, .. } = operation;
+    let Operation { id, kind, node, changes_made, state, failed, parents, children, .. } = operation;
     let mut came = match (changes_made, failed) {
+        (_, None) if !parents.is_empty() => json!({ "bit": true, "ended": parents, "begun": children }),
         (0, Some(why)) => skipped_change_record(why),
         (0, None) if *kind != Kind::Drain => skipped_change_record("there was nothing to move"),
         _ => json!({ "bit": true }),

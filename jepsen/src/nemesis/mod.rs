@@ -17,6 +17,7 @@
 //! | `damaged-log` | damages the middle of a log and starts its node alone | the node ended, as it must |
 //! | `clock-jump`, `clock-strobe` | sets wall clocks ahead or back, or flips them between wrong and right | libfaketime is in the process, and a program reads the wrong time by it |
 //! | `membership` | a spare machine joins, a node leaves, one takes the place of another, dead or alive, or one is drained; the others go on meanwhile | changes of shards' members that the cluster made |
+//! | `reshard` | a shard is split, or two are merged, every two seconds; the others go on meanwhile | the shards that ended, and those that began |
 //!
 //! ```text
 //!   [Schedule]     what happens when, generated from a seed
@@ -84,6 +85,8 @@ pub(crate) enum FaultKind {
     ClockStrobe,
     /// Nodes join, leave, and take each other's place.
     Membership,
+    /// Shards are split and merged.
+    Reshard,
 }
 
 pub(crate) const SPARE_MACHINES: u32 = 2;
@@ -125,6 +128,7 @@ impl FaultKind {
             Self::ClockJump => of("clock-jump", 1500..3000, false, false),
             Self::ClockStrobe => of("clock-strobe", 1000..2000, false, false),
             Self::Membership => of("membership", 0..1, false, false),
+            Self::Reshard => of("reshard", 0..1, false, false),
         }
     }
 
@@ -135,6 +139,11 @@ impl FaultKind {
     /// Returns whether a fault of this kind is expected to change leaders.
     pub(crate) fn moves_leaders(self) -> bool {
         self.properties().moves_leaders
+    }
+
+    /// Returns whether this is an operation of the cluster, which runs beside the other faults until it is done.
+    pub(crate) fn is_operation(self) -> bool {
+        matches!(self, Self::Membership | Self::Reshard)
     }
 
     pub(crate) fn needs_private_disk(self) -> bool {
@@ -177,6 +186,7 @@ const QUIET_MS: u64 = 500;
 const GAP_MS: Range<u64> = 1500..3500;
 /// Interval between moments at which a membership change may begin: less than most take.
 const CHANGE_INTERVAL_MS: Range<u64> = 500..2000;
+const RESHARD_INTERVAL_MS: Range<u64> = 2000..2001;
 /// A wrong clock is off by two to such a power of milliseconds: from an eighth of a second to a day and a half.
 const OFFSET_POWERS: Range<u32> = 7..28;
 /// The probability that a fault begins while the one before it lasts, if their kinds may overlap.
@@ -239,7 +249,7 @@ pub(crate) struct FaultSpec {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum FaultTarget {
     Node(u32),
-    /// Whichever node leads this shard.
+    /// Whichever node leads this shard. After splits and merges, shards count by their slots, round and round.
     Leader(u32),
     /// All nodes but whichever leads this shard.
     Others(u32),
@@ -264,6 +274,10 @@ pub(crate) enum MembershipFaultKind {
     ReplaceDead,
     /// The node that is hit leads nothing for a while.
     Drain,
+    /// A shard is split. Shards are merged instead if there are many.
+    Split,
+    /// Two shards are merged. The only shard is split instead.
+    Merge,
 }
 
 /// The topology of a partition.
@@ -287,14 +301,16 @@ impl FaultSchedule {
     /// kinds, beside a membership change.
     pub(crate) fn generate(kinds: &[FaultKind], nodes: u32, shards: u32, main_ms: u64, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let (changes, kinds): (Vec<_>, Vec<_>) = kinds.iter().partition(|kind| **kind == FaultKind::Membership);
+        let (changes, kinds): (Vec<FaultKind>, Vec<_>) = kinds.iter().partition(|kind| kind.is_operation());
         let mut steps = Self::generate_fault_steps(&kinds, (nodes, shards), main_ms, &mut random);
-        let mut at_ms = QUIET_MS;
-        while !changes.is_empty() && at_ms < main_ms {
-            let fault = FaultSpec::random(FaultKind::Membership, nodes, shards, &mut random);
-            let lasts_ms = random.random_range(FaultKind::Membership.properties().duration_ms);
-            steps.push(ScheduledFault { at_ms, lasts_ms, fault });
-            at_ms += random.random_range(CHANGE_INTERVAL_MS);
+        for kind in changes {
+            let mut at_ms = QUIET_MS;
+            while at_ms < main_ms {
+                let fault = FaultSpec::random(kind, nodes, shards, &mut random);
+                let lasts_ms = random.random_range(kind.properties().duration_ms);
+                steps.push(ScheduledFault { at_ms, lasts_ms, fault });
+                at_ms += random.random_range(if kind == FaultKind::Reshard { RESHARD_INTERVAL_MS } else { CHANGE_INTERVAL_MS });
+            }
         }
         steps.sort_by_key(|step| step.at_ms);
         Self { seed, steps }
@@ -422,6 +438,10 @@ impl FaultSpec {
                 let change = Some(changes[random.random_range(0..changes.len())]);
                 Self { change, ..of(one) }
             }
+            FaultKind::Reshard => {
+                let change = Some(if random.random() { MembershipFaultKind::Split } else { MembershipFaultKind::Merge });
+                Self { change, ..of(one) }
+            }
             FaultKind::DiskFull
             | FaultKind::DiskFreeze
             | FaultKind::SyncError
@@ -478,7 +498,7 @@ mod tests {
         for seed in 0..200 {
             let often = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
             for mut schedule in [generate_schedule(seed), FaultSchedule::generate(&often, 5, 6, 600_000, seed)] {
-                schedule.steps.retain(|step| step.fault.name != FaultKind::Membership);
+                schedule.steps.retain(|step| !step.fault.name.is_operation());
                 for (i, one) in schedule.steps.iter().enumerate() {
                     let lasts = |other: &&ScheduledFault| one.at_ms <= other.at_ms + other.lasts_ms;
                     let with: Vec<_> = schedule.steps[..i].iter().filter(lasts).collect();

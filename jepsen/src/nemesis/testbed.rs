@@ -20,7 +20,6 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct NemesisTestbed {
     pub(crate) env: TestEnvironment,
     pub(super) observer: JepsenClusterObserver,
-    pub(super) shards: u32,
     /// The machines of the environment, in its order, and whose nodes are on them.
     pub(super) machines: Vec<JepsenNodeEndpoints>,
     /// The one node whose disk is damaged.
@@ -35,10 +34,9 @@ impl NemesisTestbed {
         env: TestEnvironment,
         machines: Vec<JepsenNodeEndpoints>,
         observer: JepsenClusterObserver,
-        shards: u32,
     ) -> Self {
         let slow_sync_tracers = Vec::new();
-        Self { env, observer, shards, machines, corrupted: None, fault_count: 0, slow_sync_tracers }
+        Self { env, observer, machines, corrupted: None, fault_count: 0, slow_sync_tracers }
     }
 
     pub(super) fn node(&mut self, id: u32) -> &mut TestNodeProcess {
@@ -104,7 +102,7 @@ impl NemesisTestbed {
                 members.iter().copied().filter(|id| *id != leader).collect()
             }
             FaultTarget::Follower(shard) => {
-                let follower = self.observer.find_follower(shard).await;
+                let follower = self.observer.find_follower(self.nth_shard(shard).await).await;
                 vec![or_any(follower.map(|found| machine_number(found.endpoint_index)), shard)]
             }
             FaultTarget::Majority(first) => (0..count / 2 + 1).map(|i| member(first + i)).collect(),
@@ -113,7 +111,13 @@ impl NemesisTestbed {
     }
 
     async fn leader_machine(&self, shard: u32) -> Option<u32> {
-        self.observer.find_leader(shard).await.map(|found| machine_number(found.endpoint_index))
+        self.observer.find_leader(self.nth_shard(shard).await).await.map(|found| machine_number(found.endpoint_index))
+    }
+
+    /// Returns the ID of the shard that a schedule means by `number`.
+    async fn nth_shard(&self, number: u32) -> u32 {
+        let Some(place) = number.checked_sub(1) else { return 0 };
+        self.observer.data_shards().await.into_iter().cycle().nth(place as usize).unwrap_or(number)
     }
 
     /// Returns the machines whose nodes belong to the cluster, as far as is known. There are always some.
