@@ -326,7 +326,7 @@ const PATH_KEY: &str = r"^(?!(.*/)?\.{0,2}(/|$))[\s\S]+$";
 /// Durations of up to 30 seconds.
 const TIMEOUT: &str = "^([1-9][0-9]{0,3}ms|[12][0-9]{4}ms|30000ms|([1-9]|[12][0-9]|30)s)$";
 /// The position of a watch.
-const POSITION: &str = "^[0-9a-f.-]+$";
+const POSITION: &str = "^[0-9a-f._-]+$";
 /// An ETag, or any.
 const ETAG: &str = r#"^(\*|"[0-9]{1,19}")$"#;
 /// Any ETags, as caches send them.

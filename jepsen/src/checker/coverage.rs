@@ -296,7 +296,11 @@ impl<'a> MembershipCoverageCounts<'a> {
     }
 
     fn replica_moving_count(&self) -> u64 {
-        self.completed.iter().filter(|(kind, _)| !["drain", "split", "merge"].contains(kind)).map(|(_, count)| count).sum()
+        self.completed
+            .iter()
+            .filter(|(kind, _)| !["drain", "split", "merge"].contains(kind))
+            .map(|(_, count)| count)
+            .sum()
     }
 
     fn summary(&self) -> String {

@@ -100,7 +100,9 @@ impl NemesisTestbed {
             FaultKind::Membership => {
                 Ok(to_active_fault(ActiveFault::MembershipChanging, self.spawn_membership_change(hit[0], fault.change)))
             }
-            FaultKind::Reshard => Ok(to_active_fault(ActiveFault::MembershipChanging, self.spawn_reshard(fault.change).await)),
+            FaultKind::Reshard => {
+                Ok(to_active_fault(ActiveFault::MembershipChanging, self.spawn_reshard(fault.change).await))
+            }
             // These choose their targets elsewhere.
             FaultKind::BitFlip | FaultKind::Truncate => Ok((ActiveFault::Nothing, Value::Null)),
         }

@@ -89,7 +89,10 @@ impl NemesisTestbed {
     }
 
     /// Starts a split or merge. `None`: no node says which shards there are.
-    pub(super) async fn spawn_reshard(&self, change: Option<MembershipFaultKind>) -> Option<(NemesisMembershipTask, Value)> {
+    pub(super) async fn spawn_reshard(
+        &self,
+        change: Option<MembershipFaultKind>,
+    ) -> Option<(NemesisMembershipTask, Value)> {
         let (shards, turn) = (self.observer.data_shards().await, usize::try_from(self.fault_count).ok()?);
         let merges = change == Some(MembershipFaultKind::Merge) || SHARDS_MAX <= shards.len();
         let wish = match shards.windows(2).cycle().nth(turn).filter(|_| merges) {

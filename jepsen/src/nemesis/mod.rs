@@ -309,7 +309,11 @@ impl FaultSchedule {
                 let fault = FaultSpec::random(kind, nodes, shards, &mut random);
                 let lasts_ms = random.random_range(kind.properties().duration_ms);
                 steps.push(ScheduledFault { at_ms, lasts_ms, fault });
-                at_ms += random.random_range(if kind == FaultKind::Reshard { RESHARD_INTERVAL_MS } else { CHANGE_INTERVAL_MS });
+                at_ms += random.random_range(if kind == FaultKind::Reshard {
+                    RESHARD_INTERVAL_MS
+                } else {
+                    CHANGE_INTERVAL_MS
+                });
             }
         }
         steps.sort_by_key(|step| step.at_ms);
@@ -439,7 +443,8 @@ impl FaultSpec {
                 Self { change, ..of(one) }
             }
             FaultKind::Reshard => {
-                let change = Some(if random.random() { MembershipFaultKind::Split } else { MembershipFaultKind::Merge });
+                let change =
+                    Some(if random.random() { MembershipFaultKind::Split } else { MembershipFaultKind::Merge });
                 Self { change, ..of(one) }
             }
             FaultKind::DiskFull

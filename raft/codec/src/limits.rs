@@ -437,6 +437,8 @@ pub const LOG_BYTES_PER_DATA: u64 = 3;
 /// Bytes of log since the last snapshots, over all shards, past which some are due: a start applies them in
 /// about ten seconds. Commands with values of 64 bytes take the longest for their size: some 32 MiB in a second.
 pub const LOG_REPLAY_BYTES_MAX: u64 = 10 * (32 << 20);
+/// That bound grows to 1/N of the snapshots, which take about as long to load as so much log to apply.
+pub const LOG_REPLAY_DIVISOR: u64 = 8;
 /// Segments kept for reuse when they are no longer needed; more are deleted. One is the reserve.
 pub const SEGMENTS_FREE_MAX: usize = 2;
 /// A long log keeps more free segments, as its length varies with snapshots: one for every N in use.

@@ -14,7 +14,7 @@ use crate::cluster::membership::changes::{MembershipChangeError, MembershipChang
 const OPERATION_PATIENCE: Duration = Duration::from_secs(120);
 
 impl SimHost {
-    async fn begin_change(
+    pub(super) async fn begin_change(
         &self,
         asked: &MembershipChangeRequest,
     ) -> Result<MembershipOperationId, MembershipChangeError> {
@@ -23,7 +23,7 @@ impl SimHost {
     }
 
     /// Begins an operation and waits for its end.
-    async fn run_change(&self, asked: &MembershipChangeRequest) {
+    pub(super) async fn run_change(&self, asked: &MembershipChangeRequest) {
         let operation = self.begin_change(asked).await.unwrap_or_else(|why| panic!("{asked:?}: {why}"));
         self.wait_for_operation(operation).await;
     }
@@ -37,7 +37,7 @@ impl SimHost {
         }
     }
 
-    async fn wait_for_operation(&self, operation: MembershipOperationId) {
+    pub(super) async fn wait_for_operation(&self, operation: MembershipOperationId) {
         let ended = timeout(OPERATION_PATIENCE, async {
             loop {
                 let progress = self.node.admin().operation_progress(operation).expect("it has begun");

@@ -59,6 +59,7 @@ mod probe;
 mod reads;
 mod replicas;
 mod reports;
+mod reshards;
 mod restore;
 mod scripts;
 mod scrub;

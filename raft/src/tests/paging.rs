@@ -31,7 +31,7 @@ async fn bootstrap_with_shards(hosts: &[SimHost], shards: u32) {
 }
 
 /// Stores `count` keys that begin with `prefix`, and returns them.
-async fn put_keys(host: &SimHost, prefix: &str, count: usize) -> BTreeSet<Bytes> {
+pub(super) async fn put_keys(host: &SimHost, prefix: &str, count: usize) -> BTreeSet<Bytes> {
     let names: Vec<_> = (0..count).map(|number| format!("{prefix}{number:03}")).collect();
     for written in
         join_all(names.iter().map(|name| host.node.keys().write(put_command(name, 1), test_deadline()))).await
@@ -54,7 +54,7 @@ async fn run_command(host: &SimHost, name: &str, words: impl IntoIterator<Item =
         .expect("it serves");
 }
 
-async fn scan_page(node: &Node, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), ScanCursorError> {
+pub(super) async fn scan_page(node: &Node, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), ScanCursorError> {
     let (keys, next) = node.keys().scan(Database::ZERO, cursor, b"", count).await?;
     Ok((keys.into_iter().map(|listed| listed.key).collect(), next))
 }

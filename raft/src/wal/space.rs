@@ -11,7 +11,7 @@
 //!
 //! ```text
 //!   log since the last snapshots      a third of the memory for the log      no snapshot before that
-//!                                     LOG_REPLAY_BYTES_MAX                   a start would take too long:
+//!                                     LOG_REPLAY_BYTES_MAX, or 1/8 of data   a start would take too long:
 //!                                                                            the group with most is asked
 //!   segments in use                   SEGMENTS_MIN, or three times the data  groups that pin the oldest are asked
 //!                                     twice as many                          entries are refused
@@ -383,7 +383,8 @@ pub(super) fn snapshot_demand(
     let worth = worth.map(|(group, (_, bytes))| (*group, *bytes)).collect::<Vec<_>>();
     let all = unsaved.iter().map(|(group, (_, bytes))| (*group, *bytes)).collect::<Vec<_>>();
     let mut due = largest_groups_if_total_over(&worth, least);
-    let replay_bytes_max = least.max(limits::LOG_REPLAY_BYTES_MAX);
+    let saved_bytes: u64 = unsaved.iter().map(|(_, (snapshot_bytes, _))| snapshot_bytes).sum();
+    let replay_bytes_max = least.max(limits::LOG_REPLAY_BYTES_MAX).max(saved_bytes / limits::LOG_REPLAY_DIVISOR);
     due.extend(largest_groups_if_total_over(&all, replay_bytes_max));
     due.sort_unstable();
     due.dedup();

@@ -103,7 +103,7 @@ impl Footprint {
             let (nodes, mib) = (small.join(", "), needed_bytes.div_ceil(1 << 20));
             found
                 .advice
-                .push(format!("restart {nodes} with `--memory-max {mib}MiB` or more, or use more nodes and shards"));
+                .push(format!("restart {nodes} with `--memory-max {mib}MiB` or more, or bootstrap more nodes with a number of `--shards`"));
         }
     }
 

@@ -27,7 +27,7 @@ pub(in crate::http) async fn handle_changes(
     let deadline = Instant::now() + query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     let after = query.get(QueryParam::After);
     // The position of another cluster is no error, so that a cache outlives a restore.
-    let is_position = |text: &str| !text.is_empty() && text.bytes().all(|byte| b"0123456789abcdef.-".contains(&byte));
+    let is_position = |text: &str| !text.is_empty() && text.bytes().all(|byte| b"0123456789abcdef._-".contains(&byte));
     if !after.is_none_or(is_position) {
         let hint = "send the position of the previous response unchanged, or none";
         return Err(ErrorCode::BadParameter.with_hint("`after` is not a position".to_owned(), hint));

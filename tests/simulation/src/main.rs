@@ -39,13 +39,13 @@ use tokio::time::Instant;
 
 use self::coverage::PairCounts;
 use self::run::{RunReport, run_script};
-use self::script::Script;
+use self::script::{Line, Script};
 
 /// So many seeds take about two minutes in an unoptimised build.
 const FIXED_SEEDS: u64 = 56;
 /// Of so many fresh seeds, the one runs that promises the rarest meetings.
 const CANDIDATES: usize = 4;
-/// How many seeds in a row may lack the texts that `SIM_ONLY` asks for.
+/// How many seeds in a row may lack the lines that `SIM_ONLY` asks for.
 const SKIPPED_SEEDS_MAX: usize = 10_000;
 /// How many violations of a run are printed.
 const VIOLATIONS_SHOWN: usize = 3;
@@ -107,9 +107,12 @@ impl Campaign {
         self.seeds_left = self.seeds_left.checked_sub(1)?;
         let wanted = std::env::var("SIM_ONLY").unwrap_or_default();
         let scripts = (self.next_seed..).take(SKIPPED_SEEDS_MAX).map(|seed| (seed, draw::draw_script(seed)));
-        let scripts = scripts.filter(|(_, script)| wanted.split(',').any(|it| script.to_string().contains(it)));
+        let is_wanted = |line: &Line| {
+            wanted.is_empty() || wanted.split(',').any(|kind| line.words.first().is_some_and(|word| word == kind))
+        };
+        let scripts = scripts.filter(|(_, script)| script.lines.iter().any(is_wanted));
         let scripts: Vec<_> = scripts.take(if self.deadline.is_some() { CANDIDATES } else { 1 }).collect();
-        self.next_seed = scripts.last().expect("hardly any script has a text of SIM_ONLY").0 + 1;
+        self.next_seed = scripts.last().expect("hardly any script has a line that SIM_ONLY names").0 + 1;
         let promises = scripts.into_iter().map(|it| (self.deadline.map_or(0.0, |_| self.pairs.promise_of(&it.1)), it));
         promises.max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, script)| script)
     }

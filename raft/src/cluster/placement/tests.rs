@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use steadfast_codec::limits;
-use steadfast_codec::types::{ClusterId, NodeId, ReplicaId, ShardId};
-use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses};
+use steadfast_codec::types::{ClusterId, NodeId, ReleaseVersion, ReplicaId, ShardId};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses, ReshardPhase};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
 use super::plan::{self, PlacementPlan};
 use super::policy::{self, PlacementFacts};
+use super::resharding::{DueReshard, due_reshards};
 use super::{initial_placement, *};
 
 /// Returns how many shards each node leads, if the first of its replicas that is up leads each
@@ -464,5 +465,76 @@ proptest! {
             }
             cluster.run_until_stable();
         }
+    }
+}
+
+const GIB: u64 = 1 << 30;
+
+impl PlacementTestCluster {
+    fn with_auto_shards(nodes: u32) -> Self {
+        let mut cluster = Self::new(nodes, 1);
+        assert!(cluster.apply_command(&MetaCommand::Release(ReleaseVersion::V0_4)));
+        cluster.plan_and_begin(MembershipRequest::SetAutoShards { is_on: true }).expect("they were fixed");
+        cluster
+    }
+
+    /// Spreads `bytes` evenly over the slots, and makes all moves, splits and merges that are due, without waiting for
+    /// calm. Returns how many splits and merges those were.
+    fn settle_with(&mut self, bytes: u64, node_bytes_max: u64) -> usize {
+        for count in 0..limits::PLAN_STEPS_MAX {
+            let share = |record: &ShardRecord| (record.id(), bytes / u64::from(Slot::COUNT) * record.slot_count());
+            self.up.shard_bytes = self.map.shards().values().map(share).collect();
+            self.up.memory_bytes_max = self.map.nodes().keys().map(|node| (*node, node_bytes_max)).collect();
+            self.run_until_stable();
+            let request = match due_reshards(&self.map, &self.up).first() {
+                None => return count,
+                Some(&DueReshard::Merge { lower, upper, .. }) => MembershipRequest::Merge { lower, upper },
+                Some(&DueReshard::Split { shard, .. }) => {
+                    let slots = &self.map.shards()[&shard].slots[0];
+                    let middle = Slot::new((slots.start().number() + slots.end().number()).div_ceil(2));
+                    MembershipRequest::Split { shard, at: middle.expect("it lies between two slots") }
+                }
+            };
+            let (requested_by, history_max) = ("test".into(), 9);
+            assert!(self.apply_decision(MembershipOperationStep::Begin { request, requested_by, history_max }));
+            let operation = *self.map.operations().keys().next_back().expect("it has begun");
+            self.run_until_stable();
+            for phase in [ReshardPhase::Drafting, ReshardPhase::Decided, ReshardPhase::Retired] {
+                assert!(self.apply_decision(MembershipOperationStep::Reshard { operation, phase }), "{phase:?}");
+            }
+        }
+        panic!("the shards do not come to rest");
+    }
+
+    fn bytes_of_fullest_node(&self) -> u64 {
+        let shards_on = |node: NodeId| {
+            let records = self.map.shards().values();
+            records.filter(move |it| it.replicas.iter().any(|replica| replica.node() == node)).map(ShardRecord::id)
+        };
+        self.map.nodes().keys().map(|node| self.up.data_bytes(shards_on(*node))).max().unwrap_or_default()
+    }
+}
+
+#[test]
+fn automatic_shards_let_three_nodes_grow_to_a_hundred_that_are_all_used() {
+    let (mut cluster, node_bytes_max) = (PlacementTestCluster::with_auto_shards(3), 12 * GIB);
+    for nodes in 4..=100 {
+        cluster.add_node_in_zone("");
+        // Three copies of this fill 70 % of all memory.
+        cluster.settle_with(nodes * node_bytes_max * 7 / 30, node_bytes_max);
+        assert!(cluster.bytes_of_fullest_node() < node_bytes_max, "one of {nodes} nodes is overfull");
+    }
+    assert!(cluster.map.shards().len() <= limits::SHARDS_MAX as usize, "{}", cluster.map.shards().len());
+}
+
+#[test]
+fn data_that_swings_around_a_threshold_changes_the_shards_at_most_twice() {
+    // Around the sizes at which shards are split and merged, and the shares of memory at which they are.
+    for (nodes, node_gib, around_gib) in [(3, 1_000, 16), (3, 1_000, 4), (6, 10, 7), (6, 10, 5), (4, 10, 7)] {
+        let mut cluster = PlacementTestCluster::with_auto_shards(nodes);
+        let mut settle = |percent: u64| cluster.settle_with(around_gib * GIB * percent / 100, node_gib * GIB);
+        settle(110);
+        let changes: usize = [90, 110].into_iter().cycle().take(48).map(settle).sum();
+        assert!(changes <= 2, "{changes} changes around {around_gib} GiB on {nodes} nodes");
     }
 }

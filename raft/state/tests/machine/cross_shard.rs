@@ -101,7 +101,7 @@ fn run_script(
     (replies.collect::<Result<_, _>>().map(RedisReply::List), stage)
 }
 
-fn shard_owning(slots: (u16, u16)) -> ShardStateMachine {
+pub(super) fn shard_owning(slots: (u16, u16)) -> ShardStateMachine {
     let mut state = ShardStateMachine::default();
     apply(&mut state, LogTime(1), LogCommand::OwnSlots { slots: slot_ranges(&[slots]), epoch: SlotMapEpoch(1) });
     state
@@ -241,7 +241,7 @@ fn without_revisions(mut result: WriteResult) -> WriteResult {
     result
 }
 
-fn contents<'a>(states: impl IntoIterator<Item = &'a ShardStateMachine>, now: LogTime) -> Vec<String> {
+pub(super) fn contents<'a>(states: impl IntoIterator<Item = &'a ShardStateMachine>, now: LogTime) -> Vec<String> {
     let stored = states.into_iter().flat_map(|state| state.keyspace().iter()).filter(|it| it.exists_at(now));
     let shown =
         stored.map(|it| format!("{:?} {:?} {:?}", it.to_key(), it.content().without_expired(now), it.deadline()));

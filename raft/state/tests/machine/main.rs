@@ -17,6 +17,7 @@ mod properties;
 mod ranges;
 mod recovery;
 mod released;
+mod reshards;
 mod scripts;
 mod sessions;
 mod transactions;

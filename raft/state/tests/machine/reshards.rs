@@ -1,0 +1,115 @@
+//! Splits and merges: a child is a pure function of its sealed parents, and goes on as they would have.
+
+use std::ops::RangeInclusive;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use steadfast_codec::types::{LogTime, MembershipOperationId, ShardId, Slot, SlotMapEpoch};
+use steadfast_codec::{Decode, Encode};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, ReshardPhase};
+use steadfast_state::entry::meta::{MetaCommand, Seal};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
+use steadfast_state::machine::draft::ChildDraft;
+use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
+
+use crate::codec::{slot_ranges, unhex};
+use crate::cross_shard::{batch, commands, contents, shard_owning};
+use crate::operations::{FILLS, call_for_key, snapshot_round_trip};
+
+const OPERATION: MembershipOperationId = MembershipOperationId(7);
+const ALL_SLOTS: (u16, u16) = (0, Slot::COUNT - 1);
+
+fn slots(range: (u16, u16)) -> RangeInclusive<Slot> {
+    slot_ranges(&[range])[0].clone()
+}
+
+fn apply(state: &mut ShardStateMachine, stamp: LogTime, command: LogCommand) -> ApplyOutcome {
+    state.apply(&TimestampedLogCommands { stamp, expired_max: 5, eviction: None, commands: vec![command] })
+}
+
+fn seal(state: &mut ShardStateMachine) {
+    let seal = Seal { operation: OPERATION, epoch: SlotMapEpoch(state.epoch().0 + 1) };
+    apply(state, state.now(), LogCommand::Meta(MetaCommand::Seal(seal)));
+}
+
+fn first_state(mut draft: ChildDraft, parents: &[ShardStateMachine]) -> ShardStateMachine {
+    draft.follow(parents.to_vec());
+    draft.first_state().expect("the parents are sealed")
+}
+
+fn derive(range: (u16, u16), parents: &[ShardStateMachine]) -> ShardStateMachine {
+    first_state(ChildDraft::new(OPERATION, slots(range)), parents)
+}
+
+fn snapshot(state: &ShardStateMachine) -> Vec<u8> {
+    state.snapshot_chunks().flatten().collect()
+}
+
+/// Returns a write of any type to one of enough keys for a tree of several levels, or now and then a flush.
+fn random_write(random: &mut StdRng) -> LogCommand {
+    let (key, fills) = (format!("k{}", random.random_range(0..3_000)), FILLS.concat());
+    let command = match random.random_range(0..4_000) {
+        0 => "FLUSHDB",
+        1..400 => "DEL _",
+        400..800 => "PEXPIRE _ 300",
+        _ => fills.choose(random).expect("there are some"),
+    };
+    LogCommand::Write(batch(vec![call_for_key(command, &key)], false))
+}
+
+#[test]
+fn children_are_the_same_however_often_they_were_drafted_and_have_all_that_their_parents_had() {
+    let mut random = StdRng::seed_from_u64(crate::test_seed());
+    let (mut parent, mut now) = (shard_owning(ALL_SLOTS), LogTime(1_000));
+    for _ in 0..4 {
+        let at = random.random_range(1..Slot::COUNT);
+        let halves = [(0, at - 1), (at, Slot::COUNT - 1)];
+        let mut drafts = halves.map(|half| ChildDraft::new(OPERATION, slots(half)));
+        for _ in 0..3_000 {
+            now.0 += random.random_range(0..2);
+            apply(&mut parent, now, random_write(&mut random));
+            for draft in drafts.iter_mut().filter(|_| random.random_ratio(1, 100)) {
+                draft.follow(vec![parent.clone()]);
+                assert!(draft.first_state().is_none(), "the parent still takes writes");
+            }
+        }
+        seal(&mut parent);
+        let mut children = drafts.map(|draft| first_state(draft, std::slice::from_ref(&parent)));
+        for (child, half) in children.iter().zip(halves) {
+            assert!(snapshot(child) == snapshot(&derive(half, &[snapshot_round_trip(&parent)])));
+            assert_eq!((child.revision(), child.now()), (parent.revision(), parent.now()));
+        }
+        assert_eq!(contents(&children, now), contents([&parent], now));
+        children.iter_mut().for_each(seal);
+        let merged = derive(ALL_SLOTS, &children);
+        assert_eq!((contents([&merged], now), merged.bytes()), (contents([&parent], now), parent.bytes()));
+        parent = snapshot_round_trip(&merged);
+    }
+}
+
+#[test]
+fn nothing_changes_a_sealed_shard() {
+    let mut state = shard_owning(ALL_SLOTS);
+    apply(&mut state, LogTime(10), LogCommand::Write(commands("SET a 1 PX 50")));
+    seal(&mut state);
+    let before = snapshot(&state);
+    let outcome = apply(&mut state, LogTime(1_000), LogCommand::Write(commands("SET b 1")));
+    assert!(outcome.changes.events.is_empty() && snapshot(&state) == before);
+}
+
+/// These bytes are on users' disks.
+#[test]
+fn commands_of_splits_and_merges_match_golden_bytes() {
+    let seal = MetaCommand::Seal(Seal { operation: OPERATION, epoch: SlotMapEpoch(9) });
+    let step = MembershipOperationStep::Reshard { operation: OPERATION, phase: ReshardPhase::Decided };
+    assert_eq!(MetaCommand::from_bytes(unhex("16 0000000000000007 0000000000000009")), Ok(seal));
+    assert_eq!(step.to_bytes(), unhex("06 0000000000000007 01"));
+    for (request, hex) in [
+        (MembershipRequest::Split { shard: ShardId(2), at: Slot::new(3).expect("it is one") }, "09 00000002 0003"),
+        (MembershipRequest::Merge { lower: ShardId(2), upper: ShardId(3) }, "0a 00000002 00000003"),
+        (MembershipRequest::SetAutoShards { is_on: true }, "0b 01"),
+    ] {
+        assert_eq!((request.to_bytes(), MembershipRequest::from_bytes(unhex(hex))), (unhex(hex), Ok(request)));
+    }
+}
