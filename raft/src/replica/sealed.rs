@@ -43,11 +43,25 @@ impl Shard {
     }
 
     pub(crate) fn as_sealed(&self) -> Option<SealedReplica> {
-        self.is_sealed().then(|| SealedReplica {
+        self.is_sealed().then(|| self.remains())
+    }
+
+    /// Looks up a write of the term of `sent_after`. `None`: more entries of that term may still be applied.
+    pub(crate) fn outcome_of_earlier_term(
+        &self,
+        id: WriteId,
+        sent_after: LogPosition,
+    ) -> Option<WriteOutcome<ShardResponse<WriteResult>>> {
+        (sent_after.term < self.inner.replica.applied_position()?.term)
+            .then(|| self.remains().outcome_of(id, sent_after))
+    }
+
+    fn remains(&self) -> SealedReplica {
+        SealedReplica {
             history: Arc::clone(&self.inner.replica.history),
             outcomes: Arc::clone(&self.inner.replica.outcomes),
             header: self.response_header_and_state().0,
-        })
+        }
     }
 
     pub(crate) async fn wait_until_sealed(&self) {

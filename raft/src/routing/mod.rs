@@ -26,6 +26,7 @@ use crate::node::replicas::LocalReplicas;
 
 pub(crate) mod confirm;
 pub(crate) mod cross_shard;
+pub(crate) mod final_outcome;
 pub(crate) mod forward;
 mod incoming;
 mod leader;
@@ -33,7 +34,7 @@ pub(crate) mod read;
 pub(crate) mod request;
 pub(crate) mod resend;
 mod router;
-pub(crate) mod sealed;
+mod sealing;
 pub(crate) mod sessions;
 pub(crate) mod write;
 

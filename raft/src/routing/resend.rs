@@ -175,14 +175,21 @@ impl RequestRouter {
         }
         let query = OutcomeQuery { shard, id: pending.tag.id, sent_after };
         let outcome = match Box::pin(self.route_and_serve_with_retries(&query, ForwardingMode::Proxy, deadline)).await {
+            Ok(WriteOutcome::Forgotten) => {
+                let soon = deadline.min(Instant::now() + self.ctx.config.settings.election_min);
+                Box::pin(self.ask_all_replicas(query, soon)).await.or(Some(WriteOutcome::Forgotten))
+            }
             Ok(outcome) => Some(outcome),
-            Err(_) => Box::pin(self.ask_sealed_replicas(query, deadline)).await,
+            Err(_) if self.ctx.with_cluster_map(|map| map.is_past_shard(shard)) => {
+                Box::pin(self.ask_all_replicas(query, deadline)).await
+            }
+            Err(_) => None,
         };
         match outcome {
             Some(WriteOutcome::Applied(response)) => Ok(response),
             Some(WriteOutcome::NotApplied) => Err(ServeAttemptError::Retry(None)),
             Some(WriteOutcome::Forgotten) => {
-                tracing::warn!(%shard, "the leader no longer has the result of a write that may have been applied");
+                tracing::warn!(%shard, "no replica still has the result of a write that may have been applied");
                 Err(doubt.into())
             }
             // Whatever is said of the question, the write stays in doubt.

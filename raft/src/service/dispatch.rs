@@ -31,7 +31,7 @@ use crate::replica::rpc::messages::{
 use crate::replica::scrub::STATE_HASH;
 use crate::replica::snapshots::fetch::{FETCH_CHUNK, FETCH_MANIFEST};
 use crate::routing::confirm::CONFIRM_LEADERSHIP;
-use crate::routing::sealed::SEALED_OUTCOME;
+use crate::routing::final_outcome::FINAL_OUTCOME;
 use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, MEMORY_LIMIT, UNCLAIM};
 use crate::transport::call::RawBody;
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
@@ -137,7 +137,7 @@ impl NodeInner {
             }
             Kind::ChildProgress => CHILD_PROGRESS.serve(body, move |()| ready(Ok(self.replicas.child_progress(group)))),
             Kind::ShardSurvey => SHARD_SURVEY.serve(body, move |()| ready(Ok(self.membership.survey_here(group)))),
-            Kind::SealedOutcome => SEALED_OUTCOME.serve(body, move |it| ready(Ok(self.router.sealed_outcome_here(it)))),
+            Kind::FinalOutcome => FINAL_OUTCOME.serve(body, move |it| ready(Ok(self.router.final_outcome_here(it)))),
             Kind::ScriptCache => SCRIPT_CACHE.serve(body, move |it| ready(Ok(self.scripts.handle_peer_request(it)))),
             Kind::ScriptKill => SCRIPT_KILL.serve(body, move |()| ready(Ok(self.kill_slow_scripts()))),
             Kind::MemoryLimit => MEMORY_LIMIT.serve(body, move |()| ready(Ok(self.memory_bytes_max()))),

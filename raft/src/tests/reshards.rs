@@ -51,8 +51,8 @@ async fn split_and_merge(host: &SimHost) {
     }
 }
 
-async fn assert_has_keys(host: &SimHost, count: i64) {
-    assert_eq!(call(host, &["DBSIZE"]).await, Ok(RedisReply::Integer(count)));
+async fn assert_has_keys(host: &SimHost, count: u64) {
+    assert_eq!(host.node.keys().count_keys(Database::ZERO, Instant::now() + PATIENCE).await, Ok(count));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn writes_count_once_and_a_watch_misses_none_through_splits_and_merges() {
             let Ok(Some(WatchItem::Event(_, event))) = watch.next().await else { panic!("an event is missing") };
             assert!(revisions.insert(event.key.clone(), event.revision) < Some(event.revision));
         }
-        wait_until(|| hosts.iter().all(|host| host.wal_groups().len() == 2)).await;
+        wait_until(|| hosts.iter().all(|host| host.node.inner.replicas.all().len() == 2)).await;
     });
 }
 
@@ -144,7 +144,7 @@ fn node_that_is_down_from_the_decision_on_gets_the_child_from_its_peers() {
         put_keys(&hosts[0], "late", 10).await;
         hosts.push(start_host_on_disk(&fabric, 2, disk, &host_address(2)).await.expect("it starts again"));
         let keys = || hosts[2].node.status().cluster().shards.iter().map(|it| it.keys).sum::<u64>();
-        wait_until(|| keys() == 60 && hosts[2].wal_groups().iter().all(|group| group.shard != SHARD)).await;
+        wait_until(|| keys() == 60 && hosts[2].node.inner.replicas.get(SHARD).is_none()).await;
     });
 }
 
@@ -158,8 +158,8 @@ fn impossible_splits_and_merges_are_refused_or_cancelled_and_change_nothing() {
             assert!(refusal.contains(why), "{refusal}");
         };
         assert_refused(Split { shard: ShardId::META }, "no keys").await;
-        assert_refused(Split { shard: ShardId(9) }, "there is no shard 9").await;
-        assert_refused(Merge { shards: [ShardId(3), ShardId(1)] }, "steadfast shard merge 1 2").await;
+        assert_refused(Split { shard: ShardId(9) }, "there is no shard s9").await;
+        assert_refused(Merge { shards: [ShardId(3), ShardId(1)] }, "steadfast shard merge s1 s2").await;
         assert_refused(Merge { shards: [SHARD; 2] }, "with itself").await;
         hosts[2].disk.set_free_bytes(1_000);
         sleep(Duration::from_secs(3)).await;
@@ -215,7 +215,7 @@ fn automatic_shards_follow_the_nodes_that_come_and_go() {
         }
         assert!(17 * on_three <= 10 * on_six, "{on_three} and {on_six} keys in {:?}", shards_of(&hosts[0]));
         assert_has_keys(&hosts[5], on_six.try_into().expect("they are few")).await;
-        call(&hosts[0], &["FLUSHDB"]).await.expect("it serves");
+        hosts[0].node.keys().delete_prefix(None, &Bytes::new(), Instant::now() + PATIENCE).await.expect("it serves");
         put_keys(&hosts[0], "k", 50).await;
         for node in 4..=6 {
             sleep(Duration::from_secs(2)).await;

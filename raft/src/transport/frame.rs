@@ -122,8 +122,8 @@ pub enum PeerRequestKind {
     ChildProgress = 52,
     /// Asks a replica where its shard should be split.
     ShardSurvey = 53,
-    /// Asks what became of a write to a shard that has been split or merged.
-    SealedOutcome = 54,
+    /// Asks any replica of a shard what became of a write.
+    FinalOutcome = 54,
 }
 
 impl PeerRequestKind {
@@ -156,7 +156,7 @@ impl PeerRequestKind {
         Self::StateHash,
         Self::ChildProgress,
         Self::ShardSurvey,
-        Self::SealedOutcome,
+        Self::FinalOutcome,
         Self::ProbeHistory,
         Self::InspectHttp,
         Self::InspectRedisClients,

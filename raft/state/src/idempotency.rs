@@ -146,6 +146,18 @@ impl IdempotencyRecord {
         let kept = AnyWriteResult.get(&mut self.result.clone());
         kept.unwrap_or_else(|_| WriteResult::refused(IdempotencyError::ReplyNotKept))
     }
+
+    /// Returns the result as a request across shards has it. Before a split, the request may have run on one shard.
+    pub(crate) fn result_for_coordinator(&self) -> WriteResult {
+        use KeyCommandResult::{OfShard, Output, Session};
+        let (mut whole, revision, log_time) = (self.result(), self.revision, self.log_time);
+        if let WriteResult::Executed { results, .. } = &mut whole {
+            for result in results.iter_mut().filter(|it| !matches!(it, OfShard { .. } | Output(_) | Session(_))) {
+                *result = OfShard { result: result.clone().into(), revision, log_time };
+            }
+        }
+        whole
+    }
 }
 
 /// Returns what runs in place of a repeated lock request whose recorded reply says it holds or awaits the lock. That

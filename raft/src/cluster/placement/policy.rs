@@ -457,17 +457,20 @@ impl<'a> PlacementPlannerState<'a> {
 
     /// Returns the data shards whose replica on `from` may go to `to` now, each with its nodes.
     fn shards_that_may_move(&self, from: NodeId, to: NodeId) -> impl Iterator<Item = (ShardId, &Vec<NodeId>)> {
-        self.data_shards_not_being_changed().filter(move |(shard, old)| {
-            let staying = || old.iter().copied().filter(|it| *it != from).collect::<Vec<_>>();
-            REPLICAS_MIN <= old.len()
-                && old.contains(&from)
-                && !old.contains(&to)
-                && self.can_start_move_to(*shard, to)
-                && self.is_movable(*shard)
-                && self.count_in_same_zone(to, &staying()) <= self.count_in_same_zone(from, &staying())
-                && self.cluster_state.has_disk_space_for(to, *shard)
-                && self.has_memory_for(to, *shard)
-        })
+        self.data_shards_not_being_changed().filter(move |(shard, _)| self.may_move(*shard, from, to))
+    }
+
+    fn may_move(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
+        let old = &self.target_nodes[&shard];
+        let staying = || old.iter().copied().filter(|it| *it != from).collect::<Vec<_>>();
+        REPLICAS_MIN <= old.len()
+            && old.contains(&from)
+            && !old.contains(&to)
+            && self.can_start_move_to(shard, to)
+            && self.is_movable(shard)
+            && self.count_in_same_zone(to, &staying()) <= self.count_in_same_zone(from, &staying())
+            && self.cluster_state.has_disk_space_for(to, shard)
+            && self.has_memory_for(to, shard)
     }
 
     fn weighs_bytes(&self) -> bool {
@@ -478,20 +481,26 @@ impl<'a> PlacementPlannerState<'a> {
     /// Makes the move that most relieves the fullest node which can be relieved.
     fn balance_bytes(&self) -> Option<MembershipOperationStep> {
         let facts = Some(self.cluster_state).filter(|facts| facts.knows_all_sizes(self.map))?;
-        let bytes_of = |node: NodeId| facts.data_bytes(self.shards_on(node));
+        let mut held: BTreeMap<NodeId, Vec<(ShardId, u64)>> = BTreeMap::new();
+        for (shard, nodes) in self.target_nodes.iter().filter(|(shard, _)| **shard != ShardId::META) {
+            nodes.iter().for_each(|node| held.entry(*node).or_default().push((*shard, facts.shard_bytes[shard])));
+        }
+        let bytes_of = |node: NodeId| held.get(&node).into_iter().flatten().map(|(_, bytes)| bytes).sum();
         let permille = |node: NodeId, bytes: u64| facts.permille_of_memory(node, bytes).unwrap_or(0);
-        let mut nodes: Vec<_> = self.eligible_targets().map(|node| (node, bytes_of(node))).collect();
-        nodes.sort_by_key(|&(node, bytes)| permille(node, bytes));
-        let mut crowded = nodes.iter().rev().take_while(|&&(node, bytes)| HALF_FULL_PERMILLE < permille(node, bytes));
-        crowded.find_map(|&(from, from_bytes)| {
-            let moves = nodes.iter().flat_map(|&(to, to_bytes)| {
-                self.shards_that_may_move(from, to).map(move |(shard, old)| {
-                    let bytes = facts.data_bytes([shard].into_iter());
-                    (permille(from, from_bytes - bytes).max(permille(to, to_bytes + bytes)), shard, to, old)
-                })
-            });
-            let (_, shard, to, old) =
-                moves.min().filter(|(fuller, ..)| fuller + EVEN_PERMILLE < permille(from, from_bytes))?;
+        let mut nodes: Vec<(u64, NodeId, u64)> =
+            self.eligible_targets().map(|node| (permille(node, bytes_of(node)), node, bytes_of(node))).collect();
+        nodes.sort_unstable();
+        let mut crowded = nodes.iter().rev().take_while(|(full, ..)| HALF_FULL_PERMILLE < *full);
+        crowded.find_map(|&(full, from, from_bytes)| {
+            let mut moves = Vec::new();
+            for &(_, to, to_bytes) in nodes.iter().take_while(|(its_full, ..)| its_full + EVEN_PERMILLE < full) {
+                let fuller = |bytes| permille(from, from_bytes - bytes).max(permille(to, to_bytes + bytes));
+                moves.extend(held[&from].iter().map(|&(shard, bytes)| (fuller(bytes), shard, to)));
+            }
+            moves.retain(|(fuller, ..)| fuller + EVEN_PERMILLE < full);
+            moves.sort_unstable();
+            let (_, shard, to) = moves.into_iter().find(|&(_, shard, to)| self.may_move(shard, from, to))?;
+            let old = &self.target_nodes[&shard];
             self.place_if_safe(shard, old, with_node_replaced(old, from, to))
         })
     }

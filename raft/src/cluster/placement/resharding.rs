@@ -8,6 +8,8 @@
 //!
 //! The thresholds lie far apart, so that data which swings around one of them changes the shards once.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
@@ -35,7 +37,7 @@ pub(crate) fn due_reshards(map: &ClusterMap, facts: &PlacementFacts) -> Vec<DueR
     if !map.has_auto_shards() || map.is_paused() || !facts.knows_all_sizes(map) {
         return Vec::new();
     }
-    let view = ShardSizes { map, facts };
+    let view = ShardSizes::new(map, facts);
     let mut records: Vec<_> = map.shards().values().filter(|record| !record.slots.is_empty()).collect();
     records.sort_by_key(|record| *record.slots[0].start());
     let mut neighbours: Vec<_> = records.iter().copied().zip(records.iter().copied().skip(1)).collect();
@@ -68,9 +70,22 @@ pub(crate) fn why_nodes_unfit(map: &ClusterMap, facts: &PlacementFacts, parents:
 struct ShardSizes<'a> {
     map: &'a ClusterMap,
     facts: &'a PlacementFacts,
+    node_bytes: BTreeMap<NodeId, u64>,
+    /// The nodes that take part in a split or merge.
+    busy: BTreeSet<NodeId>,
 }
 
-impl ShardSizes<'_> {
+impl<'a> ShardSizes<'a> {
+    fn new(map: &'a ClusterMap, facts: &'a PlacementFacts) -> Self {
+        let mut view = Self { map, facts, node_bytes: BTreeMap::new(), busy: BTreeSet::new() };
+        for record in map.shards().values() {
+            let bytes = view.bytes(record);
+            nodes_of(record).for_each(|node| *view.node_bytes.entry(node).or_default() += bytes);
+            view.busy.extend(nodes_of(record).filter(|_| map.operation_resharding(record.id()).is_some()));
+        }
+        view
+    }
+
     fn bytes(&self, record: &ShardRecord) -> u64 {
         self.facts.data_bytes([record.id()].into_iter())
     }
@@ -81,15 +96,13 @@ impl ShardSizes<'_> {
 
     /// Whether a shard's nodes are healthy, and busy with no other split or merge.
     fn is_free(&self, record: &ShardRecord) -> bool {
-        let mut busy = self.map.shards().values().filter(|it| self.map.operation_resharding(it.id()).is_some());
-        !busy.any(|other| nodes_of(other).any(|node| is_on(record, node)))
+        !nodes_of(record).any(|node| self.busy.contains(&node))
             && why_nodes_unfit(self.map, self.facts, &[record.id()]).is_none()
     }
 
     /// Returns how full a node is, with these bytes more. `None`: it has no limit.
     fn permille_full(&self, node: NodeId, more_bytes: u64) -> Option<u64> {
-        let shards = self.map.shards().values().filter(|record| is_on(record, node)).map(ShardRecord::id);
-        self.facts.permille_of_memory(node, self.facts.data_bytes(shards) + more_bytes)
+        self.facts.permille_of_memory(node, self.node_bytes.get(&node).unwrap_or(&0) + more_bytes)
     }
 
     /// Returns the emptiest node that could take a part of the shard, and how full it is.
@@ -114,7 +127,8 @@ impl ShardSizes<'_> {
         }
         let ((full, crowded), (empty, emptier)) = (self.fullest_node(record)?, self.emptiest_other_node(record)?);
         // A shard that is smaller than the difference stays for another reason, such as its zones.
-        let is_too_large = full - full.min(empty) <= self.facts.permille_of_memory(emptier, bytes)? + EVEN_PERMILLE;
+        let is_too_large =
+            full.min(1_000).saturating_sub(empty) <= self.facts.permille_of_memory(emptier, bytes)? + EVEN_PERMILLE;
         (CROWDED_PERMILLE < full && empty + EMPTIER_PERMILLE <= full && is_too_large).then(|| {
             let (full, empty) = (full / 10, empty / 10);
             format!("{crowded} is {full} % full and {emptier} {empty} %, and shard {id} is too large to move")

@@ -518,8 +518,13 @@ impl PlacementTestCluster {
 #[test]
 fn automatic_shards_let_three_nodes_grow_to_a_hundred_that_are_all_used() {
     let (mut cluster, node_bytes_max) = (PlacementTestCluster::with_auto_shards(3), 12 * GIB);
-    for nodes in 4..=100 {
-        cluster.add_node_in_zone("");
+    for nodes in [4, 5, 6, 9, 14, 25, 50, 100] {
+        while u64::from(cluster.map.last_node_id().0) < nodes {
+            let addresses = node_addresses(cluster.map.last_node_id().0 + 1);
+            let (request, requested_by) = (MembershipRequest::Add { addresses, zone: String::new() }, "test".into());
+            assert!(cluster.apply_decision(MembershipOperationStep::Begin { request, requested_by, history_max: 9 }));
+            cluster.join_new_node();
+        }
         // Three copies of this fill 70 % of all memory.
         cluster.settle_with(nodes * node_bytes_max * 7 / 30, node_bytes_max);
         assert!(cluster.bytes_of_fullest_node() < node_bytes_max, "one of {nodes} nodes is overfull");

@@ -160,7 +160,9 @@ impl KeysHandle<'_> {
         }
         self.node.count_idempotency_record(request, &response.body);
         check_not_refused(&response.body)?;
-        if spans_shards && request.mode == Atomicity::Single {
+        // An idempotency record may be of a request that spanned shards before they were merged.
+        let is_of_coordinator = spans_shards || matches!(response.body.results(), [KeyCommandResult::OfShard { .. }]);
+        if is_of_coordinator && request.mode == Atomicity::Single {
             self.restore_single_shard_response(request, &mut response);
         }
         Ok(response)

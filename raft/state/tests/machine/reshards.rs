@@ -46,11 +46,11 @@ fn snapshot(state: &ShardStateMachine) -> Vec<u8> {
     state.snapshot_chunks().flatten().collect()
 }
 
-/// Returns a write of any type to one of enough keys for a tree of several levels, or now and then a flush.
+/// Returns a write of any type to one of enough keys for a tree of several levels, or now and then a deletion by prefix.
 fn random_write(random: &mut StdRng) -> LogCommand {
     let (key, fills) = (format!("k{}", random.random_range(0..3_000)), FILLS.concat());
     let command = match random.random_range(0..4_000) {
-        0 => "FLUSHDB",
+        0 => "DELPREFIX k1 20 ALL",
         1..400 => "DEL _",
         400..800 => "PEXPIRE _ 300",
         _ => fills.choose(random).expect("there are some"),

@@ -417,7 +417,7 @@ impl CrossShardKeyspace {
         self.participant(shard)?.slots.insert(slot);
         let reply = self.ask(shard, &WorkspaceRequest::FindRecord(key))?;
         if let WorkspaceReply::Record(record) = reply {
-            Ok(record.map(|record| record.result()))
+            Ok(record.map(|record| record.result_for_coordinator()))
         } else if let WorkspaceReply::Refused(error) = reply {
             Ok(Some(WriteResult::refused(error)))
         } else {
