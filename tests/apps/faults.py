@@ -1,4 +1,4 @@
-"""Job queues work through numbered jobs, all at once, while the leader of shard 0 is killed and frozen.
+"""Job queues work through numbered jobs, all at once, while the leader of shard 0 is killed and frozen, or shards change.
 
 Files, not the store, say what happened. A queue's program takes two more arguments for this:
 
@@ -11,6 +11,7 @@ A job appends its number to `ran`.
 import argparse
 import contextlib
 import itertools
+import json
 import signal
 import subprocess
 import time
@@ -132,13 +133,30 @@ def inject_faults(cluster: Cluster, queues: list[Queue], options: argparse.Names
     return struck
 
 
+def split_and_merge(cluster: Cluster, queues: list[Queue], jobs: int) -> float:
+    """Goes from one shard to eight and back, with a batch of jobs before each change. Returns the time of the last."""
+    changes = ["split"] * 7 + ["merge"] * 7
+    for number, change in enumerate(changes, 1):
+        for queue in queues:
+            queue.feed(jobs * number // len(changes))
+            queue.faults_at_work += queue.is_alive() and queue.runs() < queue.offered - 1
+        shards = [it for it in json.loads(cluster.cli("cluster", "status"))["shards"] if it["slots"]]
+        # The oldest shard has the most slots, and the first two are neighbours.
+        chosen = shards[:1] if change == "split" else sorted(shards, key=lambda it: it["slots"])[:2]
+        done = json.loads(cluster.cli("shard", change, *(str(it["id"]) for it in chosen), "--yes", "--wait"))
+        progress = ", ".join(f"{queue.app.name} {queue.runs()}" for queue in queues)
+        print(f"{change} {done['parents']} into {done['children']}; runs: {progress}", flush=True)
+    return time.monotonic()
+
+
 def run(cluster: Cluster, folder: Path, options: argparse.Namespace) -> bool:
     sentinel = options.failover == "sentinel"
     ports = cluster.redis_ports
     address = {"SENTINEL_PORTS": " ".join(map(str, ports))} if sentinel else {"PORT": str(ports[-1])}
     with contextlib.ExitStack() as stack:
         queues = [Queue(stack.enter_context(Workspace(app, folder / app.name, **address))) for app in options.apps]
-        deadline = inject_faults(cluster, queues, options) + REDELIVERY_S
+        last = split_and_merge(cluster, queues, options.jobs) if options.reshard else inject_faults(cluster, queues, options)
+        deadline = last + REDELIVERY_S
         for queue in queues:
             queue.wait(queue.is_drained, poll_s=0.5)
         # A job that has run but is still in the store may yet run again.

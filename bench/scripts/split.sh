@@ -1,0 +1,32 @@
+#!/usr/bin/env bash
+# The longest wait of saturating writes while a large shard is snapshotted, split and merged. Needs curl and python3.
+#
+#   bench/scripts/split.sh [path of the binary]        KEYS=10,000,000 TIME_S=25
+set -euo pipefail
+. "$(dirname "$0")/lib/nodes.sh"
+need python3
+
+start_cluster --shards 1
+load() { "$binary" -q bench --protocol redis --endpoint "$(redis 1)" --keys "${KEYS:-10,000,000}" --value-size 64 "$@"; }
+# Reads make it load the keys first.
+load --reads 1 --time 1s >/dev/null
+
+# Runs a command of the command line under the load, which must last longer.
+measure() {
+    load --reads 0 --time "${TIME_S:-25}s" -o json >"$work/report" &
+    local writers=$! began=$SECONDS
+    pids+=("$writers")
+    sleep 1
+    "$binary" -q --timeout 30s "$@" >/dev/null
+    local took_s=$((SECONDS - began - 1))
+    wait "$writers"
+    python3 -c '
+import json, sys
+report = json.load(sys.stdin)
+rate, ms = report["all"]["per_second"], {it["quantile"]: it["us"] / 1_000 for it in report["all"]["quantiles"]}
+print(f"{sys.argv[1]}: {rate:.0f} writes/s, p99 {ms[0.99]:.0f} ms, longest {max(ms.values()):.0f} ms", *report["failures"])
+' "$* ($took_s s)" <"$work/report"
+}
+measure shard snapshot 1
+measure shard split 1 --yes --wait
+measure shard merge 2 3 --yes --wait
