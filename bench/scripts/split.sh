@@ -1,25 +1,27 @@
 #!/usr/bin/env bash
 # The longest wait of saturating writes while a large shard is snapshotted, split and merged. Needs curl and python3.
 #
-#   bench/scripts/split.sh [path of the binary]        KEYS=10,000,000 TIME_S=25
+#   bench/scripts/split.sh [path of the binary]        KEYS=10,000,000
 set -euo pipefail
 . "$(dirname "$0")/lib/nodes.sh"
 need python3
 
 start_cluster --shards 1
-load() { "$binary" -q bench --protocol redis --endpoint "$(redis 1)" --keys "${KEYS:-10,000,000}" --value-size 64 "$@"; }
+load=("$binary" -q bench --protocol redis --endpoint "$(redis 1)" --keys "${KEYS:-10,000,000}" --value-size 64)
 # Reads make it load the keys first.
-load --reads 1 --time 1s >/dev/null
+"${load[@]}" --reads 1 --time 1s >/dev/null
 
-# Runs a command of the command line under the load, which must last longer.
+# Runs a command of the command line under the load.
 measure() {
-    load --reads 0 --time "${TIME_S:-25}s" -o json >"$work/report" &
+    "${load[@]}" --reads 0 --time 10m -o json >"$work/report" &
     local writers=$! began=$SECONDS
     pids+=("$writers")
     sleep 1
     "$binary" -q --timeout 30s "$@" >/dev/null
     local took_s=$((SECONDS - began - 1))
-    wait "$writers"
+    sleep 1
+    kill -INT "$writers"
+    wait "$writers" || true
     python3 -c '
 import json, sys
 report = json.load(sys.stdin)

@@ -151,7 +151,12 @@ impl LocalMembershipReconciler {
         if self.ctx.directory.member().is_none() {
             return Err(MembershipChangeError::NoCluster);
         }
-        if let MembershipChangeRequest::SetAutoShards { .. } = asked {
+        if matches!(
+            asked,
+            MembershipChangeRequest::SetAutoShards { .. }
+                | MembershipChangeRequest::Split { .. }
+                | MembershipChangeRequest::Merge { .. }
+        ) {
             self.wait_for_due_release(deadline).await;
         }
         self.router
