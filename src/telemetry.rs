@@ -34,11 +34,10 @@ const WRITE_WAIT: Duration = Duration::from_millis(500);
 /// flushes the last lines.
 ///
 /// openraft warns of each heartbeat that does not arrive: hundreds a second while a peer is down.
-/// The transport says once that the peer is gone, so only openraft's errors are shown, except for those about
-/// messages to a replica that was just closed.
+/// The transport says once that the peer is gone, so only openraft's errors are shown.
 pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<LogFlushGuard> {
     let default = match (node, verbose) {
-        (true, 0) => "info,openraft=error,openraft::raft::raft_inner=off,sled=warn",
+        (true, 0) => "info,openraft=error,sled=warn",
         (false, 0) => "warn",
         (_, 1) => "info,openraft=error,steadfast=debug,steadfast_raft=debug,steadfast_cli=debug",
         (_, _) => "trace",

@@ -36,8 +36,8 @@ pub(super) enum DevDirectory {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DevDirectoryError {
     #[error(
-        "{} holds a cluster with --{flag} {is}, not --{flag} {asked}; nothing was started. This \
-         cannot be changed: omit the flag, or use another --data",
+        "{} holds a cluster with --{flag} {is}, not --{flag} {asked}; nothing was started. The \
+         flag applies only to a new cluster: omit it, or use another --data",
         path.display()
     )]
     Mismatch { path: PathBuf, flag: &'static str, is: String, asked: String },

@@ -73,6 +73,11 @@ impl AwaitedChangeFlags {
             return Ok(CliCommandResult::Membership(MembershipCliOutput::Planned { change, plan }));
         }
         let begun = if yes || needs_no_confirmation(&change) {
+            // Only its plan says that a split makes no room, or will not last.
+            if matches!(change, Change::Split { .. }) && !quiet {
+                let plan = client.plan_with(&change, options).await?;
+                plan.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+            }
             client.begin_with(&change, options).await?
         } else {
             confirm_and_begin(&change, options, client).await?

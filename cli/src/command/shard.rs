@@ -48,7 +48,8 @@ Examples:
   steadfast shard split 1 --wait
 
 The shard ends, and the new ones get new IDs. All its nodes must be up. Its requests wait for a moment,
-and none fails. With `steadfast cluster shards auto`, the cluster does this by itself.";
+and none fails. With `steadfast cluster shards auto`, the cluster does this by itself, and merges shards
+that fit into one after an hour.";
 
 const MERGE_HELP: &str = "\
 Merges two shards into one, while the cluster serves. Their slots must be adjacent.

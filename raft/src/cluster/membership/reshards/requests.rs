@@ -45,7 +45,7 @@ impl LocalMembershipReconciler {
             let next = map.shards().values().find(follows).map(ShardRecord::id).unwrap_or_default();
             let (lower, upper) = (lower.id(), upper.id());
             return Err(format!(
-                "shards {lower} and {upper} are no neighbours: the slots of shard {next} lie between theirs; merge those \
+                "shards {lower} and {upper} are not neighbours: the slots of shard {next} lie between theirs; merge those \
                  first, with `steadfast shard merge {lower} {next}`"
             ));
         }
