@@ -27,6 +27,7 @@
 use anyhow::Context;
 use steadfast_cli::command::GlobalCliOptions;
 use steadfast_cli::command::cluster::bootstrap::DEFAULT_SHARDS_HINT;
+use steadfast_cli::command::stderr::print_stderr;
 
 use crate::certs::DevClusterCertificates;
 
@@ -70,10 +71,10 @@ async fn run_cluster(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Res
             return Ok(());
         }
     };
-    print_line(&startup::welcome_message(&nodes, &raised, &place, access));
     if flags.shards.is_none() && raised.is_new {
-        print_line(DEFAULT_SHARDS_HINT);
+        print_stderr(DEFAULT_SHARDS_HINT);
     }
+    print_line(&startup::welcome_message(&nodes, &raised, &place, access));
     session::run_interactive(&mut nodes, &mut signals, client.no_color).await;
     if place.is_persistent() {
         session::stop_nodes(&mut nodes, &mut signals).await;
