@@ -26,8 +26,6 @@
 
 use anyhow::Context;
 use steadfast_cli::command::GlobalCliOptions;
-use steadfast_cli::command::cluster::bootstrap::DEFAULT_SHARDS_HINT;
-use steadfast_cli::command::stderr::print_stderr;
 
 use crate::certs::DevClusterCertificates;
 
@@ -71,10 +69,7 @@ async fn run_cluster(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Res
             return Ok(());
         }
     };
-    if flags.shards.is_none() && raised.is_new {
-        print_stderr(DEFAULT_SHARDS_HINT);
-    }
-    print_line(&startup::welcome_message(&nodes, &raised, &place, access));
+    print_line(&startup::welcome_message(&nodes, &raised, &place, access, flags.shards.is_none()));
     session::run_interactive(&mut nodes, &mut signals, client.no_color).await;
     if place.is_persistent() {
         session::stop_nodes(&mut nodes, &mut signals).await;

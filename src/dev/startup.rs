@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use steadfast_cli::command::cluster::bootstrap::bootstrap;
+use steadfast_cli::command::cluster::bootstrap::{DEFAULT_SHARDS_HINT, bootstrap};
 use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::{ServerStartupWaitError, wait_until_ready};
@@ -35,7 +35,7 @@ pub(super) struct DevCluster {
 pub(super) struct DevClusterStartupReport {
     report: ClusterReport,
     took: Duration,
-    pub(super) is_new: bool,
+    is_new: bool,
 }
 
 impl DevCluster {
@@ -165,6 +165,7 @@ pub(super) fn welcome_message(
     raised: &DevClusterStartupReport,
     place: &DevDirectory,
     access: &DevCredentials,
+    has_default_shards: bool,
 ) -> String {
     let program = program_name();
     let path = place.path().display();
@@ -183,6 +184,9 @@ pub(super) fn welcome_message(
     let scheme = if access.certificates.is_some() { "https" } else { "http" };
     text += &format!("\n  console {scheme}://{}/ui/", nodes.console.address);
     text += &format!("\n  data    {path} ({kept})\n  logs    n1.log and so on, in that directory");
+    if has_default_shards && raised.is_new {
+        text += &format!("\n\n{DEFAULT_SHARDS_HINT}");
+    }
     text += "\n\nIn another terminal:\n";
     let endpoints: Vec<_> = nodes.nodes.iter().map(|node| node.endpoint.clone()).collect();
     if endpoints != ENDPOINTS_DEFAULT {
