@@ -320,6 +320,7 @@ pub struct ShardingRequest {
 #[serde(deny_unknown_fields)]
 pub struct MergeRequest {
     /// The other shard, whose slots lie right before or after.
+    #[schemars(range(max = u32::MAX))]
     pub with: u32,
 }
 
