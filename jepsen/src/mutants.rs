@@ -266,7 +266,7 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
     ),
     (
         "stale-slot-map",
-        "no slot moves yet, so no request comes to a shard that does not own its slot",
+        "a read must come between a shard's seal and the map that names its children",
         "local_read_of_an_unowned_slot_fails_with_not_owner",
     ),
     ("reads-not-prepared", LAPSED_HOLD_IS_RARE, "a_batch_runs_again_if_one_hold_lapses_before_the_next"),
@@ -285,6 +285,13 @@ pub(crate) const CAUGHT_BY_SIMULATION: &[&str] = &[
     "error-text-reruns-write",
     "derive-before-seal",
     "retire-before-snapshots",
+    "retire-after-one-snapshot",
+    "retire-after-one-child",
+    "child-opens-empty",
+    "sealed-grants-holds",
+    "outcome-from-child",
+    "watch-follows-map",
+    "watch-drains-one-parent",
     "watch-keeps-its-shards",
 ];
 

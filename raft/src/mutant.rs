@@ -75,6 +75,13 @@ mutants! {
     NearCacheIgnoresConfirmation "near-cache-ignores-confirmation" "the harness's near caches serve without confirmation"
     DeriveBeforeSeal "derive-before-seal" "the child of a split or merge begins from parents that still take writes"
     RetireBeforeSnapshots "retire-before-snapshots" "the parents of a split or merge are erased before their children are saved"
+    RetireAfterOneSnapshot "retire-after-one-snapshot" "the parents of a split or merge are erased once one replica of each child is saved"
+    RetireAfterOneChild "retire-after-one-child" "the parent of a split is erased once one of its children is saved"
+    ChildOpensEmpty "child-opens-empty" "the child of a split or merge that has no snapshot opens without its parents' keys"
+    SealedGrantsHolds "sealed-grants-holds" "a shard that has been split or merged lets a transaction read its keys"
+    OutcomeFromChild "outcome-from-child" "a write in doubt counts as not applied if its shard has been split or merged"
+    WatchFollowsMap "watch-follows-map" "a watch leaves a shard that has been split or merged before it has all its events"
+    WatchDrainsOneParent "watch-drains-one-parent" "a watch or a tail goes on with a merged shard after the events of one parent"
     WatchKeepsItsShards "watch-keeps-its-shards" "a watch or a tail stays with a shard that has been split or merged"
     // Faults that release 0.3 had.
     ScriptIgnoresLocks "script-ignores-locks" "on a single shard, a script uses keys that a commit has locked"

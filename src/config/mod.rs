@@ -126,10 +126,10 @@ mod tests {
             let config = load_config(file, environment, flags).expect("good settings");
             (config.data, config.memory_max, config.segments_max)
         };
-        assert_eq!(heard(&[], &[]), ("file".into(), Some(1 << 20), 5));
+        assert_eq!(heard(&[], &[]), ("file".into(), Some(1 << 20), Some(5)));
         let environment = [("STEADFAST_DATA", "env"), ("STEADFAST_MEMORY_MAX", "2MiB")];
-        assert_eq!(heard(&environment, &[]), ("env".into(), Some(2 << 20), 5));
-        assert_eq!(heard(&environment, &["--data", "flag"]), ("flag".into(), Some(2 << 20), 5));
+        assert_eq!(heard(&environment, &[]), ("env".into(), Some(2 << 20), Some(5)));
+        assert_eq!(heard(&environment, &["--data", "flag"]), ("flag".into(), Some(2 << 20), Some(5)));
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
             scrub_interval: Duration::from_secs(7),
             holds_upgrade: true,
             segment_bytes: 32 << 20,
-            segments_max: 9,
+            segments_max: Some(9),
             log_memory_bytes_max: 64 << 20,
             memory_bytes_max: Some(1 << 30),
             busy_requests_min: limits::BUSY_REQUESTS_MIN,

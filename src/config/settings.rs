@@ -441,13 +441,13 @@ settings! {
     }
 
     #[arg(skip)]
-    segments_max: IntegerSetting => usize {
-        unit: "count", default: "32", example: "9",
+    segments_max: IntegerSetting => Option<usize> {
+        unit: "count", default: "32, or room for a quarter of the data if that is more", example: "9",
         meaning: "segment count that forces shards pinning the oldest to snapshot (8 with little data or disk space); \
                   at twice this, writes are refused",
         check: |set, _| {
             let why = "the current segment, the previous one and a spare";
-            set.or_default().at_least(3, why).at_most(4_096, "4096").size()
+            set.if_set().map(|it| it.at_least(3, why).at_most(limits::SEGMENTS_MAX_HIGHEST as u64, "4096").size()).transpose()
         },
     }
 

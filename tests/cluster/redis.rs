@@ -5,7 +5,7 @@
 //!
 //! A queue of jobs: workers wait for them by `BLPOP`, and the leader dies.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -51,14 +51,14 @@ impl RedisTextClient {
         frame_to_text(self.read_frame())
     }
 
-    /// Reads a reply without keeping it, in time that is linear in its size.
-    pub(crate) fn skip_reply(&mut self) {
+    /// Reads a reply without keeping it, in time that is linear in its size. `None`: the connection has ended first.
+    pub(crate) fn skip_reply(&mut self) -> Option<()> {
         let mut frames_left = 1;
         while 0 < frames_left {
             let end = loop {
                 match self.received.iter().position(|byte| *byte == b'\n') {
                     Some(end) => break end,
-                    None => self.receive(),
+                    None => self.receive_unless_closed()?,
                 }
             };
             let line: Vec<_> = self.received.drain(..=end).collect();
@@ -69,10 +69,11 @@ impl RedisTextClient {
             while self.received.len() < bytes_left {
                 bytes_left -= self.received.len();
                 self.received.clear();
-                self.receive();
+                self.receive_unless_closed()?;
             }
             self.received.drain(..bytes_left);
         }
+        Some(())
     }
 
     pub(crate) fn read_frame(&mut self) -> OwnedFrame {
@@ -86,10 +87,16 @@ impl RedisTextClient {
     }
 
     fn receive(&mut self) {
+        self.receive_unless_closed().expect("the connection is open");
+    }
+
+    fn receive_unless_closed(&mut self) -> Option<()> {
         let mut buffer = vec![0; 64 << 10];
-        let length = self.stream.read(&mut buffer).expect("it answers");
-        assert!(0 < length, "the connection is closed");
-        self.received.extend_from_slice(&buffer[..length]);
+        let length = match self.stream.read(&mut buffer) {
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => 0,
+            read => read.expect("it answers"),
+        };
+        (0 < length).then(|| self.received.extend_from_slice(&buffer[..length]))
     }
 }
 

@@ -121,6 +121,11 @@ impl Client {
         Ok(self.cluster_view_from_any_node().await?.warnings)
     }
 
+    /// Returns whether the cluster splits and merges its shards by itself.
+    pub async fn has_auto_shards(&self) -> Result<bool, ClientError> {
+        Ok(self.cluster_view_from_any_node().await?.auto_shards)
+    }
+
     async fn cluster_view_from_any_node(&self) -> Result<ClusterView, ClientError> {
         self.send(ApiRequest::get_node_local("/v1/cluster")).await?.parse_json(false)
     }

@@ -99,6 +99,25 @@ impl AwaitedChangeFlags {
     }
 }
 
+/// Makes a change that is one step of a longer command.
+pub async fn run_change_to_its_end(client: &Client, change: &Change, reason: &str) -> Result<(), CliError> {
+    let (Begun::Now(mut operation) | Begun::Already(Already { operation: Some(mut operation), .. })) =
+        client.begin(change, None, Some(reason)).await?
+    else {
+        return Ok(());
+    };
+    poll_operation(client, &mut operation, &ProgressBar::hidden()).await;
+    if operation.state == State::Done {
+        return Ok(());
+    }
+    Err(CliError::Failed {
+        what: operation.describe_state(),
+        state: "the command has stopped at that step".to_owned(),
+        advice: "see `steadfast cluster history`, and repeat the command".to_owned(),
+        exit: crate::exit::Exit::Unavailable,
+    })
+}
+
 /// Whether a change removes nothing and is reversible.
 fn needs_no_confirmation(change: &Change) -> bool {
     matches!(change, Change::Undrain { .. } | Change::Pause | Change::Resume | Change::Sharding { auto: false })

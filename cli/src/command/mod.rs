@@ -15,7 +15,7 @@ mod advice;
 mod args;
 mod batch;
 mod cache;
-mod change;
+pub mod change;
 pub mod cluster;
 mod doctor;
 mod error;

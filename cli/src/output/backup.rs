@@ -55,7 +55,7 @@ pub enum BackupOutput {
 }
 
 /// What a node that has a `memory_max` gets of a backup. Before a restore, it holds nothing.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct RestoredShare {
     pub node: u32,
     pub bytes: u64,

@@ -217,7 +217,7 @@ fn describe_moveless_change(change: &Change) -> &'static str {
         Change::Pause => "no replica moves until placement is resumed",
         Change::Add { .. } => "no replica moves: the nodes' number and memory allow no better placement",
         Change::Sharding { auto: true } => {
-            "shards that fit into one are merged now; later, a shard is split when it is large, or when a new node has room"
+            "shards that fit into one are merged now; later, a shard is split when it is large or busy, or when a new node has room"
         }
         Change::Sharding { auto: false }
         | Change::Split { .. }

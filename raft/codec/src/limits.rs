@@ -428,8 +428,16 @@ pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// Smallest setting of the segment size. A segment must hold its head, the largest batch and the
 /// closing batch.
 pub const SEGMENT_BYTES_MIN: u64 = 16 << 20;
-/// Default segment count past which shards that pin the oldest must snapshot, whatever the data size.
-pub const SEGMENTS_MAX_DEFAULT: usize = 32;
+/// The highest value of the setting `segments_max`.
+pub const SEGMENTS_MAX_HIGHEST: usize = 4_096;
+
+/// Returns the segment count past which shards that pin the oldest must snapshot, unless the setting says otherwise: 32,
+/// or room for a quarter of the data. A round of snapshots takes longer the more data there is, and the log must hold
+/// what is written meanwhile.
+pub fn default_segments_max(data_bytes: u64, segment_bytes: u64) -> usize {
+    usize::try_from(data_bytes / 4 / segment_bytes).unwrap_or(usize::MAX).clamp(32, SEGMENTS_MAX_HIGHEST)
+}
+
 /// Segments that the log may have in any case, unless the setting says fewer.
 pub const SEGMENTS_MIN: usize = 8;
 /// Bytes that the log may have for each byte of data, where that is more than `SEGMENTS_MIN` allows.

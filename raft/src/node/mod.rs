@@ -68,8 +68,8 @@ pub struct NodeTuning {
     pub key_bytes_max: usize,
     /// Bytes of a log segment.
     pub segment_bytes: u64,
-    /// The number of log segments past which shards are made to snapshot.
-    pub segments_max: usize,
+    /// The number of log segments past which shards are made to snapshot. `None`: it grows with the data.
+    pub segments_max: Option<usize>,
     /// Bytes of log entries kept in memory.
     pub log_memory_bytes_max: u64,
     /// Bytes of state past which writes that grow it are refused. `None`: no limit.
@@ -125,7 +125,7 @@ impl Default for NodeTuning {
             election_max: Duration::from_millis(600),
             key_bytes_max: steadfast_codec::limits::LONG_KEY_BYTES_DEFAULT,
             segment_bytes: steadfast_codec::limits::SEGMENT_BYTES_DEFAULT,
-            segments_max: steadfast_codec::limits::SEGMENTS_MAX_DEFAULT,
+            segments_max: None,
             log_memory_bytes_max: steadfast_codec::limits::LOG_MEMORY_BYTES_DEFAULT,
             memory_bytes_max: None,
             busy_requests_min: steadfast_codec::limits::BUSY_REQUESTS_MIN,

@@ -28,6 +28,7 @@ use super::counts;
 use super::hashes::StateHashes;
 use super::history::{ShardEventHistory, WatchEventCursor};
 use super::hot_keys::HotKeys;
+use super::load::WrittenSlots;
 use super::log::RaftLogStore;
 use super::outcomes::WriteOutcomes;
 use super::recency::KeyRecencyTable;
@@ -64,6 +65,7 @@ pub(crate) struct SharedReplicaState {
     pub(super) cursors: Arc<ShardScanCursors>,
     recency: Mutex<KeyRecencyTable>,
     pub(super) hot_keys: HotKeys,
+    pub(super) written_slots: WrittenSlots,
     pub(super) outcomes: Arc<Mutex<WriteOutcomes>>,
     evicted: AtomicU64,
     expired: AtomicU64,
@@ -126,6 +128,7 @@ impl SharedReplicaState {
             cursors: Arc::default(),
             recency: Mutex::default(),
             hot_keys: HotKeys::default(),
+            written_slots: WrittenSlots::default(),
             outcomes: Arc::new(Mutex::new(outcomes)),
             evicted: AtomicU64::new(0),
             expired: AtomicU64::new(0),
@@ -258,6 +261,9 @@ impl SharedReplicaState {
         }
         self.waits.wake(&changes.wakeups);
         self.hot_keys.record(changes.keys.len(), |index| [changes.keys[index].as_bytes()]);
+        if let Some(entry) = committed.command_batch() {
+            self.written_slots.record(committed.position().index, &entry.commands);
+        }
         let state = &content.state;
         if state.seal().is_some() {
             self.history.seal();

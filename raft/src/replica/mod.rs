@@ -41,6 +41,7 @@ pub mod election;
 mod hashes;
 pub mod history;
 mod hot_keys;
+pub(crate) mod load;
 pub mod log;
 pub mod log_time;
 pub mod lookup;
@@ -93,7 +94,7 @@ use self::write::eviction::EvictionTracker;
 use self::write::headroom::MemoryHeadroom;
 use self::write::pacer::ProposalPacer;
 use self::write::propose::Proposer;
-use crate::sys::runtime::{self, PanicRecord, Task, watch};
+use crate::sys::runtime::{self, Task, watch};
 use crate::wal::{GroupLog, GroupsDueForSnapshot};
 
 type RaftMetricsReceiver =
@@ -151,6 +152,7 @@ pub(crate) struct ShardOpenParams {
     pub waits: KeyWaitQueues,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
+    pub load: Arc<load::ReplicaLoad>,
 }
 
 /// A replica of one shard, and all that it takes to serve it. Cheap to clone; clones share state.
@@ -193,8 +195,8 @@ struct ShardInner {
     snapshot_requests: mpsc::Sender<snapshots::compaction::SnapshotRequestWaiter>,
     snapshot_queue: SnapshotQueue,
     tasks: Mutex<Vec<Task<()>>>,
-    /// Records a panic of the replica's `tasks`, or of openraft's.
-    panics: PanicRecord,
+    /// Watches the replica's `tasks`, and openraft's.
+    load: Arc<load::ReplicaLoad>,
 }
 
 impl fmt::Debug for ShardInner {
@@ -230,13 +232,9 @@ impl Shard {
             snapshot_queue: parts.snapshot_queue.clone(),
         };
         let config = Arc::new(openraft_config(timers, restart_guard)?);
-        let panics = PanicRecord::default();
         let starting = Box::pin(Raft::new(me.0, config, network.clone(), RaftLogStore(log.clone()), machine));
-        let raft = panics
-            .clone()
-            .watch(starting)
-            .await
-            .map_err(|fatal| ShardStartError::Refused { group, why: fatal.to_string() })?;
+        let started = parts.load.tasks.clone().watch(starting).await;
+        let raft = started.map_err(|fatal| ShardStartError::Refused { group, why: fatal.to_string() })?;
         let counts = Arc::new(ShardCounters::default());
         let (snapshot_requests, askers) = mpsc::channel(limits::SNAPSHOT_WAITERS_MAX);
         let eviction = Arc::new(EvictionTracker::new(Arc::clone(&replica)));
@@ -279,7 +277,7 @@ impl Shard {
                 snapshot_requests,
                 snapshot_queue: parts.snapshot_queue.clone(),
                 tasks: Mutex::default(),
-                panics,
+                load: parts.load,
             }),
         };
         shard.spawn(propose_loop.run());
@@ -350,6 +348,18 @@ impl Shard {
         self.inner.replica.history.memory_bytes() as u64
     }
 
+    pub(crate) fn limit_watch_history(&self, bytes_max: usize) {
+        self.inner.replica.history.set_bytes_max(bytes_max);
+    }
+
+    pub(crate) fn load(&self) -> &load::ReplicaLoad {
+        &self.inner.load
+    }
+
+    pub(crate) fn written_slots(&self) -> &load::WrittenSlots {
+        &self.inner.replica.written_slots
+    }
+
     pub(crate) fn watch_progress(&self) -> watch::LatestValueReceiver<ApplyProgress> {
         self.inner.replica.watch_progress()
     }
@@ -394,7 +404,7 @@ impl Shard {
         if let Some(why) = self.inner.replica.halt_reason() {
             return Some(why.to_owned());
         }
-        if let Some(message) = self.inner.panics.message() {
+        if let Some(message) = self.inner.load.tasks.first_panic() {
             return Some(format!("one of its tasks has panicked: {message}"));
         }
         match &self.inner.metrics.borrow_watched().running_state {
@@ -427,7 +437,7 @@ impl Shard {
 
     /// Runs a task until the replica stops. If the task panics, the replica has halted.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.inner.tasks.lock().push(runtime::spawn(self.inner.panics.clone().watch(task)));
+        self.inner.tasks.lock().push(runtime::spawn(self.inner.load.tasks.clone().watch(task)));
     }
 }
 

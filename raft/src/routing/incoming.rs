@@ -133,7 +133,7 @@ impl RequestRouter {
             | ForwardedRequest::Sessions(_)
             | ForwardedRequest::Scan(_) => runtime::current_thread(),
             ForwardedRequest::Write(_) | ForwardedRequest::Keyless(_) | ForwardedRequest::Tagged(_) => {
-                group.shard.0 as usize
+                self.replicas.threads.thread_of(group.shard)
             }
             ForwardedRequest::Change(_)
             | ForwardedRequest::MapVersion

@@ -181,6 +181,9 @@ impl RequestRouter {
             }
             Ok(outcome) => Some(outcome),
             Err(_) if self.ctx.with_cluster_map(|map| map.is_past_shard(shard)) => {
+                if Mutant::OutcomeFromChild.is_enabled() {
+                    return Err(ServeAttemptError::Retry(None));
+                }
                 Box::pin(self.ask_all_replicas(query, deadline)).await
             }
             Err(_) => None,

@@ -136,7 +136,7 @@ impl NodeInner {
                 SHARD_EVENTS.serve(body, async move |it| self.feed.handle_shard_events(group, it).await)
             }
             Kind::ChildProgress => CHILD_PROGRESS.serve(body, move |()| ready(Ok(self.replicas.child_progress(group)))),
-            Kind::ShardSurvey => SHARD_SURVEY.serve(body, move |()| ready(Ok(self.membership.survey_here(group)))),
+            Kind::ShardSurvey => SHARD_SURVEY.serve(body, move |by| ready(Ok(self.membership.survey_here(group, by)))),
             Kind::FinalOutcome => FINAL_OUTCOME.serve(body, move |it| ready(Ok(self.router.final_outcome_here(it)))),
             Kind::ScriptCache => SCRIPT_CACHE.serve(body, move |it| ready(Ok(self.scripts.handle_peer_request(it)))),
             Kind::ScriptKill => SCRIPT_KILL.serve(body, move |()| ready(Ok(self.kill_slow_scripts()))),

@@ -251,7 +251,7 @@ impl SimHostOptions {
     fn to_settings(self) -> NodeTuning {
         let default = NodeTuning::default();
         let (segment_bytes, segments_max) =
-            if self.has_large_segments { (8 << 20, 8) } else { (1 << 20, default.segments_max) };
+            if self.has_large_segments { (8 << 20, Some(8)) } else { (1 << 20, default.segments_max) };
         NodeTuning {
             segment_bytes,
             segments_max,

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use futures_util::future::join;
-use steadfast_codec::types::{Database, ReleaseVersion};
+use steadfast_codec::types::{Database, MembershipOperationId, ReleaseVersion};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::membership::ReshardPhase;
 
@@ -49,6 +49,13 @@ async fn split_and_merge(host: &SimHost) {
         let shards = shards_of(host);
         host.run_change(&Merge { shards: [shards[place + 1], shards[place]] }).await;
     }
+}
+
+/// Returns why an operation has failed, once it has ended.
+async fn wait_for_failure(host: &SimHost, operation: MembershipOperationId) -> String {
+    let outcome = || host.node.admin().operation_progress(operation).and_then(|it| it.record.ended);
+    wait_until(|| outcome().is_some()).await;
+    outcome().and_then(|(_, failed)| failed).expect("it has failed")
 }
 
 async fn assert_has_keys(host: &SimHost, count: u64) {
@@ -168,12 +175,26 @@ fn impossible_splits_and_merges_are_refused_or_cancelled_and_change_nothing() {
         sleep(PATIENCE).await;
         let operation = hosts[0].begin_change(&Split { shard: SHARD }).await.expect("all is well");
         isolate(&fabric, 3, 2);
-        let outcome = || hosts[0].node.admin().operation_progress(operation).and_then(|it| it.record.ended);
-        wait_until(|| outcome().is_some()).await;
-        assert!(outcome().and_then(|(_, failed)| failed).is_some_and(|why| why.ends_with("the shards are unchanged")));
+        assert!(wait_for_failure(&hosts[0], operation).await.ends_with("the shards are unchanged"));
         assert_refused(Split { shard: SHARD }, "n3 cannot be reached").await;
         assert_eq!(shards_of(&hosts[0]), [1, 2, 3].map(ShardId));
         assert_has_keys(&hosts[0], 50).await;
+    });
+}
+
+#[test]
+fn split_is_cancelled_if_a_node_has_no_memory_for_the_draft() {
+    with_hosts(0, |_, fabric| async move {
+        // That leaves 64 KiB before the reserve.
+        let memory = Some(ProcessMemory { limit_bytes: 16 << 20, resident_bytes: || (15 << 20) - (64 << 10) });
+        let hosts = start_fresh_hosts(&fabric, 3, SimHostOptions { memory, ..SimHostOptions::default() }).await;
+        bootstrap_shards(&hosts, 1).await;
+        put_keys(&hosts[0], "k", 3_000).await;
+        let operation = hosts[0].begin_change(&Split { shard: SHARD }).await.expect("it is planned");
+        let why = wait_for_failure(&hosts[0], operation).await;
+        assert!(why.contains("is too near its memory_limit") && why.ends_with("the shards are unchanged"), "{why}");
+        assert_eq!(shards_of(&hosts[0]), [SHARD]);
+        assert_has_keys(&hosts[0], 3_000).await;
     });
 }
 

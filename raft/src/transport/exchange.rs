@@ -2,7 +2,7 @@
 //! replicas, and the inputs of leader balancing.
 //!
 //! Version 4 is version 3 followed by [`NodeHealthReport`]. It is sent only to peers that run release 0.3 or later.
-//! Version 5 adds [`NodeHazards`], for peers that run 0.4 or later.
+//! Version 5 adds [`NodeHazards`] and [`NodeLoad`], for peers that run 0.4 or later.
 //!
 //! # Addresses
 //!
@@ -21,7 +21,7 @@
 //! ```
 
 use bytes::{Bytes, BytesMut};
-use steadfast_codec::types::{BootNumber, GroupId, LogTime, NodeId, ReplicaId, ReplicaRole, WalSequence};
+use steadfast_codec::types::{BootNumber, GroupId, LogTime, NodeId, ReplicaId, ReplicaRole, ShardId, WalSequence};
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, NODES,
     OptionalValueCodec, TruncatingTextCodec, layout, limits,
@@ -62,6 +62,17 @@ pub struct PeerStatusMessage {
     pub health: Option<NodeHealthReport>,
     /// The sender's hazards, only in an exchange with `health`. `None`: one of the two nodes runs a release before 0.4.
     pub hazards: Option<NodeHazards>,
+    /// The sender's load, only in an exchange with `hazards`.
+    pub load: Option<NodeLoad>,
+}
+
+/// How busy a node's replicas of data shards keep its threads, in thousandths of a thread.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeLoad {
+    pub threads: u16,
+    pub idlest_thread_permille: u16,
+    /// The replicas that have any load.
+    pub shards: Vec<(ShardId, u16)>,
 }
 
 /// What may harm the cluster later, although the node serves now.
@@ -182,6 +193,11 @@ layout!(struct PeerStatusMessage {
     transfers: LengthPrefixedListCodec::U32(limits::TRANSFERS_KEPT_MAX, "number of transfers"),
     health: OptionalTrailingField,
     hazards: OptionalTrailingField,
+    load: OptionalTrailingField,
+});
+layout!(struct NodeLoad {
+    threads, idlest_thread_permille,
+    shards: LengthPrefixedListCodec::U32(2 * REPLICAS_MAX, "number of loads"),
 });
 layout!(struct NodeHazards {
     holds_upgrade, lacks_snapshot_space,

@@ -420,6 +420,7 @@ impl InboundPeerConnection<'_> {
         // In the version of the request, which the peer certainly reads.
         own.health.take_if(|_| exchange.health.is_none());
         own.hazards.take_if(|_| exchange.hazards.is_none());
+        own.load.take_if(|_| own.hazards.is_none());
         Ok(own.encode())
     }
 

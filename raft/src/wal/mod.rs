@@ -85,11 +85,18 @@ pub(crate) use writer::WalWriter;
 pub(crate) struct WalConfig {
     /// Bytes of a segment: a multiple of 4096. Must hold the largest entry four times over.
     pub segment_bytes: u64,
-    /// The number of segments past which the groups that pin the oldest are made to snapshot, however large the data
-    /// is. At twice as many, entries are refused. At least 2.
-    pub segments_max: usize,
+    /// The number of segments past which the groups that pin the oldest are made to snapshot. At twice as many, entries
+    /// are refused. At least 2. `None`: it grows with the data.
+    pub segments_max: Option<usize>,
     /// Most bytes of entries in memory. Entries already on disk use only a small part.
     pub memory_bytes_max: u64,
+}
+
+impl WalConfig {
+    fn segments_max_for(&self, data_bytes: u64) -> usize {
+        self.segments_max
+            .unwrap_or_else(|| steadfast_codec::limits::default_segments_max(data_bytes, self.segment_bytes))
+    }
 }
 
 /// One entry of a group's log. Cheap to clone.

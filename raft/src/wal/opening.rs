@@ -37,7 +37,7 @@ use crate::sys::runtime::watch;
 pub(crate) fn open_wal(place: &WalHome, start: WalOpenMode, config: WalConfig) -> Result<(Wal, WalWriter), WalError> {
     assert!(config.segment_bytes.is_multiple_of(BLOCK_BYTES as u64), "segments are whole blocks");
     assert!(16 * BLOCK_BYTES as u64 <= config.segment_bytes, "a segment has sixteen blocks");
-    assert!(2 <= config.segments_max, "the log has two segments");
+    assert!(2 <= config.segments_max_for(0), "the log has two segments");
     let directory = place.directory.clone();
     let failed = |action| map_io_error(action, &directory);
     place.disk.create_dir_all(&directory).map_err(failed("create"))?;
@@ -154,8 +154,8 @@ fn new_tail(
         config,
         align,
         segments,
+        limits: WalSegmentCountLimits::new(&config, archive.live.len()),
         archive: Arc::new(Mutex::new(archive)),
-        limits: WalSegmentCountLimits::new(&config),
         gauges: Arc::new(WalSharedCounters::new(&config, 2 * align as u64)),
         segment: SegmentId(0),
         live,

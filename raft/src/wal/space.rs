@@ -17,8 +17,8 @@
 //!                                     twice as many                          entries are refused
 //! ```
 //!
-//! Log beyond `SEGMENTS_MIN` segments must leave the disk room for snapshots, and `segments_max` bounds it in
-//! any case. A quarter past the replay bound or the segments allowed, snapshots are urgent, and wait for no other node.
+//! Log beyond `SEGMENTS_MIN` segments must leave the disk room for snapshots, and `segments_max`, which by default
+//! grows with the data, bounds it in any case. A quarter past the replay bound or the segments allowed, snapshots are urgent, and wait for no other node.
 //!
 //! # Slowing down
 //!
@@ -333,9 +333,10 @@ pub(super) struct WalSegmentCountLimits {
 }
 
 impl WalSegmentCountLimits {
-    /// Returns the initial limits, before the size of the shards' data is known.
-    pub(super) fn new(config: &WalConfig) -> Self {
-        Self { soft_max: config.segments_max, hard_max: 2 * config.segments_max }
+    /// Returns the limits of a log that opens with `used` segments, until the size of the shards' data is known.
+    pub(super) fn new(config: &WalConfig, used: usize) -> Self {
+        let soft_max = config.segments_max.unwrap_or(config.segments_max_for(0).max(used));
+        Self { soft_max, hard_max: 2 * soft_max }
     }
 
     /// Adapts the limits to the size of the snapshots and the free disk space, for a log with `used` segments.
@@ -351,9 +352,9 @@ impl WalSegmentCountLimits {
                     // A snapshot might not fit, and would fill the disk in vain.
                     None => used,
                 };
-                limits::SEGMENTS_MIN.max(wanted.min(fitting)).min(config.segments_max)
+                limits::SEGMENTS_MIN.max(wanted.min(fitting)).min(config.segments_max_for(data_bytes))
             }
-            None => config.segments_max,
+            None => config.segments_max_for(0).max(self.soft_max),
         };
         // Deleted data, or a disk that others fill, is no reason to refuse what was just accepted: the log shrinks
         // first.
@@ -375,7 +376,7 @@ pub(super) fn snapshot_demand(
     index: &WalIndex,
     (used, retired_through): (usize, Option<SegmentId>),
 ) -> GroupsDueForSnapshot {
-    let disk_bytes = config.segments_max as u64 * config.segment_bytes;
+    let disk_bytes = config.segments_max_for(0) as u64 * config.segment_bytes;
     let least = config.memory_bytes_max.min(disk_bytes) / limits::LOG_SNAPSHOT_DIVISOR;
     let unsaved: Vec<_> =
         index.groups.iter().map(|(group, holding)| (*group, holding.snapshot_and_tail_bytes())).collect();

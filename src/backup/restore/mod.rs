@@ -28,6 +28,7 @@ use crate::items;
 
 mod input;
 pub(super) mod room;
+mod shards;
 pub(super) mod transfer;
 
 pub(crate) const HELP: &str = "\
@@ -116,9 +117,14 @@ impl RestoreFlags {
     async fn check(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
         let surveyed = BackupInput::open(file).and_then(|input| survey(&mut input.read_once()?, wall_time()));
         let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
-        let ask = async || Ok::<_, CliError>(globals.build_client()?.check_restore(&surveyed.request).await?);
+        let ask = async || {
+            let client = globals.build_client()?;
+            let target = client.check_restore(&surveyed.request).await?;
+            Ok::<_, CliError>((shards::need_splits(&client, &surveyed, &target).await?, target))
+        };
         let (fits_cluster, nodes, notes) = match ask().await {
-            Ok(target) => {
+            Ok((true, target)) => (target.routing.cluster, Vec::new(), vec![shards::NOTE.to_owned()]),
+            Ok((false, target)) => {
                 let mut notes = self.check_room(&surveyed, &target)?;
                 let nodes = surveyed.footprint.shares(&target);
                 notes.extend(target.obstacle.map(|why| format!("a restore would be refused now, since {why}")));
@@ -136,7 +142,12 @@ impl RestoreFlags {
             BackupInput::open(file).and_then(BackupInput::make_repeatable).map_err(|it| unreadable(file, &it))?;
         let surveyed = input.read_from_start().and_then(|mut bytes| survey(&mut bytes, wall_time()));
         let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
-        let target = client.check_restore(&surveyed.request).await.map_err(not_started)?;
+        let mut target = client.check_restore(&surveyed.request).await.map_err(not_started)?;
+        let splits = shards::need_splits(&client, &surveyed, &target).await?;
+        if splits {
+            print_stderr(&format!("{}; {}", shards::NOTE, shards::ADVICE));
+            target = shards::split_and_spread(&client, &surveyed, target).await?;
+        }
         let notes = self.check_room(&surveyed, &target)?;
         let client = client.bypassing_balancers(&target.routing).await;
         let mut transfer = Transfer::start(&client, &surveyed.checked).await?;
@@ -147,6 +158,9 @@ impl RestoreFlags {
         bar.finish_and_clear();
         let stored = sent?;
         transfer.finish().await?;
+        if splits {
+            shards::make_automatic_again(&client).await?;
+        }
         let nodes = surveyed.footprint.shares(&target);
         Ok(BackupOutput::Restored { left_out: backup.keys.saturating_sub(stored), stored, backup, nodes, notes })
     }

@@ -101,9 +101,7 @@ impl Footprint {
         }
         if !small.is_empty() {
             let (nodes, mib) = (small.join(", "), needed_bytes.div_ceil(1 << 20));
-            found
-                .advice
-                .push(format!("restart {nodes} with `--memory-max {mib}MiB` or more, or bootstrap more nodes with a number of `--shards`"));
+            found.advice.push(format!("restart {nodes} with `--memory-max {mib}MiB` or more, or add nodes"));
         }
     }
 

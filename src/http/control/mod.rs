@@ -79,7 +79,8 @@ pub(super) fn handle_openapi(app: &HttpSharedState) -> HttpHandlerResult {
 }
 
 pub(super) fn handle_limits(app: &HttpSharedState) -> HttpHandlerResult {
-    let limits = effective_limits(app.node.tuning(), app.capacity.connections.connections_max);
+    let (data_bytes, connections_max) = (app.node.status().data_bytes(), app.capacity.connections.connections_max);
+    let limits = effective_limits(app.node.tuning(), data_bytes, connections_max);
     Ok(json_response(StatusCode::OK, &limits))
 }
 
@@ -115,8 +116,9 @@ pub(super) fn list_shards(app: &HttpSharedState) -> HttpHandlerResult {
 }
 
 /// Returns the limits, including the configurable ones.
-fn effective_limits(settings: &NodeTuning, connections_max: u32) -> Limits {
-    let segments_max = 2 * settings.segments_max as u64;
+fn effective_limits(settings: &NodeTuning, data_bytes: u64, connections_max: u32) -> Limits {
+    let by_default = limits::default_segments_max(data_bytes, settings.segment_bytes);
+    let segments_max = 2 * settings.segments_max.unwrap_or(by_default) as u64;
     Limits {
         key_bytes_max: limits::KEY_BYTES_MAX as u64,
         value_bytes_max: settings.request_limits.value_bytes_max as u64,
@@ -162,11 +164,11 @@ mod tests {
     fn limits_endpoint_follows_settings_and_is_fully_documented() {
         let set = NodeTuning {
             memory_bytes_max: Some(5 << 20),
-            segments_max: 3,
+            segments_max: Some(3),
             segment_bytes: 16 << 20,
             ..NodeTuning::default()
         };
-        let limits = effective_limits(&set, 500);
+        let limits = effective_limits(&set, 0, 500);
         assert_eq!(limits.memory_bytes_max, Some(5 << 20));
         assert_eq!(limits.log_bytes_max, 96 << 20);
         let document = include_str!("../../../docs/reference/limits.md");

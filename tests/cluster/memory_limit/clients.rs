@@ -37,9 +37,14 @@ fn encode(commands: &[Words]) -> String {
 
 /// Sends a pipeline, and reads its replies. Each may be a refusal.
 pub(super) fn run_pipeline(client: &mut RedisTextClient, commands: &[Words]) {
+    try_pipeline(client, commands).expect("the connection stays open");
+}
+
+/// Like [`run_pipeline`]. `None`: the node has closed the connection before the last reply.
+fn try_pipeline(client: &mut RedisTextClient, commands: &[Words]) -> Option<()> {
     client.set_reply_timeout(REPLY_TIMEOUT);
     client.send(&encode(commands));
-    commands.iter().for_each(|_| client.skip_reply());
+    commands.iter().try_for_each(|_| client.skip_reply())
 }
 
 impl Ports {
@@ -49,15 +54,23 @@ impl Ports {
         let calls: Vec<_> = (0..count).filter_map(|_| amplifier.draw_call(random)).collect();
         let mut client = RedisTextClient::connect(self.redis.port());
         run_pipeline(&mut client, &[amplifier.refill()]);
+        // At its limit, a node ends the large replies that it streams, which only reads have.
+        let check = |answered: Option<()>| {
+            assert!(
+                answered.is_some() || !amplifier.spec.is_write(),
+                "{} has lost its connection",
+                amplifier.spec.name
+            );
+        };
         match random.random_range(0..10) {
-            0..2 => run_pipeline(&mut client, &calls[..calls.len().min(8)]),
+            0..2 => check(try_pipeline(&mut client, &calls[..calls.len().min(8)])),
             2..4 => run_pipeline(&mut client, &[vec![words("MULTI")], calls, vec![words("EXEC")]].concat()),
             4..6 => {
                 let counted = calls.into_iter().flat_map(|words| [vec![words.len().to_string()], words].concat());
                 let script = ["EVAL", RUN_ALL, "0"].map(str::to_owned).into_iter().chain(counted).collect();
                 run_pipeline(&mut client, &[script]);
             }
-            6..8 => calls.iter().take(3).for_each(|words| self.post_command(words)),
+            6..8 => calls.iter().take(3).for_each(|words| check(self.post_command(words))),
             8 => {
                 run_pipeline(&mut client, &[["EVAL", HOARD, "1", &calls.len().to_string()].map(str::to_owned).to_vec()])
             }
@@ -65,9 +78,10 @@ impl Ports {
         }
     }
 
-    fn post_command(self, words: &Words) {
+    /// Returns `None` if the answer has not come whole.
+    fn post_command(self, words: &Words) -> Option<()> {
         let (body, json) = (serde_json::to_vec(words).expect("strings"), [("Content-Type", "application/json")]);
-        TestHttpClient::new(self.http).send("POST", "/v1/command", &json, &body).expect("an answer");
+        TestHttpClient::new(self.http).send("POST", "/v1/command", &json, &body).ok().map(drop)
     }
 
     /// Returns a port, and what comes before the largest value in a write to it.

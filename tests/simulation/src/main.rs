@@ -19,6 +19,7 @@ mod cluster;
 mod coverage;
 mod draw;
 mod faults;
+mod growth;
 mod mistakes;
 mod model;
 mod names;

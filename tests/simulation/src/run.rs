@@ -24,7 +24,7 @@ use crate::value::Value;
 /// How long a new cluster runs until each of its nodes is sure to have log time.
 const TIME_EXCHANGE: Duration = Duration::from_secs(6);
 /// The search recurses for each operation, and unoptimised futures are large.
-const STACK_BYTES: usize = 256 << 20;
+pub(crate) const STACK_BYTES: usize = 256 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct RunReport {

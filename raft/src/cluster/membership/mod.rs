@@ -215,6 +215,7 @@ async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Sh
             tracing::info!(version = %map.version(), "the map has changed");
             membership.replicas.set_eviction_policy(map.eviction_policy());
             membership.ctx.set_routing_table(RoutingTable::from_map(map));
+            membership.replicas.divide_watch_history();
         }
         if membership.ctx.routing_table().cluster_map().has_left(membership.ctx.node_id()) {
             membership

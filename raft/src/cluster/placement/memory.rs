@@ -6,7 +6,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_state::machine::meta::ClusterMap;
 
-use super::policy::PlacementFacts;
+use super::facts::PlacementFacts;
 
 /// A node that takes another's place may get 1/N more than its limit, and an entry: as much as a full node holds.
 const HEIR_OVERDRAFT_DIVISOR: u64 = 16;

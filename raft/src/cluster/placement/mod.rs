@@ -26,10 +26,12 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId, Slot, SlotMapEpoch};
 use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 
+pub(crate) mod facts;
 pub mod memory;
 pub mod plan;
 pub(crate) mod policy;
 pub(crate) mod resharding;
+mod usage;
 
 pub(crate) const FIRST_EPOCH: SlotMapEpoch = ShardRecord::FIRST_EPOCH;
 /// The counter in the id of each replica that a new cluster starts with.

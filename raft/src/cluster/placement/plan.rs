@@ -10,8 +10,9 @@ use steadfast_state::entry::membership::{
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
 
+use super::facts::PlacementFacts;
 use super::memory::PlannedNodeMemory;
-use super::policy::{self, BlockedReplicaMove, PlacementFacts};
+use super::policy::{self, BlockedReplicaMove};
 
 /// Stands for a node that has no id yet.
 pub(crate) const JOINING_NODE: NodeId = NodeId(0);

@@ -9,7 +9,7 @@
 //! 4. Two shards that are to be merged come to the same nodes.
 //! 5. No shard has two replicas in one zone while another zone has a node without one.
 //! 6. Replicas are spread in proportion to the nodes' memory limits: of equal nodes, none has two more than another.
-//!    Shards that [split by themselves](super::resharding) differ in size, so their bytes are spread instead.
+//!    Shards that [split by themselves](super::resharding) differ in size, so their bytes and load are spread instead.
 //! 7. No node is to lead two shards more than another.
 //!
 //! A cluster that began with one node has one replica of each shard until it has three nodes: two would
@@ -31,26 +31,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use steadfast_codec::limits::{self, SNAPSHOTS_KEPT};
+use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
 use steadfast_state::entry::membership::MembershipOperationStep;
-use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
+use steadfast_state::entry::meta::GroupCreationPhase;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
+
+use super::facts::PlacementFacts;
+use super::usage::{NodeUsage, relieving_moves};
 
 /// Voters of the meta shard where there are nodes enough.
 const META_VOTERS_MAX: usize = 5;
 /// The fewest replicas of a shard, and voters of the meta shard, given enough nodes.
 const REPLICAS_MIN: usize = limits::REPLICAS_MIN as usize;
-
-/// Nodes' memory limits are compared in 1/N of the largest, so that small differences move no replica.
-const WEIGHT_MAX: u64 = 16;
-/// A multiple of every weight, by which loads are whole numbers.
-const LOAD_SCALE: u64 = 720_720;
-
-/// Bytes are spread only from a node that is fuller than this, in thousandths of its limit.
-pub(super) const HALF_FULL_PERMILLE: u64 = 500;
-/// A replica is moved for its bytes only if the fuller of the two nodes is then emptier by this much.
-pub(super) const EVEN_PERMILLE: u64 = 20;
 
 /// The next step in placing replicas on nodes, and the moves of replicas that cannot be made now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,69 +61,6 @@ pub(crate) struct BlockedReplicaMove {
     pub(crate) needs_another_node: bool,
 }
 
-/// What the placement of replicas knows of nodes and shards besides the cluster map.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PlacementFacts {
-    pub(crate) reachable: BTreeSet<NodeId>,
-    pub(crate) shard_bytes: BTreeMap<ShardId, u64>,
-    pub(crate) shard_keys: BTreeMap<ShardId, u64>,
-    /// The nodes that have replicas which do not run.
-    pub(crate) degraded: BTreeSet<NodeId>,
-    /// The bytes that can still be written to each node's disk, where that is known.
-    pub(crate) free_bytes: BTreeMap<NodeId, u64>,
-    /// Each node's `memory_max`, where it has one and that is known.
-    pub(crate) memory_bytes_max: BTreeMap<NodeId, u64>,
-    /// The nodes that can be reached, but have not told their memory yet.
-    pub(crate) unreported: BTreeSet<NodeId>,
-}
-
-impl PlacementFacts {
-    /// Returns the load of a node with `count` replicas: the count, divided by the node's memory.
-    fn load(&self, node: NodeId, count: usize) -> u64 {
-        let limits = self.memory_bytes_max.get(&node).zip(self.memory_bytes_max.values().max());
-        let weight = limits.map_or(WEIGHT_MAX, |(own, most)| (own.saturating_mul(WEIGHT_MAX) + most / 2) / most);
-        count as u64 * LOAD_SCALE / weight.max(1)
-    }
-
-    /// Returns the bytes of the data shards among `shards`.
-    pub(super) fn data_bytes(&self, shards: impl Iterator<Item = ShardId>) -> u64 {
-        shards.filter(|shard| *shard != ShardId::META).filter_map(|shard| self.shard_bytes.get(&shard)).sum()
-    }
-
-    /// Returns how many thousandths of a node's `memory_max` these bytes are. `None`: it has no limit.
-    pub(super) fn permille_of_memory(&self, node: NodeId, bytes: u64) -> Option<u64> {
-        self.memory_bytes_max.get(&node).map(|max| bytes.saturating_mul(1_000) / max.max(&1))
-    }
-
-    /// Whether a node can be reached, and runs all replicas that it has.
-    pub(super) fn is_fit(&self, node: NodeId) -> bool {
-        self.reachable.contains(&node) && !self.degraded.contains(&node)
-    }
-
-    /// Whether the size of every shard has been reported. That of a split's or merge's child is not at first.
-    pub(crate) fn knows_all_sizes(&self, map: &ClusterMap) -> bool {
-        self.unreported.is_empty() && map.shards().keys().all(|shard| self.shard_bytes.contains_key(shard))
-    }
-
-    /// Returns the one of two shards whose nodes get both for a merge, and then the other.
-    pub(super) fn staying_and_moving<'a>(
-        &self,
-        lower: &'a ShardRecord,
-        upper: &'a ShardRecord,
-    ) -> (&'a ShardRecord, &'a ShardRecord) {
-        // A shard that grows a little meanwhile must not turn the moves around.
-        let size = |record: &ShardRecord| self.data_bytes([record.id()].into_iter());
-        if 2 * size(lower) < size(upper) { (upper, lower) } else { (lower, upper) }
-    }
-
-    /// Whether a node's disk can take a shard: two snapshots of it, and its log.
-    fn has_disk_space_for(&self, node: NodeId, shard: ShardId) -> bool {
-        let bytes = self.shard_bytes.get(&shard).copied().unwrap_or(0);
-        let wanted = (SNAPSHOTS_KEPT as u64 + 1).saturating_mul(bytes);
-        self.free_bytes.get(&node).is_none_or(|free| wanted <= *free)
-    }
-}
-
 pub(crate) fn next_placement_step(map: &ClusterMap, cluster_state: &PlacementFacts) -> PlacementDecision {
     let founding = map.shards().values().any(|record| record.phase == GroupCreationPhase::Creating);
     if map.is_paused() || founding {
@@ -144,7 +74,7 @@ pub(crate) fn next_placement_step(map: &ClusterMap, cluster_state: &PlacementFac
     decision = decision.or_else(|| view.remove_surplus_replicas());
     decision = decision.or_else(|| view.bring_parents_together());
     decision = decision.or_else(|| view.spread_over_zones());
-    decision = decision.or_else(|| if view.weighs_bytes() { view.balance_bytes() } else { view.balance_replicas() });
+    decision = decision.or_else(|| if view.weighs_bytes() { view.balance_usage() } else { view.balance_replicas() });
     decision = decision.or_else(|| view.balance_preferred_leaders());
     PlacementDecision { decision, blocked }
 }
@@ -478,31 +408,21 @@ impl<'a> PlacementPlannerState<'a> {
             && self.eligible_targets().all(|it| self.cluster_state.memory_bytes_max.contains_key(&it))
     }
 
-    /// Makes the move that most relieves the fullest node which can be relieved.
-    fn balance_bytes(&self) -> Option<MembershipOperationStep> {
+    /// Makes the move that most relieves the most strained node which can be relieved.
+    fn balance_usage(&self) -> Option<MembershipOperationStep> {
         let facts = Some(self.cluster_state).filter(|facts| facts.knows_all_sizes(self.map))?;
-        let mut held: BTreeMap<NodeId, Vec<(ShardId, u64)>> = BTreeMap::new();
-        for (shard, nodes) in self.target_nodes.iter().filter(|(shard, _)| **shard != ShardId::META) {
-            nodes.iter().for_each(|node| held.entry(*node).or_default().push((*shard, facts.shard_bytes[shard])));
-        }
-        let bytes_of = |node: NodeId| held.get(&node).into_iter().flatten().map(|(_, bytes)| bytes).sum();
-        let permille = |node: NodeId, bytes: u64| facts.permille_of_memory(node, bytes).unwrap_or(0);
-        let mut nodes: Vec<(u64, NodeId, u64)> =
-            self.eligible_targets().map(|node| (permille(node, bytes_of(node)), node, bytes_of(node))).collect();
-        nodes.sort_unstable();
-        let mut crowded = nodes.iter().rev().take_while(|(full, ..)| HALF_FULL_PERMILLE < *full);
-        crowded.find_map(|&(full, from, from_bytes)| {
-            let mut moves = Vec::new();
-            for &(_, to, to_bytes) in nodes.iter().take_while(|(its_full, ..)| its_full + EVEN_PERMILLE < full) {
-                let fuller = |bytes| permille(from, from_bytes - bytes).max(permille(to, to_bytes + bytes));
-                moves.extend(held[&from].iter().map(|&(shard, bytes)| (fuller(bytes), shard, to)));
+        let loads = facts.shard_loads();
+        let mut nodes: BTreeMap<_, _> = self.eligible_targets().map(|it| (it, NodeUsage::new(facts, it))).collect();
+        for (shard, its_nodes) in self.target_nodes.iter().filter(|(shard, _)| **shard != ShardId::META) {
+            for node in its_nodes {
+                if let Some(usage) = nodes.get_mut(node) {
+                    usage.add(*shard, facts.shard_bytes[shard], loads.get(shard).copied().unwrap_or(0));
+                }
             }
-            moves.retain(|(fuller, ..)| fuller + EVEN_PERMILLE < full);
-            moves.sort_unstable();
-            let (_, shard, to) = moves.into_iter().find(|&(_, shard, to)| self.may_move(shard, from, to))?;
-            let old = &self.target_nodes[&shard];
-            self.place_if_safe(shard, old, with_node_replaced(old, from, to))
-        })
+        }
+        let (shard, from, to) = relieving_moves(&nodes).find(|&(shard, from, to)| self.may_move(shard, from, to))?;
+        let old = &self.target_nodes[&shard];
+        self.place_if_safe(shard, old, with_node_replaced(old, from, to))
     }
 
     /// Evens out the nodes' counts of preferred leaders where they differ by two, if necessary along a chain of shards

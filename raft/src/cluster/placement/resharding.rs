@@ -4,17 +4,20 @@
 //! |---|---|
 //! | split for size | a shard is above [`SPLIT_BYTES`] or [`SPLIT_KEYS`] |
 //! | split for room | a node is nearly full, another is much emptier, and no move of a whole replica helps |
-//! | merge | neighbours together are far below those sizes, and no node would be more than half full with both |
+//! | split for load | a shard takes most of a thread, and some other thread is mostly idle |
+//! | merge | neighbours together are far below those sizes and that load, and no node would be more than half full with both |
 //!
 //! The thresholds lie far apart, so that data which swings around one of them changes the shards once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use steadfast_codec::layout;
 use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
-use super::policy::{EVEN_PERMILLE, HALF_FULL_PERMILLE, PlacementFacts};
+use super::facts::PlacementFacts;
+use super::usage::{EVEN_PERMILLE, HALF_FULL_PERMILLE};
 
 /// The size above which a shard is slow to move, to snapshot and to load.
 const SPLIT_BYTES: u64 = 16 << 30;
@@ -24,12 +27,34 @@ const MERGE_DIVISOR: u64 = 4;
 /// How full a node is when its shards are split, so that a part can go to a node that is emptier by the second number.
 const CROWDED_PERMILLE: u64 = 700;
 const EMPTIER_PERMILLE: u64 = 200;
+/// How much of a thread a shard takes when it is split, so that a half can go to a thread that is below the second
+/// number. Neighbours are merged only if together they are below that too.
+const BUSY_PERMILLE: u64 = 700;
+const IDLE_PERMILLE: u64 = 350;
+
+/// What a split is to halve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SplitMeasure {
+    Bytes,
+    Writes,
+}
+
+layout!(enum SplitMeasure, "measure of a split" { 0 => Bytes, 1 => Writes });
 
 /// A split or merge that the policy asks for, and its reason as a sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DueReshard {
-    Split { shard: ShardId, why: String },
+    Split { shard: ShardId, by: SplitMeasure, why: String },
     Merge { lower: ShardId, upper: ShardId, why: String },
+}
+
+impl DueReshard {
+    pub(crate) fn parents(&self) -> Vec<ShardId> {
+        match *self {
+            Self::Split { shard, .. } => vec![shard],
+            Self::Merge { lower, upper, .. } => vec![lower, upper],
+        }
+    }
 }
 
 /// Returns the splits and merges that are due, the most urgent first. No replica may be waiting to move.
@@ -45,8 +70,10 @@ pub(crate) fn due_reshards(map: &ClusterMap, facts: &PlacementFacts) -> Vec<DueR
     let merges = neighbours.into_iter().filter(|(lower, upper)| view.is_free(lower) && view.is_free(upper));
     records.retain(|record| view.is_free(record) && 1 < record.slot_count());
     records.sort_by_key(|record| std::cmp::Reverse(view.bytes(record)));
-    let splits = records.iter().filter_map(|it| Some(DueReshard::Split { shard: it.id(), why: view.why_split(it)? }));
-    splits.chain(merges.filter_map(|(lower, upper)| view.merge_if_due(lower, upper))).collect()
+    let split = |record: &ShardRecord, by, why| DueReshard::Split { shard: record.id(), by, why };
+    let large = records.iter().filter_map(|it| Some(split(it, SplitMeasure::Bytes, view.why_split(it)?)));
+    let busy = records.iter().filter_map(|it| Some(split(it, SplitMeasure::Writes, view.why_split_for_load(it)?)));
+    large.chain(busy).chain(merges.filter_map(|(lower, upper)| view.merge_if_due(lower, upper))).collect()
 }
 
 /// Says why the nodes of `parents` cannot split or merge them now, if they cannot.
@@ -71,13 +98,15 @@ struct ShardSizes<'a> {
     map: &'a ClusterMap,
     facts: &'a PlacementFacts,
     node_bytes: BTreeMap<NodeId, u64>,
+    loads: BTreeMap<ShardId, u64>,
     /// The nodes that take part in a split or merge.
     busy: BTreeSet<NodeId>,
 }
 
 impl<'a> ShardSizes<'a> {
     fn new(map: &'a ClusterMap, facts: &'a PlacementFacts) -> Self {
-        let mut view = Self { map, facts, node_bytes: BTreeMap::new(), busy: BTreeSet::new() };
+        let mut view =
+            Self { map, facts, node_bytes: BTreeMap::new(), loads: facts.shard_loads(), busy: BTreeSet::new() };
         for record in map.shards().values() {
             let bytes = view.bytes(record);
             nodes_of(record).for_each(|node| *view.node_bytes.entry(node).or_default() += bytes);
@@ -92,6 +121,10 @@ impl<'a> ShardSizes<'a> {
 
     fn keys(&self, record: &ShardRecord) -> u64 {
         self.facts.shard_keys.get(&record.id()).copied().unwrap_or(0)
+    }
+
+    fn load(&self, record: &ShardRecord) -> u64 {
+        self.loads.get(&record.id()).copied().unwrap_or(0)
     }
 
     /// Whether a shard's nodes are healthy, and busy with no other split or merge.
@@ -135,9 +168,21 @@ impl<'a> ShardSizes<'a> {
         })
     }
 
+    fn why_split_for_load(&self, record: &ShardRecord) -> Option<String> {
+        let load = Some(self.load(record)).filter(|load| BUSY_PERMILLE < *load)?;
+        let is_active = |node: &NodeId| self.map.nodes().get(node).is_some_and(|it| it.phase == NodePhase::Active);
+        let nodes = self.facts.loads.iter().filter(|(node, _)| is_active(node) && self.facts.is_fit(**node));
+        let (idlest, node) = nodes.map(|(node, load)| (u64::from(load.idlest_thread_permille), node)).min()?;
+        let (id, percent) = (record.id(), load.min(1_000) / 10);
+        (idlest < IDLE_PERMILLE).then(|| {
+            format!("shard {id} takes {percent} % of a thread, and {node} has one that is {} % busy", idlest / 10)
+        })
+    }
+
     fn merge_if_due(&self, lower: &ShardRecord, upper: &ShardRecord) -> Option<DueReshard> {
         let is_small = self.bytes(lower) + self.bytes(upper) <= SPLIT_BYTES / MERGE_DIVISOR
-            && self.keys(lower) + self.keys(upper) <= SPLIT_KEYS / MERGE_DIVISOR;
+            && self.keys(lower) + self.keys(upper) <= SPLIT_KEYS / MERGE_DIVISOR
+            && self.load(lower) + self.load(upper) < IDLE_PERMILLE;
         let (staying, moving) = self.facts.staying_and_moving(lower, upper);
         let has_room = nodes_of(staying).all(|node| {
             let more_bytes = if is_on(moving, node) { 0 } else { self.bytes(moving) };

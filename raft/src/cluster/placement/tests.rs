@@ -13,10 +13,12 @@ use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequ
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
+use super::facts::PlacementFacts;
 use super::plan::{self, PlacementPlan};
-use super::policy::{self, PlacementFacts};
+use super::policy;
 use super::resharding::{DueReshard, due_reshards};
 use super::{initial_placement, *};
+use crate::transport::exchange::NodeLoad;
 
 /// Returns how many shards each node leads, if the first of its replicas that is up leads each
 /// shard, for all nodes that are up.
@@ -481,11 +483,30 @@ impl PlacementTestCluster {
     /// Spreads `bytes` evenly over the slots, and makes all moves, splits and merges that are due, without waiting for
     /// calm. Returns how many splits and merges those were.
     fn settle_with(&mut self, bytes: u64, node_bytes_max: u64) -> usize {
+        self.settle_under_load(bytes, node_bytes_max, (0, 1))
+    }
+
+    /// Reports a load of `permille` in all, spread evenly over the slots, on nodes with so many threads.
+    fn report_load(&mut self, (permille, threads): (u64, u16)) {
+        for node in self.map.nodes().keys() {
+            let records = self.map.shards().values().filter(|it| it.replicas.iter().any(|it| it.node() == *node));
+            let load = |it: &ShardRecord| u16::try_from(permille * it.slot_count() / u64::from(Slot::COUNT)).unwrap();
+            let shards: Vec<_> = records.map(|record| (record.id(), load(record))).collect();
+            let mut loads = vec![0; threads.into()];
+            shards.iter().for_each(|(_, permille)| *loads.iter_mut().min().unwrap() += permille);
+            let idlest_thread_permille = loads.into_iter().min().unwrap();
+            self.up.loads.insert(*node, NodeLoad { threads, idlest_thread_permille, shards });
+        }
+    }
+
+    fn settle_under_load(&mut self, bytes: u64, node_bytes_max: u64, load: (u64, u16)) -> usize {
         for count in 0..limits::PLAN_STEPS_MAX {
             let share = |record: &ShardRecord| (record.id(), bytes / u64::from(Slot::COUNT) * record.slot_count());
             self.up.shard_bytes = self.map.shards().values().map(share).collect();
             self.up.memory_bytes_max = self.map.nodes().keys().map(|node| (*node, node_bytes_max)).collect();
+            self.report_load(load);
             self.run_until_stable();
+            self.report_load(load);
             let request = match due_reshards(&self.map, &self.up).first() {
                 None => return count,
                 Some(&DueReshard::Merge { lower, upper, .. }) => MembershipRequest::Merge { lower, upper },
@@ -542,4 +563,39 @@ fn data_that_swings_around_a_threshold_changes_the_shards_at_most_twice() {
         let changes: usize = [90, 110].into_iter().cycle().take(48).map(settle).sum();
         assert!(changes <= 2, "{changes} changes around {around_gib} GiB on {nodes} nodes");
     }
+}
+
+#[test]
+fn busy_shard_is_split_only_if_a_thread_is_idle_and_merged_when_the_load_is_gone() {
+    for (nodes, threads, permille, shards) in
+        [(3, 1, 950, 1), (3, 4, 650, 1), (3, 4, 950, 2), (3, 4, 2_000, 4), (6, 1, 950, 2)]
+    {
+        let mut cluster = PlacementTestCluster::with_auto_shards(nodes);
+        cluster.settle_under_load(GIB, 10 * GIB, (permille, threads));
+        assert_eq!(cluster.map.shards().len() - 1, shards, "{permille} on {nodes} nodes with {threads} threads");
+        if nodes == 6 {
+            assert_eq!(cluster.leader_and_replica_counts().1, [1; 6]);
+        }
+        let mut settle = |percent: u64| cluster.settle_under_load(GIB, 10 * GIB, (permille * percent / 100, threads));
+        assert_eq!([60, 100].into_iter().cycle().take(48).map(&mut settle).sum::<usize>(), 0);
+        assert_eq!(settle(10), shards - 1);
+    }
+}
+
+#[test]
+fn moves_run_side_by_side_but_each_node_receives_one() {
+    let mut cluster = PlacementTestCluster::new(9, 36);
+    cluster.run_until_stable();
+    for _ in 0..9 {
+        cluster.add_node_in_zone("");
+    }
+    while let Some(decision) = policy::next_placement_step(&cluster.map, &cluster.up).decision {
+        assert!(cluster.apply_decision(decision));
+    }
+    let (map, mut receivers) = (&cluster.map, BTreeSet::new());
+    for (shard, change) in map.pending_changes() {
+        let coming = change.replicas.iter().filter(|replica| !map.shards()[shard].replicas.contains(replica));
+        coming.for_each(|replica| assert!(receivers.insert(replica.node())));
+    }
+    assert!(2 * limits::MEMBERSHIP_CHANGES_MAX < receivers.len(), "{receivers:?}");
 }

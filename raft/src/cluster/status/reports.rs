@@ -11,11 +11,11 @@ use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::Instant;
 
 use super::StatusMonitor;
-use crate::cluster::placement::policy::PlacementFacts;
+use crate::cluster::placement::facts::PlacementFacts;
 use crate::node::api::{NodeReachability, NodeReport, RedisNode, ShardReport};
 use crate::node::{BUILD_VERSION, elapsed_ms, is_age_within};
 use crate::replica::Shard;
-use crate::transport::exchange::{NodeHazards, NodeHealthReport, PeerStatusMessage, ReplicaReport};
+use crate::transport::exchange::{NodeHazards, NodeHealthReport, NodeLoad, PeerStatusMessage, ReplicaReport};
 use crate::transport::peer::PeerHandle;
 use crate::transport::refusal::ConnectionRefusal;
 
@@ -35,6 +35,7 @@ struct ReceivedPeerReport {
     replicas: Vec<ReplicaReport>,
     health: Option<NodeHealthReport>,
     hazards: Option<NodeHazards>,
+    load: Option<NodeLoad>,
     /// The peer's Redis address, from its last report that had one.
     redis_address: Option<String>,
     /// The peer's `memory_max`, from its last report that had its health.
@@ -57,6 +58,7 @@ impl PeerReports {
             replicas,
             health,
             hazards: exchange.hazards.clone(),
+            load: exchange.load.clone(),
             redis_address,
             memory_bytes_max,
         };
@@ -107,6 +109,7 @@ impl StatusMonitor {
             transfers: self.leaders.transfers_to_report(),
             health: Some(self.own_health()),
             hazards: Some(self.own_hazards()),
+            load: Some(self.replicas.threads.report()),
             ..self.ctx.directory.build_status_exchange()
         }
     }
@@ -229,7 +232,7 @@ impl StatusMonitor {
         replicas.filter(|replica| replica.is_confirmed_leader).map(|replica| replica.group.shard).collect()
     }
 
-    /// Returns the input for placing replicas: reachable nodes, shard sizes, free disk space.
+    /// Returns the input for placing replicas: reachable nodes, shard sizes, free disk space, load.
     pub(crate) fn placement_observations(&self) -> PlacementFacts {
         let peers = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
         let reachable: BTreeSet<_> = peers.map(|peer| peer.node_id()).chain([self.ctx.node_id()]).collect();
@@ -258,7 +261,9 @@ impl StatusMonitor {
         let limits = limits.filter(|(node, _)| table.cluster_map().nodes().contains_key(node));
         let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect();
         let unreported = reachable.iter().copied().filter(|node| *node != own && !latest.contains_key(node)).collect();
-        PlacementFacts { reachable, shard_bytes, shard_keys, degraded, free_bytes, memory_bytes_max, unreported }
+        let loads = reachable.iter().filter_map(|node| Some((*node, latest.get(node)?.load.clone()?)));
+        let loads = loads.chain([(own, self.replicas.threads.report())]).collect();
+        PlacementFacts { reachable, shard_bytes, shard_keys, degraded, free_bytes, memory_bytes_max, unreported, loads }
     }
 
     fn own_report(&self) -> NodeReport {

@@ -104,11 +104,24 @@ impl RoutingTable {
         self.group_record(group).is_some() && self.meta.current_and_pending_replicas(group.shard).contains(&replica)
     }
 
-    /// Returns each shard's share of [`limits::HISTORY_BYTES_MAX`].
-    pub(crate) fn watch_history_bytes_per_shard(&self) -> usize {
-        let data_shards = self.meta.shards().len().saturating_sub(1);
-        limits::HISTORY_BYTES_MAX / data_shards.max(1)
+    /// Divides [`limits::HISTORY_BYTES_MAX`] among the shards. Those with a replica on `node` get at least half of it,
+    /// since watchers resume from them.
+    pub(crate) fn watch_history_shares(&self, node: NodeId) -> WatchHistoryShares {
+        let shards = || self.meta.shards().values().filter(|record| !record.slots.is_empty());
+        let is_own = |record: &&ShardRecord| record.replicas.iter().any(|replica| replica.node() == node);
+        let (all, own) = (shards().count().max(1), shards().filter(is_own).count());
+        let replica_bytes = limits::HISTORY_BYTES_MAX / all.min(2 * own).max(1);
+        let mirror_bytes = (limits::HISTORY_BYTES_MAX - own * replica_bytes).checked_div(all - own);
+        WatchHistoryShares { replica_bytes, mirror_bytes: mirror_bytes.unwrap_or(replica_bytes) }
     }
+}
+
+/// How many bytes of a shard's recent events a node keeps.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WatchHistoryShares {
+    pub(crate) replica_bytes: usize,
+    /// For a shard that has no replica on the node.
+    pub(crate) mirror_bytes: usize,
 }
 
 #[cfg(test)]

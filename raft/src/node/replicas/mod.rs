@@ -21,9 +21,12 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
 use self::children::{DerivedChild, Lineage};
+use self::threads::ReplicaThreads;
 use super::api::RequestRefusal;
 use super::context::NodeContext;
 use super::is_age_within;
+use crate::mutant::Mutant;
+use crate::replica::load::ReplicaLoad;
 use crate::replica::log_time::PeerClockSamples;
 use crate::replica::network::ReplicaNetwork;
 use crate::replica::read::linearizable::ReadBatch;
@@ -47,6 +50,7 @@ pub(crate) mod children;
 mod log_owners;
 pub(crate) mod memory;
 pub mod snapshot;
+mod threads;
 
 pub(crate) use log_owners::LogOwnerReplicaByGroup;
 
@@ -119,6 +123,7 @@ pub(crate) struct LocalReplicas {
     pub(crate) script_runner: ScriptRunner,
     snapshot_queue: SnapshotQueue,
     pub(crate) waits: KeyWaitQueues,
+    pub(crate) threads: ReplicaThreads,
     lineage: Lineage,
     opened: Notify,
 }
@@ -139,6 +144,7 @@ impl LocalReplicas {
             capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max, headroom),
             snapshot_queue: SnapshotQueue::default(),
             waits: KeyWaitQueues::default(),
+            threads: ReplicaThreads::new(ctx.io.threads.count()),
             lineage: Lineage::default(),
             opened: Notify::new(),
             ctx,
@@ -321,6 +327,7 @@ impl LocalReplicas {
     pub(crate) async fn close(&self, shard: &Shard) {
         shard.stop().await;
         self.keep_if_sealed(shard);
+        self.threads.release(shard.group().shard);
         self.set_replica(shard.group().shard, None);
     }
 
@@ -411,6 +418,9 @@ impl LocalReplicas {
         if !is_child || snapshots.has_verified() || !snapshots.can_start_as_child() {
             return Ok((recovered, Vec::new()));
         }
+        if Mutant::ChildOpensEmpty.is_enabled() && self.ctx.directory.wal().group_log(group).state().vote.is_some() {
+            return Ok((recovered, Vec::new()));
+        }
         match self.derive_child(group).await.map_err(|source| ShardRecoveryError::Io { group, source })? {
             Some(DerivedChild { content, parents }) => Ok((snapshots.start_as_child(content).await?, parents)),
             None if self.ctx.routing_table().lists_replica(group, me) => Ok((recovered, Vec::new())),
@@ -445,6 +455,7 @@ impl LocalReplicas {
         let network = ReplicaNetwork::new(self.ctx.transport().clone(), group, me, condemn);
         let (time, pressure) = (Arc::new(time), wal.watch_snapshot_demand());
         let cluster = self.ctx.directory.member().map(|member| member.cluster).unwrap_or_default();
+        let (thread, load) = self.assign_thread(group.shard, &parents);
         let parts = ShardOpenParams {
             group,
             me,
@@ -465,14 +476,34 @@ impl LocalReplicas {
             headroom: MemoryHeadroom(self.ctx.io.memory),
             cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, &[group.shard]),
             waits: self.waits.clone(),
-            history_bytes_max: self.ctx.routing_table().watch_history_bytes_per_shard(),
+            history_bytes_max: self.watch_history_bytes_max(),
+            load,
         };
-        let (thread, opening) = (group.shard.0 as usize, Box::pin(Shard::open(parts)));
+        let opening = Box::pin(Shard::open(parts));
         let shard = self.ctx.io.threads.poll_in_runtime_context(thread, opening).await?;
         shard.take_over_from(&parents);
         self.insert(&shard);
         tracing::info!(%group, %me, "replica open");
         Ok(Some(shard))
+    }
+
+    /// Chooses the thread of a replica that opens. The child of a split or merge begins with its part of the load.
+    fn assign_thread(&self, shard: ShardId, parents: &[Shard]) -> (usize, Arc<ReplicaLoad>) {
+        let permille: u16 = parents.iter().map(|parent| parent.load().permille()).fold(0, u16::saturating_add);
+        let load = Arc::new(ReplicaLoad::starting_at(if parents.len() == 1 { permille / 2 } else { permille }));
+        let parents: Vec<_> = parents.iter().map(|parent| parent.group().shard).collect();
+        (self.threads.assign(shard, &load, &parents), load)
+    }
+
+    /// Returns how many bytes of recent events each replica may keep.
+    pub(crate) fn watch_history_bytes_max(&self) -> usize {
+        self.ctx.routing_table().watch_history_shares(self.ctx.node_id()).replica_bytes
+    }
+
+    /// Gives the replicas their shares of the memory for events, after the node's shards have changed.
+    pub(crate) fn divide_watch_history(&self) {
+        let bytes_max = self.watch_history_bytes_max();
+        self.serving().iter().for_each(|shard| shard.limit_watch_history(bytes_max));
     }
 
     #[cfg(test)]

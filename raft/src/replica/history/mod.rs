@@ -56,6 +56,12 @@ impl ShardEventHistory {
         Self { ring: Mutex::new(WatchEventRing::new(start, bytes_max)), grown: Notify::new() }
     }
 
+    pub(crate) fn set_bytes_max(&self, bytes_max: usize) {
+        let mut ring = self.ring.lock();
+        ring.bytes_max = bytes_max;
+        ring.drop_excess();
+    }
+
     pub(crate) fn append_entry_events(&self, index: u64, events: &[KeyEvent]) {
         let mut ring = self.ring.lock();
         let mut cursor = WatchEventCursor { index, offset: 0 };
@@ -155,6 +161,10 @@ impl WatchEventRing {
     fn push(&mut self, chunk: WatchEventChunk) {
         self.bytes += CHUNK_OVERHEAD_BYTES + chunk.records.len();
         self.chunks.push_back(chunk);
+        self.drop_excess();
+    }
+
+    fn drop_excess(&mut self) {
         while self.bytes_max < self.bytes
             && let Some(oldest) = self.chunks.pop_front()
         {

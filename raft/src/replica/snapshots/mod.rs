@@ -590,7 +590,7 @@ mod tests {
             let directory = PathBuf::from("/data/log");
             shared.create_dir_all(&directory).expect("there is room");
             let place = WalHome { disk: Arc::clone(&shared), directory, id: DirectoryId(1), boot: BootNumber(1) };
-            let config = WalConfig { segment_bytes: 1 << 20, segments_max: 4, memory_bytes_max: 8 << 20 };
+            let config = WalConfig { segment_bytes: 1 << 20, segments_max: Some(4), memory_bytes_max: 8 << 20 };
             let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).expect("the directory is new");
             let _writer = runtime::spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));
             let log = wal.group_log(GROUP);

@@ -65,7 +65,7 @@ impl StoreBuilder<OpenraftTypeConfig, RaftLogStore, StateMachineAdapter, Task<st
         let directory = PathBuf::from("/data/log");
         disk.create_dir_all(&directory).expect("a simulated disk has room");
         let place = WalHome { disk: Arc::clone(&disk), directory, id: DirectoryId(1), boot: BootNumber(1) };
-        let config = WalConfig { segment_bytes: 16 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
+        let config = WalConfig { segment_bytes: 16 << 20, segments_max: Some(4), memory_bytes_max: 64 << 20 };
         let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).expect("the directory is new");
         let log = wal.group_log(GROUP);
         let store: Arc<dyn SnapshotStore> =

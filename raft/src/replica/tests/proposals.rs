@@ -37,7 +37,7 @@ pub(super) fn wal_with_sync_latency(sync_latency: Duration) -> Wal {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
     let directory = PathBuf::from("/log");
     let place = WalHome { disk, directory, id: DirectoryId(1), boot: BootNumber(1) };
-    let config = WalConfig { segment_bytes: 64 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
+    let config = WalConfig { segment_bytes: 64 << 20, segments_max: Some(4), memory_bytes_max: 64 << 20 };
     let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).unwrap();
     runtime::spawn(writer.run_async_with_simulated_sync(move || sync_latency));
     wal
@@ -83,6 +83,7 @@ pub(super) async fn open_replica(number: u32, wal: &Wal, pacer: &ProposalPacer, 
     let parts = ShardOpenParams {
         long_reads: Arc::new(tokio::sync::Semaphore::new(1)),
         history_bytes_max: 1 << 20,
+        load: Arc::new(crate::replica::load::ReplicaLoad::starting_at(0)),
         waits: Default::default(),
         group,
         me: REPLICA,

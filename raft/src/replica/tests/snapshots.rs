@@ -40,7 +40,7 @@ impl SnapshotRecoveryFixture {
             boot: BootNumber(boot),
         };
         shared.create_dir_all(&place.directory).expect("there is room");
-        let config = WalConfig { segment_bytes: 64 << 10, segments_max: 4, memory_bytes_max: 1 << 20 };
+        let config = WalConfig { segment_bytes: 64 << 10, segments_max: Some(4), memory_bytes_max: 1 << 20 };
         let (wal, writer) = wal::open_wal(&place, start, config).expect("the log opens");
         let log = wal.group_log(GROUP);
         let store = PlainSnapshotStore::open(shared, Path::new("/data/snapshots")).expect("there is room");

@@ -185,7 +185,9 @@ impl NodeMemoryCapacity {
             let (more, less) = if is_warm {
                 (self.allowed_replica_bytes(bytes_max, it.bytes, true), it.bytes)
             } else {
-                (free / replicas.len() as u64, proportional_share(needed, it.evictable_bytes, cold_bytes))
+                // None must shrink while as much is free as is needed, or a split would evict keys.
+                let less = proportional_share(needed, it.evictable_bytes, cold_bytes);
+                ((free / replicas.len() as u64).max(if needed <= free { less } else { 0 }), less)
             };
             ReplicaGrowthBudget { growth: more.checked_signed_diff(less).unwrap_or(i64::MAX), is_warm }
         };
@@ -262,6 +264,19 @@ mod tests {
         assert_eq!(shrinking([(22, Some(900)), (22, Some(700)), (22, Some(800))]), [true; 3]);
         // The coldest has too little.
         assert_eq!(shrinking([(1, Some(9_000)), (33, Some(900)), (32, Some(9))]), [true, true, false]);
+    }
+
+    #[test]
+    fn halves_of_a_replica_that_need_not_shrink_need_not_either() {
+        let capacity = NodeMemoryCapacity::new(Some(64 << 20), MemoryHeadroom(None));
+        capacity.set_policy(EvictionPolicy::AllKeysLru);
+        let bytes = (64 << 20) - (64 << 20) / FREE_MEMORY_DIVISOR / RECLAIM_DIVISOR;
+        capacity.update_usage(0, bytes);
+        let part = |(bytes, idle_ms)| ReplicaMemoryUsage { bytes, evictable_bytes: bytes, idle_ms: Some(idle_ms) };
+        for parts in [vec![(bytes, 900)], vec![(bytes / 2, 900), (bytes / 2, 9)], vec![(bytes - 999, 9), (999, 9)]] {
+            let budgets = capacity.divide_budgets(|_| parts.into_iter().map(part).collect()).expect("it is full");
+            assert!(budgets.iter().all(|it| 0 <= it.growth), "{budgets:?}");
+        }
     }
 
     #[test]

@@ -262,7 +262,7 @@ impl StatusHandle<'_> {
     /// Returns the limit of each part of [`StatusHandle::memory_usage_by_part`] that has one.
     pub fn memory_max_by_part(self) -> Vec<(&'static str, u64)> {
         let data_shards = self.node.local_data_shards().len() as u64;
-        let history_bytes_max = self.inner.ctx.routing_table().watch_history_bytes_per_shard() as u64;
+        let history_bytes_max = self.inner.replicas.watch_history_bytes_max() as u64;
         let others = [
             ("sessions", steadfast_codec::limits::USER_SESSIONS_BYTES_MAX),
             ("idempotency", data_shards * self.node.idempotency_bytes_per_shard()),

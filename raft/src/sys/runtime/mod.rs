@@ -23,13 +23,14 @@ use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 
+mod family;
 pub mod freezer;
-mod panics;
+
 mod threads;
 pub mod watch;
 
+pub(crate) use self::family::TaskFamily;
 use self::freezer::SimProcessFreezer;
-pub(crate) use self::panics::PanicRecord;
 pub(crate) use self::threads::current_thread;
 pub use self::threads::{RuntimeHandlePool, RuntimeThreadsGuard};
 
@@ -99,7 +100,7 @@ impl fmt::Debug for SeededRuntime {
     }
 }
 
-/// Like [`SeededTokio`], except for the watch channels, [`PanicRecord`] and [`SimProcessFreezer`] support.
+/// Like [`SeededTokio`], except for the watch channels, [`TaskFamily`] and [`SimProcessFreezer`] support.
 impl AsyncRuntime for SeededRuntime {
     type JoinError = <SeededTokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = Task<T>;
@@ -118,7 +119,7 @@ impl AsyncRuntime for SeededRuntime {
         F: Future + OptionalSend + 'static,
         F::Output: OptionalSend + 'static,
     {
-        spawn(PanicRecord::current().watch(future))
+        spawn(TaskFamily::current().watch(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -8,7 +8,7 @@ use steadfast_codec::{Decode, Encode};
 use super::super::boots::{BootChainLookupResult, BootId};
 use super::super::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, UNCLAIM};
 use super::super::exchange::{
-    ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeHazards, NodeHealthReport,
+    ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeHazards, NodeHealthReport, NodeLoad,
     ReplicaReport,
 };
 use super::super::frame::PeerFrame;
@@ -208,6 +208,7 @@ fn status_exchange_matches_golden_bytes() {
         }],
         health: None,
         hazards: None,
+        load: None,
     };
     let expected = [
         "03",
@@ -270,7 +271,7 @@ fn health_is_appended_to_an_exchange_in_the_next_format_version() {
 }
 
 #[test]
-fn hazards_are_appended_to_an_exchange_in_version_5() {
+fn hazards_and_load_are_appended_to_an_exchange_in_version_5() {
     let without = PeerStatusMessage { health: Some(NodeHealthReport::default()), ..PeerStatusMessage::default() };
     let hazards = NodeHazards {
         holds_upgrade: true,
@@ -278,10 +279,12 @@ fn hazards_are_appended_to_an_exchange_in_version_5() {
         token_fingerprints: vec![7],
         connected_peers: vec![NodeId(2)],
     };
-    let exchange = PeerStatusMessage { hazards: Some(hazards), ..without.clone() };
+    let load = NodeLoad { threads: 2, idlest_thread_permille: 3, shards: vec![(ShardId(4), 5)] };
+    let exchange = PeerStatusMessage { hazards: Some(hazards), load: Some(load), ..without.clone() };
     let expected =
         ["05", &to_hex(&without.encode()[1..]), "01", "00", "00000001", "0000000000000007", "00000001", "00000002"];
-    assert_eq!(to_hex(&exchange.encode()), expected.concat());
+    let load = ["0002", "0003", "00000001", "00000004", "0005"];
+    assert_eq!(to_hex(&exchange.encode()), expected.concat() + &load.concat());
     assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
     let mut mislabelled = exchange.encode().to_vec();
     mislabelled[0] = 4;

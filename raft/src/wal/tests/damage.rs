@@ -252,7 +252,7 @@ fn salvaged(disk: &SimDisk, shard: u32, snapshot: Option<LogPosition>) -> Option
 fn stopped_nodes_log_is_read_up_to_any_damaged_batch_and_after_a_snapshot_beyond_it() {
     run_with_paused_time(16, async {
         let disk = SimDisk::new(16);
-        let node = start_wal(&disk, 1, WalConfig { segments_max: 8, ..SMALL }).expect("it opens");
+        let node = start_wal(&disk, 1, WalConfig { segments_max: Some(8), ..SMALL }).expect("it opens");
         // Smaller entries would be moved to the last segment.
         let written: Vec<_> = (0..40).map(|index| text_entry(1, index, &format!("entry {index:<2000}"))).collect();
         for entry in &written {

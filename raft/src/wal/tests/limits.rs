@@ -125,7 +125,7 @@ fn a_group_that_never_snapshots_is_reported_and_fills_the_log() {
 #[test]
 fn wal_asks_raft_groups_to_snapshot_one_at_a_time() {
     run_with_paused_time(26, async {
-        let config = WalConfig { segments_max: 100, memory_bytes_max: 300_000, ..SMALL };
+        let config = WalConfig { segments_max: Some(100), memory_bytes_max: 300_000, ..SMALL };
         let node = start_wal(&SimDisk::new(26), 1, config).expect("it opens");
         let pressure = node.wal.watch_snapshot_demand();
         let fill = async |number: u32, entries: Range<u64>| {
@@ -167,7 +167,7 @@ fn wal_asks_raft_groups_to_snapshot_one_at_a_time() {
 /// Returns how many segments a log may have that holds a mebibyte of data, on a disk with room for so many.
 async fn allowed_segments(free: u64) -> u64 {
     let disk = SimDisk::new(29);
-    let config = WalConfig { segments_max: 40, ..SMALL };
+    let config = WalConfig { segments_max: Some(40), ..SMALL };
     let node = start_wal(&disk, 1, config).expect("it opens");
     node.group_log(1).note_snapshot_index_and_size(None, 1 << 20).await.expect("it runs");
     append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
@@ -190,11 +190,29 @@ fn the_log_may_grow_with_the_data_where_the_disk_has_room() {
     });
 }
 
+#[test]
+fn both_default_bounds_of_the_log_grow_with_large_data_and_outlast_a_restart() {
+    let config = WalConfig { segment_bytes: 64 << 20, segments_max: None, ..SMALL };
+    let allowed = |data_gib: u64, log_mib: u64| {
+        let (mut index, payload) = (WalIndex::default(), sized_entry(1, 0, 1 << 20).payload);
+        index.record_snapshot(group_id(1), SnapshotCoverage { next: 0, bytes: data_gib << 30 });
+        let entries = (0..log_mib).map(|at| LogEntry { position: log_position(1, at), payload: payload.clone() });
+        let at = WalPosition { segment: SegmentId(1), offset: 0 };
+        assert!(index.apply(&WalRecord::Append(group_id(1), entries.collect()), at).is_ok());
+        let mut limits = WalSegmentCountLimits::new(&config, 1);
+        limits.adapt(&config, &index, 1, u64::MAX);
+        (limits.hard_max, snapshot_demand(&config, limits, &index, (1, None)).includes(group_id(1)))
+    };
+    assert_eq!([allowed(2, 400), allowed(16, 2_000), allowed(16, 2_100)], [(64, true), (128, false), (128, true)]);
+    assert_eq!(allowed(300, 1), (2_400, false));
+    assert_eq!(WalSegmentCountLimits::new(&config, 900).hard_max, 1_800);
+}
+
 /// Fills the log of a mebibyte of data, on a disk with room for so many segments. Returns how many it has when its
 /// demand for snapshots is first `wanted`.
 async fn segments_at_demand(free: u64, wanted: fn(&GroupsDueForSnapshot) -> bool) -> u64 {
     let disk = SimDisk::new(30);
-    let node = start_wal(&disk, 1, WalConfig { segments_max: 40, ..SMALL }).expect("it opens");
+    let node = start_wal(&disk, 1, WalConfig { segments_max: Some(40), ..SMALL }).expect("it opens");
     node.group_log(1).note_snapshot_index_and_size(None, 1 << 20).await.expect("it runs");
     disk.set_free_bytes(free * SMALL.segment_bytes);
     for index in 0.. {
@@ -222,7 +240,7 @@ fn the_log_asks_for_snapshots_before_it_takes_their_room_on_the_disk() {
 fn the_log_asks_for_no_snapshot_that_would_not_fit() {
     run_with_paused_time(32, async {
         let disk = SimDisk::new(32);
-        let node = start_wal(&disk, 1, WalConfig { segments_max: 40, ..SMALL }).expect("it opens");
+        let node = start_wal(&disk, 1, WalConfig { segments_max: Some(40), ..SMALL }).expect("it opens");
         node.group_log(1).note_snapshot_index_and_size(None, 1 << 20).await.expect("it runs");
         for index in 0..200 {
             append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
@@ -257,7 +275,7 @@ fn snapshots_are_urgent_well_past_the_replay_bound_or_after_damage() {
         let entries = (0..mebibytes).map(|at| LogEntry { position: log_position(1, at), payload: payload.clone() });
         let at = WalPosition { segment: SegmentId(1), offset: 0 };
         assert!(index.apply(&WalRecord::Append(group_id(1), entries.collect()), at).is_ok());
-        let demand = snapshot_demand(&SMALL, WalSegmentCountLimits::new(&SMALL), &index, (1, retired_through));
+        let demand = snapshot_demand(&SMALL, WalSegmentCountLimits::new(&SMALL, 1), &index, (1, retired_through));
         (demand.includes(group_id(1)), demand.is_urgent)
     };
     assert_eq!(demand(319, None), (false, false));
@@ -269,7 +287,7 @@ fn snapshots_are_urgent_well_past_the_replay_bound_or_after_damage() {
 #[test]
 fn wal_memory_is_bounded_and_leaders_leave_some_to_followers() {
     run_with_paused_time(24, async {
-        let config = WalConfig { segments_max: 100, memory_bytes_max: 200_000, ..SMALL };
+        let config = WalConfig { segments_max: Some(100), memory_bytes_max: 200_000, ..SMALL };
         let disk = SimDisk::new(24);
         let node = start_wal(&disk, 1, config).expect("it opens");
         // The writer does not run, as if the disk were slow.
@@ -299,7 +317,7 @@ fn wal_memory_is_bounded_and_leaders_leave_some_to_followers() {
 #[test]
 fn wal_reservation_holds_space_until_dropped() {
     run_with_paused_time(25, async {
-        let config = WalConfig { segments_max: 100, memory_bytes_max: 200_000, ..SMALL };
+        let config = WalConfig { segments_max: Some(100), memory_bytes_max: 200_000, ..SMALL };
         let node = start_wal(&SimDisk::new(25), 1, config).expect("it opens");
         let first = node.wal.reserve_for_proposal(100_000).expect("there is room");
         assert_eq!(node.wal.reserve_for_proposal(100_000).map(drop), Err(WalFullError::Log));
@@ -312,7 +330,7 @@ fn wal_reservation_holds_space_until_dropped() {
 fn a_full_disk_refuses_entries_but_accepts_votes() {
     run_with_paused_time(26, async {
         let disk = SimDisk::new(26);
-        let config = WalConfig { segments_max: 50, ..SMALL };
+        let config = WalConfig { segments_max: Some(50), ..SMALL };
         let node = start_wal(&disk, 1, config).expect("it opens");
         append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -361,7 +379,7 @@ fn a_full_disk_refuses_entries_but_accepts_votes() {
 fn wal_treats_a_disk_that_cannot_create_files_as_full() {
     run_with_paused_time(27, async {
         let disk = SimDisk::new(27);
-        let config = WalConfig { segments_max: 50, ..SMALL };
+        let config = WalConfig { segments_max: Some(50), ..SMALL };
         let node = start_wal(&disk, 1, config).expect("it opens");
         append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -27,7 +27,7 @@ const LOG: &str = "/log";
 /// Its directory id.
 const ID: DirectoryId = DirectoryId(0xd1);
 /// A log of small segments: sixteen blocks each.
-const SMALL: WalConfig = WalConfig { segment_bytes: 64 << 10, segments_max: 3, memory_bytes_max: 1 << 20 };
+const SMALL: WalConfig = WalConfig { segment_bytes: 64 << 10, segments_max: Some(3), memory_bytes_max: 1 << 20 };
 
 fn test_location(disk: &SimDisk, boot: u64) -> WalHome {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -11,7 +11,7 @@ use crate::sys::disk::sim::SimDiskFailureMode;
 use crate::wal::group_cache::lock_or_panic;
 
 /// A log that keeps two or three entries in memory.
-const FORGETFUL: WalConfig = WalConfig { segments_max: 100, memory_bytes_max: 9_000, ..SMALL };
+const FORGETFUL: WalConfig = WalConfig { segments_max: Some(100), memory_bytes_max: 9_000, ..SMALL };
 
 /// Entries of a thousand bytes, all different.
 fn distinct_entries(term: u64, indexes: Range<u64>) -> Vec<LogEntry> {

@@ -1,6 +1,8 @@
 //! Runs a request: its conditions, then its commands.
 
 use std::borrow::Cow;
+use std::ops::RangeInclusive;
+use std::slice;
 
 use smallvec::SmallVec;
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot};
@@ -27,6 +29,21 @@ impl WriteRequest {
         let sessions = self.modifiers().needs_sessions().then(|| session::routing_key().as_bytes());
         let record = self.modifiers().idempotency.map(|_| self.record_key());
         tested.chain(self.all_commands().flat_map(KeyCommand::keys)).chain(sessions).chain(record)
+    }
+
+    /// Returns the lowest and highest slot of keys that must be written together. A pipeline has many such writes, of
+    /// which `pick` chooses one. Only the first keys are looked at.
+    pub fn slots_of_one_write(&self, pick: usize) -> Option<RangeInclusive<Slot>> {
+        const KEYS_MAX: usize = 16;
+        let commands = match self.batch_options() {
+            Some(batch) if !batch.is_transaction => {
+                slice::from_ref(&self.commands[pick.checked_rem(self.commands.len())?])
+            }
+            Some(_) | None => &self.commands,
+        };
+        let mut slots = commands.iter().flat_map(KeyCommand::keys).take(KEYS_MAX).map(Slot::for_key_bytes);
+        let first = slots.next()?;
+        Some(slots.fold(first..=first, |range, slot| slot.min(*range.start())..=slot.max(*range.end())))
     }
 
     /// Returns the key whose shard has the request's idempotency record. It is not a watched key, since a repeat may

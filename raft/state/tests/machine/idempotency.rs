@@ -12,10 +12,10 @@ use super::operations::snapshot_round_trip;
 use super::sessions::SessionShard;
 use super::transactions::{parse_batch, with_batch_options};
 
-const FIRST: Idempotency =
+pub(crate) const FIRST: Idempotency =
     Idempotency { id: 1, sequence: 0, fingerprint: 2, ttl: TtlMs(1_000), table_bytes_max: 10_000 };
 
-fn once(request: WriteRequest, idempotency: Idempotency) -> WriteRequest {
+pub(crate) fn once(request: WriteRequest, idempotency: Idempotency) -> WriteRequest {
     let modifiers = RequestModifiers { idempotency: Some(idempotency), ..RequestModifiers::default() };
     WriteRequest { modifiers: modifiers.boxed(), ..request }
 }

@@ -9,12 +9,14 @@ use steadfast_codec::types::{LogTime, MembershipOperationId, ShardId, Slot, Slot
 use steadfast_codec::{Decode, Encode};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, ReshardPhase};
 use steadfast_state::entry::meta::{MetaCommand, Seal};
+use steadfast_state::entry::modifiers::Idempotency;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::draft::ChildDraft;
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 
 use crate::codec::{slot_ranges, unhex};
 use crate::cross_shard::{batch, commands, contents, shard_owning};
+use crate::idempotency::{FIRST, once};
 use crate::operations::{FILLS, call_for_key, snapshot_round_trip};
 
 const OPERATION: MembershipOperationId = MembershipOperationId(7);
@@ -96,6 +98,26 @@ fn nothing_changes_a_sealed_shard() {
     let before = snapshot(&state);
     let outcome = apply(&mut state, LogTime(1_000), LogCommand::Write(commands("SET b 1")));
     assert!(outcome.changes.events.is_empty() && snapshot(&state) == before);
+}
+
+#[test]
+fn merged_shard_has_the_later_time_the_higher_revision_and_the_records_of_both_parents() {
+    // The slots of `b` and `a`.
+    let (halves, keys) = ([(0, 8_191), (8_192, Slot::COUNT - 1)], ["b", "a"]);
+    let increment = |at: usize| {
+        let idempotency = Idempotency { id: at as u128, ..FIRST };
+        LogCommand::Write(once(commands(&format!("INCR {}", keys[at])), idempotency))
+    };
+    for ahead in 0..2 {
+        let mut parents = halves.map(shard_owning);
+        (0..2).for_each(|at| drop(apply(&mut parents[at], LogTime(10), increment(at))));
+        apply(&mut parents[ahead], LogTime(90), LogCommand::Write(commands(&format!("INCR {}", keys[ahead]))));
+        parents.iter_mut().for_each(seal);
+        let mut merged = derive(ALL_SLOTS, &parents);
+        (0..2).for_each(|at| drop(apply(&mut merged, LogTime(20), increment(at))));
+        assert!(parents[1 - ahead].revision() < parents[ahead].revision());
+        assert_eq!((merged.now(), merged.revision()), (LogTime(90), parents[ahead].revision()));
+    }
 }
 
 /// These bytes are on users' disks.

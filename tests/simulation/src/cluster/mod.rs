@@ -93,7 +93,7 @@ fn machine_setup(script: &Script, machine: usize, sync_latency: Duration) -> Mac
     let tuning = NodeTuning {
         memory_bytes_max: options.has("memory_max").then(|| options.number("memory_max", 0)).or(usual.memory_bytes_max),
         segment_bytes: options.number("segment_bytes", 256 << 10),
-        segments_max: options.number("segments_max", usual.segments_max),
+        segments_max: options.has("segments_max").then(|| options.number("segments_max", 0)).or(usual.segments_max),
         log_memory_bytes_max: options.number("log_memory_bytes_max", usual.log_memory_bytes_max),
         busy_requests_min: options.number("busy_requests_min", usual.busy_requests_min),
         script_limits: ScriptLimits { brief_time_max, ..usual.script_limits },

@@ -1,7 +1,8 @@
 //! The leader of shard 0 begins the splits and merges that the [policy](crate::cluster::placement::resharding) asks for.
 //!
-//! A split begins at once. A merge waits until it has been due for an hour, since a cache that was flushed fills again,
-//! unless an operator has just asked for fewer nodes or for automatic shards.
+//! A split for size or room begins at once, and one for load when it has been due for a minute. A merge waits until it has
+//! been due for an hour, since a cache that was flushed fills again, and twice as long for each earlier merge of its slots
+//! that was undone. It does not wait if an operator has just asked for fewer nodes or for automatic shards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,16 +12,18 @@ use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest};
-use steadfast_state::entry::meta::MetaCommand;
+use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::membership::LocalMembershipReconciler;
-use crate::cluster::placement::policy::{self, PlacementFacts};
-use crate::cluster::placement::resharding::{DueReshard, due_reshards};
+use crate::cluster::placement::facts::PlacementFacts;
+use crate::cluster::placement::policy;
+use crate::cluster::placement::resharding::{DueReshard, SplitMeasure, due_reshards};
 use crate::replica::Shard;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const LOAD_LASTING_TIME: Duration = Duration::from_secs(60);
 const MERGE_CALM_TIME: Duration = Duration::from_secs(60 * 60);
 /// How long after the end of an operator's request merges still follow at once.
 const EAGER_TIME_MS: u64 = 5 * 60 * 1_000;
@@ -31,8 +34,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10 * 60);
 pub(in crate::cluster::membership) struct AutoSharder<'a> {
     membership: &'a LocalMembershipReconciler,
     meta: &'a Shard,
-    /// Since when the merge of each pair of shards has been due.
-    due_since: Mutex<BTreeMap<(ShardId, ShardId), Instant>>,
+    /// Since when the split or merge of these shards has been due.
+    due_since: Mutex<BTreeMap<Vec<ShardId>, Instant>>,
     /// The shards that are left alone, and until when.
     resting: Mutex<BTreeMap<ShardId, Instant>>,
 }
@@ -71,21 +74,16 @@ impl<'a> AutoSharder<'a> {
         let (due, now) = (due_reshards(map, facts), self.meta.time().estimate()?);
         let (mut due_since, mut resting) = (self.due_since.lock(), self.resting.lock());
         resting.retain(|_, until| Instant::now() < *until);
-        let is_merge_of = |it: &DueReshard, pair: &(ShardId, ShardId)| matches!(it, DueReshard::Merge { lower, upper, .. } if (*lower, *upper) == *pair);
         // While one is under way, those on the same nodes are not listed.
         if facts.knows_all_sizes(map) && map.shards().keys().all(|shard| map.operation_resharding(*shard).is_none()) {
-            due_since.retain(|pair, _| due.iter().any(|it| is_merge_of(it, pair)));
+            due_since.retain(|parents, _| due.iter().any(|it| it.parents() == *parents));
         }
         let rests = |shard: &ShardId| resting.contains_key(shard) || has_failed_lately(map, *shard, now);
-        let mut ready = due.into_iter().filter(|it| match *it {
-            DueReshard::Split { shard, .. } => !rests(&shard),
-            DueReshard::Merge { lower, upper, .. } => {
-                let is_calm = MERGE_CALM_TIME <= due_since.entry((lower, upper)).or_insert_with(Instant::now).elapsed();
-                let is_eager = [lower, upper].iter().all(|shard| is_merge_wanted_now(map, *shard, now));
-                (is_calm || is_eager) && !rests(&lower) && !rests(&upper)
-            }
+        let mut ready = due.into_iter().filter(|it| {
+            let due_for = due_since.entry(it.parents()).or_insert_with(Instant::now).elapsed();
+            waiting_time(map, it, now) <= due_for && !it.parents().iter().any(rests)
         });
-        // All are looked at, so that each merge's time is noted.
+        // All are looked at, so that the time of each is noted.
         let first = ready.next();
         ready.for_each(drop);
         first
@@ -94,9 +92,9 @@ impl<'a> AutoSharder<'a> {
     async fn begin(&self, map: &ClusterMap, due: DueReshard) {
         let (request, why) = match due {
             DueReshard::Merge { lower, upper, why } => (MembershipRequest::Merge { lower, upper }, why),
-            DueReshard::Split { shard, why } => {
+            DueReshard::Split { shard, by, why } => {
                 let record = &map.shards()[&shard];
-                let Some(survey) = self.membership.survey(record).await else { return };
+                let Some(survey) = self.membership.survey(record, by).await else { return };
                 if let Some(futile) = survey.why_futile(record) {
                     tracing::warn!("{why}, but {futile}");
                     self.resting.lock().insert(shard, Instant::now() + RETRY_PAUSE);
@@ -114,6 +112,24 @@ impl<'a> AutoSharder<'a> {
             tracing::info!(%error, "the cluster map was not updated");
         }
     }
+}
+
+/// Returns how long a split or merge must have been due before it begins.
+fn waiting_time(map: &ClusterMap, due: &DueReshard, now: LogTime) -> Duration {
+    match due {
+        DueReshard::Split { by: SplitMeasure::Bytes, .. } => Duration::ZERO,
+        DueReshard::Split { by: SplitMeasure::Writes, .. } => LOAD_LASTING_TIME,
+        DueReshard::Merge { .. } if due.parents().iter().all(|it| is_merge_wanted_now(map, *it, now)) => Duration::ZERO,
+        DueReshard::Merge { upper, .. } => MERGE_CALM_TIME * (1 << undone_merges(map, *upper).min(4)),
+    }
+}
+
+/// Counts the merges around the first slot of `shard` whose children were split again, as far as the map remembers.
+fn undone_merges(map: &ClusterMap, shard: ShardId) -> usize {
+    let slot = map.shards()[&shard].slots[0].start();
+    let merged = map.reshards().values().filter(|it| 1 < it.parents.len()).flat_map(|it| &it.children);
+    let is_split = |child: &ShardRecord| map.reshard_that_ended(child.id()).is_some_and(|it| 1 < it.children.len());
+    merged.filter(|child| child.slots[0].contains(slot) && is_split(child)).count()
 }
 
 fn has_failed_lately(map: &ClusterMap, shard: ShardId, now: LogTime) -> bool {

@@ -126,7 +126,10 @@ impl<'a> ReshardDriver<'a> {
         let has_majorities = progress.iter().all(|child| child.len() / 2 < saved(child));
         let has_laggards = progress.concat().iter().any(|(_, it)| it.is_some_and(|it| it != ChildProgress::Saved));
         let is_overdue = self.has_lasted((reshard.operation, Obstacle::Laggards), has_majorities, LAGGARD_TIME_MAX);
-        has_majorities && !has_laggards || is_overdue || Mutant::RetireBeforeSnapshots.is_enabled()
+        let is_hasty = Mutant::RetireBeforeSnapshots.is_enabled()
+            || Mutant::RetireAfterOneSnapshot.is_enabled() && progress.iter().all(|child| 0 < saved(child))
+            || Mutant::RetireAfterOneChild.is_enabled() && progress.iter().any(|child| child.len() / 2 < saved(child));
+        has_majorities && !has_laggards || is_overdue || is_hasty
     }
 
     /// Asks the nodes of a child how far they have come. `None`: a node does not answer.

@@ -6,7 +6,7 @@ use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord};
 
 use crate::cluster::membership::LocalMembershipReconciler;
-use crate::cluster::placement::resharding::why_nodes_unfit;
+use crate::cluster::placement::resharding::{SplitMeasure, why_nodes_unfit};
 
 impl LocalMembershipReconciler {
     /// Returns the request that splits `shard` where its bytes are halved, and a warning if they cannot be.
@@ -20,7 +20,7 @@ impl LocalMembershipReconciler {
             return Err(format!("shard {shard} has only slot {}, and a slot cannot be split", record.slots[0].start()));
         }
         self.check_nodes_fit(map, &[shard])?;
-        let survey = self.survey(record).await;
+        let survey = self.survey(record, SplitMeasure::Bytes).await;
         let survey =
             survey.ok_or_else(|| format!("no replica of shard {shard} has said where to split it; try again"))?;
         Ok((MembershipRequest::Split { shard, at: survey.at }, survey.why_futile(record)))

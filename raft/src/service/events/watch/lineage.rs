@@ -33,7 +33,9 @@ pub(super) fn drained_reshard(
     is_drained: impl Fn(ShardId) -> bool,
 ) -> Option<&Reshard> {
     let reshard = map.reshard_that_ended(shard).filter(|_| !Mutant::WatchKeepsItsShards.is_enabled())?;
-    reshard.parents.iter().all(|parent| is_drained(parent.id())).then_some(reshard)
+    let are_drained = reshard.parents.iter().all(|parent| is_drained(parent.id()));
+    (are_drained || Mutant::WatchDrainsOneParent.is_enabled() || Mutant::WatchFollowsMap.is_enabled())
+        .then_some(reshard)
 }
 
 /// Whether a reader can go on from `position`, where today's shards end at `heads`: its shards have all slots between

@@ -38,6 +38,7 @@ use self::lineage::{drained_reshard, first_cursor_of_child, leads_to};
 use self::position::{Cursors, format_position, parse_position};
 use self::remote::{HistoryMirror, HistoryRequest};
 use super::EventsHandle;
+use crate::mutant::Mutant;
 use crate::node::api::RequestRefusal;
 use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
@@ -312,7 +313,7 @@ impl PrefixWatch {
         while let Some(watched) = self.shards.get_mut(at).filter(|_| self.follows_children) {
             let shard = watched.follower.shard;
             at += 1;
-            if !watched.follower.is_drained() {
+            if !(watched.follower.is_drained() || Mutant::WatchFollowsMap.is_enabled() && map.is_past_shard(shard)) {
                 continue;
             }
             let waited = watched.sealed_at.get_or_insert_with(Instant::now).elapsed();

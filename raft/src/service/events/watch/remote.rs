@@ -84,7 +84,8 @@ impl ChangeFeed {
         if let Some(mirror) = mirrors.get(&shard).and_then(Weak::upgrade) {
             return mirror;
         }
-        let history = Arc::new(ShardEventHistory::new(start, self.ctx.routing_table().watch_history_bytes_per_shard()));
+        let bytes_max = self.ctx.routing_table().watch_history_shares(self.ctx.node_id()).mirror_bytes;
+        let history = Arc::new(ShardEventHistory::new(start, bytes_max));
         let mirror = Arc::new(HistoryMirror { history, updated: Mutex::new(Instant::now()) });
         mirrors.retain(|_, mirror| 0 < mirror.strong_count());
         mirrors.insert(shard, Arc::downgrade(&mirror));

@@ -1,0 +1,70 @@
+//! Splits the shards of an empty cluster before a restore, if their nodes alone cannot hold the backup.
+//!
+//! Automatic shards are placed by their bytes, so empty ones would stay together. They are therefore fixed until the
+//! keys are in, which spreads them by their number.
+
+use std::time::Duration;
+
+use steadfast_cli::command::CliError;
+use steadfast_cli::command::change::run_change_to_its_end;
+use steadfast_client::Client;
+use steadfast_client::api::backup::RestoreTarget;
+use steadfast_client::membership::Change;
+use steadfast_codec::limits;
+use tokio::time::{Instant, sleep};
+
+use super::SurveyedBackup;
+
+pub(super) const NOTE: &str = "the shards are split first, so that all nodes get a part of the backup";
+pub(super) const ADVICE: &str =
+    "if the restore does not end, run `steadfast cluster shards auto` when you have repeated it";
+const REASON: &str = "a restore spreads its keys over the nodes";
+/// With so many shards for each node, the nodes' parts differ by a sixth at most.
+const SHARDS_PER_NODE: usize = 2;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// When no empty replica has moved for so long, none will.
+const SETTLED_TIME: Duration = Duration::from_secs(5);
+
+/// Whether the shards are automatic, and the backup fits into all nodes together but not into those that have shards.
+pub(super) async fn need_splits(
+    client: &Client,
+    backup: &SurveyedBackup,
+    target: &RestoreTarget,
+) -> Result<bool, CliError> {
+    let shares = backup.footprint.shares(target);
+    let would_help = shares.iter().any(|share| share.bytes_max < share.bytes)
+        && shares.iter().map(|it| it.bytes).sum::<u64>()
+            < shares.iter().map(|it| it.bytes_max).fold(0, u64::saturating_add);
+    Ok(would_help && target.obstacle.is_none() && client.has_auto_shards().await?)
+}
+
+/// Splits and spreads the shards. Returns the cluster as it is then.
+pub(super) async fn split_and_spread(
+    client: &Client,
+    backup: &SurveyedBackup,
+    mut target: RestoreTarget,
+) -> Result<RestoreTarget, CliError> {
+    let wanted = (SHARDS_PER_NODE * target.memory_limits.len()).min(limits::SHARDS_MAX as usize / 2);
+    while target.routing.shards.len() < wanted {
+        for shard in &target.routing.shards {
+            run_change_to_its_end(client, &Change::Split { shard: shard.id }, REASON).await?;
+        }
+        target = client.check_restore(&backup.request).await?;
+    }
+    run_change_to_its_end(client, &Change::Sharding { auto: false }, REASON).await?;
+    let mut changed_at = Instant::now();
+    while changed_at.elapsed() < SETTLED_TIME {
+        sleep(POLL_INTERVAL).await;
+        let later = client.check_restore(&backup.request).await?;
+        if backup.footprint.shares(&later) != backup.footprint.shares(&target) {
+            changed_at = Instant::now();
+        }
+        target = later;
+    }
+    Ok(target)
+}
+
+pub(super) async fn make_automatic_again(client: &Client) -> Result<(), CliError> {
+    client.begin(&Change::Sharding { auto: true }, None, Some("the restore has ended")).await?;
+    Ok(())
+}
