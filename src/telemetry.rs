@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
+use steadfast_raft::replica::NOISY_LOG_TARGET;
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -37,7 +38,7 @@ const WRITE_WAIT: Duration = Duration::from_millis(500);
 /// The transport says once that the peer is gone, so only openraft's errors are shown.
 pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<LogFlushGuard> {
     let default = match (node, verbose) {
-        (true, 0) => "info,openraft=error,sled=warn",
+        (true, 0) => &format!("info,openraft=error,{NOISY_LOG_TARGET}=off,sled=warn"),
         (false, 0) => "warn",
         (_, 1) => "info,openraft=error,steadfast=debug,steadfast_raft=debug,steadfast_cli=debug",
         (_, _) => "trace",

@@ -269,10 +269,10 @@ fn recovery_and_start_say_when_a_node_gets_more_than_its_memory_max() {
 #[test]
 fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup() {
     let settings = format!("{STEADY}memory_max = \"8MiB\"\n");
-    let nodes = |root: &Path| (1..=6).map(|n| NodeProcess::new(root, &format!("n{n}"), &settings)).collect();
+    let nodes = |root: &Path| (1..=4).map(|n| NodeProcess::new(root, &format!("n{n}"), &settings)).collect();
     let mut cluster = ProcessCluster::start_with_nodes(nodes).into_bootstrapped(1);
     let old = start_cluster_of_one(&mut cluster, "");
-    let fill = "for i = 1, 1000 do redis.call('SET', i, string.rep('v', 11000)) end return 1";
+    let fill = "for i = 1, 1000 do redis.call('SET', i, string.rep('v', 9600)) end return 1";
     expect(&cluster, old, &format!("steadfast do EVAL \"{fill}\" 0; steadfast backup -f all"), (0, ""));
     expect(&cluster, 0, "steadfast restore all", (9, "the backup does not fit"));
     let check = "steadfast cluster shards auto --yes --wait; steadfast restore --check all";

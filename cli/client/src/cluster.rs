@@ -12,6 +12,7 @@ use crate::api::cluster::{
     TransferRequest, Version, Warning,
 };
 use crate::api::problem::code;
+use crate::api::routing::Routing;
 
 /// The bootstrap timeout: the longest that the server allows.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -119,6 +120,11 @@ impl Client {
     /// Returns what an operator should fix, as the first node that answers knows it.
     pub async fn warnings(&self) -> Result<Vec<Warning>, ClientError> {
         Ok(self.cluster_view_from_any_node().await?.warnings)
+    }
+
+    /// Returns where the slots and replicas are, as the first node that answers knows it.
+    pub async fn routing_table(&self) -> Result<Routing, ClientError> {
+        self.send(ApiRequest::get_node_local("/v1/routing")).await?.parse_json(false)
     }
 
     /// Returns whether the cluster splits and merges its shards by itself.

@@ -155,6 +155,10 @@ pub(crate) struct ShardOpenParams {
     pub load: Arc<load::ReplicaLoad>,
 }
 
+/// The module of the Raft library that logs an error for each call in flight when a replica closes. The callers get
+/// those errors too, and the node logs why a replica has halted.
+pub const NOISY_LOG_TARGET: &str = "openraft::raft::raft_inner";
+
 /// A replica of one shard, and all that it takes to serve it. Cheap to clone; clones share state.
 #[derive(Clone, Debug)]
 pub struct Shard {

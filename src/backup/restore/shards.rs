@@ -55,7 +55,7 @@ pub(super) async fn split_and_spread(
     let mut changed_at = Instant::now();
     while changed_at.elapsed() < SETTLED_TIME {
         sleep(POLL_INTERVAL).await;
-        let later = client.check_restore(&backup.request).await?;
+        let later = RestoreTarget { routing: client.routing_table().await?, ..target.clone() };
         if backup.footprint.shares(&later) != backup.footprint.shares(&target) {
             changed_at = Instant::now();
         }
