@@ -26,7 +26,6 @@ const NODE_BYTES_MAX: usize = 1 << 20;
 const VALUE_BYTES: usize = 2_000;
 /// How much of all nodes' memory the values' three copies take at each size.
 const FILLED_PERCENT: usize = 65;
-const WRITERS: usize = 8;
 /// How long a full shard may refuse a write, and the cluster may take to come to rest.
 const PATIENCE: Duration = Duration::from_secs(600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,13 +60,13 @@ async fn grow(script: &Script, clients: &Arc<Clients>) {
         let wanted = nodes * NODE_BYTES_MAX * FILLED_PERCENT / 100 / 3 / VALUE_BYTES;
         let write = async |writer| {
             let mut refusals = 0;
-            for number in (keys + writer..wanted).step_by(WRITERS) {
-                refusals += store(&node(number % nodes), number).await;
+            for number in (keys + writer..wanted).step_by(nodes) {
+                refusals += store(&node(writer), number).await;
                 sleep(Duration::from_millis(100)).await;
             }
             refusals
         };
-        let refusals: usize = join_all((0..WRITERS).map(write)).await.into_iter().sum();
+        let refusals: usize = join_all((0..nodes).map(write)).await.into_iter().sum();
         keys = wanted;
         assert!(wait_for_rest().await, "{:?}", cluster.violations());
         let full: Vec<_> = (0..nodes).map(|at| 100 * node(at).status().data_bytes() / NODE_BYTES_MAX as u64).collect();
@@ -77,10 +76,8 @@ async fn grow(script: &Script, clients: &Arc<Clients>) {
             "{seconds} s: {nodes} nodes, {shards} shards, {keys} keys, {least} to {most} % full, {refusals} refusals"
         );
         assert!(*most <= 100);
-        let next = (2 * nodes).min(cluster.machines.len());
-        if next == nodes {
-            break;
-        }
+        let halves = std::iter::successors(Some(cluster.machines.len()), |count| Some(count / 2));
+        let Some(next) = halves.take_while(|count| nodes < *count).last() else { break };
         for index in nodes..next {
             let peer = peer_address(index);
             audit.administer(&format!(r#"POST /v1/cluster/nodes {{"peer":"{peer}"}}"#), &[200, 202]).await;

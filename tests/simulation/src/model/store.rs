@@ -49,6 +49,8 @@ pub(crate) const DUMP_SCRIPT: &str = "local function plain(it) \
     row[#row + 1] = call('HPTTL', key, 'FIELDS', 1, field) end end \
     if ttl < 0 or tonumber(ARGV[1]) <= ttl then all[#all + 1] = row end end end return all";
 
+/// The commands that can give a key the TTL which it was given before, and change nothing else.
+const RENEWING_COMMANDS: [&str; 3] = ["GETEX", "EXPIRE", "PEXPIRE"];
 /// The model's revisions begin here, so that 1 is older than any.
 const FIRST_REVISION: u64 = 1_000;
 /// So many seeds give each result that `SPOP` can have, of one member or of all.
@@ -144,6 +146,8 @@ struct KeyFacts {
     /// The last real revision that a reply has shown, and whether the key is unchanged since.
     real_revision: i64,
     is_real_revision_current: bool,
+    /// Whether its TTL was set again since. That changes a real deadline, but not the model's, whose clock stands still.
+    may_be_renewed: bool,
 }
 
 pub(super) fn call(db: Database, name: &str, args: impl IntoIterator<Item = Bytes>) -> RedisCall {
@@ -180,7 +184,8 @@ impl<'a> Store<'a> {
     pub(super) fn fingerprint(&self) -> u64 {
         let mut hasher = Xxh3Default::new();
         for (key, it) in self.keys.iter().filter(|(_, it)| it.revision != 0 || it.real_revision != 0) {
-            (key, it.content_hash, it.owner, it.real_revision, it.is_real_revision_current).hash(&mut hasher);
+            (key, it.content_hash, it.owner, it.real_revision, it.is_real_revision_current, it.may_be_renewed)
+                .hash(&mut hasher);
         }
         for (number, condition) in &self.watches {
             let is_missing = matches!(condition.predicate, Predicate::Unchanged { revision: Revision(0), .. });
@@ -276,9 +281,10 @@ impl<'a> Store<'a> {
 
     fn note_revision(&mut self, key: &Key, revision: u64, real: i64) -> bool {
         let Some(facts) = self.keys.get_mut(key).filter(|facts| facts.revision == revision) else { return 0 < real };
+        let may_be_later = !facts.is_real_revision_current || facts.may_be_renewed;
         let is_right =
-            if facts.is_real_revision_current { facts.real_revision == real } else { facts.real_revision < real };
-        (facts.real_revision, facts.is_real_revision_current) = (real, true);
+            facts.is_real_revision_current && facts.real_revision == real || may_be_later && facts.real_revision < real;
+        (facts.real_revision, facts.is_real_revision_current, facts.may_be_renewed) = (real, true, false);
         is_right
     }
 
@@ -567,6 +573,7 @@ impl<'a> Store<'a> {
             of_script = resolved.script_replies.remove(0).and_then(|it| it.write_result().cloned());
             command = resolved.entry.commands.remove(0);
         }
+        self.note_renewals(&command);
         let (before, mut outcome) = (self.machine.revision(), self.apply(command));
         if before != self.machine.revision() || !outcome.changes.keys.is_empty() {
             self.update_facts();
@@ -580,6 +587,14 @@ impl<'a> Store<'a> {
             unreachable!("it has no limits")
         };
         of_script.unwrap_or(result)
+    }
+
+    fn note_renewals(&mut self, command: &LogCommand) {
+        let calls = command.as_write_request().into_iter().flat_map(WriteRequest::calls);
+        for key in calls.filter(|call| RENEWING_COMMANDS.contains(&call.name())).flat_map(RedisCall::stored_keys) {
+            let has_ttl = self.machine.keyspace().get(&key).is_some_and(|it| it.deadline().is_some());
+            self.keys.entry(key).and_modify(|facts| facts.may_be_renewed |= has_ttl);
+        }
     }
 
     fn update_facts(&mut self) {
