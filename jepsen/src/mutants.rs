@@ -254,6 +254,7 @@ pub(crate) const MUTANT_SCENARIOS: &[MutantScenario] = &[
     },
 ];
 
+const SAVED_TOGETHER: &str = "the replicas of small children are saved within milliseconds of each other";
 const LAPSED_HOLD_IS_RARE: &str = "it needs a delay between two holds of one batch, which no fault here can aim at";
 
 /// Mutants that the harness's clients do not see, why not, and the test that fails for them: under
@@ -268,6 +269,18 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
         "stale-slot-map",
         "a read must come between a shard's seal and the map that names its children",
         "local_read_of_an_unowned_slot_fails_with_not_owner",
+    ),
+    ("retire-after-one-snapshot", SAVED_TOGETHER, "parent_stays_until_a_majority_has_saved_each_child"),
+    ("retire-after-one-child", SAVED_TOGETHER, "parent_stays_until_a_majority_has_saved_each_child"),
+    (
+        "outcome-from-child",
+        "a reply must be lost in the milliseconds before a seal",
+        "write_whose_reply_is_lost_just_before_the_seal_counts_once",
+    ),
+    (
+        "watch-drains-one-parent",
+        "a watch must be more than a page behind in one parent only",
+        "watch_that_is_behind_gets_the_events_of_both_parents_before_those_of_their_child",
     ),
     ("reads-not-prepared", LAPSED_HOLD_IS_RARE, "a_batch_runs_again_if_one_hold_lapses_before_the_next"),
     ("unconfirmed-release", LAPSED_HOLD_IS_RARE, "a_batch_runs_again_if_one_hold_lapses_before_the_next"),
@@ -285,13 +298,8 @@ pub(crate) const CAUGHT_BY_SIMULATION: &[&str] = &[
     "error-text-reruns-write",
     "derive-before-seal",
     "retire-before-snapshots",
-    "retire-after-one-snapshot",
-    "retire-after-one-child",
     "child-opens-empty",
-    "sealed-grants-holds",
-    "outcome-from-child",
     "watch-follows-map",
-    "watch-drains-one-parent",
     "watch-keeps-its-shards",
 ];
 

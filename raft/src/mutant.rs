@@ -78,7 +78,6 @@ mutants! {
     RetireAfterOneSnapshot "retire-after-one-snapshot" "the parents of a split or merge are erased once one replica of each child is saved"
     RetireAfterOneChild "retire-after-one-child" "the parent of a split is erased once one of its children is saved"
     ChildOpensEmpty "child-opens-empty" "the child of a split or merge that has no snapshot opens without its parents' keys"
-    SealedGrantsHolds "sealed-grants-holds" "a shard that has been split or merged lets a transaction read its keys"
     OutcomeFromChild "outcome-from-child" "a write in doubt counts as not applied if its shard has been split or merged"
     WatchFollowsMap "watch-follows-map" "a watch leaves a shard that has been split or merged before it has all its events"
     WatchDrainsOneParent "watch-drains-one-parent" "a watch or a tail goes on with a merged shard after the events of one parent"

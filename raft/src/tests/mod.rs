@@ -76,6 +76,8 @@ pub(crate) struct SimHost {
     unreadable: UnreadableShardSetting,
     /// Whether its disk refuses to remove snapshots.
     keeps_snapshots: Arc<AtomicBool>,
+    /// The shard whose snapshots its disk refuses to write.
+    unwritable: Arc<Mutex<Option<ShardId>>>,
     writers: Arc<SnapshotWriterCounter>,
     pub(crate) node: Node,
 }
@@ -91,6 +93,7 @@ struct FaultySnapshotStore {
     thread: DiskIoThreadMode,
     unreadable: UnreadableShardSetting,
     keeps: Arc<AtomicBool>,
+    unwritable: Arc<Mutex<Option<ShardId>>>,
     writers: Arc<SnapshotWriterCounter>,
 }
 
@@ -165,6 +168,9 @@ impl SnapshotStore for FaultySnapshotStore {
     }
 
     fn create_writer(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
+        if *self.unwritable.lock() == Some(group.shard) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let writing = self.writers.enter();
         let writer = self.plain.create_writer(group, position)?;
         Ok(Box::new(CountedSnapshotWriter { writer, writing }))
@@ -273,7 +279,7 @@ async fn start_host_with_options(
 ) -> Result<SimHost, NodeStartError> {
     let SimHostOptions { unreadable, seeds, writers_patience: patience, .. } = odd;
     let unreadable = UnreadableShardSetting::new(Mutex::new(unreadable));
-    let keeps_snapshots = Arc::new(AtomicBool::new(false));
+    let (keeps_snapshots, unwritable) = (Arc::new(AtomicBool::new(false)), Arc::default());
     let writers = Arc::new(SnapshotWriterCounter { patience, ..SnapshotWriterCounter::default() });
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let life = Arc::downgrade(&disk);
@@ -293,6 +299,7 @@ async fn start_host_with_options(
             thread,
             unreadable: Arc::clone(&unreadable),
             keeps: Arc::clone(&keeps_snapshots),
+            unwritable: Arc::clone(&unwritable),
             writers: Arc::clone(&writers),
         }),
     };
@@ -307,7 +314,7 @@ async fn start_host_with_options(
         settings: odd.to_settings(),
     };
     let node = Node::start(config, seams).await?;
-    Ok(SimHost { disk: sim, life, unreadable, keeps_snapshots, writers, node })
+    Ok(SimHost { disk: sim, life, unreadable, keeps_snapshots, unwritable, writers, node })
 }
 
 /// Runs `test` with as many hosts.

@@ -12,6 +12,7 @@ use super::cross_shard::{call, count, isolate};
 use super::paging::{put_keys, scan_page};
 use super::*;
 use crate::cluster::membership::changes::MembershipChangeRequest::{self, Add, Merge, Remove, SetAutoShards, Split};
+use crate::node::replicas::children::ChildProgress;
 use crate::service::events::watch::WatchItem;
 
 /// Bootstraps the first three hosts, and waits until they may split and merge.
@@ -153,6 +154,76 @@ fn node_that_is_down_from_the_decision_on_gets_the_child_from_its_peers() {
         let keys = || hosts[2].node.status().cluster().shards.iter().map(|it| it.keys).sum::<u64>();
         wait_until(|| keys() == 60 && hosts[2].node.inner.replicas.get(SHARD).is_none()).await;
     });
+}
+
+#[test]
+fn parent_stays_until_a_majority_has_saved_each_child() {
+    with_hosts(3, |hosts, _fabric| async move {
+        bootstrap_shards(&hosts, 1).await;
+        put_keys(&hosts[0], "k", 50).await;
+        hosts[1..].iter().for_each(|host| *host.unwritable.lock() = Some(ShardId(3)));
+        let operation = hosts[0].begin_change(&Split { shard: SHARD }).await.expect("all is well");
+        sleep(4 * PATIENCE).await;
+        assert_eq!(phase_at(&hosts[0]), Some(ReshardPhase::Decided));
+        assert_has_keys(&hosts[1], 50).await;
+        hosts.iter().for_each(|host| *host.unwritable.lock() = None);
+        hosts[0].wait_for_operation(operation).await;
+    });
+}
+
+#[test]
+fn write_whose_reply_is_lost_just_before_the_seal_counts_once() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_shards(&hosts, 1).await;
+        // The other two lead the shards.
+        let (writer, is_done) = (&hosts[2], Cell::new(false));
+        let write = async |number: u64| {
+            sleep(Duration::from_millis(number)).await;
+            for sum in (1..).take_while(|_| !is_done.get()) {
+                assert_eq!(call(writer, &["INCR", &number.to_string()]).await, Ok(RedisReply::Integer(sum)));
+            }
+        };
+        let split = async {
+            let operation = hosts[0].begin_change(&Split { shard: SHARD }).await.expect("all is well");
+            wait_until(|| phase_at(&hosts[0]) == Some(ReshardPhase::Drafting)).await;
+            wait_until(|| {
+                writer.node.inner.replicas.child_progress(GroupId::first_attempt(ShardId(3))) == ChildProgress::Drafted
+            })
+            .await;
+            // What the writer sends to the parent's leader still arrives.
+            fabric.set_link_delay("m1", "m2", Duration::from_secs(1));
+            wait_until(|| phase_at(&hosts[0]) == Some(ReshardPhase::Decided)).await;
+            sleep(Duration::from_millis(100)).await;
+            fabric.reset_between("m1", "m2");
+            fabric.set_link_delay("m1", "m2", Duration::ZERO);
+            hosts[0].wait_for_operation(operation).await;
+            is_done.set(true);
+        };
+        join(futures_util::future::join_all((0..4).map(write)), split).await;
+    });
+}
+
+#[test]
+fn watch_that_is_behind_gets_the_events_of_both_parents_before_those_of_their_child() {
+    for key in ["a", "b"] {
+        with_hosts(3, |hosts, _fabric| async move {
+            bootstrap_shards(&hosts, 2).await;
+            let (events, deadline) = (hosts[2].node.events(), Instant::now() + PATIENCE);
+            let mut watch = events.watch(Database::ZERO, "".into(), None, deadline).await.expect("it opens");
+            // More than a page of events, in one parent.
+            let key = format!("{{{key}}}{}", "k".repeat(900));
+            for _ in 0..10 {
+                futures_util::future::join_all((0..100).map(|_| call(&hosts[0], &["INCR", &key]))).await;
+            }
+            hosts[0].run_change(&Merge { shards: [ShardId(1), ShardId(2)] }).await;
+            assert_eq!(call(&hosts[0], &["INCR", &key]).await, Ok(RedisReply::Integer(1_001)));
+            for is_of_child in std::iter::repeat_n(false, 1_000).chain([true]) {
+                let next = timeout(PATIENCE, watch.next()).await;
+                let Ok(Ok(Some(WatchItem::Event(from, _)))) = next else { panic!("an event is missing") };
+                assert_eq!(from == ShardId(3), is_of_child);
+            }
+        });
+    }
 }
 
 #[test]

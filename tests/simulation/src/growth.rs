@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use steadfast_codec::types::{Database, Key, Value};
-use steadfast_raft::node::api::ReadConsistency;
+use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::runtime;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
@@ -43,7 +43,10 @@ async fn store(node: &Node, number: usize) -> usize {
         let Err(error) = node.keys().write(request.clone(), Instant::now() + REQUEST_TIMEOUT).await else {
             return refusals;
         };
-        assert!(error.to_string().contains("memory") && began.elapsed() < PATIENCE, "key {number}: {error}");
+        assert!(
+            error.to_string().contains("are at their limit") && began.elapsed() < PATIENCE,
+            "key {number}: {error}"
+        );
         sleep(Duration::from_millis(500)).await;
     }
     unreachable!("the patience ends first")

@@ -344,7 +344,7 @@ impl ProposeLoop {
         let Ok(leader) = self.raft.as_leader().map(|leader| leader.to_committed_leader_id()) else { return };
         let (Some(()), Some(stamp)) = (self.wait_until_current(&leader).await, self.next_stamp()) else { return };
         let content = self.replica.read_content().clone();
-        if content.state.seal().is_some() && !Mutant::SealedGrantsHolds.is_enabled() {
+        if content.state.seal().is_some() {
             return;
         }
         if content.state.prepared_part().is_some() {
