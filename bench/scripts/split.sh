@@ -11,13 +11,13 @@ load=("$binary" -q bench --protocol redis --endpoint "$(redis 1)" --keys "${KEYS
 # Reads make it load the keys first.
 "${load[@]}" --reads 1 --time 1s >/dev/null
 
-# Runs a command of the command line under the load.
+# Runs a function under the load.
 measure() {
     "${load[@]}" --reads 0 --time 10m -o json >"$work/report" &
     local writers=$! began=$SECONDS
     pids+=("$writers")
     sleep 1
-    "$binary" -q --timeout 30s "$@" >/dev/null
+    "$@" >/dev/null
     local took_s=$((SECONDS - began - 1))
     sleep 1
     kill -INT "$writers"
@@ -29,6 +29,17 @@ rate, ms = report["all"]["per_second"], {it["quantile"]: it["us"] / 1_000 for it
 print(f"{sys.argv[1]}: {rate:.0f} writes/s, p99 {ms[0.99]:.0f} ms, longest {max(ms.values()):.0f} ms", *report["failures"])
 ' "$* ($took_s s)" <"$work/report"
 }
+shard() { "$binary" -q --timeout 30s shard "$@"; }
+# A split keeps all replicas busy at once, and here they share the cores.
+snapshot_all_replicas() {
+    local node snapshots=()
+    for node in 1 2 3; do
+        shard snapshot 1 --endpoint "http://$(http "$node")" &
+        snapshots+=("$!")
+    done
+    for node in "${snapshots[@]}"; do wait "$node"; done
+}
 measure shard snapshot 1
+measure snapshot_all_replicas
 measure shard split 1 --yes --wait
 measure shard merge 2 3 --yes --wait

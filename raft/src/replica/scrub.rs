@@ -48,7 +48,7 @@ impl Shard {
         let position = content.position.expect("an entry was applied");
         let voters: Vec<NodeId> = content.membership.voter_ids().map(|id| ReplicaId(id).node()).collect();
         let hash = move || Ok::<_, io::Error>(content.state.content_hash());
-        let own = self.inner.replica.blocking_thread().run(hash).await?;
+        let own = self.inner.snapshot_queue.run_in_turn(self.inner.replica.blocking_thread(), hash).await?;
         hashes.record(position, own);
         let (me, deadline) = (self.replica_id().node(), Instant::now() + COMPARE_TIMEOUT);
         let mut known = BTreeMap::from_iter(voters.contains(&me).then_some((me, own)));

@@ -17,6 +17,8 @@ use super::snapshots::CHILD_START;
 
 /// How often the first candidate of a child asks for votes, while its peers are still opening their replicas.
 const FIRST_CAMPAIGN_INTERVAL: Duration = Duration::from_millis(2);
+/// How long the node's tasks take to drop a replica that is closed.
+const LET_GO_TIME: Duration = Duration::from_millis(50);
 
 /// What is still asked of a sealed shard: its last events, and what became of its last writes. Both are final, so any
 /// replica that has applied the seal can answer, even after it is closed.
@@ -61,6 +63,23 @@ impl Shard {
             history: Arc::clone(&self.inner.replica.history),
             outcomes: Arc::clone(&self.inner.replica.outcomes),
             header: self.response_header_and_state().0,
+        }
+    }
+
+    /// Returns the work of freeing the keys of this replica, once it is closed.
+    pub(crate) fn free_in_turn(&self) -> impl Future<Output = ()> + use<> {
+        let (state, queue) = (self.read_applied_state().state.clone(), self.inner.snapshot_queue.clone());
+        let thread = self.inner.replica.blocking_thread();
+        async move {
+            // Whoever lets go last does the work.
+            sleep(LET_GO_TIME).await;
+            let free = move || {
+                drop(state);
+                Ok(())
+            };
+            if let Err(error) = queue.run_in_turn(thread, free).await {
+                tracing::warn!(%error, "the memory of a former shard may not have been freed");
+            }
         }
     }
 

@@ -212,11 +212,12 @@ fn watch_that_is_behind_gets_the_events_of_both_parents_before_those_of_their_ch
             let mut watch = events.watch(Database::ZERO, "".into(), None, deadline).await.expect("it opens");
             // More than a page of events, in one parent.
             let key = format!("{{{key}}}{}", "k".repeat(900));
+            let increment = ["INCR", &key];
             for _ in 0..10 {
-                futures_util::future::join_all((0..100).map(|_| call(&hosts[0], &["INCR", &key]))).await;
+                futures_util::future::join_all((0..100).map(|_| call(&hosts[0], &increment))).await;
             }
             hosts[0].run_change(&Merge { shards: [ShardId(1), ShardId(2)] }).await;
-            assert_eq!(call(&hosts[0], &["INCR", &key]).await, Ok(RedisReply::Integer(1_001)));
+            assert_eq!(call(&hosts[0], &increment).await, Ok(RedisReply::Integer(1_001)));
             for is_of_child in std::iter::repeat_n(false, 1_000).chain([true]) {
                 let next = timeout(PATIENCE, watch.next()).await;
                 let Ok(Ok(Some(WatchItem::Event(from, _)))) = next else { panic!("an event is missing") };

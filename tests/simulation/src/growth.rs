@@ -43,10 +43,8 @@ async fn store(node: &Node, number: usize) -> usize {
         let Err(error) = node.keys().write(request.clone(), Instant::now() + REQUEST_TIMEOUT).await else {
             return refusals;
         };
-        assert!(
-            error.to_string().contains("are at their limit") && began.elapsed() < PATIENCE,
-            "key {number}: {error}"
-        );
+        let is_full = matches!(error, RequestError::NotApplied(RequestRefusal::MemoryFull { .. }));
+        assert!(is_full && began.elapsed() < PATIENCE, "key {number}: {error}");
         sleep(Duration::from_millis(500)).await;
     }
     unreachable!("the patience ends first")

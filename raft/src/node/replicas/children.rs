@@ -23,6 +23,7 @@ use crate::replica::content::AppliedReplicaState;
 use crate::replica::sealed::SealedReplica;
 use crate::replica::snapshots::first_content_of_child;
 use crate::replica::write::headroom::MemoryHeadroom;
+use crate::sys::runtime;
 use crate::transport::call::PeerCall;
 use crate::transport::frame::PeerRequestKind;
 
@@ -84,6 +85,9 @@ impl LocalReplicas {
 
     pub(super) fn keep_if_sealed(&self, closing: &Shard) {
         let kept = closing.as_sealed().map(|sealed| (closing.group().shard, sealed, Instant::now()));
+        if kept.is_some() {
+            self.ctx.tasks.add(runtime::spawn(closing.free_in_turn()));
+        }
         self.lineage.closed.lock().extend(kept);
     }
 

@@ -35,6 +35,7 @@
 //! requested snapshot is in the queue. A shard that stops gives up its place and its permit, although a write in progress
 //! may still finish.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +48,7 @@ use super::stagger;
 use crate::replica::Shard;
 use crate::replica::types::to_log_position;
 use crate::snapshot::SnapshotError;
+use crate::sys::disk::DiskIoThreadMode;
 use crate::sys::runtime::watch;
 use crate::wal::GroupsDueForSnapshot;
 
@@ -278,5 +280,15 @@ impl SnapshotQueue {
     pub(crate) async fn acquire_for_request(&self) -> SnapshotPermit {
         let _door = self.request_gate.lock().await;
         self.acquire_for_log_pressure().await
+    }
+
+    /// Runs other work that visits all keys of a shard. Side by side, such work would keep requests from the cores.
+    pub(crate) async fn run_in_turn<T: Send + 'static>(
+        &self,
+        thread: DiskIoThreadMode,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let _turn = self.acquire_for_request().await;
+        thread.run(work).await
     }
 }
