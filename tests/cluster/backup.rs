@@ -277,7 +277,9 @@ fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup()
     expect(&cluster, 0, "steadfast restore all", (9, "the backup does not fit"));
     let check = "steadfast cluster shards auto --yes --wait; steadfast restore --check all";
     expect(&cluster, 0, check, (0, "the shards are split first"));
-    expect(&cluster, 0, "steadfast restore all", (0, "restored 1000 keys"));
+    // As a restore leaves it that is interrupted while it spreads the shards.
+    let fix = "steadfast cluster shards fixed --reason 'a restore spreads its keys over the nodes'";
+    expect(&cluster, 0, &format!("{fix}; steadfast restore all"), (0, "restored 1000 keys"));
     expect(&cluster, 3, "steadfast do STRLEN 1000", (0, "9600"));
     assert_eq!(cluster.cluster_view(0).expect("it answers")["auto_shards"], true);
 }

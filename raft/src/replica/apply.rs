@@ -24,6 +24,7 @@ use super::machine::{ApplyProgress, StateMachineAdapter};
 use super::types::OpenraftTypeConfig;
 use super::write::headroom::{self, retained_by_part};
 use crate::mutant::Mutant;
+use crate::sys::runtime::TaskFamily;
 
 /// Most entries taken from openraft at once. Kept small, because space for this many is allocated each time.
 const BATCH_ENTRIES_MAX: usize = 32;
@@ -130,6 +131,7 @@ impl StateMachineAdapter {
             Ok::<_, io::Error>((ApplyProgress::from_content(&content), replies, before))
         };
         let (progress, replies, before) = self.replica.blocking_thread().run(apply).await?;
+        TaskFamily::current().add_busy_time(began.elapsed());
         self.replica.blocking_thread().drop_in_background(before);
         self.publish_progress_and_reply(progress, began, responder.map(|responder| (responder, replies)));
         Ok(())

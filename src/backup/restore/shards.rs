@@ -9,6 +9,7 @@ use steadfast_cli::command::CliError;
 use steadfast_cli::command::change::run_change_to_its_end;
 use steadfast_client::Client;
 use steadfast_client::api::backup::RestoreTarget;
+use steadfast_client::api::membership::Kind;
 use steadfast_client::membership::Change;
 use steadfast_codec::limits;
 use tokio::time::{Instant, sleep};
@@ -16,8 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::SurveyedBackup;
 
 pub(super) const NOTE: &str = "the shards are split first, so that all nodes get a part of the backup";
-pub(super) const ADVICE: &str =
-    "if the restore does not end, run `steadfast cluster shards auto` when you have repeated it";
+pub(super) const ADVICE: &str = "they stay fixed until this restore, or a repeat of it, has ended";
 const REASON: &str = "a restore spreads its keys over the nodes";
 /// With so many shards for each node, the nodes' parts differ by a sixth at most.
 const SHARDS_PER_NODE: usize = 2;
@@ -26,16 +26,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SETTLED_TIME: Duration = Duration::from_secs(5);
 
 /// Whether the shards are automatic, and the backup fits into all nodes together but not into those that have shards.
+/// So it is, too, if an interrupted restore has left them fixed.
 pub(super) async fn need_splits(
     client: &Client,
     backup: &SurveyedBackup,
     target: &RestoreTarget,
 ) -> Result<bool, CliError> {
+    if target.obstacle.is_some() {
+        return Ok(false);
+    }
+    if !client.has_auto_shards().await? {
+        let last_fixing = client.operations().await?.into_iter().rfind(|it| it.kind == Kind::FixedShards);
+        return Ok(last_fixing.is_some_and(|it| it.reason.as_deref() == Some(REASON)));
+    }
     let shares = backup.footprint.shares(target);
-    let would_help = shares.iter().any(|share| share.bytes_max < share.bytes)
-        && shares.iter().map(|it| it.bytes).sum::<u64>()
-            < shares.iter().map(|it| it.bytes_max).fold(0, u64::saturating_add);
-    Ok(would_help && target.obstacle.is_none() && client.has_auto_shards().await?)
+    let bytes_max = shares.iter().map(|share| share.bytes_max).fold(0, u64::saturating_add);
+    Ok(shares.iter().any(|it| it.bytes_max < it.bytes) && shares.iter().map(|it| it.bytes).sum::<u64>() < bytes_max)
 }
 
 /// Splits and spreads the shards. Returns the cluster as it is then.

@@ -25,7 +25,7 @@ struct FamilyRecord {
 
 impl TaskFamily {
     /// Returns the family of the running task, or else a new one.
-    pub(super) fn current() -> Self {
+    pub(crate) fn current() -> Self {
         CURRENT.try_with(Self::clone).unwrap_or_default()
     }
 
@@ -35,7 +35,7 @@ impl TaskFamily {
         poll_fn(move |context| {
             let began = Instant::now();
             let polled = future.as_mut().poll(context);
-            self.0.busy_ns.fetch_add(began.elapsed().as_nanos().try_into().unwrap_or(0), Ordering::Relaxed);
+            self.add_busy_time(began.elapsed());
             polled.map(|ended| {
                 ended.unwrap_or_else(|panic| {
                     let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
@@ -50,7 +50,12 @@ impl TaskFamily {
         self.0.first_panic.get().map(String::as_str)
     }
 
-    /// Returns for how long the tasks have kept their thread from other work. In a simulation, they take no time.
+    /// Counts work for which a task has waited while another thread did it.
+    pub(crate) fn add_busy_time(&self, time: Duration) {
+        self.0.busy_ns.fetch_add(time.as_nanos().try_into().unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Returns for how long the tasks have kept a thread from other work. In a simulation, they take no time.
     pub(crate) fn busy_time(&self) -> Duration {
         Duration::from_nanos(self.0.busy_ns.load(Ordering::Relaxed))
     }

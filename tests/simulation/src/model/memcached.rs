@@ -143,7 +143,14 @@ impl Translator<'_> {
             let cas = fate.map(|response| to_reply(response, "mg").items()[3].clone());
             self.add_request(wins, self.guards(), cas.in_batch());
         } else if !has_flag("Z") {
-            self.add_call(call(&format!("MC.GET {key}"), &Bytes::new()), fate.map(|it| to_reply(it, "mg")));
+            let fate = fate.map(|it| to_reply(it, "mg"));
+            // A plain miss says that the request for the lease has failed, perhaps by a timeout.
+            let may_win_later =
+                flags.iter().any(|it| it.starts_with('N')) && matches!(fate, Fate::Answered(Value::Nil));
+            self.add_call(call(&format!("MC.GET {key}"), &Bytes::new()), fate);
+            if may_win_later {
+                self.add_request(wins, self.guards(), Fate::Unknown);
+            }
         }
     }
 }
