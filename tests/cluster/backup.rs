@@ -272,14 +272,14 @@ fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup()
     let nodes = |root: &Path| (1..=4).map(|n| NodeProcess::new(root, &format!("n{n}"), &settings)).collect();
     let mut cluster = ProcessCluster::start_with_nodes(nodes).into_bootstrapped(1);
     let old = start_cluster_of_one(&mut cluster, "");
-    let fill = "for i = 1, 1000 do redis.call('SET', i, string.rep('v', 9600)) end return 1";
-    expect(&cluster, old, &format!("steadfast do EVAL \"{fill}\" 0; steadfast backup -f all"), (0, ""));
+    (1..=400).for_each(|number| cluster.put(old, &number.to_string(), &[b'v'; 24_000]));
+    expect(&cluster, old, "steadfast backup -f all", (0, ""));
     expect(&cluster, 0, "steadfast restore all", (9, "the backup does not fit"));
     let check = "steadfast cluster shards auto --yes --wait; steadfast restore --check all";
     expect(&cluster, 0, check, (0, "the shards are split first"));
     // As a restore leaves it that is interrupted while it spreads the shards.
     let fix = "steadfast cluster shards fixed --reason 'a restore spreads its keys over the nodes'";
-    expect(&cluster, 0, &format!("{fix}; steadfast restore all"), (0, "restored 1000 keys"));
-    expect(&cluster, 3, "steadfast do STRLEN 1000", (0, "9600"));
+    expect(&cluster, 0, &format!("{fix}; steadfast restore all"), (0, "restored 400 keys"));
+    expect(&cluster, 3, "steadfast do STRLEN 400", (0, "24000"));
     assert_eq!(cluster.cluster_view(0).expect("it answers")["auto_shards"], true);
 }

@@ -55,7 +55,7 @@ pub(super) async fn split_and_spread(
         for shard in &target.routing.shards {
             run_change_to_its_end(client, &Change::Split { shard: shard.id }, REASON).await?;
         }
-        target = client.check_restore(&backup.request).await?;
+        target.routing = client.routing_table().await?;
     }
     run_change_to_its_end(client, &Change::Sharding { auto: false }, REASON).await?;
     let mut changed_at = Instant::now();
