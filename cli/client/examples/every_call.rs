@@ -140,6 +140,7 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     let endpoint = &client.endpoints()[0];
     let view = client.view(endpoint).await?;
     println!("cluster {:?}, version {}", client.cluster_id().await?, client.version().await?.version);
+    println!("{} shards, automatic: {}", client.routing_table().await?.shards.len(), client.has_auto_shards().await?);
     for warning in client.warnings().await? {
         println!("{}; {}", warning.what, warning.next);
     }

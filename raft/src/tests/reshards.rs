@@ -172,6 +172,20 @@ fn parent_stays_until_a_majority_has_saved_each_child() {
 }
 
 #[test]
+fn child_that_opens_late_admits_that_it_lacks_all_since_the_seal() {
+    with_hosts(3, |hosts, _fabric| async move {
+        bootstrap_shards(&hosts, 1).await;
+        // So the parent stays, and its leader goes on confirming it.
+        hosts.iter().for_each(|host| *host.unwritable.lock() = Some(ShardId(3)));
+        hosts[0].begin_change(&Split { shard: SHARD }).await.expect("all is well");
+        let parent = hosts[2].node.inner.replicas.get(SHARD).expect("it has one");
+        parent.wait_until_sealed().await;
+        sleep(PATIENCE).await;
+        assert!(Some(PATIENCE) <= parent.staleness_of_new_child());
+    });
+}
+
+#[test]
 fn write_whose_reply_is_lost_just_before_the_seal_counts_once() {
     with_hosts(3, |hosts, fabric| async move {
         bootstrap_shards(&hosts, 1).await;

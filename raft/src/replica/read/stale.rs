@@ -82,6 +82,8 @@ struct StalenessState {
     fresh_at: Option<Duration>,
     /// Like `fresh_at`, but it also holds for slots that a commit across shards has locked.
     locked_slots_fresh_at: Option<Duration>,
+    /// Like `fresh_at`, but it also holds for the shard's children, which may take writes from its seal on.
+    unsealed_fresh_at: Option<Duration>,
     /// Refreshes started.
     begun: u64,
     /// Refreshes finished, successfully or not.
@@ -100,9 +102,9 @@ impl StalenessTracker {
         }
     }
 
-    /// Makes a new child as fresh as the stalest of its parents, whose last states it begins with.
+    /// Makes a new child as fresh as the stalest of its parents was before its seal.
     pub(in crate::replica) fn inherit<'a>(&self, parents: impl Iterator<Item = &'a Self>) {
-        let fresh_at = parents.map(Self::fresh_at).min().flatten();
+        let fresh_at = parents.map(|parent| parent.state.borrow().unsealed_fresh_at).min().flatten();
         self.state.send_modify(|known| known.fresh_at = known.fresh_at.max(fresh_at));
     }
 
@@ -192,6 +194,14 @@ impl Shard {
         }
         self.inner.freshness.record_stale_read();
         self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= IN_STEP_STALENESS_MAX)
+    }
+
+    /// Returns the staleness that a child would admit which began from this replica now.
+    #[cfg(test)]
+    pub(crate) fn staleness_of_new_child(&self) -> Option<Duration> {
+        let child = StalenessTracker::new(Arc::clone(&self.inner.freshness.clock));
+        child.inherit([&self.inner.freshness].into_iter());
+        child.current_staleness_bound()
     }
 
     /// Returns the replica's recent watch events, unless it has halted or fallen behind its leader.
@@ -285,8 +295,10 @@ impl Shard {
             fresh_at = waited.is_ok().then_some(asked_at);
         }
         let locked_slots_fresh_at = fresh_at.filter(|_| self.prepared_commit().is_none());
+        let unsealed_fresh_at = fresh_at.filter(|_| !self.is_sealed());
         freshness.state.send_modify(|known| {
             known.ended += 1;
+            known.unsealed_fresh_at = known.unsealed_fresh_at.max(unsealed_fresh_at);
             known.locked_slots_fresh_at = known.locked_slots_fresh_at.max(locked_slots_fresh_at);
             known.fresh_at = known.fresh_at.max(fresh_at);
         });
