@@ -1,6 +1,8 @@
 //! Shared by hashes, sets and sorted sets: incremental scans of a changing collection (`HSCAN` and similar), and
 //! random picks (`HRANDFIELD` and similar).
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use steadfast_codec::types::{Key, ReleaseVersion};
 
@@ -46,23 +48,23 @@ impl CollectionScanArgs {
 type ScanCollectionLookupFn =
     for<'a> fn(&'a KeyspaceReadView<'_>, &Key) -> Result<Option<ScannedCollection<'a>>, Failure>;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub enum ScannedCollection<'a> {
     /// The members of a set or a sorted set.
-    Members(&'a FieldMap),
+    Members(Cow<'a, FieldMap>),
     /// The fields of a hash, some of which may have expired.
     Fields(HashReadView<'a>),
 }
 
-impl<'a> ScannedCollection<'a> {
-    fn stored_map(self) -> &'a FieldMap {
+impl ScannedCollection<'_> {
+    fn stored_map(&self) -> &FieldMap {
         match self {
             Self::Members(map) => map,
             Self::Fields(fields) => fields.stored_fields(),
         }
     }
 
-    fn is_live(self, name: &[u8]) -> bool {
+    fn is_live(&self, name: &[u8]) -> bool {
         match self {
             Self::Members(_) => true,
             Self::Fields(fields) => fields.is_live(name),
@@ -71,9 +73,9 @@ impl<'a> ScannedCollection<'a> {
 
     /// Returns a hash's unexpired fields, if some stored ones have expired.
     fn live_fields_if_any_expired(
-        self,
+        &self,
         mut visits: ItemVisitBudget<'_>,
-    ) -> Result<Option<Vec<FieldPair<'a>>>, Failure> {
+    ) -> Result<Option<Vec<FieldPair<'_>>>, Failure> {
         let Self::Fields(fields) = self else { return Ok(None) };
         if fields.live_count() == fields.stored_fields().len() {
             return Ok(None);
@@ -96,6 +98,7 @@ pub(crate) fn parse_collection_scan(
         // A name may be as long as a value, and come with one.
         let bytes = view.reply_budget().remaining_bytes() / 2;
         let found = find(view, &key)?;
+        let found = found.as_ref();
         let part = found.map(|names| names.stored_map().scan(cursor, count, bytes));
         let (page, next) = part.unwrap_or_default();
         let is_wanted = |pair: &FieldPair<'_>| {

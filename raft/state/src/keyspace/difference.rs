@@ -84,8 +84,8 @@ fn next_difference<'a>(old: &mut &'a [StoredKeyValue], new: &mut &'a [StoredKeyV
 /// While the earlier tree holds a value, a write cannot change it in place.
 fn is_same_allocation(one: &StoredKeyValue, other: &StoredKeyValue) -> bool {
     match (one, other) {
-        (StoredKeyValue::String(one), StoredKeyValue::String(other)) => Arc::ptr_eq(&one.0, &other.0),
-        (StoredKeyValue::Collection(one), StoredKeyValue::Collection(other)) => Arc::ptr_eq(one, other),
-        (StoredKeyValue::String(_) | StoredKeyValue::Collection(_), _) => false,
+        (StoredKeyValue::Flat(one), StoredKeyValue::Flat(other)) => triomphe::Arc::ptr_eq(&one.0, &other.0),
+        (StoredKeyValue::Collection(one), StoredKeyValue::Collection(other)) => triomphe::Arc::ptr_eq(one, other),
+        (StoredKeyValue::Flat(_) | StoredKeyValue::Collection(_), _) => false,
     }
 }

@@ -11,7 +11,7 @@ use super::{Keyspace, KeyspaceWriteView};
 impl Keyspace {
     /// Overwrites a string with one of the same length, if neither has a deadline. Returns whether it did.
     pub(super) fn try_overwrite(&mut self, key: &Key, value: &Value, revision: Revision) -> bool {
-        let Some(StoredKeyValue::String(string)) = self.stored.get_mut(key.sort_key()) else { return false };
+        let Some(StoredKeyValue::Flat(string)) = self.stored.get_mut(key.sort_key()) else { return false };
         string.try_overwrite(value, revision)
     }
 

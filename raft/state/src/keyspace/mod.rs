@@ -24,8 +24,8 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, TtlMs, Value};
 
-use self::stored::{CollectionDowncast, FromStoredValue, StoredCollection, StoredKeyValue, StoredString};
-use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, TreeOrder};
+use self::stored::{CollectionDowncast, FromStoredValue, StoredKeyValue, StoredString};
+use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, KeyTreeNode, TreeOrder};
 use self::usage::KeyTotals;
 use crate::context::{CommandContext, ItemVisitBudget, ReplyBudget, SeededRng};
 use crate::entry::session::SessionId;
@@ -67,7 +67,7 @@ use event::{FIELD_EXPIRY, KeyEffect, KeyEvent};
 use removals::RemovedKeyTable;
 
 /// Bytes counted per stored key besides key and value: their lengths, its tree slots and allocator overhead. Measured:
-/// 60 to 72 bytes without a deadline, and about 36 more with one.
+/// 45 to 60 bytes without a deadline, and about 36 more with one.
 pub const KEY_OVERHEAD_BYTES: u64 = 96;
 
 /// Item count above which a collection is too slow to free on the apply path.
@@ -97,7 +97,7 @@ impl AppliedKeyChanges {
     }
 
     fn defer_free_if_large(&mut self, gone: Option<StoredKeyValue>) {
-        let is_large = |it: &StoredKeyValue| it.as_collection().is_some_and(|it| LAZY_FREE_ITEMS_MIN < it.len());
+        let is_large = |it: &StoredKeyValue| it.as_unpacked().is_some_and(|it| LAZY_FREE_ITEMS_MIN < it.len());
         self.to_free.extend(gone.filter(is_large));
     }
 }
@@ -267,7 +267,7 @@ impl Keyspace {
         if !self.has_collections() {
             return 0;
         }
-        let stored = self.stored.get(&db.sort_key(name)).filter(|stored| stored.as_collection().is_some());
+        let stored = self.stored.get(&db.sort_key(name)).filter(|stored| stored.is_collection());
         stored.map_or(0, accounted_bytes)
     }
 
@@ -398,6 +398,18 @@ impl Keyspace {
         replaced
     }
 
+    /// Stores a key that sorts after all others, without searching for its place.
+    pub(crate) fn store_last(&mut self, stored: StoredKeyValue) {
+        if stored.deadline().is_some() {
+            self.deadlines.insert(stored.to_deadline_index_entry());
+        }
+        if let Some(end) = stored.first_field_deadline() {
+            self.field_deadlines.insert(StoredKeyValue::field_deadline_entry(stored.sort_key(), end));
+        }
+        self.update_totals(stored.sort_key(), KeyTotals::default(), KeyTotals::for_key(&stored));
+        self.stored.push(stored);
+    }
+
     /// Removes whatever is stored under a sort key, and returns it.
     pub(crate) fn remove(&mut self, sort_key: &[u8]) -> Option<StoredKeyValue> {
         let removed = self.stored.remove(sort_key)?;
@@ -418,14 +430,20 @@ impl Keyspace {
     ) -> Result<(R, UpdateOutcome), Failure> {
         let stored = self.stored.get_mut(key.sort_key()).ok_or(WRONG_TYPE)?;
         let (before, end_before) = (KeyTotals::for_key(stored), stored.first_field_deadline());
-        let StoredKeyValue::Collection(collected) = stored else { return Err(WRONG_TYPE) };
-        let StoredCollection { collection, revision: last, owner: last_owner, .. } = Arc::make_mut(collected);
-        let reply = update(T::from_collection_mut(collection).ok_or(WRONG_TYPE)?)?;
-        if !collection.take_dirty_flag() {
+        let was_packed = stored.as_unpacked().is_none();
+        let (reply, has_changed) = stored.update_collection(revision, owner, update)?;
+        if !has_changed {
             return Ok((reply, UpdateOutcome::Unchanged));
         }
-        (*last, *last_owner) = (revision, owner.map(Box::new));
-        let outcome = if collection.is_empty() { UpdateOutcome::Empty } else { UpdateOutcome::Changed };
+        let outcome = if stored.as_unpacked().is_some_and(Collection::is_empty) {
+            UpdateOutcome::Empty
+        } else {
+            UpdateOutcome::Changed
+        };
+        // The index shares a packed collection's allocation.
+        if stored.deadline().is_some() && (was_packed || stored.as_unpacked().is_none()) {
+            self.deadlines.insert(stored.to_deadline_index_entry());
+        }
         let (after, end) = (KeyTotals::for_key(stored), stored.first_field_deadline());
         self.stored.update_usage(key.sort_key(), before, after);
         self.update_totals(key.sort_key(), before, after);
@@ -459,17 +477,19 @@ impl Keyspace {
         }
     }
 
+    pub(crate) fn free_in_steps(self, between: &mut dyn FnMut()) {
+        for root in [self.stored.root, self.deadlines.root] {
+            KeyTreeNode::free_in_steps(root, between);
+        }
+    }
+
     pub fn iter_by_deadline(&self) -> KeyTreeIter<'_> {
         self.deadlines.iter()
     }
 }
 
 pub fn accounted_bytes(stored: &StoredKeyValue) -> u64 {
-    let value_bytes = match stored {
-        StoredKeyValue::String(plain) => plain.value_bytes().len() as u64,
-        StoredKeyValue::Collection(collected) => collected.collection.accounted_bytes(),
-    };
-    stored.key().len() as u64 + value_bytes + KEY_OVERHEAD_BYTES
+    stored.key().len() as u64 + stored.value_bytes() + KEY_OVERHEAD_BYTES
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -538,8 +558,8 @@ impl KeyspaceWriteView<'_> {
     }
 
     /// Returns the key's value, which must be of this type.
-    pub(crate) fn get_typed<T: FromStoredValue>(&self, key: &Key) -> Result<Option<&T>, Failure> {
-        check_type(self.get(key))
+    pub(crate) fn get_typed<T: FromStoredValue>(&self, key: &Key) -> Result<Option<T::Ref<'_>>, Failure> {
+        check_type::<T>(self.get(key))
     }
 
     /// Returns the first of these keys that holds anything, and fails if that is of another type.
@@ -556,7 +576,7 @@ impl KeyspaceWriteView<'_> {
     }
 
     pub(crate) fn get_string(&self, key: &Key) -> Result<Option<&StoredString>, Failure> {
-        self.get_typed(key)
+        self.get_typed::<StoredString>(key)
     }
 
     pub(crate) fn seeded_rng(&self) -> SeededRng {
@@ -677,7 +697,7 @@ impl KeyspaceWriteView<'_> {
     }
 }
 
-fn check_type<T: FromStoredValue>(stored: Option<&StoredKeyValue>) -> Result<Option<&T>, Failure> {
+fn check_type<T: FromStoredValue>(stored: Option<&StoredKeyValue>) -> Result<Option<T::Ref<'_>>, Failure> {
     stored.map(|stored| T::from_stored(stored).ok_or(WRONG_TYPE)).transpose()
 }
 
@@ -706,7 +726,7 @@ impl<'a> KeyspaceReadView<'a> {
     /// them.
     pub(crate) fn defer_items(&self, key: &Key, indexes: Range<usize>, is_reversed: bool, form: ItemForm) -> bool {
         let Some(deferred) = self.deferred.filter(|_| ORDERED_NAMES_MAX < indexes.len()) else { return false };
-        let Some(collection) = self.get(key).and_then(StoredKeyValue::as_collection) else { return false };
+        let Some(collection) = self.get(key).and_then(StoredKeyValue::as_unpacked) else { return false };
         deferred.set(ItemRange { collection: collection.clone(), indexes, is_reversed, form }).is_ok()
     }
 
@@ -737,12 +757,12 @@ impl<'a> KeyspaceReadView<'a> {
     }
 
     /// Returns the key's value, which must be of this type.
-    pub(crate) fn get_typed<T: FromStoredValue>(&self, key: &Key) -> Result<Option<&T>, Failure> {
-        check_type(self.get(key))
+    pub(crate) fn get_typed<T: FromStoredValue>(&self, key: &Key) -> Result<Option<T::Ref<'_>>, Failure> {
+        check_type::<T>(self.get(key))
     }
 
     pub(crate) fn get_string(&self, key: &Key) -> Result<Option<&StoredString>, Failure> {
-        self.get_typed(key)
+        self.get_typed::<StoredString>(key)
     }
 
     pub(crate) fn seeded_rng(&self) -> SeededRng {

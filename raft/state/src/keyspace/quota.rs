@@ -91,9 +91,5 @@ impl Keyspace {
 }
 
 fn value_bytes(stored: Option<&StoredKeyValue>) -> u64 {
-    match stored {
-        None => 0,
-        Some(StoredKeyValue::String(plain)) => plain.value_bytes().len() as u64,
-        Some(StoredKeyValue::Collection(collected)) => collected.collection().accounted_bytes(),
-    }
+    stored.map_or(0, StoredKeyValue::value_bytes)
 }

@@ -1,17 +1,20 @@
 //! A key and its value in one shared allocation.
 
+use std::borrow::Cow;
 use std::fmt;
-use std::ops::Range;
-use std::sync::Arc;
+use std::ops::{Deref, Range};
 
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Key, LogTime, Revision, Value, ValueMetadata};
+use triomphe::Arc;
 
 use crate::entry::session::SessionId;
+use crate::failure::{Failure, WRONG_TYPE};
 use crate::values::bloom::Bloom;
 use crate::values::collection::{Collection, KeyContent, ReportedValue, ValueType};
 use crate::values::hash::Hash;
 use crate::values::list::List;
+use crate::values::packed::{self, PackedCollection};
 use crate::values::sequence::prefetch_bytes;
 use crate::values::set::Set;
 use crate::values::stream::Stream;
@@ -20,7 +23,8 @@ use crate::values::zset::SortedSet;
 /// A key with all that is stored under it. Clones share the allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoredKeyValue {
-    String(StoredString),
+    /// A string, or a [packed] collection.
+    Flat(StoredString),
     Collection(Arc<StoredCollection>),
 }
 
@@ -34,9 +38,10 @@ const _: () = assert!(size_of::<StoredKeyValue>() == 16);
 ///   | head | revision | deadline | metadata | owner | key | value |
 /// ```
 ///
-/// `key` is the sort key. `head` has its length (see also [`LONG_KEY`]), and says whether there is a [deadline](HAS_DEADLINE),
-/// [metadata](HAS_METADATA) and an [owner](HAS_OWNER). One allocation instead of three, and 16
-/// bytes to point to it instead of 88, is what makes many small keys fit.
+/// `key` is the sort key. `head` has its length (see also [`LONG_KEY`]), and says whether there is a
+/// [deadline](HAS_DEADLINE), [metadata](HAS_METADATA) and an [owner](HAS_OWNER), and whether the value
+/// [is a collection](IS_PACKED). One allocation instead of three, without the weak count of the standard library's `Arc`,
+/// is what makes many small keys fit.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoredString(pub(crate) Arc<[u8]>);
 
@@ -50,38 +55,53 @@ pub struct StoredCollection {
     pub(super) owner: Option<Box<SessionId>>,
 }
 
-impl StoredCollection {
-    pub(crate) fn collection(&self) -> &Collection {
-        &self.collection
-    }
-}
-
 pub(crate) trait FromStoredValue {
-    fn from_stored(stored: &StoredKeyValue) -> Option<&Self>;
+    /// A reference, or for the types that can be packed a [`Cow`].
+    type Ref<'a>: Deref<Target = Self>;
+
+    fn from_stored(stored: &StoredKeyValue) -> Option<Self::Ref<'_>>;
 }
 
-pub(crate) trait CollectionDowncast: FromStoredValue + Default + Into<Collection> {
+pub(crate) trait CollectionDowncast: Default + Into<Collection> {
     fn from_collection_mut(collection: &mut Collection) -> Option<&mut Self>;
 }
 
 impl FromStoredValue for StoredString {
+    type Ref<'a> = &'a Self;
+
     fn from_stored(stored: &StoredKeyValue) -> Option<&Self> {
         match stored {
-            StoredKeyValue::String(plain) => Some(plain),
-            StoredKeyValue::Collection(_) => None,
+            StoredKeyValue::Flat(flat) if flat.header() & IS_PACKED == 0 => Some(flat),
+            StoredKeyValue::Flat(_) | StoredKeyValue::Collection(_) => None,
         }
     }
 }
 
 macro_rules! collections {
-    ($($name:ident)*) => {$(
-        impl FromStoredValue for $name {
-            fn from_stored(stored: &StoredKeyValue) -> Option<&Self> {
-                let collection = stored.as_collection()?;
-                if let Collection::$name(it) = collection { Some(it) } else { None }
-            }
-        }
+    (packed: $($packed:ident)*; unpacked: $($unpacked:ident)*) => {
+        $(impl FromStoredValue for $packed {
+            type Ref<'a> = Cow<'a, Self>;
 
+            fn from_stored(stored: &StoredKeyValue) -> Option<Cow<'_, Self>> {
+                match stored.as_collection()? {
+                    Cow::Borrowed(Collection::$packed(it)) => Some(Cow::Borrowed(it)),
+                    Cow::Owned(Collection::$packed(it)) => Some(Cow::Owned(it)),
+                    _ => None,
+                }
+            }
+        })*
+
+        $(impl FromStoredValue for $unpacked {
+            type Ref<'a> = &'a Self;
+
+            fn from_stored(stored: &StoredKeyValue) -> Option<&Self> {
+                if let Collection::$unpacked(it) = stored.as_unpacked()? { Some(it) } else { None }
+            }
+        })*
+
+        collections! { $($packed)* $($unpacked)* }
+    };
+    ($($name:ident)*) => {$(
         impl CollectionDowncast for $name {
             fn from_collection_mut(collection: &mut Collection) -> Option<&mut Self> {
                 if let Collection::$name(it) = collection { Some(it) } else { None }
@@ -96,30 +116,65 @@ macro_rules! collections {
     )*};
 }
 
-collections! { Hash List Set SortedSet Stream Bloom }
+collections! { packed: Hash List Set SortedSet; unpacked: Stream Bloom }
 
 impl StoredKeyValue {
     /// Copies a key and plain bytes into one allocation.
     pub(crate) fn new(key: &Key, value: &Value, revision: Revision, deadline: Option<LogTime>) -> Self {
-        Self::String(StoredString::new(
-            key.sort_key(),
-            value.as_bytes(),
-            value.metadata(),
-            revision,
-            Lifetime::until(deadline),
-        ))
+        let value = FlatValue::String(value.as_bytes(), value.metadata());
+        Self::Flat(StoredString::new(key.sort_key(), value, revision, Lifetime::until(deadline)))
     }
 
     pub(crate) fn from_collection(
         key: &Key,
-        mut collection: Collection,
+        collection: Collection,
         revision: Revision,
         deadline: Option<LogTime>,
     ) -> Self {
+        Self::pack_if_small(key.sort_key(), collection, revision, Lifetime::until(deadline))
+    }
+
+    fn pack_if_small(sort_key: &[u8], mut collection: Collection, revision: Revision, lifetime: Lifetime) -> Self {
+        if let Some(bytes) = packed::pack(&collection) {
+            return Self::Flat(StoredString::new(
+                sort_key,
+                FlatValue::Packed(PackedCollection(&bytes)),
+                revision,
+                lifetime,
+            ));
+        }
         // Track changes from here on, also for a collection loaded from a snapshot.
         collection.take_dirty_flag();
-        let sort_key = key.sort_key().into();
-        Self::Collection(Arc::new(StoredCollection { sort_key, revision, deadline, collection, owner: None }))
+        let (sort_key, deadline, owner) = (sort_key.into(), lifetime.deadline, lifetime.owner.map(Box::new));
+        Self::Collection(Arc::new(StoredCollection { sort_key, revision, deadline, collection, owner }))
+    }
+
+    /// Runs `update` on the key's collection, and returns its reply and whether it has changed anything. Only then does the
+    /// key get this revision and owner.
+    pub(super) fn update_collection<T: CollectionDowncast, R>(
+        &mut self,
+        revision: Revision,
+        owner: Option<SessionId>,
+        update: impl FnOnce(&mut T) -> Result<R, Failure>,
+    ) -> Result<(R, bool), Failure> {
+        let (lifetime, mut unpacked) = (Lifetime { deadline: self.deadline(), owner }, None);
+        let collection = match self {
+            Self::Flat(flat) => unpacked.insert(flat.packed().ok_or(WRONG_TYPE)?.unpack()),
+            Self::Collection(collected) => &mut Arc::make_mut(collected).collection,
+        };
+        let reply = update(T::from_collection_mut(collection).ok_or(WRONG_TYPE)?)?;
+        if !collection.take_dirty_flag() {
+            return Ok((reply, false));
+        }
+        if let Self::Collection(collected) = self {
+            let collected = Arc::make_mut(collected);
+            (collected.revision, collected.owner) = (revision, owner.map(Box::new));
+            unpacked = packed::pack(&collected.collection).map(|_| collected.collection.clone());
+        }
+        if let Some(collection) = unpacked {
+            *self = Self::pack_if_small(self.sort_key(), collection, revision, lifetime);
+        }
+        Ok((reply, true))
     }
 
     /// Returns a client's lease to fill a missing key. It is stored as a collection without items, which no key holds.
@@ -128,14 +183,14 @@ impl StoredKeyValue {
     }
 
     pub fn is_miss_lease(&self) -> bool {
-        self.as_collection().is_some_and(Collection::is_empty)
+        self.as_unpacked().is_some_and(Collection::is_empty)
     }
 
-    /// Returns this key's entry for the deadline index. A collection gets a placeholder: otherwise the index would
+    /// Returns this key's entry for the deadline index. An unpacked collection gets a placeholder: otherwise the index would
     /// share it, and each change would copy it.
     pub(crate) fn to_deadline_index_entry(&self) -> Self {
         match self {
-            Self::String(_) => self.clone(),
+            Self::Flat(_) => self.clone(),
             Self::Collection(it) => Self::placeholder(&it.sort_key, it.deadline),
         }
     }
@@ -146,17 +201,12 @@ impl StoredKeyValue {
     }
 
     fn placeholder(sort_key: &[u8], deadline: Option<LogTime>) -> Self {
-        Self::String(StoredString::new(
-            sort_key,
-            &[],
-            ValueMetadata::default(),
-            Revision::default(),
-            Lifetime::until(deadline),
-        ))
+        let nothing = FlatValue::String(&[], ValueMetadata::default());
+        Self::Flat(StoredString::new(sort_key, nothing, Revision::default(), Lifetime::until(deadline)))
     }
 
     pub(crate) fn first_field_deadline(&self) -> Option<LogTime> {
-        self.as_collection().and_then(Collection::first_field_deadline)
+        self.as_unpacked().and_then(Collection::first_field_deadline)
     }
 
     /// Returns the key's name, without its database.
@@ -170,7 +220,7 @@ impl StoredKeyValue {
 
     pub fn sort_key(&self) -> &[u8] {
         match self {
-            Self::String(plain) => plain.sort_key(),
+            Self::Flat(flat) => flat.sort_key(),
             Self::Collection(collected) => &collected.sort_key,
         }
     }
@@ -178,7 +228,7 @@ impl StoredKeyValue {
     /// Brings what a command reads first into the processor's cache.
     pub(super) fn prefetch(&self) {
         match self {
-            Self::String(plain) => prefetch_bytes(&plain.0),
+            Self::Flat(flat) => prefetch_bytes(&flat.0),
             Self::Collection(collected) => {
                 prefetch_bytes(&collected.sort_key);
                 collected.collection.entries().prefetch();
@@ -195,30 +245,53 @@ impl StoredKeyValue {
 
     pub fn kind(&self) -> ValueType {
         match self {
-            Self::String(_) => ValueType::String,
+            Self::Flat(flat) => flat.packed().map_or(ValueType::String, PackedCollection::kind),
             Self::Collection(collected) => collected.collection.kind(),
         }
     }
 
-    /// Returns the content without copying it.
+    /// Returns the content. Only a small collection is copied.
     pub fn content(&self) -> KeyContent {
         match self {
-            Self::String(plain) => KeyContent::Value(plain.value()),
+            Self::Flat(flat) => match flat.packed() {
+                Some(packed) => KeyContent::Collection(packed.unpack()),
+                None => KeyContent::Value(flat.value()),
+            },
             Self::Collection(collected) => KeyContent::Collection(collected.collection.clone()),
         }
     }
 
     pub fn value_or_type(&self) -> ReportedValue {
+        self.as_string().map_or_else(|| ReportedValue::Collection(self.kind()), |it| ReportedValue::Value(it.value()))
+    }
+
+    /// Returns the key's collection, which is unpacked for the caller if it is small.
+    pub fn as_collection(&self) -> Option<Cow<'_, Collection>> {
         match self {
-            Self::String(plain) => ReportedValue::Value(plain.value()),
-            Self::Collection(_) => ReportedValue::Collection(self.kind()),
+            Self::Flat(flat) => Some(Cow::Owned(flat.packed()?.unpack())),
+            Self::Collection(collected) => Some(Cow::Borrowed(&collected.collection)),
         }
     }
 
-    pub fn as_collection(&self) -> Option<&Collection> {
+    /// Returns the key's collection unless it is packed, as none is that is large or empty, or has fields that expire.
+    pub fn as_unpacked(&self) -> Option<&Collection> {
         match self {
-            Self::String(_) => None,
+            Self::Flat(_) => None,
             Self::Collection(collected) => Some(&collected.collection),
+        }
+    }
+
+    pub(crate) fn is_collection(&self) -> bool {
+        self.as_string().is_none()
+    }
+
+    /// Returns the length of a string, or the accounted bytes of a collection.
+    pub(crate) fn value_bytes(&self) -> u64 {
+        match self {
+            Self::Flat(flat) => {
+                flat.packed().map_or(flat.value_bytes().len() as u64, PackedCollection::accounted_bytes)
+            }
+            Self::Collection(collected) => collected.collection.accounted_bytes(),
         }
     }
 
@@ -229,14 +302,14 @@ impl StoredKeyValue {
     /// Returns the shard's revision right after the key's last change.
     pub fn revision(&self) -> Revision {
         match self {
-            Self::String(plain) => plain.revision(),
+            Self::Flat(flat) => flat.revision(),
             Self::Collection(collected) => collected.revision,
         }
     }
 
     pub fn deadline(&self) -> Option<LogTime> {
         match self {
-            Self::String(plain) => plain.deadline(),
+            Self::Flat(flat) => flat.deadline(),
             Self::Collection(collected) => collected.deadline,
         }
     }
@@ -244,15 +317,15 @@ impl StoredKeyValue {
     /// Returns the session that owns the key, if it is ephemeral. Release 0.3 stored owners only in the session table.
     pub fn owner(&self) -> Option<SessionId> {
         match self {
-            Self::String(plain) => plain.owner(),
+            Self::Flat(flat) => flat.owner(),
             Self::Collection(collected) => collected.owner.as_deref().copied(),
         }
     }
 
     pub(crate) fn with_owner(mut self, owner: Option<SessionId>) -> Self {
         match &mut self {
-            Self::String(plain) if plain.owner() == owner => {}
-            Self::String(plain) => *plain = plain.copy_with(plain.revision(), plain.deadline(), owner),
+            Self::Flat(flat) if flat.owner() == owner => {}
+            Self::Flat(flat) => *flat = flat.copy_with(flat.revision(), flat.deadline(), owner),
             Self::Collection(collected) => Arc::make_mut(collected).owner = owner.map(Box::new),
         }
         self
@@ -267,13 +340,13 @@ impl StoredKeyValue {
                 let collected = Arc::make_mut(collected);
                 (collected.deadline, collected.revision, collected.owner) = (deadline, revision, owner.map(Box::new));
             }
-            Self::String(plain) => {
-                match (deadline.filter(|_| plain.has_deadline() && !plain.has_owner()), Arc::get_mut(&mut plain.0)) {
+            Self::Flat(flat) => {
+                match (deadline.filter(|_| flat.has_deadline() && !flat.has_owner()), Arc::get_mut(&mut flat.0)) {
                     (Some(deadline), Some(bytes)) => {
                         bytes[REVISION_AT..FIXED_BYTES].copy_from_slice(&revision.0.to_be_bytes());
                         bytes[FIXED_BYTES..][..DEADLINE_BYTES].copy_from_slice(&deadline.0.to_be_bytes());
                     }
-                    _ => *plain = plain.copy_with(revision, deadline, owner),
+                    _ => *flat = flat.copy_with(revision, deadline, owner),
                 }
             }
         }
@@ -281,7 +354,7 @@ impl StoredKeyValue {
 
     /// Returns when the key ceases to exist: its deadline, or when a hash's last field expires.
     pub fn effective_deadline(&self) -> Option<LogTime> {
-        let last = self.as_collection().and_then(Collection::last_field_deadline);
+        let last = self.as_unpacked().and_then(Collection::last_field_deadline);
         self.deadline().into_iter().chain(last).min()
     }
 
@@ -300,14 +373,22 @@ const HAS_DEADLINE: u16 = 1 << 15;
 const HAS_METADATA: u16 = 1 << 14;
 /// A flag in a stored string's head: the key belongs to a session.
 const HAS_OWNER: u16 = 1 << 13;
+/// A flag in a stored string's head: the value is a packed collection.
+const IS_PACKED: u16 = 1 << 12;
 /// In a stored string's head, in place of a key length that does not fit: a `u64` in front of the key has the length.
-const LONG_KEY: u16 = HAS_OWNER - 1;
+const LONG_KEY: u16 = IS_PACKED - 1;
 const REVISION_AT: usize = 2;
 /// Bytes of a stored string's head and revision, which precede its deadline or its key.
 const FIXED_BYTES: usize = 10;
 const DEADLINE_BYTES: usize = 8;
 const METADATA_BYTES: usize = 6;
 const OWNER_BYTES: usize = 8;
+
+#[derive(Clone, Copy)]
+enum FlatValue<'a> {
+    String(&'a [u8], ValueMetadata),
+    Packed(PackedCollection<'a>),
+}
 
 /// What ends a key besides a write: its deadline, and the session that owns it.
 struct Lifetime {
@@ -322,14 +403,13 @@ impl Lifetime {
 }
 
 impl StoredString {
-    fn new(
-        key: &[u8],
-        value: &[u8],
-        metadata: ValueMetadata,
-        revision: Revision,
-        Lifetime { deadline, owner }: Lifetime,
-    ) -> Self {
-        let flag = if deadline.is_some() { HAS_DEADLINE } else { 0 }
+    fn new(key: &[u8], value: FlatValue<'_>, revision: Revision, Lifetime { deadline, owner }: Lifetime) -> Self {
+        let (value, metadata, form) = match value {
+            FlatValue::String(bytes, metadata) => (bytes, metadata, 0),
+            FlatValue::Packed(packed) => (packed.0, ValueMetadata::default(), IS_PACKED),
+        };
+        let flag = form
+            | if deadline.is_some() { HAS_DEADLINE } else { 0 }
             | if metadata.is_default() { 0 } else { HAS_METADATA }
             | if owner.is_some() { HAS_OWNER } else { 0 };
         let [a, b, c, d] = metadata.flags.to_be_bytes();
@@ -356,15 +436,19 @@ impl StoredString {
     }
 
     fn copy_with(&self, revision: Revision, deadline: Option<LogTime>, owner: Option<SessionId>) -> Self {
-        Self::new(self.sort_key(), self.value_bytes(), self.metadata(), revision, Lifetime { deadline, owner })
+        let value = self.packed().map_or(FlatValue::String(self.value_bytes(), self.metadata()), FlatValue::Packed);
+        Self::new(self.sort_key(), value, revision, Lifetime { deadline, owner })
+    }
+
+    fn packed(&self) -> Option<PackedCollection<'_>> {
+        (self.header() & IS_PACKED != 0).then(|| PackedCollection(self.value_bytes()))
     }
 
     /// Replaces the string's value with one of the same length and metadata, unless the string has a deadline or an
     /// owner, or is shared. Returns whether the value was replaced.
     pub(super) fn try_overwrite(&mut self, value: &Value, revision: Revision) -> bool {
         let (start, metadata, value) = (self.key_range().end, value.metadata(), value.as_bytes());
-        let fits = !self.has_deadline()
-            && !self.has_owner()
+        let fits = self.header() & (HAS_DEADLINE | HAS_OWNER | IS_PACKED) == 0
             && self.0.len() == start + value.len()
             && self.metadata() == metadata;
         let Some(bytes) = Arc::get_mut(&mut self.0).filter(|_| fits) else { return false };

@@ -324,6 +324,29 @@ impl<O: TreeOrder> KeyTree<O> {
         replaced
     }
 
+    /// Adds an item that sorts after all others, as those of a snapshot do.
+    pub(crate) fn push(&mut self, stored: StoredKeyValue) {
+        if self.root.is_last_leaf_full() {
+            return drop(self.insert(stored));
+        }
+        let (added, mut node) = (KeyTotals::for_key(&stored), &mut self.root);
+        self.len += 1;
+        loop {
+            match Arc::make_mut(node) {
+                KeyTreeNode::Branch(children) => {
+                    let last = children.last_mut().expect("no branch is empty");
+                    last.usage = last.usage + added;
+                    node = &mut last.node;
+                }
+                KeyTreeNode::Leaf(KeyTreeLeaf { hashes, items }) => {
+                    hashes[items.len()] = short_hash(&O::sort_key(&stored));
+                    items.reserve_exact(FANOUT - items.len());
+                    return items.push(stored);
+                }
+            }
+        }
+    }
+
     pub(crate) fn remove(&mut self, place: &[u8]) -> Option<StoredKeyValue> {
         self.get(place)?;
         Some(self.remove_present(place))
@@ -378,6 +401,21 @@ impl KeyTreeNode {
         match self {
             Self::Leaf(leaf) => leaf.items.iter().map(KeyTotals::for_key).sum(),
             Self::Branch(children) => children.iter().map(|child| child.usage).sum(),
+        }
+    }
+
+    /// Drops a subtree, and calls `between` between its leaves.
+    pub(super) fn free_in_steps(node: Arc<Self>, between: &mut dyn FnMut()) {
+        match Arc::into_inner(node) {
+            Some(Self::Branch(children)) => children.into_iter().for_each(|it| Self::free_in_steps(it.node, between)),
+            Some(Self::Leaf(_)) | None => between(),
+        }
+    }
+
+    fn is_last_leaf_full(&self) -> bool {
+        match self {
+            Self::Leaf(leaf) => leaf.items.len() == FANOUT,
+            Self::Branch(children) => children.last().is_some_and(|last| last.node.is_last_leaf_full()),
         }
     }
 

@@ -32,7 +32,7 @@ impl KeyTotals {
         Self {
             keys: 1,
             bytes,
-            collections: stored.as_collection().is_some().into(),
+            collections: stored.is_collection().into(),
             expiring_keys: expires.into(),
             volatile_keys: is_volatile.into(),
             volatile_bytes: if is_volatile { bytes } else { 0 },

@@ -42,6 +42,7 @@
 //! Chunk boundaries ignore the content: a long value spans several chunks. Streaming takes about two chunks of extra
 //! memory, however large the values are.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -166,9 +167,22 @@ impl ShardStateMachine {
 
     /// Returns xxh3-128 of the state's snapshot bytes.
     pub fn content_hash(&self) -> u128 {
+        self.content_hash_in_steps(|| {})
+    }
+
+    /// Returns [`Self::content_hash`], and calls `between` after each chunk.
+    pub fn content_hash_in_steps(&self, mut between: impl FnMut()) -> u128 {
         let mut hash = Xxh3::new();
-        self.snapshot_chunks().for_each(|chunk| hash.update(&chunk));
+        for chunk in self.snapshot_chunks() {
+            hash.update(&chunk);
+            between();
+        }
         hash.digest128()
+    }
+
+    /// Drops the state, and calls `between` after every few keys.
+    pub fn free_in_steps(self, mut between: impl FnMut()) {
+        self.keyspace.free_in_steps(&mut between);
     }
 }
 
@@ -267,16 +281,16 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
             SnapshotKeyHeader::encode_before_key(stored, &mut self.buffer);
             Key::encode_sort_key(stored.sort_key(), &mut self.buffer);
             if CONTENT_VERSION_TYPED <= self.version {
-                let form = stored.as_collection().map(Collection::encoding);
-                form.unwrap_or(StoredType::without_field_ttls(ValueType::String)).put(&mut self.buffer);
+                let form = stored.as_unpacked().map(Collection::encoding);
+                form.unwrap_or(StoredType::without_field_ttls(stored.kind())).put(&mut self.buffer);
             }
-            match stored {
-                StoredKeyValue::String(plain) => self.add(Payload::Value(plain.value_bytes(), plain.metadata())),
-                StoredKeyValue::Collection(collected) => {
-                    let collection = collected.collection();
-                    let items = collection.entries();
-                    (items.len() as u64).put(&mut self.buffer);
-                    self.items = Some((collection, items.iter()));
+            if let Some(string) = stored.as_string() {
+                self.add(Payload::Value(string.value_bytes(), string.metadata()));
+            } else if let Some(collection) = stored.as_collection() {
+                (collection.len() as u64).put(&mut self.buffer);
+                match collection {
+                    Cow::Borrowed(large) => self.items = Some((large, large.entries().iter())),
+                    Cow::Owned(small) => small.entries().iter().for_each(|it| small.encode_item(&mut self.buffer, it)),
                 }
             }
         }
@@ -516,8 +530,7 @@ impl ShardStateMachine {
         if self.keyspace.last().is_some_and(|last| stored.sort_key() <= last.sort_key()) {
             return Err(StateLoadError::OutOfOrder);
         }
-        let replaced = self.keyspace.store(stored);
-        assert!(replaced.is_none(), "it comes behind all keys");
+        self.keyspace.store_last(stored);
         Ok(())
     }
 }

@@ -181,6 +181,9 @@ impl ShardStateMachine {
         context: CommandContext,
     ) -> Result<ReadAttempt, SlotUnavailable> {
         calls.iter().try_for_each(|call| self.check_call_available(call))?;
+        if 1 < calls.len() {
+            self.keyspace.prefetch(calls.iter().filter_map(|call| Some(call.db.sort_key(call.keys().next()?))));
+        }
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
     }
 
@@ -457,7 +460,7 @@ impl ShardStateMachine {
     }
 
     fn owns_keys<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
-        self.seal.is_none() && keys.all(|key| self.owns_slot(Slot::for_key_bytes(key)))
+        self.seal.is_none() && (self.owns_all_slots() || keys.all(|key| self.owns_slot(Slot::for_key_bytes(key))))
     }
 
     fn assign_slots(&mut self, slots: &[RangeInclusive<Slot>], epoch: SlotMapEpoch) -> LogCommandResult {

@@ -28,6 +28,12 @@ fn score_to_deadline(score: f64) -> LogTime {
     LogTime(score.to_bits())
 }
 
+impl From<FieldMap> for Hash {
+    fn from(fields: FieldMap) -> Self {
+        Self { fields, deadlines: None }
+    }
+}
+
 impl Hash {
     /// Returns the number of stored fields, including expired ones.
     pub(crate) fn len(&self) -> usize {

@@ -45,6 +45,12 @@ impl List {
     }
 }
 
+impl From<ItemSequence> for List {
+    fn from(items: ItemSequence) -> Self {
+        Self(items)
+    }
+}
+
 impl Deref for List {
     type Target = ItemSequence;
 

@@ -19,7 +19,7 @@ use super::sequence::{ItemSequence, SequenceItemRef, SequenceIter};
 pub(crate) const ORDERED_NAMES_MAX: usize = 128;
 /// Hash bits in a scan's cursor: as many as survive in clients that parse it as a float.
 const CURSOR_BITS: u32 = 52;
-const HASH_BYTES: usize = 8;
+pub(super) const HASH_BYTES: usize = 8;
 /// The flag in a length prefix that takes four bytes instead of one.
 const IS_LONG: u32 = 1 << 31;
 
@@ -38,6 +38,13 @@ impl<'a> FieldPair<'a> {
     pub fn decode(entry: SequenceItemRef<'a>) -> Self {
         let name = length_prefixed_range(entry.bytes(), HASH_BYTES);
         Self { value: entry.slice(name.end..entry.len()), name: entry.slice(name) }
+    }
+}
+
+/// Makes a map of entries that are sorted, and have the form of a map's.
+impl From<ItemSequence> for FieldMap {
+    fn from(entries: ItemSequence) -> Self {
+        Self { entries }
     }
 }
 

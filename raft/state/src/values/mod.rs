@@ -5,6 +5,7 @@ pub mod collection;
 pub mod hash;
 pub mod list;
 pub mod map;
+pub(crate) mod packed;
 pub(crate) mod range;
 pub mod sequence;
 pub mod set;

@@ -1,5 +1,6 @@
 //! Sets of unique members.
 
+use std::borrow::Cow;
 use std::ops::{Deref, DerefMut};
 
 use super::map::FieldMap;
@@ -9,9 +10,23 @@ use super::map::FieldMap;
 pub struct Set(FieldMap);
 
 impl Set {
+    /// Returns the members of a set that may have been unpacked.
+    pub(crate) fn members_of(set: Cow<'_, Self>) -> Cow<'_, FieldMap> {
+        match set {
+            Cow::Borrowed(set) => Cow::Borrowed(&set.0),
+            Cow::Owned(set) => Cow::Owned(set.0),
+        }
+    }
+
     /// Adds a member. Returns whether it is new.
     pub(crate) fn add(&mut self, member: &[u8]) -> bool {
         self.0.add(member)
+    }
+}
+
+impl From<FieldMap> for Set {
+    fn from(members: FieldMap) -> Self {
+        Self(members)
     }
 }
 

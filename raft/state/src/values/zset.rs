@@ -7,6 +7,7 @@
 //!   score, as 8 bytes that ascend with it | member
 //! ```
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::BufMut;
@@ -26,7 +27,7 @@ pub struct ScoredMember<'a> {
     pub score: f64,
 }
 
-const SCORE_BYTES: usize = 8;
+pub(super) const SCORE_BYTES: usize = 8;
 
 /// How many members a pass over all of them handles in the time that one is looked up and changed.
 const PASS_ITEMS_PER_CHANGE: usize = 32;
@@ -41,6 +42,11 @@ impl<'a> ScoredMember<'a> {
 }
 
 impl SortedSet {
+    /// Joins the two indexes of the same members.
+    pub(super) fn from_indexes(scores: FieldMap, ranked: ItemSequence) -> Self {
+        Self { scores, ranked }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.ranked.len()
     }
@@ -51,6 +57,14 @@ impl SortedSet {
 
     pub(crate) fn by_name(&self) -> &FieldMap {
         &self.scores
+    }
+
+    /// Returns [`Self::by_name`] of a set that may have been unpacked.
+    pub(crate) fn members_of(set: Cow<'_, Self>) -> Cow<'_, FieldMap> {
+        match set {
+            Cow::Borrowed(set) => Cow::Borrowed(&set.scores),
+            Cow::Owned(set) => Cow::Owned(set.scores),
+        }
     }
 
     pub(crate) fn by_score(&self) -> &ItemSequence {

@@ -57,6 +57,8 @@ pub(super) struct Cluster {
     /// By how much the time of shard 3 is ahead of the others'.
     pub(super) skew_ms: u64,
     pub(super) sequence: u64,
+    /// The messages of the last batch to shards 2 and 3.
+    pub(super) round_trips: usize,
 }
 
 /// Shard 1 is here, and the others are reached through their encodings.
@@ -132,7 +134,7 @@ fn key(name: &'static str) -> Key {
 impl Cluster {
     pub(super) fn new() -> Self {
         let shards = SHARDS.into_iter().zip(SLOTS.map(shard_owning)).collect();
-        Self { shards, release: ReleaseVersion::LATEST, now: LogTime(1_000), skew_ms: 0, sequence: 0 }
+        Self { shards, release: ReleaseVersion::LATEST, now: LogTime(1_000), skew_ms: 0, sequence: 0, round_trips: 0 }
     }
 
     fn time_of(&self, shard: ShardId) -> LogTime {
@@ -153,6 +155,7 @@ impl Cluster {
             }));
         }
         self.sequence += 1;
+        self.round_trips = shards.round_trips();
         (results, shards.into_parts(self.id()))
     }
 
@@ -214,7 +217,8 @@ fn random_request(random: &mut StdRng, single_key: &[RedisCall]) -> WriteRequest
     let calls = (0..random.random_range(1..5)).map(|_| match random.random_range(0..10) {
         0 => {
             let mut script = call_for_key("EVAL text 0", "");
-            script.args.extend((0..3).map(|_| Bytes::from(command(random))));
+            // Long scripts use mirrors.
+            script.args.extend((0..random.random_range(2..=7_usize).pow(2)).map(|_| Bytes::from(command(random))));
             let last = KEYSPACE_COMMANDS.iter().chain(&["fail"; 3]).chain(&["PING"; 9]);
             script.args.push(Bytes::from(**last.collect::<Vec<_>>().choose(random).expect("there are some")));
             script
@@ -292,6 +296,45 @@ fn several_shards_answer_store_and_notify_as_one_does() {
         assert_eq!(events(&finished), events(&applied), "round {round}: {requests:?}");
         assert_eq!(contents(several.shards.values(), several.now), contents([&one], several.now), "round {round}");
     }
+}
+
+/// Commits a script that declares `a` to `h` and runs `commands`, and returns their replies.
+fn commit_script(cluster: &mut Cluster, commands: impl Iterator<Item = String>) -> Vec<RedisReply> {
+    let mut script = call_for_key("EVAL text 8 a b c d e f g h", "");
+    script.args.extend(commands.map(Bytes::from));
+    let mut results = cluster.prepare_all(&[batch(vec![script], false)]);
+    cluster.finish(true);
+    match results.remove(0).into_call_replies().expect("nothing is watched").pop() {
+        Some(RedisReply::List(replies)) => replies,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_script_with_many_calls_for_other_nodes_takes_few_round_trips() {
+    let mut cluster = Cluster::new();
+    let keys = KEYS.into_iter().chain(["undeclared {d}"]).map(|key| key.replace(' ', ""));
+    let replies = commit_script(&mut cluster, keys.cycle().take(9 * 300).map(|key| format!("INCR {key}")));
+    assert_eq!(replies, (0..9 * 300).map(|call| RedisReply::Integer(call / 9 + 1)).collect::<Vec<_>>());
+    assert!(cluster.round_trips < 25, "{}", cluster.round_trips);
+    assert_eq!(cluster.commit("GET a|GET d|GET undeclared{d}"), vec![RedisReply::Bytes("300".into()); 3]);
+}
+
+#[test]
+fn a_script_that_a_mirror_has_misled_runs_again_and_counts_once() {
+    use steadfast_state::entry::meta::MetaCommand;
+    use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
+
+    let (mut cluster, mut namespaces) = (Cluster::new(), NamespaceTable::default());
+    let (name, prefix, default_ttl) = ("d".into(), "d".into(), Some(steadfast_codec::types::TtlMs(5_000)));
+    namespaces.set(NamespaceConfig { name, prefix, default_ttl, ..NamespaceConfig::default() }).unwrap();
+    namespaces.version = 1;
+    for state in cluster.shards.values_mut() {
+        apply(state, cluster.now, LogCommand::Meta(MetaCommand::Namespaces(namespaces.clone().into())));
+    }
+    let commands = ["INCR {d}n"; 8].into_iter().chain(["SET d x", "PTTL d", "INCR {d}n"]);
+    let replies = commit_script(&mut cluster, commands.map(str::to_owned));
+    assert_eq!(replies[9..], [RedisReply::Integer(5_000), RedisReply::Integer(9)]);
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub(crate) const BF_EXISTS: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, item) = (args.next_key()?, args.next_value()?);
-        args.read(|view| Ok(exists_reply(view.get_typed(&key)?, &item)))
+        args.read(|view| Ok(exists_reply(view.get_typed::<Bloom>(&key)?, &item)))
     }),
 };
 
@@ -39,7 +39,7 @@ pub(crate) const BF_MEXISTS: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(|args| {
         let (key, items) = (args.next_key()?, args.remaining_values()?);
         args.read(|view| {
-            let filter = view.get_typed(&key)?;
+            let filter = view.get_typed::<Bloom>(&key)?;
             Ok(RedisReply::List(items.iter().map(|item| exists_reply(filter, item)).collect()))
         })
     }),

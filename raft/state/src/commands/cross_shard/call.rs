@@ -75,8 +75,12 @@ impl CrossShardKeyspace {
         call: &RedisCall,
         context: CommandContext,
     ) -> Result<RedisReply, Failure> {
-        let outcome = self.run_writes(shard, vec![self.call_as_write(call, context)], usize::MAX)?.pop();
-        let reply = outcome.and_then(reply_of).ok_or_else(|| self.interrupt(Interruption::WorkspaceLost))?;
+        let write = self.call_as_write(call, context);
+        let reply = match self.predict(shard, call, &write)? {
+            None => self.run_writes(shard, vec![write], usize::MAX)?.pop().and_then(reply_of),
+            predicted => predicted,
+        };
+        let reply = reply.ok_or_else(|| self.interrupt(Interruption::WorkspaceLost))?;
         if let RedisReply::Failed(why) = reply { Err(why) } else { Ok(reply) }
     }
 
@@ -199,7 +203,7 @@ impl CrossShardKeyspace {
     }
 }
 
-fn reply_of(outcome: PartWriteResult) -> Option<RedisReply> {
+pub(super) fn reply_of(outcome: PartWriteResult) -> Option<RedisReply> {
     match outcome {
         PartWriteResult::Ran { result, .. } => result.into_call_replies()?.pop(),
         // A workspace of release 0.3 has one kind for all limits.

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_codec::{Decode, Encode, limits};
 
+use super::mirror::Mirrors;
 use super::workspace::{
     ExpiringValue, KeyOwnership, KeyPage, KeyRange, PartWrite, PartWriteResult, ShardTotals, Workspace, WorkspaceReply,
     WorkspaceRequest, WriteEffect,
@@ -130,6 +131,8 @@ pub struct CrossShardKeyspace {
     pub(super) interruption: Option<Interruption>,
     /// The session that owns what the running request stores, and the keys that the request may have stored.
     pub(super) writing_for: Option<(SessionId, BTreeSet<Key>)>,
+    /// Set while scripts run.
+    pub(super) mirrors: Option<Mirrors>,
 }
 
 /// Limits on the traffic that one request causes between shards.
@@ -196,6 +199,7 @@ impl CrossShardKeyspace {
             budget,
             interruption,
             writing_for: None,
+            mirrors: None,
         }
     }
 
@@ -213,7 +217,7 @@ impl CrossShardKeyspace {
 
     /// Returns the encoded size of all writes so far.
     pub fn written_bytes(&self) -> usize {
-        self.written_bytes
+        self.written_bytes + self.mirrors.as_ref().map_or(0, Mirrors::written_bytes)
     }
 
     /// Returns how many messages went to shards' private copies on other nodes.
@@ -281,11 +285,13 @@ impl CrossShardKeyspace {
     }
 
     pub(crate) fn savepoint(&mut self) -> u32 {
+        self.send_predicted_calls();
         self.savepoint += 1;
         self.savepoint
     }
 
     pub(crate) fn roll_back_to(&mut self, savepoint: u32) {
+        self.send_predicted_calls();
         let mut changed = Vec::new();
         for (shard, Participant { writes, .. }) in &mut self.participants {
             let kept = writes.partition_point(|write| write.savepoint < savepoint);
@@ -482,7 +488,15 @@ impl CrossShardKeyspace {
         }
     }
 
-    fn ask(&mut self, shard: ShardId, request: &WorkspaceRequest) -> Result<WorkspaceReply, Failure> {
+    pub(super) fn is_remote(&mut self, shard: ShardId) -> Result<bool, Failure> {
+        Ok(self.participant(shard)?.workspace.local.is_none())
+    }
+
+    pub(super) fn ask(&mut self, shard: ShardId, request: &WorkspaceRequest) -> Result<WorkspaceReply, Failure> {
+        self.send_predicted_calls_to(shard);
+        if let Some(mirrors) = &mut self.mirrors {
+            mirrors.forget_if_outdated_by(shard, request);
+        }
         let mut room_bytes = self.room_bytes;
         if let Some(workspace) = &mut self.participant(shard)?.workspace.local {
             let reply = workspace.handle_within(request, &mut room_bytes);

@@ -188,9 +188,12 @@ impl CrossShardKeyspace {
         run: &mut ScriptRunnerFn<'_>,
     ) -> Result<Vec<RedisReply>, Failure> {
         if request.has_scripts() {
-            let mut scratch = ScriptScratchKeyspace::across_shards(self.take(), options);
-            let outcome = scratch.run_batch(request, options, |_| ScriptKeyScope::Everywhere, run);
-            *self = scratch.into_shards();
+            let outcome = self.run_with_mirrors(request, |shards| {
+                let mut scratch = ScriptScratchKeyspace::across_shards(shards.take(), options);
+                let outcome = scratch.run_batch(request, options, |_| ScriptKeyScope::Everywhere, run);
+                *shards = scratch.into_shards();
+                outcome
+            });
             if outcome.as_ref().is_err_and(|why| why.kind() == FailureKind::Slow) {
                 self.interrupt(Interruption::SlowScript);
             }

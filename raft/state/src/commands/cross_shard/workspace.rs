@@ -354,7 +354,7 @@ impl PartWrite {
         Self::Owned { session, write: self.into() }
     }
 
-    fn written_keys(&self) -> Vec<Key> {
+    pub(super) fn written_keys(&self) -> Vec<Key> {
         match self {
             Self::Request(request) => request.written_keys().collect(),
             Self::Store { key, .. } | Self::DeleteEphemeral(EphemeralKey { key, .. }) | Self::HandOver { key, .. } => {
@@ -373,7 +373,7 @@ impl PartWrite {
         }
     }
 
-    fn is_flush(&self) -> bool {
+    pub(super) fn is_flush(&self) -> bool {
         matches!(self, Self::Request(request) if request.calls().any(|it| it.is_write() && it.slot().is_none()))
     }
 

@@ -260,7 +260,7 @@ fn parse_httl(args: &mut RedisArgParser<'_>, show: fn(u64, u64) -> u64) -> ReadC
         let (hash, now) = (HashReadView::find(view, &key)?, view.now());
         let left = |field: &Value| {
             let field = field.as_bytes();
-            let Some(hash) = hash.filter(|hash| hash.get(field).is_some()) else { return NO_FIELD };
+            let Some(hash) = hash.as_ref().filter(|hash| hash.get(field).is_some()) else { return NO_FIELD };
             hash.field_deadline(field).map_or(NO_TTL, |end| show(end.0, now.0).cast_signed())
         };
         Ok(RedisReply::List(fields.iter().map(left).map(RedisReply::Integer).collect()))

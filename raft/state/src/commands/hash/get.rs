@@ -28,7 +28,7 @@ pub(crate) const HGET: CommandSpec = CommandSpec {
         let (key, field) = (args.next_key()?, args.next_value()?);
         args.read(|view| {
             let hash = HashReadView::find(view, &key)?;
-            Ok(value_reply(hash.and_then(|hash| hash.get(field.as_bytes()))))
+            Ok(value_reply(hash.as_ref().and_then(|hash| hash.get(field.as_bytes()))))
         })
     }),
 };
@@ -45,7 +45,7 @@ pub(crate) const HMGET: CommandSpec = CommandSpec {
         args.read(|view| {
             let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
             let values = fields.iter().map(|field| {
-                let found = value_reply(hash.and_then(|hash| hash.get(field.as_bytes())));
+                let found = value_reply(hash.as_ref().and_then(|hash| hash.get(field.as_bytes())));
                 room.charge_reply(found, "ask for fewer fields at once")
             });
             Ok(RedisReply::List(values.collect::<Result<_, _>>()?))
@@ -64,10 +64,15 @@ pub(crate) const HGETALL: CommandSpec = CommandSpec {
         let key = args.next_key()?;
         args.read(|view| {
             let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
-            if view.defer_items(&key, 0..hash.map_or(0, |it| it.stored_fields().len()), false, ItemForm::NameAndValue) {
+            if view.defer_items(
+                &key,
+                0..hash.as_ref().map_or(0, |it| it.stored_fields().len()),
+                false,
+                ItemForm::NameAndValue,
+            ) {
                 return Ok(RedisReply::Map(Vec::new()));
             }
-            let pairs = hash.into_iter().flat_map(|hash| hash.iter()).map(|FieldPair { name, value }| {
+            let pairs = hash.iter().flat_map(HashReadView::iter).map(|FieldPair { name, value }| {
                 let name = room.charge_reply(RedisReply::Bytes(name.to_bytes()), TOO_LARGE_HINT)?;
                 Ok((name, room.charge_reply(RedisReply::Bytes(value.to_bytes()), TOO_LARGE_HINT)?))
             });
@@ -106,7 +111,7 @@ pub(crate) const HLEN: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         args.read(|view| {
-            Ok(RedisReply::from_count(HashReadView::find(view, &key)?.map_or(0, HashReadView::live_count)))
+            Ok(RedisReply::from_count(HashReadView::find(view, &key)?.map_or(0, |hash| hash.live_count())))
         })
     }),
 };
@@ -134,7 +139,7 @@ pub(crate) const HSTRLEN: CommandSpec = CommandSpec {
         let (key, field) = (args.next_key()?, args.next_value()?);
         args.read(|view| {
             let hash = HashReadView::find(view, &key)?;
-            let value = hash.and_then(|hash| hash.get(field.as_bytes()));
+            let value = hash.as_ref().and_then(|hash| hash.get(field.as_bytes()));
             Ok(RedisReply::from_count(value.map_or(0, SequenceItemRef::len)))
         })
     }),
@@ -185,10 +190,10 @@ fn parse_hkeys_or_hvals(
     let key = args.next_key()?;
     args.read(|view| {
         let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
-        if view.defer_items(&key, 0..hash.map_or(0, |it| it.stored_fields().len()), false, form) {
+        if view.defer_items(&key, 0..hash.as_ref().map_or(0, |it| it.stored_fields().len()), false, form) {
             return Ok(RedisReply::List(Vec::new()));
         }
-        let pairs = hash.into_iter().flat_map(|hash| hash.iter());
+        let pairs = hash.iter().flat_map(HashReadView::iter);
         let parts = pairs.map(|pair| room.charge_reply(RedisReply::Bytes(part(pair).to_bytes()), TOO_LARGE_HINT));
         Ok(RedisReply::List(parts.collect::<Result<_, _>>()?))
     })

@@ -4,6 +4,8 @@ pub mod expire;
 pub mod get;
 pub mod set;
 
+use std::borrow::Cow;
+
 use steadfast_codec::types::{Key, LogTime};
 
 use crate::failure::Failure;
@@ -12,9 +14,9 @@ use crate::values::hash::Hash;
 use crate::values::map::{FieldMap, FieldPair};
 use crate::values::sequence::SequenceItemRef;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct HashReadView<'a> {
-    hash: &'a Hash,
+    hash: Cow<'a, Hash>,
     view: &'a KeyspaceReadView<'a>,
 }
 
@@ -24,32 +26,32 @@ impl<'a> HashReadView<'a> {
     }
 
     /// Returns all stored fields: [`HashReadView::is_live`] says which are unexpired.
-    pub(crate) fn stored_fields(self) -> &'a FieldMap {
+    pub(crate) fn stored_fields(&self) -> &FieldMap {
         &self.hash.fields
     }
 
     /// Whether a stored field is unexpired.
-    pub(crate) fn is_live(self, field: &[u8]) -> bool {
+    pub(crate) fn is_live(&self, field: &[u8]) -> bool {
         self.hash.field_deadline(field).is_none_or(|end| self.view.check_live_noting_if_overdue(end))
     }
 
-    pub(crate) fn live_count(self) -> usize {
+    pub(crate) fn live_count(&self) -> usize {
         let now = self.view.now();
         // The leader's time may be ahead of the log's.
         self.hash.last_passed_deadline(now).map(|end| self.view.check_live_noting_if_overdue(end));
         self.hash.len() - self.hash.count_expired(now)
     }
 
-    fn field_deadline(self, field: &[u8]) -> Option<LogTime> {
+    fn field_deadline(&self, field: &[u8]) -> Option<LogTime> {
         self.hash.field_deadline(field)
     }
 
-    pub(crate) fn get(self, field: &[u8]) -> Option<SequenceItemRef<'a>> {
+    pub(crate) fn get(&self, field: &[u8]) -> Option<SequenceItemRef<'_>> {
         self.hash.fields.get(field).filter(|_| self.is_live(field))
     }
 
     /// Returns the unexpired fields.
-    pub(crate) fn iter(self) -> impl Iterator<Item = FieldPair<'a>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = FieldPair<'_>> {
         self.hash.fields.iter().filter(move |pair| self.is_live(pair.name.bytes()))
     }
 }

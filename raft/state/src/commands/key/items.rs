@@ -24,7 +24,7 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
             let Some(collection) = stored.as_collection() else { return Ok(RedisReply::Nil) };
             // Half of the reply budget: a single item may take the other half.
             let bytes = view.reply_budget().remaining_bytes() / 2;
-            let (items, next) = match collection {
+            let (items, next) = match &*collection {
                 Collection::List(list) => {
                     let start = usize::try_from(place).unwrap_or(usize::MAX).min(list.len());
                     let mut room = bytes;
@@ -63,7 +63,7 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
             let number = |number: u64| RedisReply::Integer(number.cast_signed());
             let mut parts =
                 vec![RedisReply::Status(stored.kind().name().into()), number(stored.revision().0), number(next)];
-            if let Collection::Hash(hash) = collection
+            if let Collection::Hash(hash) = &*collection
                 && hash.deadlines().is_some()
             {
                 let end = |field: &RedisReply| {

@@ -64,20 +64,17 @@ pub(crate) const MEMORY: CommandSpec = CommandSpec {
 };
 
 fn object_encoding(stored: &StoredKeyValue) -> &'static str {
-    let collection = match stored {
-        StoredKeyValue::String(plain) => {
-            let value = plain.value_bytes();
-            return match value.len() {
-                _ if parse_integer(value).is_some() => "int",
-                ..=EMBEDDED_BYTES_MAX => "embstr",
-                _ => "raw",
-            };
-        }
-        StoredKeyValue::Collection(collected) => &collected.collection,
+    let Some(collection) = stored.as_collection() else {
+        let value = stored.as_string().map_or(&[][..], |string| string.value_bytes());
+        return match value.len() {
+            _ if parse_integer(value).is_some() => "int",
+            ..=EMBEDDED_BYTES_MAX => "embstr",
+            _ => "raw",
+        };
     };
     let is_small = |pair: FieldPair<'_>| pair.name.len() <= PACKED_BYTES_MAX && pair.value.len() <= PACKED_BYTES_MAX;
     let is_packed = |map: &FieldMap| map.len() <= PACKED_ITEMS_MAX && map.iter().all(is_small);
-    match collection {
+    match &*collection {
         Collection::List(_) => "quicklist",
         Collection::Hash(hash) if is_packed(hash.fields()) => {
             if hash.deadlines().is_some() {

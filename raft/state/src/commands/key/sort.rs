@@ -126,7 +126,7 @@ pub(crate) fn pattern_keys(call: &RedisCall, view: &KeyspaceReadView<'_>) -> Res
     let Some(collection) = view.get(&sort.key).and_then(|stored| stored.as_collection()) else { return Ok(Vec::new()) };
     let patterns = || sort.by.iter().chain(&sort.get);
     view.visit_budget().charge(collection.len().saturating_mul(1 + patterns().count()))?;
-    let items = items_of(collection)?;
+    let items = items_of(&collection)?;
     let named = items.iter().flat_map(|item| patterns().filter_map(|it| resolve_pattern(call.db, it, item)));
     Ok(named.map(|(key, _)| key).collect())
 }
@@ -205,7 +205,7 @@ impl SortArgs {
         let Some(stored) = view.get(&self.key) else { return Ok(Vec::new()) };
         let collection = stored.as_collection().ok_or(WRONG_TYPE)?;
         // A pattern without a star disables sorting. A stored result still has a defined order.
-        let is_set = matches!(collection, Collection::Set(_));
+        let is_set = matches!(*collection, Collection::Set(_));
         let by = self.by.as_ref();
         let any_order = by.is_some_and(|by| !by.contains(&b'*'));
         let (by, any_order, alpha) = match any_order {
@@ -214,14 +214,14 @@ impl SortArgs {
         };
         let patterns = usize::from(by.is_some()) + self.get.len();
         view.visit_budget().charge(collection.len().saturating_mul(1 + patterns))?;
-        let mut items = items_of(collection)?;
+        let mut items = items_of(&collection)?;
         if !any_order {
             let weighed = items.into_iter().map(|item| to_sort_item(view, self.key.db(), by, alpha, item));
             let mut weighed = weighed.collect::<Result<Vec<_>, Failure>>()?;
             weighed.sort_by(|a, b| a.compare(b, alpha, by.is_some()));
             items = weighed.into_iter().map(|it| it.item).collect();
         }
-        if self.descending && (!any_order || matches!(collection, Collection::SortedSet(_))) {
+        if self.descending && (!any_order || matches!(*collection, Collection::SortedSet(_))) {
             items.reverse();
         }
         let (offset, count) = self.limit.unwrap_or((0, -1));

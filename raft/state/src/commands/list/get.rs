@@ -33,7 +33,7 @@ pub(crate) const LINDEX: CommandSpec = CommandSpec {
         let (key, at) = (args.next_key()?, args.next_integer()?);
         args.read(|view| {
             let list = view.get_typed::<List>(&key)?;
-            let item = list.and_then(|list| list.get(list.resolve_index(at)?));
+            let item = list.as_ref().and_then(|list| list.get(list.resolve_index(at)?));
             Ok(item.map_or(RedisReply::Nil, |item| RedisReply::Bytes(item.to_bytes())))
         })
     }),
@@ -50,11 +50,11 @@ pub(crate) const LRANGE: CommandSpec = CommandSpec {
         let (key, first, last) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         args.read(|view| {
             let (list, mut room) = (view.get_typed::<List>(&key)?, view.reply_budget());
-            let indexes = list.map_or(0..0, |list| resolve_index_range(first, last, list.len()));
+            let indexes = list.as_ref().map_or(0..0, |list| resolve_index_range(first, last, list.len()));
             if view.defer_items(&key, indexes.clone(), false, ItemForm::Element) {
                 return Ok(RedisReply::List(Vec::new()));
             }
-            let items = list.into_iter().flat_map(|list| list.range(indexes.clone()));
+            let items = list.iter().flat_map(|list| list.range(indexes.clone()));
             let items = items.map(|it| room.charge_reply(RedisReply::Bytes(it.to_bytes()), "ask for fewer items"));
             Ok(RedisReply::List(items.collect::<Result<_, Failure>>()?))
         })
@@ -95,7 +95,7 @@ pub(crate) const LPOS: CommandSpec = CommandSpec {
         args.read(|view| {
             let (mut visits, mut skipped, mut found) = (view.visit_budget(), skipped, Vec::new());
             let list = view.get_typed::<List>(&key)?;
-            let items = list.into_iter().flat_map(|list| list.iter_indexed(rank < 0));
+            let items = list.iter().flat_map(|list| list.iter_indexed(rank < 0));
             for (at, item) in items.take(all(looked_max)) {
                 visits.charge(1)?;
                 if item.bytes() != wanted.as_bytes() {

@@ -1,5 +1,7 @@
 //! Union, intersection and difference of sets.
 
+use std::borrow::Cow;
+
 use steadfast_codec::types::Key;
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
@@ -74,7 +76,7 @@ pub(crate) const SINTERCARD: CommandSpec = CommandSpec {
         let none = "numkeys should be greater than 0";
         let (keys, limit) = (args.next_counted_keys(none.into(), none.into(), too_few)?, parse_limit(args)?);
         args.read(|view| {
-            let sets = find_sets(&keys, |key| view.get_typed(key))?;
+            let sets = find_sets(&keys, |key| view.get_typed::<Set>(key))?;
             Ok(RedisReply::from_count(intersection(&sets, view.visit_budget())?.len().min(limit)))
         })
     }),
@@ -93,13 +95,16 @@ pub(crate) fn parse_limit(args: &mut RedisArgParser<'_>) -> Result<usize, Failur
     Ok(if limit == 0 { usize::MAX } else { limit })
 }
 
+/// A key's set, if the key exists.
+type FoundSet<'a> = Option<Cow<'a, Set>>;
+
 /// Combines several sets, some of which may be missing. Yields each member once.
-type SetCombineFn = for<'a> fn(&[Option<&'a Set>], ItemVisitBudget<'_>) -> Result<Vec<SequenceItemRef<'a>>, Failure>;
+type SetCombineFn = for<'a> fn(&'a [FoundSet<'_>], ItemVisitBudget<'_>) -> Result<Vec<SequenceItemRef<'a>>, Failure>;
 
 fn parse_combine(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> ReadCommandResult {
     let keys = args.remaining_keys()?;
     args.read(|view| {
-        let sets = find_sets(&keys, |key| view.get_typed(key))?;
+        let sets = find_sets(&keys, |key| view.get_typed::<Set>(key))?;
         members_reply(combine(&sets, view.visit_budget())?, view.reply_budget())
     })
 }
@@ -114,7 +119,7 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> 
     let (destination, keys) = (args.next_key()?, args.remaining_keys()?);
     args.write(|edit| {
         let mut set = Set::default();
-        let sets = find_sets(&keys, |key| edit.get_typed(key))?;
+        let sets = find_sets(&keys, |key| edit.get_typed::<Set>(key))?;
         for member in combine(&sets, edit.visit_budget())? {
             set.add(member.bytes());
         }
@@ -126,8 +131,8 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> 
 
 fn find_sets<'a>(
     keys: &[Key],
-    find: impl Fn(&Key) -> Result<Option<&'a Set>, Failure>,
-) -> Result<Vec<Option<&'a Set>>, Failure> {
+    find: impl Fn(&Key) -> Result<FoundSet<'a>, Failure>,
+) -> Result<Vec<FoundSet<'a>>, Failure> {
     keys.iter().map(find).collect()
 }
 
@@ -135,35 +140,33 @@ fn iter_members(set: &Set) -> impl Iterator<Item = SequenceItemRef<'_>> {
     set.iter().map(|FieldPair { name, .. }| name)
 }
 
-fn union<'a>(sets: &[Option<&'a Set>], mut visits: ItemVisitBudget<'_>) -> Result<Vec<SequenceItemRef<'a>>, Failure> {
-    let sets = || sets.iter().copied().flatten();
+fn union<'a>(sets: &'a [FoundSet<'_>], mut visits: ItemVisitBudget<'_>) -> Result<Vec<SequenceItemRef<'a>>, Failure> {
+    let sets = || sets.iter().flatten();
     visits.charge(sets().map(|set| set.len()).sum())?;
-    let mut members: Vec<_> = sets().flat_map(iter_members).collect();
+    let mut members: Vec<_> = sets().flat_map(|set| iter_members(set)).collect();
     members.sort_unstable_by_key(|member| member.bytes());
     members.dedup_by_key(|member| member.bytes());
     Ok(members)
 }
 
 fn intersection<'a>(
-    sets: &[Option<&'a Set>],
+    sets: &'a [FoundSet<'_>],
     mut visits: ItemVisitBudget<'_>,
 ) -> Result<Vec<SequenceItemRef<'a>>, Failure> {
-    let all: Option<Vec<&Set>> = sets.iter().copied().collect();
+    let all: Option<Vec<&Set>> = sets.iter().map(Option::as_deref).collect();
     let smallest = all.iter().flatten().copied().min_by_key(|set| set.len());
     let Some(smallest) = smallest else { return Ok(Vec::new()) };
     visits.charge(smallest.len().saturating_mul(sets.len()))?;
-    let is_common =
-        |member: &SequenceItemRef<'_>| sets.iter().copied().flatten().all(|set| set.contains(member.bytes()));
+    let is_common = |member: &SequenceItemRef<'_>| sets.iter().flatten().all(|set| set.contains(member.bytes()));
     Ok(iter_members(smallest).filter(is_common).collect())
 }
 
 fn difference<'a>(
-    sets: &[Option<&'a Set>],
+    sets: &'a [FoundSet<'_>],
     mut visits: ItemVisitBudget<'_>,
 ) -> Result<Vec<SequenceItemRef<'a>>, Failure> {
-    let Some(first) = sets.first().copied().flatten() else { return Ok(Vec::new()) };
+    let Some(first) = sets.first().and_then(Option::as_deref) else { return Ok(Vec::new()) };
     visits.charge(first.len().saturating_mul(sets.len()))?;
-    let is_alone =
-        |member: &SequenceItemRef<'_>| !sets[1..].iter().copied().flatten().any(|set| set.contains(member.bytes()));
+    let is_alone = |member: &SequenceItemRef<'_>| !sets[1..].iter().flatten().any(|set| set.contains(member.bytes()));
     Ok(iter_members(first).filter(is_alone).collect())
 }

@@ -19,7 +19,7 @@ pub(crate) const SISMEMBER: CommandSpec = CommandSpec {
         let (key, member) = (args.next_key()?, args.next_value()?);
         args.read(|view| {
             let set = view.get_typed::<Set>(&key)?;
-            let is_member = set.is_some_and(|set| set.contains(member.as_bytes()));
+            let is_member = set.as_ref().is_some_and(|set| set.contains(member.as_bytes()));
             Ok(RedisReply::Integer(is_member.into()))
         })
     }),
@@ -35,7 +35,7 @@ pub(crate) const SMISMEMBER: CommandSpec = CommandSpec {
         args.read(|view| {
             let set = view.get_typed::<Set>(&key)?;
             let are_members = members.iter().map(|member| {
-                let is_member = set.is_some_and(|set| set.contains(member.as_bytes()));
+                let is_member = set.as_ref().is_some_and(|set| set.contains(member.as_bytes()));
                 RedisReply::Integer(is_member.into())
             });
             Ok(RedisReply::List(are_members.collect()))
@@ -68,11 +68,11 @@ pub(crate) const SMEMBERS: CommandSpec = CommandSpec {
         let key = args.next_key()?;
         args.read(|view| {
             let (set, mut room) = (view.get_typed::<Set>(&key)?, view.reply_budget());
-            if view.defer_items(&key, 0..set.map_or(0, |set| set.len()), false, ItemForm::Name) {
+            if view.defer_items(&key, 0..set.as_ref().map_or(0, |set| set.len()), false, ItemForm::Name) {
                 return Ok(RedisReply::Set(Vec::new()));
             }
             let members = set
-                .into_iter()
+                .iter()
                 .flat_map(|set| set.iter())
                 .map(|pair| room.charge_reply(RedisReply::Bytes(pair.name.to_bytes()), "read it in parts with SSCAN"));
             Ok(RedisReply::Set(members.collect::<Result<_, Failure>>()?))

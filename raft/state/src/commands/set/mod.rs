@@ -16,6 +16,6 @@ impl Set {
         view: &'a KeyspaceReadView<'_>,
         key: &Key,
     ) -> Result<Option<ScannedCollection<'a>>, Failure> {
-        Ok(view.get_typed::<Self>(key)?.map(|set| ScannedCollection::Members(set)))
+        Ok(view.get_typed::<Self>(key)?.map(|set| ScannedCollection::Members(Self::members_of(set))))
     }
 }

@@ -1,5 +1,6 @@
 //! Union, intersection and difference of sorted sets. A plain set counts as having scores of 1.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use steadfast_codec::types::{Key, ReleaseVersion};
@@ -85,7 +86,8 @@ pub(crate) const ZINTERCARD: CommandSpec = CommandSpec {
         let (keys, limit) = (parse_numkeys_and_keys(args)?, parse_limit(args)?);
         let asked = ZsetCombineArgs::with_defaults(keys, SetOperator::Intersection);
         args.read(|view| {
-            let members = asked.combined_scores(|key| view.get(key), view.visit_budget())?;
+            let sources = asked.sources(|key| view.get(key))?;
+            let members = asked.combined_scores(&sources, view.visit_budget())?;
             Ok(RedisReply::from_count(members.len().min(limit)))
         })
     }),
@@ -150,13 +152,15 @@ impl ZsetCombineArgs {
         Ok(asked)
     }
 
+    fn sources<'a>(&self, get: impl Fn(&Key) -> Option<&'a StoredKeyValue>) -> Result<Vec<WeightedSet<'a>>, Failure> {
+        self.keys.iter().map(|(key, weight)| WeightedSet::from_stored(get(key), *weight, self.counts)).collect()
+    }
+
     fn combined_scores<'a>(
         &self,
-        get: impl Fn(&Key) -> Option<&'a StoredKeyValue>,
+        sources: &'a [WeightedSet<'_>],
         mut visits: ItemVisitBudget<'_>,
     ) -> Result<BTreeMap<&'a [u8], f64>, Failure> {
-        let sources = self.keys.iter().map(|(key, weight)| WeightedSet::from_stored(get(key), *weight, self.counts));
-        let sources = sources.collect::<Result<Vec<_>, _>>()?;
         let combined = |a: f64, b: f64| nan_to_zero((self.aggregate)(a, b));
         let mut members = BTreeMap::new();
         if self.operator == SetOperator::Union {
@@ -192,7 +196,7 @@ impl ZsetCombineArgs {
         visits: ItemVisitBudget<'_>,
     ) -> Result<SortedSet, Failure> {
         let mut set = SortedSet::default();
-        for (member, score) in self.combined_scores(get, visits)? {
+        for (member, score) in self.combined_scores(&self.sources(get)?, visits)? {
             set.set(member, score);
         }
         Ok(set)
@@ -201,7 +205,7 @@ impl ZsetCombineArgs {
 
 /// An input set with its weight. A missing one is empty.
 struct WeightedSet<'a> {
-    members: Option<&'a FieldMap>,
+    members: Option<Cow<'a, FieldMap>>,
     has_scores: bool,
     weight: f64,
 }
@@ -210,26 +214,25 @@ impl<'a> WeightedSet<'a> {
     fn from_stored(stored: Option<&'a StoredKeyValue>, weight: f64, counts: bool) -> Result<Self, Failure> {
         let (members, has_scores) = match stored {
             None => (None, false),
-            Some(stored) => match (SortedSet::from_stored(stored), Set::from_stored(stored)) {
-                (Some(set), _) => (Some(set.by_name()), !counts),
-                (None, Some(set)) => (Some(&**set), false),
-                (None, None) => return Err(WRONG_TYPE),
+            Some(stored) => match SortedSet::from_stored(stored) {
+                Some(set) => (Some(SortedSet::members_of(set)), !counts),
+                None => (Some(Set::members_of(Set::from_stored(stored).ok_or(WRONG_TYPE)?)), false),
             },
         };
         Ok(Self { members, has_scores, weight })
     }
 
     fn len(&self) -> usize {
-        self.members.map_or(0, FieldMap::len)
+        self.members.as_deref().map_or(0, FieldMap::len)
     }
 
-    fn members(&self) -> impl Iterator<Item = (&'a [u8], f64)> {
-        let pairs = self.members.into_iter().flat_map(FieldMap::iter);
+    fn members(&self) -> impl Iterator<Item = (&[u8], f64)> {
+        let pairs = self.members.as_deref().into_iter().flat_map(FieldMap::iter);
         pairs.map(|pair| (pair.name.bytes(), self.weighted_score(pair.value.bytes())))
     }
 
     fn score(&self, member: &[u8]) -> Option<f64> {
-        Some(self.weighted_score(self.members?.get(member)?.bytes()))
+        Some(self.weighted_score(self.members.as_ref()?.get(member)?.bytes()))
     }
 
     fn weighted_score(&self, score: &[u8]) -> f64 {

@@ -145,7 +145,8 @@ pub(crate) const GEOSEARCHSTORE: CommandSpec = CommandSpec {
                 let score = if search.stores_distance { distance / search.unit } else { it.score };
                 [number::format_float(score).into(), it.member.to_bytes()]
             };
-            let found: Vec<_> = search.sorted_matches(&view, &source)?.iter().flat_map(scored).collect();
+            let set = view.get_typed::<SortedSet>(&source)?;
+            let found: Vec<_> = search.sorted_matches(&view, set.as_deref())?.iter().flat_map(scored).collect();
             let destination = || Bytes::copy_from_slice(destination.as_bytes());
             stage.run_and_record_write_command(&DEL, vec![destination()])?;
             for some in found.chunks(STORED_AT_ONCE) {
@@ -357,7 +358,7 @@ fn parse_geopos_or_geohash(args: &mut RedisArgParser<'_>, reply: fn(f64) -> Redi
     args.read(|view| {
         let (set, mut room) = (view.get_typed::<SortedSet>(&key)?, view.reply_budget());
         let replies = members.iter().map(|member| {
-            let score = set.and_then(|set| set.score(member.as_bytes()));
+            let score = set.as_ref().and_then(|set| set.score(member.as_bytes()));
             room.charge_reply(score.map_or(RedisReply::Nil, reply), "ask for fewer members at once")
         });
         Ok(RedisReply::List(replies.collect::<Result<_, _>>()?))
@@ -541,7 +542,8 @@ impl GeoSearchArgs {
     fn search_key(self, args: &mut RedisArgParser<'_>, key: &Key) -> ReadCommandResult {
         args.read(|view| {
             let mut room = view.reply_budget();
-            let found = self.sorted_matches(view, key)?.into_iter();
+            let set = view.get_typed::<SortedSet>(key)?;
+            let found = self.sorted_matches(view, set.as_deref())?.into_iter();
             let found = found.map(|it| room.charge_reply(self.match_reply(it), TOO_LARGE_HINT));
             Ok(RedisReply::List(found.collect::<Result<_, _>>()?))
         })
@@ -549,10 +551,10 @@ impl GeoSearchArgs {
 
     fn sorted_matches<'a>(
         &self,
-        view: &'a KeyspaceReadView<'_>,
-        key: &Key,
+        view: &KeyspaceReadView<'_>,
+        set: Option<&'a SortedSet>,
     ) -> Result<Vec<(f64, ScoredMember<'a>)>, Failure> {
-        let Some(set) = view.get_typed::<SortedSet>(key)? else { return Ok(Vec::new()) };
+        let Some(set) = set else { return Ok(Vec::new()) };
         let centre = match &self.centre {
             GeoSearchCentre::Point(place) => *place,
             GeoSearchCentre::Member(member) => set

@@ -40,7 +40,7 @@ pub(crate) const ZMSCORE: CommandSpec = CommandSpec {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         args.read(|view| {
             let set = view.get_typed::<SortedSet>(&key)?;
-            let score = |member: &[u8]| set.and_then(|set| set.score(member));
+            let score = |member: &[u8]| set.as_ref().and_then(|set| set.score(member));
             let scores = members.iter().map(|it| score(it.as_bytes()).map_or(RedisReply::Nil, score_to_reply));
             Ok(RedisReply::List(scores.collect()))
         })
@@ -56,7 +56,7 @@ pub(crate) const ZCARD: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        args.read(|view| Ok(RedisReply::from_count(view.get_typed::<SortedSet>(&key)?.map_or(0, SortedSet::len))))
+        args.read(|view| Ok(RedisReply::from_count(view.get_typed::<SortedSet>(&key)?.map_or(0, |set| set.len()))))
     }),
 };
 
@@ -133,6 +133,6 @@ fn parse_zrank(args: &mut RedisArgParser<'_>, shown: fn(&SortedSet, usize) -> us
                 Some(rank)
             }
         };
-        Ok(view.get_typed::<SortedSet>(&key)?.and_then(reply).unwrap_or(RedisReply::Nil))
+        Ok(view.get_typed::<SortedSet>(&key)?.as_deref().and_then(reply).unwrap_or(RedisReply::Nil))
     })
 }

@@ -45,7 +45,7 @@ impl SortedSet {
         view: &'a KeyspaceReadView<'_>,
         key: &Key,
     ) -> Result<Option<ScannedCollection<'a>>, Failure> {
-        Ok(view.get_typed::<Self>(key)?.map(|set| ScannedCollection::Members(&set.scores)))
+        Ok(view.get_typed::<Self>(key)?.map(|set| ScannedCollection::Members(Self::members_of(set))))
     }
 }
 

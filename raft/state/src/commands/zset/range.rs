@@ -42,7 +42,7 @@ pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
         args.write(|edit| {
             let mut copy = SortedSet::default();
             if let Some(set) = edit.get_typed::<SortedSet>(&source)? {
-                let ranks = range.selected_ranks(set);
+                let ranks = range.selected_ranks(&set);
                 edit.visit_budget().charge(ranks.len())?;
                 for it in set.range(ranks) {
                     copy.set(it.member.bytes(), it.score);
@@ -248,6 +248,7 @@ fn parse_zrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> ReadComman
     let asked = ZrangeArgs::parse(args, form)?;
     args.read(|view| {
         let set = view.get_typed::<SortedSet>(&key)?;
+        let set = set.as_deref();
         let ranks = set.map_or(0..0, |set| asked.selected_ranks(set));
         let form = if asked.with_scores { ItemForm::MemberAndScore } else { ItemForm::Member };
         let set = set.filter(|_| !view.defer_items(&key, ranks.clone(), asked.reversed, form));
@@ -270,7 +271,7 @@ fn parse_zcount(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> ReadComman
     let asked = ZrangeArgs::parse_without_options(args, form)?;
     args.read(|view| {
         let set = view.get_typed::<SortedSet>(&key)?;
-        Ok(RedisReply::from_count(set.map_or(0, |set| asked.selected_ranks(set).len())))
+        Ok(RedisReply::from_count(set.map_or(0, |set| asked.selected_ranks(&set).len())))
     })
 }
 

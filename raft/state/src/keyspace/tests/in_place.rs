@@ -8,6 +8,7 @@ use steadfast_codec::types::{Key, LogTime, Value};
 use crate::context::CommandContext;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace};
+use crate::values::collection::KeyContent;
 use crate::values::hash::Hash;
 
 /// Returns an equal keyspace that shares no allocation of a key with this one.
@@ -15,11 +16,9 @@ fn rebuilt(keyspace: &Keyspace) -> Keyspace {
     let mut copy = Keyspace::new(keyspace.now(), keyspace.revision());
     for stored in keyspace.iter() {
         let (key, revision, deadline) = (stored.to_key(), stored.revision(), stored.deadline());
-        copy.store(match stored {
-            StoredKeyValue::String(it) => StoredKeyValue::new(&key, &it.value(), revision, deadline),
-            StoredKeyValue::Collection(it) => {
-                StoredKeyValue::from_collection(&key, it.collection.clone(), revision, deadline)
-            }
+        copy.store_last(match stored.content() {
+            KeyContent::Value(value) => StoredKeyValue::new(&key, &value, revision, deadline),
+            KeyContent::Collection(it) => StoredKeyValue::from_collection(&key, it, revision, deadline),
         });
     }
     copy
@@ -42,8 +41,11 @@ fn changes_in_place_keep_the_totals_and_are_hidden_from_views() {
                 assert_eq!(edit.put_and_report_if_existed(&key, &value, deadline), existed);
                 assert_eq!(edit.get_string(&key).unwrap().unwrap().value(), value);
             }
-            2 if !existed => {
-                edit.update_collection(&key, |hash: &mut Hash| Ok(hash.set(b"f", b"v", LogTime(0)))).unwrap();
+            2 | 3 if edit.get(&key).is_none_or(StoredKeyValue::is_collection) => {
+                // With the longer value, the hash is too large to be packed.
+                let value = vec![0; if random.random() { 1 } else { 300 }];
+                edit.update_collection(&key, |hash: &mut Hash| Ok(hash.set(b"f", &value, LogTime(0)))).unwrap();
+                assert_eq!(edit.get(&key).unwrap().as_unpacked().is_some(), 1 < value.len());
                 continue;
             }
             _ => edit.set_deadline(&key, deadline),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -187,7 +186,7 @@ fn keyspace_tree_frees_replaced_items() {
             tree.remove(gone.key());
         }
     }
-    assert!(old.iter().all(|it| Arc::strong_count(&it.as_string().expect("a value").0) == 1));
+    assert!(old.iter().all(|it| triomphe::Arc::strong_count(&it.as_string().expect("a value").0) == 1));
 }
 
 fn test_key(text: &str) -> Key {

@@ -11,8 +11,8 @@
 //!
 //! It is a persistent B+tree like that of keys ([`crate::keyspace::tree`]), but separate, because its entries are small
 //! and belong to one key. A ten-byte item takes 14 bytes here, against some 50 as its own allocation, and adjacent
-//! items are read together. A change copies two KiB into a new leaf, and a clone (a snapshot in progress, a reply) may
-//! keep the old one. Only an entry that keeps its length, in a leaf that nobody shares, is overwritten.
+//! items are read together. A leaf is changed in place while it has room and nobody shares it. Otherwise a change
+//! copies two KiB into a new leaf, and a clone (a snapshot in progress, a reply) may keep the old one.
 //!
 //! # Invariants
 //!
@@ -30,6 +30,11 @@ use std::sync::Arc;
 use std::{fmt, slice};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
+
+use self::leaf::{SequenceLeaf, SequenceLeafPackInput};
+
+mod leaf;
 
 /// Bytes of a leaf past which it is split.
 pub(crate) const LEAF_BYTES: usize = 2 << 10;
@@ -85,10 +90,6 @@ pub(crate) struct Separator {
     pub(crate) bytes: Arc<[u8]>,
 }
 
-/// Entries in one allocation: their offsets, then their bytes. An empty leaf has no bytes.
-#[derive(Clone, Default)]
-pub(crate) struct SequenceLeaf(Arc<[u8]>);
-
 /// An entry, or a part of one, borrowed in place.
 #[derive(Clone, Copy)]
 pub struct SequenceItemRef<'a> {
@@ -98,6 +99,14 @@ pub struct SequenceItemRef<'a> {
 }
 
 impl ItemSequence {
+    /// Returns a sequence of entries that fit into one leaf.
+    pub(super) fn of_few(entries: &[&[u8]]) -> Self {
+        let pieces: SmallVec<[_; 16]> = entries.iter().map(|entry| SequenceLeafPackInput::One(entry)).collect();
+        let root = SequenceNode::Leaf(SequenceLeaf::pack(&pieces));
+        let (len, bytes) = root.totals();
+        Self { root, len, bytes, changed: false }
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }
@@ -276,7 +285,7 @@ impl SequenceNode {
     /// Returns the number of the node's entries, and their bytes.
     pub(crate) fn totals(&self) -> (usize, u64) {
         match self {
-            Self::Leaf(leaf) => (leaf.len(), (leaf.0.len() - OFFSET_BYTES * leaf.len()) as u64),
+            Self::Leaf(leaf) => (leaf.len(), (leaf.bytes() - OFFSET_BYTES * leaf.len()) as u64),
             Self::Branch(children) => children.iter().fold((0, 0), |(len, bytes), it| (len + it.len, bytes + it.bytes)),
         }
     }
@@ -316,11 +325,13 @@ impl SequenceNode {
         let children = match self {
             Self::Leaf(leaf) => {
                 let (before, after) = (0..range.start, range.end..leaf.len());
-                let bytes = leaf.byte_range(range).len() as u64;
-                *leaf = SequenceLeaf::pack(&[
-                    SequenceLeafPackInput::Range(leaf, before),
-                    SequenceLeafPackInput::Range(leaf, after),
-                ]);
+                let bytes = leaf.byte_range(range.clone()).len() as u64;
+                if !leaf.splice_in_place(range, None) {
+                    *leaf = SequenceLeaf::pack(&[
+                        SequenceLeafPackInput::Range(leaf, before),
+                        SequenceLeafPackInput::Range(leaf, after),
+                    ]);
+                }
                 return bytes;
             }
             Self::Branch(children) => Arc::make_mut(children),
@@ -375,7 +386,7 @@ impl SequenceNode {
 
     fn should_merge(&self, right: &Self) -> bool {
         match (self, right) {
-            (Self::Leaf(a), Self::Leaf(b)) => a.0.len() + b.0.len() <= LEAF_BYTES / 2,
+            (Self::Leaf(a), Self::Leaf(b)) => a.bytes() + b.bytes() <= LEAF_BYTES / 2,
             (Self::Branch(a), Self::Branch(b)) => a.len() + b.len() <= FANOUT / 2,
             (Self::Leaf(_), Self::Branch(_)) | (Self::Branch(_), Self::Leaf(_)) => {
                 unreachable!("neighbours are equally deep")
@@ -385,7 +396,7 @@ impl SequenceNode {
 
     fn is_small(&self) -> bool {
         match self {
-            Self::Leaf(leaf) => leaf.0.len() <= LEAF_BYTES / 4,
+            Self::Leaf(leaf) => leaf.bytes() <= LEAF_BYTES / 4,
             Self::Branch(children) => children.len() <= FANOUT / 4,
         }
     }
@@ -471,12 +482,6 @@ fn prefetch_lines(bytes: &[u8], lines_max: usize) {
     black_box(bytes.iter().step_by(CACHE_LINE_BYTES).take(lines_max).fold(0, |all, byte| all ^ byte));
 }
 
-/// Returns `a < b`. Entries mostly begin with a hash or a score, so the first bytes decide without a call of `memcmp`.
-fn bytes_less_than(a: &[u8], b: &[u8]) -> bool {
-    let differing = a.iter().zip(b).take(8).find(|(a, b)| a != b);
-    differing.map_or_else(|| a < b, |(a, b)| a < b)
-}
-
 fn merge_if_small(children: &mut Vec<SequenceChild>, at: usize) {
     if children.get(at).is_none_or(|child| !child.node.is_small()) {
         return;
@@ -490,156 +495,6 @@ fn merge_if_small(children: &mut Vec<SequenceChild>, at: usize) {
         children[left].len += right.len;
         children[left].bytes += right.bytes;
         children[left].node.append(right);
-    }
-}
-
-/// What a leaf is packed from.
-enum SequenceLeafPackInput<'a> {
-    One(&'a [u8]),
-    /// Some of the entries of another leaf.
-    Range(&'a SequenceLeaf, Range<usize>),
-}
-
-impl SequenceLeaf {
-    pub(crate) fn len(&self) -> usize {
-        if self.0.is_empty() { 0 } else { self.entry_offset(0) / OFFSET_BYTES }
-    }
-
-    #[cfg(test)]
-    pub(crate) fn bytes(&self) -> usize {
-        self.0.len()
-    }
-
-    fn entry_offset(&self, at: usize) -> usize {
-        let bytes = self.0[OFFSET_BYTES * at..].first_chunk();
-        u32::from_le_bytes(*bytes.expect("the leaf has this entry")) as usize
-    }
-
-    fn byte_range(&self, entries: Range<usize>) -> Range<usize> {
-        let start = |at| if at == self.len() { self.0.len() } else { self.entry_offset(at) };
-        start(entries.start)..start(entries.end)
-    }
-
-    fn item(&self, at: usize) -> SequenceItemRef<'_> {
-        let Range { start, end } = self.byte_range(at..at + 1);
-        SequenceItemRef { leaf: &self.0, start, end }
-    }
-
-    fn search(&self, place: &[u8]) -> (usize, Option<SequenceItemRef<'_>>) {
-        let at = self.index_of(ItemSequenceLocator::Prefix(place));
-        (at, (at < self.len()).then(|| self.item(at)).filter(|item| item.bytes().starts_with(place)))
-    }
-
-    /// Returns the index of the entry at `position`, or of the first after it.
-    fn index_of(&self, position: ItemSequenceLocator<'_>) -> usize {
-        let place = match position {
-            ItemSequenceLocator::Index(at) => return at,
-            ItemSequenceLocator::Prefix(place) => place,
-        };
-        // These misses overlap, whereas each step of a binary search waits for the one before.
-        prefetch_lines(&self.0, LEAF_BYTES / CACHE_LINE_BYTES);
-        let (mut low, mut high) = (0, self.len());
-        while low < high {
-            let middle = (low + high) / 2;
-            if bytes_less_than(self.item(middle).bytes(), place) {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        low
-    }
-
-    /// Puts `entry` in this leaf. Returns the length of the entry it replaced, and the leaves split off to the right.
-    fn insert_or_replace(
-        &mut self,
-        position: ItemSequenceLocator<'_>,
-        may_replace: bool,
-        entry: &[u8],
-    ) -> (Option<usize>, Vec<SequenceChild>) {
-        let at = self.index_of(position);
-        let is_target = |there: &Range<usize>| match position {
-            ItemSequenceLocator::Index(_) => true,
-            ItemSequenceLocator::Prefix(place) => self.0[there.clone()].starts_with(place),
-        };
-        let replaced = (may_replace && at < self.len()).then(|| self.byte_range(at..at + 1)).filter(is_target);
-        let replaced_len = replaced.as_ref().map(Range::len);
-        if let Some(replaced) = replaced.filter(|it| it.len() == entry.len())
-            && let Some(bytes) = Arc::get_mut(&mut self.0)
-        {
-            bytes[replaced].copy_from_slice(entry);
-            return (replaced_len, Vec::new());
-        }
-        let mut parts = self.insert_splitting_if_full(at, replaced_len.is_some(), entry).into_iter().flatten();
-        *self = parts.next().expect("there is an entry at least");
-        let mut last = self.clone();
-        (replaced_len, parts.map(|part| SequenceChild::after_split(&mut last, part, position)).collect())
-    }
-
-    /// Returns the leaf's entries with one inserted or replaced: as one leaf, or as several if they are too large.
-    fn insert_splitting_if_full(&self, at: usize, replaces: bool, entry: &[u8]) -> [Option<Self>; 3] {
-        let (count, is_full) = (self.len(), LEAF_BYTES < self.0.len() + OFFSET_BYTES + entry.len());
-        if is_full && !replaces && 0 < count && (at == 0 || at == count) {
-            // With ascending or descending inserts, the existing leaf stays full.
-            let (this, new) = (Some(self.clone()), Some(Self::pack(&[SequenceLeafPackInput::One(entry)])));
-            return if at == 0 { [new, this, None] } else { [this, new, None] };
-        }
-        let (before, after) = (0..at, at + usize::from(replaces)..count);
-        let all = [
-            SequenceLeafPackInput::Range(self, before),
-            SequenceLeafPackInput::One(entry),
-            SequenceLeafPackInput::Range(self, after),
-        ];
-        let all = Self::pack(&all);
-        let count = all.len();
-        if all.0.len() <= LEAF_BYTES || count == 1 {
-            return [Some(all), None, None];
-        }
-        let (first, second) = if LEAF_BYTES / 2 < entry.len() {
-            (at, at + 1)
-        } else {
-            let is_lower = |at: &usize| all.entry_offset(*at) < all.0.len() / 2;
-            ((1..count - 1).take_while(is_lower).count() + 1, count)
-        };
-        let part =
-            |range: Range<usize>| (!range.is_empty()).then(|| Self::pack(&[SequenceLeafPackInput::Range(&all, range)]));
-        [part(0..first), part(first..second), part(second..count)]
-    }
-
-    fn pack(pieces: &[SequenceLeafPackInput<'_>]) -> Self {
-        let (mut count, mut bytes) = (0, 0);
-        for piece in pieces {
-            let (entries, len) = match piece {
-                SequenceLeafPackInput::One(entry) => (1, entry.len()),
-                SequenceLeafPackInput::Range(leaf, range) => (range.len(), leaf.byte_range(range.clone()).len()),
-            };
-            (count, bytes) = (count + entries, bytes + len);
-        }
-        let mut end = OFFSET_BYTES * count;
-        let mut packed: Arc<[u8]> = std::iter::repeat_n(0, end + bytes).collect();
-        let all = Arc::get_mut(&mut packed).expect("nobody else has it yet");
-        let mut number = 0;
-        let mut begin = |all: &mut [u8], start: usize| {
-            let start = u32::try_from(start).expect("an entry is bounded").to_le_bytes();
-            all[OFFSET_BYTES * number..][..OFFSET_BYTES].copy_from_slice(&start);
-            number += 1;
-        };
-        for piece in pieces {
-            let source = match piece {
-                SequenceLeafPackInput::One(entry) => {
-                    begin(all, end);
-                    entry
-                }
-                SequenceLeafPackInput::Range(leaf, range) => {
-                    let span = leaf.byte_range(range.clone());
-                    range.clone().for_each(|at| begin(all, end + leaf.entry_offset(at) - span.start));
-                    &leaf.0[span]
-                }
-            };
-            all[end..end + source.len()].copy_from_slice(source);
-            end += source.len();
-        }
-        Self(packed)
     }
 }
 
