@@ -1,5 +1,7 @@
 //! The NDJSON encoding of keys and collections in exports.
 
+use std::borrow::Borrow;
+
 use steadfast_client::api::bulk::Line;
 use steadfast_client::api::command::Word;
 use steadfast_codec::limits;
@@ -69,10 +71,10 @@ pub(crate) fn key_lines(stored: &StoredKeyValue, now: LogTime) -> impl Iterator<
 }
 
 /// Returns all lines of a collection, with its expired fields too.
-pub(crate) fn collection_lines(line: Line, collection: &Collection) -> impl Iterator<Item = Line> {
-    let (mut lines, mut start) = (CollectionExportEncoder::new(line, collection.kind()), Some(0));
+pub(crate) fn collection_lines(line: Line, collection: impl Borrow<Collection>) -> impl Iterator<Item = Line> {
+    let (mut lines, mut start) = (CollectionExportEncoder::new(line, collection.borrow().kind()), Some(0));
     std::iter::from_fn(move || {
-        let page = CollectionItemPage::from_collection(collection, start?, LogTime(0));
+        let page = CollectionItemPage::from_collection(collection.borrow(), start?, LogTime(0));
         start = page.next;
         lines.line_for_page(page)
     })

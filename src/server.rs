@@ -60,8 +60,11 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
     let seed = getrandom::u64().context("cannot get random bytes from the OS")?;
-    let (threads, others) = RuntimeHandlePool::start(runtime.handle(), config.threads, BLOCKING_TIMEOUT)
-        .with_context(|| format!("cannot start {} threads; lower --threads", config.threads))?;
+    let (threads, others) = RuntimeHandlePool::start(runtime.handle(), config.threads.max, BLOCKING_TIMEOUT)
+        .with_context(|| format!("cannot start {} threads; lower --threads", config.threads.max))?;
+    if config.threads.follows_load {
+        runtime.spawn(threads.clone().scale_with_load());
+    }
     if let Some(limit_bytes) = config.memory_limit {
         runtime.spawn(memory::release_freed_pages_near_limit(limit_bytes));
     }
@@ -137,7 +140,7 @@ async fn serve_node(
         listeners.push(ClientListener::start(socket, port, tls.clone(), threads.clone()));
     }
     listeners.push(ClientListener::start(http_socket, ports.http, tls, threads.clone()));
-    tracing::info!(%http, data = %config.data.display(), threads = config.threads, "serving");
+    tracing::info!(%http, data = %config.data.display(), threads = config.threads.max, "serving");
     if node.cluster_id().is_none() {
         tracing::info!("{}", bootstrap_hint(&config));
     }

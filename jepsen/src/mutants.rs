@@ -266,6 +266,11 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
         "wal_crashes_lose_nothing_durable_and_resurrect_nothing",
     ),
     (
+        "sender-is-majority",
+        "it needs five replicas, and the scenarios have three",
+        "a_forwarded_read_needs_a_round_unless_sender_and_leader_are_a_majority",
+    ),
+    (
         "stale-slot-map",
         "a read must come between a shard's seal and the map that names its children",
         "local_read_of_an_unowned_slot_fails_with_not_owner",
@@ -349,6 +354,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_another_test() {
-        assert_eq!(mutant_names().len(), 49);
+        assert_eq!(mutant_names().len(), 50);
     }
 }

@@ -44,6 +44,7 @@ mutants! {
     FollowerRead "follower-read" "a follower answers a linearizable read from its own state"
     NoReadIndex "no-read-index" "a leader answers linearizable reads without asking a majority"
     ReadJoinsRound "read-joins-round" "a read joins a round of confirmation that is on its way"
+    SenderIsMajority "sender-is-majority" "a leader answers a forwarded read as if it and the sender were a majority"
     LeaseTooLong "lease-too-long" "a leader trusts its lease for ten times as long as it was given"
     NoRestartGuard "no-restart-guard" "a node that restarts votes at once, whatever it promised before"
     AckBeforeQuorum "ack-before-quorum" "a leader acknowledges a write before a majority has it"

@@ -107,15 +107,24 @@ impl Given<PathBuf> {
     }
 }
 
+/// The threads for shards and connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ThreadCount {
+    pub(crate) max: NonZeroUsize,
+    /// Whether only as many get work as the load needs. Otherwise all do.
+    pub(crate) follows_load: bool,
+}
+
 impl Given<IntegerSetting> {
     /// Returns the number of threads. The default respects a container's CPU quota.
-    pub(super) fn thread_count(&self) -> Result<NonZeroUsize, ConfigError> {
+    pub(super) fn thread_count(&self) -> Result<ThreadCount, ConfigError> {
         let Some(IntegerSetting(count)) = self.value else {
             let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
-            return Ok(cores.min(THREADS_DEFAULT_MAX));
+            return Ok(ThreadCount { max: cores.min(THREADS_DEFAULT_MAX), follows_load: true });
         };
         let allowed = usize::try_from(count).ok().filter(|count| *count <= THREADS_MAX).and_then(NonZeroUsize::new);
-        allowed.ok_or_else(|| self.refuse(count, format!("it must be 1 to {THREADS_MAX}; omit it for one per core")))
+        let allowed = allowed.map(|max| ThreadCount { max, follows_load: false });
+        allowed.ok_or_else(|| self.refuse(count, format!("it must be 1 to {THREADS_MAX}; omit it to follow the load")))
     }
 }
 

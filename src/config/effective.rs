@@ -1,13 +1,12 @@
 //! The settings in effect, as text for diagnostics. Files are named, never read, so no secret is among them.
 
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use steadfast_raft::sys::net::PeerAddress;
 
-use super::check::TokenFile;
+use super::check::{ThreadCount, TokenFile};
 
 pub(super) trait EffectiveValue {
     /// Returns the setting's value as text, which is empty if the setting is unset.
@@ -24,7 +23,7 @@ macro_rules! as_displayed {
     )*};
 }
 
-as_displayed!(bool, u64, usize, NonZeroUsize, String, SocketAddr, PeerAddress);
+as_displayed!(bool, u64, usize, String, SocketAddr, PeerAddress);
 
 impl EffectiveValue for Duration {
     fn to_text(&self) -> String {
@@ -35,6 +34,12 @@ impl EffectiveValue for Duration {
 impl EffectiveValue for PathBuf {
     fn to_text(&self) -> String {
         self.display().to_string()
+    }
+}
+
+impl EffectiveValue for ThreadCount {
+    fn to_text(&self) -> String {
+        self.max.to_string()
     }
 }
 

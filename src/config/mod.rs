@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn threads_are_at_least_one_and_bounded() {
-        assert_eq!(config_from_flags(&["--threads", "3"]).map(|config| config.threads.get()), Ok(3));
+        assert_eq!(config_from_flags(&["--threads", "3"]).map(|config| config.threads.max.get()), Ok(3));
         assert_config_error(config_from_flags(&["--threads", "0"]), &["threads = 0", "1 to 64"]);
         assert_config_error(config_from_flags(&["--threads", "65"]), &["threads = 65", "1 to 64"]);
     }

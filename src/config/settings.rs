@@ -2,7 +2,6 @@
 //! the manual follow from that declaration.
 
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use steadfast_client::api::duration::duration_to_ms;
 use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
 use steadfast_raft::sys::net::PeerAddress;
 
-use super::check::{Given, TokenFile, read_token_file};
+use super::check::{Given, ThreadCount, TokenFile, read_token_file};
 use super::effective::EffectiveValue;
 use super::error::ConfigError;
 use super::units::{ByteSizeSetting, IntegerSetting, Switch, deserialize_list};
@@ -317,10 +316,10 @@ settings! {
         },
     }
 
-    /// Threads for shards and connections [default: one per core, at most 16]
+    /// Threads for shards and connections [default: as the load needs, up to one per core and 16]
     #[arg(long, value_name = "COUNT")]
-    threads: IntegerSetting => NonZeroUsize {
-        unit: "count", default: "one per core, at most 16", example: "17",
+    threads: IntegerSetting => ThreadCount {
+        unit: "count", default: "as the load needs, up to one per core and 16", example: "17",
         meaning: "[threads](operate/linux.md#tuning) for shards and connections; 1 to 64",
         check: |set, _| set.thread_count(),
     }

@@ -84,7 +84,7 @@ async fn serve_requests(
     mut phase: watch::Receiver<ShutdownPhase>,
     slot: &ConnectionSlot,
 ) {
-    let (read_half, write_half) = stream.into_split();
+    let (read_half, write_half) = tokio::io::split(stream);
     let reader = SharedSocketReadHalf::new(read_half);
     let io = TokioIo::new(join(reader.clone(), TimeoutWriter::new(write_half)));
     let draining = DrainSignal::new(phase.clone(), Some(reader.clone()));

@@ -79,9 +79,10 @@ impl AcceptedSocket {
         cancelled: impl Future<Output = ()>,
     ) -> Option<(MaybeTlsStream, bool)> {
         let opening = async {
-            let MaybeTlsStream::Plain(stream) = self.stream else { return Ok((self.stream, false)) };
-            stream.set_nodelay(true)?;
-            SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+            let MaybeTlsStream::Plain(mut stream) = self.stream else { return Ok((self.stream, false)) };
+            let socket = stream.on_this_thread()?;
+            socket.set_nodelay(true)?;
+            SockRef::from(&*socket).set_tcp_keepalive(&KEEPALIVE)?;
             let Some(tls) = &self.tls else { return Ok((MaybeTlsStream::Plain(stream), false)) };
             let stream = timeout(time_max, tls.accept_tls_or_plaintext(stream, TlsPortKind::Clients)).await??;
             let lacks_tls = stream.is_plaintext() && !tls.allows_plaintext();
@@ -214,14 +215,12 @@ impl<P: ClientProtocolServer> Acceptor<P> {
     fn spawn_connection(&self, stream: TcpStream, remote: SocketAddr, permit: OwnedSemaphorePermit) {
         let slot = self.protocol.connections().register(remote.ip().to_canonical(), permit);
         let (tls, phase) = (self.tls.clone(), self.phase.clone());
-        let handed = stream.local_addr().and_then(|local| {
-            self.threads.spawn_connection(stream, |stream| {
-                let socket = AcceptedSocket { stream: MaybeTlsStream::Plain(stream), tls, remote, local, phase };
-                Arc::clone(&self.protocol).serve(socket, slot)
-            })
-        });
-        if let Err(error) = handed {
-            tracing::debug!(%error, "a connection closed at once");
+        match stream.local_addr() {
+            Ok(local) => {
+                let socket = AcceptedSocket { stream: MaybeTlsStream::Plain(stream.into()), tls, remote, local, phase };
+                self.threads.spawn_connection(Arc::clone(&self.protocol).serve(socket, slot));
+            }
+            Err(error) => tracing::debug!(%error, "a connection closed at once"),
         }
     }
 }
@@ -283,10 +282,11 @@ mod tests {
         let _client = TcpStream::connect(local).await.unwrap();
         let (stream, remote) = listener.accept().await.unwrap();
         let (_sender, phase) = watch::channel(ShutdownPhase::Serving);
-        let accepted = AcceptedSocket { stream: MaybeTlsStream::Plain(stream), tls: None, remote, local, phase };
+        let accepted = AcceptedSocket { stream: MaybeTlsStream::Plain(stream.into()), tls: None, remote, local, phase };
         let opened = accepted.configure_and_handshake(Duration::from_secs(1), pending()).await;
-        let Some((MaybeTlsStream::Plain(stream), false)) = opened else { panic!("{opened:?}") };
-        let socket = SockRef::from(&stream);
+        let Some((MaybeTlsStream::Plain(mut stream), false)) = opened else { panic!("{opened:?}") };
+        let stream = &*stream.on_this_thread().unwrap();
+        let socket = SockRef::from(stream);
         assert!(socket.keepalive().unwrap() && stream.nodelay().unwrap());
         assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 60);
     }

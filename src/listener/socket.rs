@@ -9,10 +9,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use crate::tls::MaybeTlsReadHalf;
+use crate::tls::MaybeTlsStream;
 
 /// How long a client may read nothing of what it is sent. Otherwise one that requests large values
 /// and never reads them would pin its connection and the value for ever.
@@ -65,7 +65,14 @@ pub(crate) struct TimeoutWriter<W> {
 
 /// The read half, shared by its clones.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedSocketReadHalf(Arc<Mutex<MaybeTlsReadHalf>>);
+pub(crate) struct SharedSocketReadHalf(Arc<Mutex<PeekingReader>>);
+
+#[derive(Debug)]
+struct PeekingReader {
+    stream: ReadHalf<MaybeTlsStream>,
+    /// A byte that was read to see whether the input has ended.
+    peeked: Option<u8>,
+}
 
 impl<W> TimeoutWriter<W> {
     pub(crate) fn new(stream: W) -> Self {
@@ -118,18 +125,21 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TimeoutWriter<W> {
 }
 
 impl SharedSocketReadHalf {
-    pub(crate) fn new(stream: MaybeTlsReadHalf) -> Self {
-        Self(Arc::new(Mutex::new(stream)))
+    pub(crate) fn new(stream: ReadHalf<MaybeTlsStream>) -> Self {
+        Self(Arc::new(Mutex::new(PeekingReader { stream, peeked: None })))
     }
 
     /// Waits until the client half-closes or disconnects. Unread input hides both.
     pub(crate) async fn wait_for_eof(&self) {
         poll_fn(|context| {
-            match ready!(self.0.lock().poll_has_data_before_eof(context)) {
-                Ok(false) | Err(_) => Poll::Ready(()),
-                // The task that reads it gets the next wake-up.
-                Ok(true) => Poll::Pending,
+            let (mut reader, mut byte) = (self.0.lock(), [0]);
+            if reader.peeked.is_none() {
+                let mut buffer = ReadBuf::new(&mut byte);
+                let read = ready!(Pin::new(&mut reader.stream).poll_read(context, &mut buffer));
+                reader.peeked = read.ok().and_then(|()| buffer.filled().first().copied());
             }
+            // The task that reads the byte gets the next wake-up.
+            if reader.peeked.is_some() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
     }
@@ -137,7 +147,12 @@ impl SharedSocketReadHalf {
 
 impl AsyncRead for SharedSocketReadHalf {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0.lock()).poll_read(context, buffer)
+        let mut reader = self.0.lock();
+        if let Some(byte) = reader.peeked.take_if(|_| 0 < buffer.remaining()) {
+            buffer.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
+        Pin::new(&mut reader.stream).poll_read(context, buffer)
     }
 }
 

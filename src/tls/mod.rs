@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
+use steadfast_raft::sys::net::MovableSocket;
 use steadfast_raft::sys::runtime::spawn;
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
@@ -34,7 +35,7 @@ mod stream;
 mod tests;
 mod verifier;
 
-pub(crate) use stream::{MaybeTlsReadHalf, MaybeTlsStream};
+pub(crate) use stream::MaybeTlsStream;
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE_RECORD_TYPE: u8 = 0x16;
@@ -86,11 +87,11 @@ impl TlsContext {
     /// as is, so it can be sent an error if TLS is required.
     pub(crate) async fn accept_tls_or_plaintext(
         &self,
-        stream: TcpStream,
+        mut stream: MovableSocket,
         port: TlsPortKind,
     ) -> io::Result<MaybeTlsStream> {
         let mut first = [0];
-        if stream.peek(&mut first).await? == 0 {
+        if stream.on_this_thread()?.peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if first != [HANDSHAKE_RECORD_TYPE] {
@@ -113,7 +114,7 @@ impl TlsContext {
     async fn connect(&self, stream: TcpStream) -> io::Result<MaybeTlsStream> {
         let connector = TlsConnector::from(Arc::clone(&self.current().outbound));
         let nobody = ServerName::from(stream.peer_addr()?.ip());
-        let stream = connector.connect(nobody, MaybeTlsStream::Plain(stream)).await?;
+        let stream = connector.connect(nobody, MaybeTlsStream::Plain(stream.into())).await?;
         Ok(MaybeTlsStream::Encrypted(Box::new(TlsStream::Client(stream))))
     }
 

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rustls::Error;
-use steadfast_raft::sys::net::{MovableStream, Nonce, PeerAddress, PeerListener, PeerNetwork, PeerStream, TcpNetwork};
+use steadfast_raft::sys::net::{Nonce, PeerAddress, PeerListener, PeerNetwork, PeerStream, TcpNetwork};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -42,7 +42,7 @@ impl PeerNetwork for TlsNet {
                         %error,
                         "the peer has no TLS; connecting in plaintext"
                     );
-                    Ok(PeerStream::split(MaybeTlsStream::Plain(connect_tcp(address).await?)))
+                    Ok(PeerStream::split(MaybeTlsStream::Plain(connect_tcp(address).await?.into())))
                 }
                 Err(error) if suggests_plaintext_peer(&error) => {
                     let why = format!("the peer does not use TLS ({error}): check its --tls-cert");
@@ -68,10 +68,9 @@ impl PeerListener for PeerTlsListener {
         async {
             let (stream, from) = self.listener.accept().await?;
             stream.set_nodelay(true)?;
-            let tls = self.tls.clone();
+            let (tls, stream) = (self.tls.clone(), stream.into());
             let opening = async move { tls.accept_tls_or_plaintext(stream, TlsPortKind::Peers).await }.boxed();
-            let stream = MovableStream::new(LazyHandshakeStream::Handshaking(opening), LazyHandshakeStream::socket);
-            Ok((PeerStream::split(stream), from.to_string()))
+            Ok((PeerStream::split(LazyHandshakeStream::Handshaking(opening)), from.to_string()))
         }
         .boxed()
     }
@@ -107,13 +106,6 @@ enum LazyHandshakeStream {
 }
 
 impl LazyHandshakeStream {
-    fn socket(&mut self) -> Option<&mut TcpStream> {
-        match self {
-            Self::Open(stream) => stream.socket(),
-            Self::Handshaking(_) => None,
-        }
-    }
-
     fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut MaybeTlsStream>>> {
         if let Self::Handshaking(opening) = self {
             *self = Self::Open(ready!(opening.as_mut().poll(context))?);

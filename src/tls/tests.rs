@@ -109,7 +109,9 @@ async fn client_certificates_are_enforced_when_required() {
         let client = client.expect("an endpoint");
         let accept = async {
             let (stream, _) = listener.accept().await.expect("a client");
-            tls.accept_tls_or_plaintext(stream, TlsPortKind::Clients).await.is_ok_and(|stream| !stream.is_plaintext())
+            tls.accept_tls_or_plaintext(stream.into(), TlsPortKind::Clients)
+                .await
+                .is_ok_and(|stream| !stream.is_plaintext())
         };
         let (accepted, answered) = tokio::join!(accept, client.version());
         assert_eq!(accepted, is_served);

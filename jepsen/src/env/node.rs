@@ -15,6 +15,8 @@ use crate::env::process::ProcessIdentity;
 
 /// Sets the size of the log's segments: small, so that the log rotates within a run.
 const SEGMENT_ENV: (&str, &str) = ("STEADFAST_SEGMENT_BYTES", "16MiB");
+/// Under the light load of a run, a node would use one thread, and no race between threads could show.
+const THREADS_ENV: (&str, &str) = ("STEADFAST_THREADS", "2");
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Two fragments of the log line of a node that exits because it was removed.
 const REMOVAL_LOG_FRAGMENTS: [&str; 2] = ["stopped", "was removed from the cluster"];
@@ -89,7 +91,7 @@ impl TestNodeProcess {
         command.args(place.memcached.map(|address| format!("--memcached={address}")));
         // Addresses of a run are reached from this machine alone, loopback or not.
         command.arg(format!("--advertise-peer={}", place.advertise_peer)).arg("--insecure");
-        command.env_clear().env(SEGMENT_ENV.0, SEGMENT_ENV.1).envs(place.environment.clone());
+        command.env_clear().envs([SEGMENT_ENV, THREADS_ENV]).envs(place.environment.clone());
         command.envs(self.clock.iter().flat_map(LibfaketimeClockControl::env_vars));
         self.server.annotate_log("--- start")?;
         self.server.start(&mut command)?;

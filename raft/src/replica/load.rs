@@ -11,7 +11,7 @@ use steadfast_codec::types::Slot;
 use steadfast_state::entry::LogCommand;
 use tokio::time::Instant;
 
-use crate::sys::runtime::TaskFamily;
+use crate::sys::runtime::{Lane, TaskFamily};
 
 /// The time after which a change of load shows by two thirds.
 const AVERAGING_TIME: Duration = Duration::from_secs(15);
@@ -32,9 +32,10 @@ struct LoadReading {
 }
 
 impl ReplicaLoad {
-    pub(crate) fn starting_at(permille: u16) -> Self {
+    /// Returns the load of a replica whose tasks will run in `lane`.
+    pub(crate) fn starting_at(permille: u16, lane: Lane) -> Self {
         let last = LoadReading { at: Instant::now(), busy_time: Duration::ZERO, permille: permille.into() };
-        Self { tasks: TaskFamily::default(), last: Mutex::new(last) }
+        Self { tasks: TaskFamily::new(lane), last: Mutex::new(last) }
     }
 
     /// Returns the load in thousandths of a thread.
@@ -79,7 +80,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn load_follows_the_time_that_the_tasks_run_within_a_minute() {
-        let load = ReplicaLoad::starting_at(100);
+        let load = ReplicaLoad::starting_at(100, Lane::default());
         for (busy_ms, expected) in [(800, 780..800), (0, 0..20)] {
             for _ in 0..60 {
                 load.tasks.clone().watch(tokio::time::advance(Duration::from_millis(busy_ms))).await;

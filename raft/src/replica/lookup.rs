@@ -239,6 +239,18 @@ impl Shard {
         Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body))
     }
 
+    /// Reads linearizably, for a read that a majority has already [confirmed](Self::has_majority_with).
+    pub(crate) async fn read_confirmed<Q: ReadQuery>(
+        &self,
+        query: &Q,
+        deadline: Instant,
+    ) -> Result<ShardResponse<Q::Body>, ShardReadError> {
+        let applied = self.wait_until_applied(self.inner.network.highest_commit_index_sent());
+        tokio::time::timeout_at(deadline, applied).await.or(Err(ShardReadError::Deadline))??;
+        let (header, body) = self.read_as_leader(query, None, deadline).await?;
+        Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body))
+    }
+
     /// Reads at the leader's time, which is `stamp` at first if `stamp` is given. What has expired by then is logged
     /// before the read returns, so that it stays expired whoever reads next.
     async fn read_as_leader<Q: ReadQuery>(
@@ -402,7 +414,7 @@ impl Shard {
     }
 
     /// Tells eviction which keys were found.
-    fn record_hits_for_eviction<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
+    pub(super) fn record_hits_for_eviction<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
         self.inner.eviction.record_hits(|| {
             let hits = Q::hit_flags(body).enumerate().filter(|(_, is_hit)| *is_hit);
             hits.flat_map(|(index, _)| query.keys(index)).collect()
@@ -445,7 +457,7 @@ impl Shard {
     }
 }
 
-fn run_read_commands(
+pub(super) fn run_read_commands(
     mut header: ResponseHeader,
     state: &ShardStateMachine,
     calls: &[RedisCall],

@@ -35,6 +35,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 mod apply;
+pub(crate) mod arrivals;
 pub mod content;
 pub mod counts;
 pub mod election;
@@ -94,7 +95,7 @@ use self::write::eviction::EvictionTracker;
 use self::write::headroom::MemoryHeadroom;
 use self::write::pacer::ProposalPacer;
 use self::write::propose::Proposer;
-use crate::sys::runtime::{self, Task, watch};
+use crate::sys::runtime::{Task, watch};
 use crate::wal::{GroupLog, GroupsDueForSnapshot};
 
 type RaftMetricsReceiver =
@@ -191,6 +192,7 @@ struct ShardInner {
     /// The snapshot that a peer is fetching, kept open.
     served_snapshot: tokio::sync::Mutex<Option<SnapshotData>>,
     counts: Arc<ShardCounters>,
+    arrivals: arrivals::ArrivalCounters,
     timers: RaftTimers,
     /// Notified when the leader's process seems to be gone.
     lost_leader: Notify,
@@ -274,6 +276,7 @@ impl Shard {
                 incoming_snapshot: IncomingSnapshotSlot::default(),
                 served_snapshot: tokio::sync::Mutex::default(),
                 counts,
+                arrivals: arrivals::ArrivalCounters::default(),
                 timers,
                 lost_leader: Notify::new(),
                 heartbeat_due: Notify::new(),
@@ -360,6 +363,10 @@ impl Shard {
         &self.inner.load
     }
 
+    pub(crate) fn arrivals(&self) -> &arrivals::ArrivalCounters {
+        &self.inner.arrivals
+    }
+
     pub(crate) fn written_slots(&self) -> &load::WrittenSlots {
         &self.inner.replica.written_slots
     }
@@ -441,7 +448,7 @@ impl Shard {
 
     /// Runs a task until the replica stops. If the task panics, the replica has halted.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.inner.tasks.lock().push(runtime::spawn(self.inner.load.tasks.clone().watch(task)));
+        self.inner.tasks.lock().push(self.inner.load.tasks.spawn(task));
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Shard;
 use crate::snapshot::SnapshotError;
+use crate::sys::runtime::BackgroundPace;
 use crate::transport::PeerTransport;
 use crate::transport::call::PeerCall;
 use crate::transport::frame::PeerRequestKind;
@@ -47,7 +48,7 @@ impl Shard {
         let content = hashes.next_unhashed().await;
         let position = content.position.expect("an entry was applied");
         let voters: Vec<NodeId> = content.membership.voter_ids().map(|id| ReplicaId(id).node()).collect();
-        let hash = move || Ok::<_, io::Error>(content.state.content_hash());
+        let hash = move |pace: &mut BackgroundPace| content.state.content_hash_in_steps(|| pace.give_way());
         let own = self.inner.snapshot_queue.run_in_turn(self.inner.replica.blocking_thread(), hash).await?;
         hashes.record(position, own);
         let (me, deadline) = (self.replica_id().node(), Instant::now() + COMPARE_TIMEOUT);

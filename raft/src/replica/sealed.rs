@@ -14,6 +14,7 @@ use super::history::ShardEventHistory;
 use super::outcomes::{WriteOutcome, WriteOutcomes};
 use super::response::{FreshnessGuarantee, ResponseHeader, ShardResponse};
 use super::snapshots::CHILD_START;
+use crate::sys::runtime::BackgroundPace;
 
 /// How often the first candidate of a child asks for votes, while its peers are still opening their replicas.
 const FIRST_CAMPAIGN_INTERVAL: Duration = Duration::from_millis(2);
@@ -73,10 +74,7 @@ impl Shard {
         async move {
             // Whoever lets go last does the work.
             sleep(LET_GO_TIME).await;
-            let free = move || {
-                drop(state);
-                Ok(())
-            };
+            let free = move |pace: &mut BackgroundPace| state.free_in_steps(|| pace.give_way());
             if let Err(error) = queue.run_in_turn(thread, free).await {
                 tracing::warn!(%error, "the memory of a former shard may not have been freed");
             }

@@ -1,7 +1,6 @@
 //! Requests that peers have forwarded.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, Key, ReplicaId, ShardId};
@@ -17,7 +16,7 @@ use super::RequestRouter;
 use super::cross_shard::cut::BackupCutRequest;
 use super::cross_shard::participant::ParticipantRequest;
 use super::forward::layouts::decode_scan_request;
-use super::forward::{self, request_tag};
+use super::forward::{self, RequestHeader, request_tag};
 use super::leader::LeaderQuery;
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{ServeAttemptError, ShardRequest};
@@ -25,9 +24,13 @@ use super::resend::{OutcomeQuery, TaggedWrite};
 use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::{ReadConsistency, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
+use crate::replica::read::confirm::StoredVote;
 use crate::sys::runtime;
 use crate::transport::frame::{BODY_BYTES_MAX, PeerRefusalReason, PeerRequestRefusal};
 use crate::transport::offload::RequestOffloader;
+
+/// A forwarded request's deadline, and the vote of its sender.
+type ServingTerms = (Instant, Option<StoredVote>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ForwardedRequest {
@@ -48,8 +51,8 @@ pub(super) enum ForwardedRequest {
 
 impl ForwardedRequest {
     /// Reads what [`forward::encode_request`] returned.
-    pub(super) fn decode(mut input: Bytes) -> Result<(Self, Duration), DecodeError> {
-        let left = forward::decode_request_header(&mut input)?;
+    pub(super) fn decode(mut input: Bytes) -> Result<(Self, RequestHeader), DecodeError> {
+        let header = forward::decode_request_header(&mut input)?;
         let wrong_kind = DecodeError::OutOfBounds { what: "kind of command" };
         let request = match input.read()? {
             request_tag::GET => Self::Get(ReadRequest { consistency: input.read()?, query: input.read()? }),
@@ -85,7 +88,7 @@ impl ForwardedRequest {
             }
             tag => return Err(DecodeError::UnknownTag { what: "operation", tag }),
         };
-        input.expect_end().map(|()| (request, left))
+        input.expect_end().map(|()| (request, header))
     }
 
     /// Returns the shard that the request names. `None`: the request is for the owner of its keys.
@@ -119,14 +122,14 @@ impl RequestRouter {
         offloader: &RequestOffloader,
     ) -> Result<Bytes, PeerRequestRefusal> {
         let Some(body) = self.large_requests.add(body)? else { return Ok(Bytes::new()) };
-        let (request, left) = ForwardedRequest::decode(body)
+        let (request, header) = ForwardedRequest::decode(body)
             .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::Malformed, error.to_string()))?;
         // A shard checks that it owns a key. It cannot see whether a change was meant for another.
         if let Some(shard) = request.shard().filter(|shard| *shard != group.shard) {
             let text = format!("a request to shard {shard} came in a frame for {group}");
             return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, text));
         }
-        let deadline = Instant::now() + left.min(limits::TIMEOUT_MAX);
+        let terms = (Instant::now() + header.time_left.min(limits::TIMEOUT_MAX), header.sender_vote);
         let thread = match request {
             ForwardedRequest::Get(_)
             | ForwardedRequest::Calls(_)
@@ -143,36 +146,41 @@ impl RequestRouter {
             | ForwardedRequest::Participant(_) => 0,
         };
         let router = Arc::clone(self);
-        let serve = move || async move { router.serve_forwarded(group, &request, deadline).await };
+        let serve = move || async move { router.serve_forwarded(group, &request, terms).await };
         Ok(offloader.run(&self.ctx.io.threads, thread, serve).await)
     }
 
-    async fn serve_forwarded(&self, group: GroupId, request: &ForwardedRequest, deadline: Instant) -> Bytes {
+    async fn serve_forwarded(&self, group: GroupId, request: &ForwardedRequest, terms: ServingTerms) -> Bytes {
         match request {
-            ForwardedRequest::Get(it) => self.serve_and_encode(group, it, deadline).await,
-            ForwardedRequest::Calls(it) => self.serve_and_encode(group, it, deadline).await,
-            ForwardedRequest::Sessions(it) => Box::pin(self.serve_and_encode(group, it, deadline)).await,
-            ForwardedRequest::Write(it) => self.serve_and_encode(group, it, deadline).await,
-            ForwardedRequest::Keyless(it) => self.serve_and_encode(group, it, deadline).await,
-            ForwardedRequest::Change(it) => self.serve_and_encode(group, it, deadline).await,
-            ForwardedRequest::Scan(it) => self.serve_and_encode(group, it, deadline).await,
+            ForwardedRequest::Get(it) => self.serve_and_encode(group, it, terms).await,
+            ForwardedRequest::Calls(it) => self.serve_and_encode(group, it, terms).await,
+            ForwardedRequest::Sessions(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
+            ForwardedRequest::Write(it) => self.serve_and_encode(group, it, terms).await,
+            ForwardedRequest::Keyless(it) => self.serve_and_encode(group, it, terms).await,
+            ForwardedRequest::Change(it) => self.serve_and_encode(group, it, terms).await,
+            ForwardedRequest::Scan(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::Tagged(TaggedWrite { shard, tag, request }) => {
-                self.serve_and_encode(group, &TaggedWrite { shard: *shard, tag: *tag, request }, deadline).await
+                self.serve_and_encode(group, &TaggedWrite { shard: *shard, tag: *tag, request }, terms).await
             }
-            ForwardedRequest::Outcome(it) => self.serve_and_encode(group, it, deadline).await,
-            ForwardedRequest::Leader(it) => self.serve_and_encode(group, it, deadline).await,
-            ForwardedRequest::Participant(it) => Box::pin(self.serve_and_encode(group, it, deadline)).await,
-            ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, deadline).await,
-            ForwardedRequest::Cut => Box::pin(self.serve_and_encode(group, &BackupCutRequest, deadline)).await,
+            ForwardedRequest::Outcome(it) => self.serve_and_encode(group, it, terms).await,
+            ForwardedRequest::Leader(it) => self.serve_and_encode(group, it, terms).await,
+            ForwardedRequest::Participant(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
+            ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, terms).await,
+            ForwardedRequest::Cut => Box::pin(self.serve_and_encode(group, &BackupCutRequest, terms)).await,
         }
     }
 
     /// Serves a request with this node's replica of `group`, and returns the encoded response.
-    async fn serve_and_encode(&self, group: GroupId, request: &impl ShardRequest, deadline: Instant) -> Bytes {
+    async fn serve_and_encode(
+        &self,
+        group: GroupId,
+        request: &impl ShardRequest,
+        (deadline, sender): ServingTerms,
+    ) -> Bytes {
         let Some(shard) = self.replicas.get_by_group(group) else {
             return forward::encode_response(request, &Err(ServeAttemptError::Retry(None)));
         };
-        let verdict = request.serve(self, &shard, deadline).await.map_err(|error| match error {
+        let verdict = request.serve_with_vote(self, &shard, sender, deadline).await.map_err(|error| match error {
             ServeAttemptError::Failed(error) => ServeAttemptError::Failed(self.record_memory_refusal(error)),
             ServeAttemptError::Retry(_) => {
                 let leader = shard.leadership().leader.map(ReplicaId::node);

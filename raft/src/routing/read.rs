@@ -20,7 +20,9 @@ use crate::node::api::{
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
 use crate::replica::lookup::{ReadQuery, ShardReadError};
+use crate::replica::read::confirm::StoredVote;
 use crate::replica::read::stale::StalenessBounds;
+use crate::transport::offload::wait_for_second_poll;
 
 /// Reads a key, or runs read-only calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,6 +136,21 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         let response = read_shard(shard, &self.query, self.consistency, deadline).await;
         router.count_hits_or_map_read_error(shard, &self.query, response)
+    }
+
+    async fn serve_with_vote(
+        &self,
+        router: &RequestRouter,
+        shard: &Shard,
+        sender: Option<StoredVote>,
+        deadline: Instant,
+    ) -> AttemptResult<Self::Response> {
+        let wants_quorum = self.consistency == ReadConsistency::Linearizable;
+        if !wants_quorum || !sender.is_some_and(|sender| shard.has_majority_with(sender)) {
+            return self.serve(router, shard, deadline).await;
+        }
+        wait_for_second_poll().await;
+        router.count_hits_or_map_read_error(shard, &self.query, shard.read_confirmed(&self.query, deadline).await)
     }
 
     /// Only a leader has a lease, so a follower reads by a read index, and its response reports that guarantee.

@@ -13,6 +13,7 @@ use super::RequestRouter;
 use crate::node::api::{ForwardingMode, RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
+use crate::replica::read::confirm::StoredVote;
 
 /// Declares the bytes of a [forwarded](super::forward) request: one tag precedes both the request and its response.
 pub(crate) trait ShardCall: Encode {
@@ -84,6 +85,14 @@ pub(crate) trait ShardRequest: ShardCodec + Send + Sync + Sized {
         false
     }
 
+    /// Counts a client's request at the local replicas whose leaders it needs, so that those can follow their clients.
+    fn count_arrival(&self, _router: &RequestRouter, target: &RequestRoute, route: ForwardingMode) {
+        let needs_leader = target.is_for_key && !self.allows_any_replica();
+        if let Some(shard) = target.local_replica.as_ref().filter(|_| needs_leader) {
+            shard.arrivals().count(route == ForwardingMode::Redirect);
+        }
+    }
+
     /// Tries the request once, at this node or at a peer.
     fn attempt(
         &self,
@@ -100,6 +109,17 @@ pub(crate) trait ShardRequest: ShardCodec + Send + Sync + Sized {
         shard: &Shard,
         deadline: Instant,
     ) -> impl Future<Output = AttemptResult<Self::Response>> + Send;
+
+    /// Serves a forwarded request. The vote of its sender may spare a read its quorum check.
+    fn serve_with_vote(
+        &self,
+        router: &RequestRouter,
+        shard: &Shard,
+        _sender: Option<StoredVote>,
+        deadline: Instant,
+    ) -> impl Future<Output = AttemptResult<Self::Response>> + Send {
+        self.serve(router, shard, deadline)
+    }
 
     /// Serves the request linearizably with a replica that does not lead, if that is possible.
     fn serve_at_follower<'a>(
@@ -130,6 +150,8 @@ pub(crate) struct RequestRoute {
     /// The request's shard; `None` while the cluster map is not known.
     pub(crate) shard: Option<ShardId>,
     pub(crate) local_replica: Option<Shard>,
+    /// Whether the shard was chosen for a key, as it is for the requests of clients.
+    pub(super) is_for_key: bool,
 }
 
 impl RequestRoute {

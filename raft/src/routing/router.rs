@@ -23,12 +23,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt as _;
-use steadfast_codec::types::{GroupId, NodeId, ShardId};
+use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion, ShardId};
 use steadfast_state::entry::meta::GroupCreationPhase;
 use tokio::time::Instant;
 
 use super::RequestRouter;
-use super::forward;
+use super::forward::{self, RequestHeader};
 use super::request::{Attempt, AttemptResult, RequestRoute, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::node::api::{ForwardingMode, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::context::RoutingTable;
@@ -79,6 +79,9 @@ impl RequestRouter {
                     shard,
                     waited_ms: elapsed_ms(started),
                 }));
+            }
+            if tries == 0 {
+                request.count_arrival(self, &target, route);
             }
             let attempt = Attempt { target: &target, route, leader_hint: told, tries, started, deadline };
             let leader = match request.attempt(self, attempt).await {
@@ -157,7 +160,7 @@ impl RequestRouter {
             ShardDestination::Shard(shard) => Some(shard),
         };
         let local_replica = shard.and_then(|shard| self.replicas.get(shard));
-        RequestRoute { table, shard, local_replica }
+        RequestRoute { table, shard, local_replica, is_for_key: matches!(destination, ShardDestination::OwnerOf(_)) }
     }
 
     /// Waits until a retry may take another route.
@@ -265,11 +268,13 @@ impl RequestRouter {
         Attempt { target, deadline, .. }: Attempt<'_>,
     ) -> AttemptResult<R::Response> {
         let started = Instant::now();
-        let left = deadline.saturating_duration_since(started);
+        let time_left = deadline.saturating_duration_since(started);
         let Some(peer) = self.ctx.transport().peer(node) else {
             return Err(ServeAttemptError::Retry(None));
         };
-        let mut body = forward::encode_request(request, left);
+        let sends_vote = request.is_client_read() && ReleaseVersion::V0_4 <= target.table.cluster_map().release();
+        let sender_vote = target.local_replica.as_ref().filter(|_| sends_vote).and_then(Shard::stored_vote);
+        let mut body = forward::encode_request(request, RequestHeader { time_left, sender_vote });
         if BODY_BYTES_MAX < body.len() {
             let last = Box::pin(tokio::time::timeout_at(deadline, send_all_but_last_piece(&peer, group, body))).await;
             body = last.ok().flatten().ok_or(ServeAttemptError::Retry(None))?;

@@ -92,8 +92,8 @@ where
 }
 
 fn round_trip_request(request: &impl ShardRequest) -> Result<ForwardedRequest, DecodeError> {
-    let (request, left) = ForwardedRequest::decode(encode_request(request, LEFT))?;
-    assert_eq!(left, LEFT);
+    let (request, header) = ForwardedRequest::decode(encode_request(request, LEFT))?;
+    assert_eq!(header, LEFT.into());
     Ok(request)
 }
 
@@ -298,6 +298,19 @@ fn forwarded_scan_over_the_key_limit_is_rejected() {
     }
     let boundless = Err(DecodeError::OutOfBounds { what: "bound of a scan" });
     assert_eq!(round_trip_request(&scan_request(1_001, ReadConsistency::Linearizable)), boundless);
+}
+
+#[test]
+fn a_forwarded_read_carries_its_senders_vote_in_version_2() {
+    use steadfast_codec::types::{LeaderTerm, ReplicaId, Vote};
+
+    let vote = Vote { term: LeaderTerm { number: 3, leader: ReplicaId(4) }, committed: true };
+    let sender_vote = Some(crate::replica::read::confirm::StoredVote { replica: ReplicaId(5), vote });
+    let header = super::forward::RequestHeader { time_left: LEFT, sender_vote };
+    let bytes = encode_request(&read_request(sample_key()), header);
+    let voted = [&5_u64.to_be_bytes()[..], &3_u64.to_be_bytes(), &4_u64.to_be_bytes(), &[1]].concat();
+    assert_eq!(bytes, [&[2, 1, 0, 0, 5, 220][..], &voted, &[1, 0, 0, 1, b'k']].concat());
+    assert_eq!(ForwardedRequest::decode(bytes), Ok((ForwardedRequest::Get(read_request(sample_key())), header)));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! replicas, and the inputs of leader balancing.
 //!
 //! Version 4 is version 3 followed by [`NodeHealthReport`]. It is sent only to peers that run release 0.3 or later.
-//! Version 5 adds [`NodeHazards`] and [`NodeLoad`], for peers that run 0.4 or later.
+//! Version 5 adds [`NodeHazards`], [`NodeLoad`] and [`NodeArrivals`], for peers that run 0.4 or later.
 //!
 //! # Addresses
 //!
@@ -64,6 +64,23 @@ pub struct PeerStatusMessage {
     pub hazards: Option<NodeHazards>,
     /// The sender's load, only in an exchange with `hazards`.
     pub load: Option<NodeLoad>,
+    /// The requests of the sender's clients, only in an exchange with `load`.
+    pub arrivals: Option<NodeArrivals>,
+}
+
+/// The requests that have lately reached a node from clients, for each of its replicas that had any.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeArrivals {
+    pub shards: Vec<(ShardId, ArrivalRates)>,
+}
+
+/// The requests per second at one node that need a shard's leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ArrivalRates {
+    /// Requests whose clients stay with the node, whichever node leads.
+    pub settled: u32,
+    /// Requests whose clients go to the leader when they are told to.
+    pub routed: u32,
 }
 
 /// How busy a node's replicas of data shards keep its threads, in thousandths of a thread.
@@ -194,7 +211,10 @@ layout!(struct PeerStatusMessage {
     health: OptionalTrailingField,
     hazards: OptionalTrailingField,
     load: OptionalTrailingField,
+    arrivals: OptionalTrailingField,
 });
+layout!(struct NodeArrivals { shards: LengthPrefixedListCodec::U32(2 * REPLICAS_MAX, "number of arrival rates") });
+layout!(struct ArrivalRates { settled, routed });
 layout!(struct NodeLoad {
     threads, idlest_thread_permille,
     shards: LengthPrefixedListCodec::U32(2 * REPLICAS_MAX, "number of loads"),

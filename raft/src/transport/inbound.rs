@@ -421,6 +421,7 @@ impl InboundPeerConnection<'_> {
         own.health.take_if(|_| exchange.health.is_none());
         own.hazards.take_if(|_| exchange.hazards.is_none());
         own.load.take_if(|_| own.hazards.is_none());
+        own.arrivals.take_if(|_| own.hazards.is_none());
         Ok(own.encode())
     }
 

@@ -3,6 +3,7 @@
 //! A connection stops polling its requests while its responses are stuck, so that they build no more. Tasks elsewhere
 //! would go on, so they stop too once the responses that it has yet to collect reach the same bound.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -48,6 +49,16 @@ impl RequestOffloader {
         }
         response
     }
+}
+
+/// Lets the first poll of a peer's request pass. The connection polls it again only while it has room for responses.
+pub(crate) async fn wait_for_second_poll() {
+    poll_fn(|context| {
+        context.waker().wake_by_ref();
+        Poll::Ready(())
+    })
+    .await;
+    pending!();
 }
 
 impl UncollectedResponses {

@@ -248,6 +248,7 @@ impl OutboundPeerConnection<'_> {
         own.health.take_if(|_| !self.peer.supports_health_reports());
         own.hazards.take_if(|_| self.peer.release() < Some(ReleaseVersion::V0_4));
         own.load.take_if(|_| own.hazards.is_none());
+        own.arrivals.take_if(|_| own.hazards.is_none());
         let asked = self.link.enqueue_request(PeerRequestKind::StatusExchange, GroupId::default(), own.encode());
         (self.exchange, self.exchange_sent_at) = (asked.ok(), Instant::now());
         self.send_addresses(&self.inner.addresses_to_gossip(self.peer.node));

@@ -110,6 +110,7 @@ impl StatusMonitor {
             health: Some(self.own_health()),
             hazards: Some(self.own_hazards()),
             load: Some(self.replicas.threads.report()),
+            arrivals: Some(self.leaders.own_arrivals()),
             ..self.ctx.directory.build_status_exchange()
         }
     }
@@ -131,6 +132,7 @@ impl StatusMonitor {
         self.leaders.record_peer_status(node, exchange.eligibility, &exchange.transfers);
         self.leaders
             .record_peer_links(node, exchange.hazards.iter().flat_map(|it| &it.connected_peers).copied().collect());
+        self.leaders.record_arrivals(node, exchange.arrivals.clone().unwrap_or_default());
         self.replicas.observe_clock(node, exchange.wall_ms);
         Ok(())
     }

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! There is no coordinator: each leader decides for its own shard, by the preference order in the
-//! map. A stopping node tells all peers at once, and is not preferred until it is stable again.
+//! map, ahead of which goes the node that has most of the shard's [`clients`]. A stopping node tells all peers at once, and is not preferred until it is stable again.
 //!
 //! The next leader must know how often its shard has moved and whether an operator placed it, even
 //! if its node has just started. So nodes gossip [`RecentLeaderTransfers`], with ages because clocks
@@ -29,6 +29,7 @@ use steadfast_state::machine::meta::NodePhase;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::clients::ClientLocator;
 use self::policy::{
     LeaderBalancerInput, LeaderBalancerNodeInput, LeaderBalancerShardInput, Leadership, PlannedLeaderTransfer,
 };
@@ -36,9 +37,10 @@ use super::context::NodeContext;
 use super::replicas::LocalReplicas;
 use crate::replica::Shard;
 use crate::replica::election::leadership::LocalLeaderTransferError;
-use crate::transport::exchange::{LeaderEligibility, LeaderTransferCause, LeaderTransferRecord};
+use crate::transport::exchange::{LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals};
 use crate::transport::peer::PeerHandle;
 
+mod clients;
 mod policy;
 pub mod transfer;
 
@@ -69,6 +71,10 @@ struct LeaderBalancerState {
     transfers: RecentLeaderTransfers,
     /// The term in which this node leads each group, and when that was first seen.
     leading_since: BTreeMap<GroupId, (LeaderTerm, Instant)>,
+    /// The requests of each node's clients, this node's included.
+    arrivals: BTreeMap<NodeId, NodeArrivals>,
+    /// Where the clients of each local replica's shard are.
+    clients: BTreeMap<ShardId, ClientLocator>,
 }
 
 impl LeaderBalancerState {
@@ -100,6 +106,32 @@ impl LeaderBalancer {
 
     pub(crate) fn record_peer_links(&self, node: NodeId, its_peers: BTreeSet<NodeId>) {
         self.state.lock().links.insert(node, its_peers);
+    }
+
+    pub(crate) fn record_arrivals(&self, node: NodeId, arrivals: NodeArrivals) {
+        self.state.lock().arrivals.insert(node, arrivals);
+    }
+
+    pub(crate) fn own_arrivals(&self) -> NodeArrivals {
+        self.state.lock().arrivals.get(&self.ctx.node_id()).cloned().unwrap_or_default()
+    }
+
+    /// Measures the requests of this node's clients over the last `interval`, and looks where each shard's arrive.
+    fn locate_clients(&self, interval: Duration) {
+        let (shards, connected) = (self.replicas.all(), self.connected_peers());
+        let own = shards.iter().filter_map(|it| Some((it.group().shard, it.arrivals().take_rates(interval)?)));
+        let LeaderBalancerState { arrivals, clients, .. } = &mut *self.state.lock();
+        arrivals.retain(|node, _| connected.contains(node));
+        arrivals.insert(self.ctx.node_id(), NodeArrivals { shards: own.collect() });
+        let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+        for (node, of_node) in &*arrivals {
+            of_node.shards.iter().for_each(|(shard, rates)| by_shard.entry(*shard).or_default().push((*node, *rates)));
+        }
+        clients.retain(|shard, _| self.replicas.get(*shard).is_some());
+        for shard in shards {
+            let (id, leader) = (shard.group().shard, shard.leadership().leader.map(|leader| leader.node()));
+            clients.entry(id).or_default().observe(leader, &by_shard.remove(&id).unwrap_or_default());
+        }
     }
 
     pub(crate) fn connected_peers(&self) -> Vec<NodeId> {
@@ -152,8 +184,12 @@ impl LeaderBalancer {
 
     /// Moves the shards that this node leads to their preferred leaders, until the node stops.
     pub(crate) async fn run_balancer(&self) {
+        let mut located_at = Instant::now();
         loop {
             drop(timeout(limits::LEADER_BALANCE_INTERVAL, self.disk_full.notified()).await);
+            if limits::LEADER_BALANCE_INTERVAL <= located_at.elapsed() {
+                self.locate_clients(std::mem::replace(&mut located_at, Instant::now()).elapsed());
+            }
             self.check_links();
             // A stopping node hands over in `Node::hand_over_leadership`.
             if self.own_eligibility() != LeaderEligibility::Ready && !self.ctx.tasks.is_stopping() {
@@ -283,9 +319,11 @@ impl LeaderBalancer {
         &self,
         known: &mut LeaderBalancerState,
         group: GroupId,
-        preferred: Vec<NodeId>,
+        mut preferred: Vec<NodeId>,
         now: Instant,
     ) -> LeaderBalancerShardInput {
+        let with_clients = known.clients.get(&group.shard).and_then(ClientLocator::node);
+        preferred.sort_by_key(|node| Some(*node) != with_clients);
         let here = self.replicas.get_by_group(group);
         let leadership = here.as_ref().map(Shard::leadership);
         let leader = leadership.as_ref().and_then(|it| it.leader).map(|leader| leader.node());

@@ -144,7 +144,7 @@ impl LocalReplicas {
             capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max, headroom),
             snapshot_queue: SnapshotQueue::default(),
             waits: KeyWaitQueues::default(),
-            threads: ReplicaThreads::new(ctx.io.threads.count()),
+            threads: ReplicaThreads::new(ctx.io.threads.clone()),
             lineage: Lineage::default(),
             opened: Notify::new(),
             ctx,
@@ -455,7 +455,7 @@ impl LocalReplicas {
         let network = ReplicaNetwork::new(self.ctx.transport().clone(), group, me, condemn);
         let (time, pressure) = (Arc::new(time), wal.watch_snapshot_demand());
         let cluster = self.ctx.directory.member().map(|member| member.cluster).unwrap_or_default();
-        let (thread, load) = self.assign_thread(group.shard, &parents);
+        let load = self.assign_thread(group.shard, &parents);
         let parts = ShardOpenParams {
             group,
             me,
@@ -479,8 +479,7 @@ impl LocalReplicas {
             history_bytes_max: self.watch_history_bytes_max(),
             load,
         };
-        let opening = Box::pin(Shard::open(parts));
-        let shard = self.ctx.io.threads.poll_in_runtime_context(thread, opening).await?;
+        let shard = Box::pin(Shard::open(parts)).await?;
         shard.take_over_from(&parents);
         self.insert(&shard);
         tracing::info!(%group, %me, "replica open");
@@ -488,11 +487,11 @@ impl LocalReplicas {
     }
 
     /// Chooses the thread of a replica that opens. The child of a split or merge begins with its part of the load.
-    fn assign_thread(&self, shard: ShardId, parents: &[Shard]) -> (usize, Arc<ReplicaLoad>) {
+    fn assign_thread(&self, shard: ShardId, parents: &[Shard]) -> Arc<ReplicaLoad> {
         let permille: u16 = parents.iter().map(|parent| parent.load().permille()).fold(0, u16::saturating_add);
-        let load = Arc::new(ReplicaLoad::starting_at(if parents.len() == 1 { permille / 2 } else { permille }));
+        let permille = if parents.len() == 1 { permille / 2 } else { permille };
         let parents: Vec<_> = parents.iter().map(|parent| parent.group().shard).collect();
-        (self.threads.assign(shard, &load, &parents), load)
+        self.threads.assign(shard, permille, &parents)
     }
 
     /// Returns how many bytes of recent events each replica may keep.

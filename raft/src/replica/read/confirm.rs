@@ -27,12 +27,21 @@
 //! *A peer that has just restarted* may reply: votes are durable before they are granted, so its
 //! recovered vote is no lower. A peer refuses if its replica is not open, is being repaired, has
 //! stopped, belongs to another attempt or has never voted.
+//!
+//! # A forwarded read brings one confirmation with it
+//!
+//! The proof needs of each voter only that it read its vote after the read had begun, not that the leader asked it to.
+//! So a node that forwards a read sends the vote that it has stored then, and the leader counts that as the voter's
+//! reply. Where the two are a majority, as among three, the read needs no round. A leader above V may be elected while
+//! the read travels, but what that leader acknowledges is concurrent with the read.
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use smallvec::{SmallVec, smallvec};
+use steadfast_codec::layout;
 use steadfast_codec::types::{NodeId, ReplicaId, Vote};
 
+use crate::mutant::Mutant;
 use crate::replica::network::SequenceNumberedInstant;
 use crate::replica::{Shard, types};
 
@@ -46,6 +55,15 @@ pub(crate) struct QuorumCheck {
     /// The voters that have confirmed.
     confirmed_by: ReplicaIds,
 }
+
+/// The vote that a replica had stored at some moment. It had voted for nobody above that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoredVote {
+    pub(crate) replica: ReplicaId,
+    pub(crate) vote: Vote,
+}
+
+layout!(struct StoredVote { replica, vote });
 
 /// A short list of replicas, kept inline because every quorum check for reads makes several.
 type ReplicaIds = SmallVec<[ReplicaId; 3]>;
@@ -92,8 +110,21 @@ impl Shard {
 
     /// Returns whether `to` is the local replica, and has voted for nobody above `vote`.
     pub(crate) fn has_seen_no_higher_vote(&self, to: ReplicaId, vote: Vote) -> bool {
-        let stored = self.log().state().vote;
-        to == self.replica_id() && self.halt_reason().is_none() && stored.is_some_and(|stored| stored <= vote)
+        self.stored_vote().is_some_and(|stored| stored.replica == to && stored.vote <= vote)
+    }
+
+    /// Returns this replica's vote, unless the replica can confirm no leader.
+    pub(crate) fn stored_vote(&self) -> Option<StoredVote> {
+        let vote = self.log().state().vote.filter(|_| self.halt_reason().is_none())?;
+        Some(StoredVote { replica: self.replica_id(), vote })
+    }
+
+    /// Returns whether this replica leads, and has a majority with the vote that came with a forwarded read.
+    pub(crate) fn has_majority_with(&self, sender: StoredVote) -> bool {
+        self.new_quorum_check_if_leader().is_some_and(|mut check| {
+            check.add_confirmation(sender.replica);
+            sender.vote <= check.vote && check.is_confirmed() || Mutant::SenderIsMajority.is_enabled()
+        })
     }
 }
 

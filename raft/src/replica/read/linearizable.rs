@@ -74,12 +74,17 @@ impl Shard {
     pub(crate) async fn confirm_and_wait_applied(&self) -> ReadConfirmResult {
         let shown = self.inner.network.highest_commit_index_sent();
         let stamp = if self.is_sole_voter() { None } else { self.inner.reads.queue.request().await?? };
-        if !self.has_applied(shown) {
+        self.wait_until_applied(shown).await?;
+        Ok(stamp)
+    }
+
+    pub(in crate::replica) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadConfirmError> {
+        if !self.has_applied(index) {
             let mut progress = self.watch_progress();
-            let applied = progress.wait_for(|_| self.has_applied(shown));
+            let applied = progress.wait_for(|_| self.has_applied(index));
             applied.await.map_err(|_closed| ReadConfirmError::Halted)?;
         }
-        Ok(stamp)
+        Ok(())
     }
 
     /// Asks the followers whether this replica still leads. Returns `false` if no majority says so by `deadline`.

@@ -9,3 +9,4 @@ pub mod read_index;
 pub mod scan;
 mod sessions;
 pub mod stale;
+pub(crate) mod together;

@@ -129,7 +129,7 @@ impl Shard {
         // The state's time does not advance without writes, but TTLs keep running.
         let now = self.time().current_log_time().map_or(view.now(), |current| current.max(view.now()));
         let left = |due: LogTime| TtlMs(due.0.saturating_sub(now.0).max(1));
-        Ok(stored.and_then(|it| Some((it.as_collection()?.clone(), view.now(), it.deadline().map(left)))))
+        Ok(stored.and_then(|it| Some((it.as_collection()?.into_owned(), view.now(), it.deadline().map(left)))))
     }
 
     pub(crate) async fn scan_linearizable(
@@ -196,7 +196,7 @@ fn scan_page_unless_expiry_due(
         }
         upto = Some(key);
         let Some(stored) = stored else { continue };
-        let ended = stored.as_collection().and_then(|it| it.last_passed_deadline(stamp));
+        let ended = stored.as_unpacked().and_then(|it| it.last_passed_deadline(stamp));
         let ends = stored.effective_deadline().into_iter().chain(ended);
         due = due.max(ends.filter(|end| state.now() < *end && *end <= stamp).max());
         let listed = to_listed_key(stored, scan.with_values, stamp);

@@ -49,7 +49,7 @@ use crate::replica::Shard;
 use crate::replica::types::to_log_position;
 use crate::snapshot::SnapshotError;
 use crate::sys::disk::DiskIoThreadMode;
-use crate::sys::runtime::watch;
+use crate::sys::runtime::{BackgroundPace, watch};
 use crate::wal::GroupsDueForSnapshot;
 
 /// Minimum interval between a shard's snapshots, so that a log that cannot shrink (another shard pins it) does not keep
@@ -286,9 +286,9 @@ impl SnapshotQueue {
     pub(crate) async fn run_in_turn<T: Send + 'static>(
         &self,
         thread: DiskIoThreadMode,
-        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&mut BackgroundPace) -> T + Send + 'static,
     ) -> io::Result<T> {
         let _turn = self.acquire_for_request().await;
-        thread.run(work).await
+        thread.run(move || Ok(work(&mut BackgroundPace::begin(thread)))).await
     }
 }

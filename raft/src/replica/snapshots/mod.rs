@@ -47,6 +47,7 @@ use crate::snapshot::{
     SnapshotWriter,
 };
 use crate::sys::disk::is_disk_full;
+use crate::sys::runtime::BackgroundPace;
 use crate::wal::GroupLog;
 
 pub mod compaction;
@@ -523,10 +524,11 @@ fn write_and_report_if_verified(
 ) -> Result<(SnapshotManifest, bool), SnapshotError> {
     let mut writer = store.create_writer(group, position)?;
     let mut tally = SnapshotChunkHasher::default();
-    let mut unpaused_bytes = 0;
+    let (mut unpaused_bytes, mut pace) = (0, BackgroundPace::begin(store.io_thread_mode()));
     for chunk in content.state.snapshot_chunks() {
         tally.add_chunk(&chunk);
         writer.write_chunk(&chunk)?;
+        pace.give_way();
         unpaused_bytes += chunk.len();
         if limits::SNAPSHOT_PACE_BYTES <= unpaused_bytes && store.io_thread_mode() == DiskIoThreadMode::Blocking {
             unpaused_bytes = 0;

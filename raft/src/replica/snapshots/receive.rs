@@ -18,7 +18,6 @@ use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkPush, Sna
 use crate::replica::rpc::snapshot_meta;
 use crate::replica::types::{OpenraftTypeConfig, RaftVote, to_raft_log_id};
 use crate::snapshot::{SnapshotChunkHasher, SnapshotManifest, SnapshotWriter};
-use crate::sys::runtime;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 /// The snapshot transfer that a replica is receiving, if any. A new transfer replaces a stalled one.
@@ -79,7 +78,8 @@ impl Shard {
     ) -> Result<SnapshotResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
         // In a task of its own: the connection may break, and this handler with it, while openraft
         // installs; the slot must stay taken until it is done.
-        let installed = runtime::spawn(async move { self.publish_and_install(finish).await }).await;
+        let installed =
+            self.inner.load.tasks.clone().spawn(async move { self.publish_and_install(finish).await }).await;
         installed.map_err(|error| snapshot_refusal(&error))?
     }
 

@@ -83,7 +83,7 @@ pub(super) async fn open_replica(number: u32, wal: &Wal, pacer: &ProposalPacer, 
     let parts = ShardOpenParams {
         long_reads: Arc::new(tokio::sync::Semaphore::new(1)),
         history_bytes_max: 1 << 20,
-        load: Arc::new(crate::replica::load::ReplicaLoad::starting_at(0)),
+        load: Arc::new(crate::replica::load::ReplicaLoad::starting_at(0, runtime::Lane::default())),
         waits: Default::default(),
         group,
         me: REPLICA,

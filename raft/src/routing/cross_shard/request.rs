@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Revision, ShardId};
+use steadfast_codec::types::{Revision, ShardId, Slot};
 use steadfast_codec::{ByteSink, DecodeError, Encode};
 use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, Interruption};
 use steadfast_state::entry::call::ScriptTimeLimit;
@@ -27,7 +27,9 @@ use crate::replica::write::propose::ProposalWithdrawalFlag;
 use crate::replica::write::script_runner::{ScriptTrial, TrialVerdict, can_answer_by_trial};
 use crate::replica::write::tags::TermTag;
 use crate::routing::RequestRouter;
-use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest};
+use crate::routing::request::{
+    Attempt, AttemptResult, RequestRoute, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest,
+};
 use crate::routing::write::overloaded_error;
 
 /// The shortest time limit of the pause of writes at a request's shards. A stalled participant delays the others for so
@@ -37,6 +39,9 @@ const HOLD_TIME_MIN: Duration = Duration::from_millis(100);
 const VIEW_HOLD_MULTIPLE_MAX: u32 = 8;
 /// For how many bytes of a request a millisecond is added to the time for which its shards' writes are paused.
 const BYTES_PER_HOLD_MS: usize = 4 << 10;
+
+/// How many keys of a request across shards show where its shards' clients are.
+const COUNTED_KEYS_MAX: usize = 4;
 
 /// A request across shards on its way to the coordinator, to which it travels with a tag by which its outcome can be
 /// looked up.
@@ -65,6 +70,13 @@ impl ShardRequest for CrossShardWrite<'_> {
 
     fn is_safe_to_resend(&self) -> bool {
         self.0.is_read_only() || self.0.batch_options().is_some() && !self.0.calls().any(|call| call.is_write())
+    }
+
+    fn count_arrival(&self, router: &RequestRouter, target: &RequestRoute, _route: ForwardingMode) {
+        let owners =
+            self.0.keys().take(COUNTED_KEYS_MAX).map(|key| target.table.shard_for_slot(Slot::for_key_bytes(key)));
+        let shards = owners.flatten().chain([ShardId::META]);
+        shards.filter_map(|shard| router.replicas.get(shard)).for_each(|shard| shard.arrivals().count(false));
     }
 
     async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   request   version u8 = 1 | hop u8 = 1 | deadline left ms u32 |
+//!             in version 2, which reads have since 0.4: the sender's replica u64 | its stored vote |
 //!             1 get         consistency | key     0 linearizable, 1 lease, 2 stale and option max ms
 //!             2 write       command
 //!             3 change      shard u32 | command
@@ -51,8 +52,10 @@ use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encod
 use self::layouts::LEADER;
 use super::request::{AttemptResult, ServeAttemptError, ShardRequest};
 use crate::node::api::RequestError;
+use crate::replica::read::confirm::StoredVote;
 
 const VERSION: u8 = 1;
+const VERSION_WITH_VOTE: u8 = 2;
 /// The hop count of every forwarded request: a request that came from a peer is never sent on.
 const HOP: u8 = 1;
 
@@ -86,25 +89,43 @@ pub(super) mod response_tag {
     pub(crate) const SESSIONS: u8 = 21;
 }
 
-pub(crate) fn encode_request(request: &impl ShardRequest, left: Duration) -> Bytes {
-    struct TimedRequest<'a, R>(&'a R, Duration);
-    impl<R: ShardRequest> Encode for TimedRequest<'_, R> {
-        fn put(&self, out: &mut impl ByteSink) {
-            (VERSION, HOP).put(out);
-            MILLIS32.put(&self.1, out);
-            self.0.encode_request(out);
-        }
-    }
-    TimedRequest(request, left).to_bytes()
+/// What precedes a forwarded request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RequestHeader {
+    pub(super) time_left: Duration,
+    /// The vote of the sender's replica, read after the request had reached the sender.
+    pub(super) sender_vote: Option<StoredVote>,
 }
 
-/// Reads the header of a forwarded request, and returns the time that the request has left.
-pub(super) fn decode_request_header(input: &mut Bytes) -> Result<Duration, DecodeError> {
-    input.expect_version(VERSION, "a forwarded request")?;
+impl From<Duration> for RequestHeader {
+    fn from(time_left: Duration) -> Self {
+        Self { time_left, sender_vote: None }
+    }
+}
+
+pub(crate) fn encode_request(request: &impl ShardRequest, header: impl Into<RequestHeader>) -> Bytes {
+    struct HeadedRequest<'a, R>(RequestHeader, &'a R);
+    impl<R: ShardRequest> Encode for HeadedRequest<'_, R> {
+        fn put(&self, out: &mut impl ByteSink) {
+            let RequestHeader { time_left, sender_vote } = &self.0;
+            (if sender_vote.is_some() { VERSION_WITH_VOTE } else { VERSION }, HOP).put(out);
+            MILLIS32.put(time_left, out);
+            if let Some(vote) = sender_vote {
+                vote.put(out);
+            }
+            self.1.encode_request(out);
+        }
+    }
+    HeadedRequest(header.into(), request).to_bytes()
+}
+
+pub(super) fn decode_request_header(input: &mut Bytes) -> Result<RequestHeader, DecodeError> {
+    let has_vote = input.starts_with(&[VERSION_WITH_VOTE]);
+    input.expect_version(if has_vote { VERSION_WITH_VOTE } else { VERSION }, "a forwarded request")?;
     if input.read::<u8>()? != HOP {
         return Err(DecodeError::OutOfBounds { what: "hop count" });
     }
-    MILLIS32.get(input)
+    Ok(RequestHeader { time_left: MILLIS32.get(input)?, sender_vote: has_vote.then(|| input.read()).transpose()? })
 }
 
 pub(super) fn encode_response<R: ShardRequest>(request: &R, verdict: &AttemptResult<R::Response>) -> Bytes {

@@ -11,6 +11,8 @@
 //! If no version has changed, all values were current at the bar. So the first round needs no leader, and a replica
 //! here serves it, unless a reply needs the leader's clock. Of several calls, those before the first whose shard has changed are answered. A single call that
 //! keeps meeting writes goes to the coordinator after all.
+//!
+//! A node that leads all the shards needs no versions: it reads them [together](crate::replica::read::together).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +33,7 @@ use tokio::time::Instant;
 use super::KeysHandle;
 use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, ShardResponse};
+use crate::replica::read::together;
 use crate::routing::read::ReadRequest;
 use crate::service::commands::placement::owners;
 use crate::sys::runtime;
@@ -46,7 +49,7 @@ const BYTES_PER_TIMEOUT: usize = 4 << 20;
 
 /// Read-only calls with keys of several shards, split into the calls that each shard answers.
 struct SplitReads {
-    /// Each shard's calls. A shard's first call asks for the version of all the keys that its other calls read.
+    /// Each shard's calls.
     shards: Vec<(ShardId, Vec<RedisCall>)>,
     /// For each original call, the shards of its parts as indexes into `shards`, and how the parts' replies are merged.
     merges: Vec<(Vec<usize>, ReplyMerge)>,
@@ -139,15 +142,24 @@ impl KeysHandle<'_> {
         let stats = &self.inner.router.coordinator.stats;
         stats.reads.inc();
         let is_stale = matches!(consistency, ReadConsistency::Stale { .. });
+        if consistency == ReadConsistency::Linearizable
+            && let Some(found) = self.read_together(&mut split, deadline).await
+        {
+            return Ok(Some(split.merge(found)));
+        }
         let at_hand = (ReadConsistency::Stale { max_staleness: None, min_applied: None }, LOCAL_READ_TIMEOUT);
         let reports_time = split.shards.iter().flat_map(|(_, calls)| calls).any(RedisCall::reports_time);
         let at_hand = (!is_stale && !reports_time).then(|| (at_hand.0, deadline.min(Instant::now() + at_hand.1)));
         for (first_round, until) in at_hand.into_iter().chain(std::iter::repeat_n((consistency, deadline), attempts)) {
-            let read = split.shards.iter().map(|(_, calls)| self.read_shard(calls.clone(), first_round, until));
+            let versions = split.version_calls();
+            let read = versions.iter().zip(&split.shards).map(|(version, (_, calls))| {
+                self.read_shard(std::iter::once(version).chain(calls).cloned().collect(), first_round, until)
+            });
             let mut found = match try_join_all(read).await {
                 Err(_) if first_round != consistency => continue,
                 found => found?,
             };
+            let seen: Vec<_> = found.iter_mut().map(|response| response.body.remove(0)).collect();
             let answered = split.leading_calls(|shard, position| position < found[shard].body.len());
             split.truncate(answered.max(1));
             found.truncate(split.shards.len());
@@ -157,9 +169,8 @@ impl KeysHandle<'_> {
                 try_join_all(rests).await?;
             }
             if !is_stale && !Mutant::UnverifiedMultiRead.is_enabled() {
-                let versions: Vec<_> = split.shards.iter().map(|(_, calls)| calls[0].clone()).collect();
-                let versions = self.read_versions(&versions, consistency, deadline).await?;
-                let current = split.leading_calls(|shard, _| versions[shard].body[0] == found[shard].body[0]);
+                let versions = self.read_versions(&versions[..found.len()], consistency, deadline).await?;
+                let current = split.leading_calls(|shard, _| versions[shard].body[0] == seen[shard]);
                 // A replica that lags is no reason to answer few calls at a time.
                 if current == 0 || current < split.merges.len() && first_round != consistency {
                     stats.read_retries.inc();
@@ -171,6 +182,29 @@ impl KeysHandle<'_> {
             return Ok(Some(split.merge(found)));
         }
         Ok(None)
+    }
+
+    /// Answers the first calls at once, if this node leads all their shards and nothing is in the way.
+    async fn read_together(
+        self,
+        split: &mut SplitReads,
+        deadline: Instant,
+    ) -> Option<Vec<ShardResponse<Vec<RedisReply>>>> {
+        let replicas: Vec<_> =
+            split.shards.iter().map(|(id, _)| self.inner.replicas.get(*id)).collect::<Option<_>>()?;
+        let reads: Vec<_> = replicas.iter().zip(split.shards.iter().map(|(_, calls)| calls)).collect();
+        let mut found = together::read(&reads, deadline).await?;
+        let answered = split.leading_calls(|shard, position| position < found[shard].body.len());
+        if answered == 0 {
+            return None;
+        }
+        split.truncate(answered);
+        found.truncate(split.shards.len());
+        for ((replica, (_, calls)), response) in replicas.iter().zip(&split.shards).zip(&mut found) {
+            response.body.truncate(calls.len());
+            replica.count_read_together(calls, &response.body);
+        }
+        Some(found)
     }
 
     /// Runs each call of `versions`, which asks one shard for the version of its keys.
@@ -232,13 +266,17 @@ impl SplitReads {
 
     fn add_part(&mut self, shard: ShardId, part: RedisCall) -> usize {
         let index = self.shards.iter().position(|(it, _)| *it == shard).unwrap_or_else(|| {
-            self.shards.push((shard, vec![RedisCall::of(&KEYVERSION, part.db, Vec::new())]));
+            self.shards.push((shard, Vec::new()));
             self.shards.len() - 1
         });
-        let calls = &mut self.shards[index].1;
-        calls[0].args.extend(part.key_args().cloned());
-        calls.push(part);
+        self.shards[index].1.push(part);
         index
+    }
+
+    /// Returns for each shard the call that asks for the version of all the keys that its calls read.
+    fn version_calls(&self) -> Vec<RedisCall> {
+        let keys = |calls: &[RedisCall]| calls.iter().flat_map(RedisCall::key_args).cloned().collect();
+        self.shards.iter().map(|(_, calls)| RedisCall::of(&KEYVERSION, calls[0].db, keys(calls))).collect()
     }
 
     /// Counts the leading calls all of whose parts pass `test`. The test gets the index of a part's shard, and the part's
@@ -247,19 +285,19 @@ impl SplitReads {
         let mut positions = vec![0; self.shards.len()];
         let mut passes = |shard: &usize| {
             positions[*shard] += 1;
-            test(*shard, positions[*shard])
+            test(*shard, positions[*shard] - 1)
         };
         self.merges.iter().take_while(|(shards, _)| shards.iter().all(&mut passes)).count()
     }
 
-    /// Keeps the first `count` calls and their shards. A shard's version still covers the keys of the dropped calls.
+    /// Keeps the first `count` calls and their shards.
     fn truncate(&mut self, count: usize) {
         self.merges.truncate(count);
         let mut parts = vec![0; self.shards.len()];
         self.merges.iter().flat_map(|(shards, _)| shards).for_each(|shard| parts[*shard] += 1);
-        self.shards.iter_mut().zip(&parts).for_each(|((_, calls), parts)| calls.truncate(1 + parts));
+        self.shards.iter_mut().zip(&parts).for_each(|((_, calls), parts)| calls.truncate(*parts));
         // Shards are listed in the order of their first use, so no index changes.
-        self.shards.retain(|(_, calls)| 1 < calls.len());
+        self.shards.retain(|(_, calls)| !calls.is_empty());
     }
 
     /// Returns the replies of the split calls, merged from the shards' replies. The header names shard 0, and no
@@ -272,7 +310,7 @@ impl SplitReads {
         });
         let mut header = found[0].header.clone();
         (header.shard, header.leader, header.applied) = (ShardId::META, None, Revision(0));
-        let mut replies: Vec<_> = found.into_iter().map(|response| response.body.into_iter().skip(1)).collect();
+        let mut replies: Vec<_> = found.into_iter().map(|response| response.body.into_iter()).collect();
         let merged = self.merges.iter().map(|(indexes, merge)| {
             let mut next = |index: &usize| replies[*index].next().expect("each part has a reply");
             let reply = match &indexes[..] {

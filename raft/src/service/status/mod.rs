@@ -281,6 +281,8 @@ impl StatusHandle<'_> {
         self.inner.monitor.register_snapshot_counters(&mut registry);
         self.inner.monitor.register_peer_metrics(&mut registry);
         self.inner.membership.scrubber.register(&mut registry);
+        let active_threads = ConstGauge::new(self.inner.ctx.io.threads.active_count() as f64);
+        registry.register("active_threads", "Threads that serve connections and replicas now", active_threads);
         let memory_max = self.node.memory_bytes_max().map_or(f64::INFINITY, |bytes| bytes as f64);
         registry.register(
             "memory_max_bytes",

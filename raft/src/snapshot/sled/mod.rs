@@ -39,7 +39,8 @@
 //! Reading thus takes as much disk again as the snapshot has, and fails with
 //! [`io::ErrorKind::StorageFull`] where that is not free.
 //!
-//! A database may be opened before it is published, so that is when it is read back. The check counts only if sled has
+//! A database may be opened before it is published, so that is when it is read back. The first open scans the whole
+//! database, and saves where its pages are. That file is kept, so no later open scans. The check counts only if sled has
 //! left the files unchanged since opening them: then what was read is what is sealed.
 //!
 //! # Sharing the device with the log
@@ -70,10 +71,11 @@ use super::manifest::{
 };
 use super::{
     DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReadFailure, SnapshotReader,
-    SnapshotStore, SnapshotWriter, verify_snapshot,
+    SnapshotStore, SnapshotWriter, read_all_chunks,
 };
 use crate::mutant::Mutant;
 use crate::sys::disk::{Disk, RealDisk, WriteProtectedDisk};
+use crate::sys::runtime::BackgroundPace;
 
 /// The key of the manifest. It sorts after all chunks.
 const MANIFEST_KEY: &[u8] = b"manifest";
@@ -238,34 +240,39 @@ impl SnapshotWriter for SledSnapshotWriter {
         self.database.insert(MANIFEST_KEY, manifest.encode().into())?;
         let Self { database, temp_dir, directory, group, position, .. } = *self;
         database.close()?;
-        let read = verify_in_place(directory.disk(), &temp_dir.0, manifest)?;
-        let sealed = seal::write_checksum_file_and_sync(directory.disk(), &temp_dir.0)?;
+        let is_verified = verify_in_place(directory.disk(), &temp_dir.0, manifest)?;
+        seal::write_checksum_file_and_sync(directory.disk(), &temp_dir.0)?;
         if Mutant::SnapshotNoRename.is_enabled() {
             seal::mutant_copy_unsynced(directory.disk(), &temp_dir.0, &directory.snapshot_path(group, position))?;
         } else {
             directory.publish(group, position)?;
         }
-        Ok(read == sealed)
+        Ok(is_verified)
     }
 }
 
-/// Reads a closed database in place, and checks all of it. Returns the hash of its files as they were when sled had
-/// opened them.
-fn verify_in_place(disk: &dyn Disk, place: &Path, manifest: &SnapshotManifest) -> io::Result<u128> {
-    let files = SledFileList::scan_dir(disk, place)?;
+/// Reads a closed database in place, and checks all of it. Returns whether its files are still those that were read.
+fn verify_in_place(disk: &dyn Disk, place: &Path, manifest: &SnapshotManifest) -> io::Result<bool> {
     let open = || {
         let opened = SledSnapshotReader::open(place, manifest.group, manifest.position, None);
         opened.map_err(|failure| failure.into_snapshot_error(manifest.group, manifest.position))
     };
-    // On the first open, sled clears what it left past the end, and may split the last page.
-    open()?.database.close()?;
-    files.remove_unlisted(disk, place)?;
-    let mut reader = open()?;
-    let hash = files.hash(disk, place)?;
-    verify_snapshot(&mut reader)?;
-    reader.database.close()?;
-    files.remove_unlisted(disk, place)?;
-    Ok(hash)
+    // On the first open, sled clears what it left past the end, and may split the last page. The second notes that split.
+    for _ in 0..2 {
+        open()?.database.close()?;
+    }
+    let files = SledFileList::scan_dir(disk, place)?;
+    let (mut reader, mut pace) = (open()?, BackgroundPace::begin(DiskIoThreadMode::Blocking));
+    let is_same = SledFileList::scan_dir(disk, place)? == files;
+    let read = || {
+        read_all_chunks(&mut reader, |_| {
+            pace.give_way();
+            Ok::<_, SnapshotError>(())
+        })?;
+        reader.database.close()
+    };
+    let is_unwritten = SledFileList::scan_dir(disk, place)?.stay_unwritten_during(read)?;
+    Ok(is_same && is_unwritten && SledFileList::scan_dir(disk, place)? == files)
 }
 
 #[derive(Debug)]

@@ -9,8 +9,10 @@
 //! The hash is the xxh3-128 of, for each file in the order of its path: the path, a zero byte, the
 //! length as u64, the bytes.
 
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use steadfast_codec::limits::SNAPSHOT_COPY_BYTES;
@@ -26,11 +28,10 @@ const VERSION: u16 = 1;
 const ENVELOPE: FileEnvelope = FileEnvelope { name: "seal", magic: *b"sfsnseal", version: VERSION };
 const SEAL_FILE_BYTES: usize = 30;
 
-/// Writes the checksum file (the seal) of the closed database in `directory`, and makes all its files durable. Returns
-/// their hash.
-pub(super) fn write_checksum_file_and_sync(disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
+/// Writes the checksum file (the seal) of the closed database in `directory`, and makes all its files durable.
+pub(super) fn write_checksum_file_and_sync(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     let found = SledFileList::scan_dir(disk, directory)?;
-    let hash = found.hash(disk, directory)?;
+    let hash = hash_and_copy_files(disk, directory, &found.files, None)?;
     let file = disk.create(&directory.join(SEAL_FILE))?;
     file.write_at(&encode_seal(hash), 0)?;
     file.sync_all()?;
@@ -40,8 +41,7 @@ pub(super) fn write_checksum_file_and_sync(disk: &dyn Disk, directory: &Path) ->
     for path in &found.directories {
         disk.sync_dir(path)?;
     }
-    disk.sync_dir(directory)?;
-    Ok(hash)
+    disk.sync_dir(directory)
 }
 
 /// Copies the database at `from` into a new directory, if its files still match its checksum file.
@@ -115,6 +115,7 @@ fn hash_and_copy_file(hasher: &mut Xxh3, file: &dyn DiskFile, copy: Option<&dyn 
 }
 
 /// The files of a database, sorted by path.
+#[derive(PartialEq, Eq)]
 pub(super) struct SledFileList {
     files: Vec<PathBuf>,
     directories: Vec<PathBuf>,
@@ -145,15 +146,19 @@ impl SledFileList {
         self.files.iter().map(|path| disk.open(path)?.len_bytes()).sum()
     }
 
-    /// Returns the hash of what the listed files hold now.
-    pub(super) fn hash(&self, disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
-        hash_and_copy_files(disk, directory, &self.files, None)
-    }
-
-    /// Removes files added since this list was made: sled saves its page locations to speed up the next open.
-    pub(super) fn remove_unlisted(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-        let now = Self::scan_dir(disk, directory)?.files.into_iter();
-        now.filter(|path| !self.files.contains(path)).try_for_each(|path| disk.remove_file(&path))
+    /// Runs `work`, and returns whether none of the files was written meanwhile. Times of modification are too coarse to
+    /// tell that, so they are set back for as long.
+    pub(super) fn stay_unwritten_during(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<bool> {
+        let replace_time = |path: &PathBuf, time| {
+            let file = File::options().write(true).open(path)?;
+            let before = file.metadata()?.modified()?;
+            file.set_modified(time).map(|()| before)
+        };
+        let times = self.files.iter().map(|path| replace_time(path, SystemTime::UNIX_EPOCH));
+        let times = times.collect::<io::Result<Vec<_>>>()?;
+        work()?;
+        let mut files = self.files.iter().zip(times);
+        files.try_fold(true, |all, (path, time)| Ok(all & (replace_time(path, time)? == SystemTime::UNIX_EPOCH)))
     }
 }
 

@@ -10,7 +10,7 @@ use steadfast_codec::limits;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 
-pub use movable::MovableStream;
+pub use movable::MovableSocket;
 pub use sim::SimHostNetwork;
 
 mod movable;
@@ -121,7 +121,7 @@ impl PeerListener for TcpPeerListener {
         async {
             let (stream, from) = self.listener.accept().await?;
             stream.set_nodelay(true)?;
-            Ok((PeerStream::split(MovableStream::new(stream, |socket| Some(socket))), from.to_string()))
+            Ok((PeerStream::split(MovableSocket::from(stream)), from.to_string()))
         }
         .boxed()
     }

@@ -1,50 +1,63 @@
-//! An accepted connection that may be handed to another thread after its handshake.
+//! A socket whose task may move to another thread.
 
-use std::io::{self, IoSlice};
-use std::os::fd::AsFd;
+use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::sys::runtime::current_thread;
 
-/// A stream that registers its socket with the runtime of the thread that polls it. Otherwise the accepting thread
-/// would still get each event, and have to wake the other.
+/// A socket that registers with the runtime of the thread that reads it. Otherwise the thread that opened it would still
+/// get each event, and have to wake the other.
 #[derive(Debug)]
-pub struct MovableStream<S> {
-    stream: S,
-    socket_of: fn(&mut S) -> Option<&mut TcpStream>,
+pub struct MovableSocket {
+    /// `None`: a move has failed, which closed the socket.
+    socket: Option<TcpStream>,
     thread: usize,
+    /// Who waits for room to write. A move would lose its registration.
+    writer: Option<Waker>,
 }
 
-impl<S: Unpin> MovableStream<S> {
-    /// Wraps `stream`, whose socket `socket_of` finds. `socket_of` may return `None` until the handshake has ended.
-    pub fn new(stream: S, socket_of: fn(&mut S) -> Option<&mut TcpStream>) -> Self {
-        Self { stream, socket_of, thread: current_thread() }
+impl From<TcpStream> for MovableSocket {
+    /// Wraps a socket that was opened on this thread.
+    fn from(socket: TcpStream) -> Self {
+        Self { socket: Some(socket), thread: current_thread(), writer: None }
     }
+}
 
-    fn on_this_thread(&mut self) -> io::Result<Pin<&mut S>> {
-        if self.thread != current_thread()
-            && let Some(socket) = (self.socket_of)(&mut self.stream)
-        {
-            *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+impl MovableSocket {
+    /// Returns the socket, registered with this thread.
+    pub fn on_this_thread(&mut self) -> io::Result<&mut TcpStream> {
+        if self.thread != current_thread() {
             self.thread = current_thread();
+            self.writer.take().inspect(|writer| writer.wake_by_ref());
+            self.socket = self.socket.take().map(|socket| TcpStream::from_std(socket.into_std()?)).transpose()?;
         }
-        Ok(Pin::new(&mut self.stream))
+        self.socket.as_mut().ok_or_else(|| ErrorKind::NotConnected.into())
+    }
+
+    fn poll_writer<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        write: impl FnOnce(Pin<&mut TcpStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let polled = write(Pin::new(self.socket.as_mut().ok_or(ErrorKind::NotConnected)?), context);
+        self.writer = polled.is_pending().then(|| context.waker().clone());
+        polled
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for MovableStream<S> {
+impl AsyncRead for MovableSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().on_this_thread()?.poll_read(context, buffer)
+        Pin::new(self.get_mut().on_this_thread()?).poll_read(context, buffer)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for MovableStream<S> {
+impl AsyncWrite for MovableSocket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.get_mut().on_this_thread()?.poll_write(context, bytes)
+        self.get_mut().poll_writer(context, |socket, context| socket.poll_write(context, bytes))
     }
 
     fn poll_write_vectored(
@@ -52,18 +65,18 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MovableStream<S> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().on_this_thread()?.poll_write_vectored(context, slices)
+        self.get_mut().poll_writer(context, |socket, context| socket.poll_write_vectored(context, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().on_this_thread()?.poll_flush(context)
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().on_this_thread()?.poll_shutdown(context)
+        self.get_mut().poll_writer(context, |socket, context| socket.poll_shutdown(context))
     }
 }

@@ -1,4 +1,4 @@
-//! Watching tasks whose handles we never see: whether one has panicked, and how long they run.
+//! Watching tasks whose handles we never see: where they run, whether one has panicked, and how long they run.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::time::Instant;
+
+use super::{Lane, Task};
 
 tokio::task_local! {
     static CURRENT: TaskFamily;
@@ -19,11 +21,21 @@ pub(crate) struct TaskFamily(Arc<FamilyRecord>);
 
 #[derive(Debug, Default)]
 struct FamilyRecord {
+    lane: Lane,
     first_panic: OnceLock<String>,
     busy_ns: AtomicU64,
 }
 
 impl TaskFamily {
+    pub(crate) fn new(lane: Lane) -> Self {
+        Self(Arc::new(FamilyRecord { lane, ..FamilyRecord::default() }))
+    }
+
+    /// Spawns a task that is [watched](Self::watch), in the family's lane.
+    pub(crate) fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Task<T> {
+        self.0.lane.spawn(self.clone().watch(future).boxed())
+    }
+
     /// Returns the family of the running task, or else a new one.
     pub(crate) fn current() -> Self {
         CURRENT.try_with(Self::clone).unwrap_or_default()

@@ -23,15 +23,18 @@ use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 
+mod background;
 mod family;
 pub mod freezer;
-
+mod mailbox;
+mod scaling;
 mod threads;
 pub mod watch;
 
+pub(crate) use self::background::BackgroundPace;
 pub(crate) use self::family::TaskFamily;
 use self::freezer::SimProcessFreezer;
-pub(crate) use self::threads::current_thread;
+pub(crate) use self::threads::{Lane, current_thread};
 pub use self::threads::{RuntimeHandlePool, RuntimeThreadsGuard};
 
 /// tokio, with numbers drawn from the seeds of tasks.
@@ -119,7 +122,7 @@ impl AsyncRuntime for SeededRuntime {
         F: Future + OptionalSend + 'static,
         F::Output: OptionalSend + 'static,
     {
-        spawn(TaskFamily::current().watch(future))
+        TaskFamily::current().spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

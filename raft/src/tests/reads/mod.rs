@@ -10,6 +10,7 @@ use crate::sys::runtime::RuntimeHandlePool;
 use steadfast_codec::types::Database;
 
 mod at_replicas;
+mod forwarded;
 
 /// Long enough to see what happens inside of it.
 pub(super) const LEASE: Duration = Duration::from_secs(6);

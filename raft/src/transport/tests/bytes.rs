@@ -8,8 +8,8 @@ use steadfast_codec::{Decode, Encode};
 use super::super::boots::{BootChainLookupResult, BootId};
 use super::super::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, UNCLAIM};
 use super::super::exchange::{
-    ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeHazards, NodeHealthReport, NodeLoad,
-    ReplicaReport,
+    ArrivalRates, ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals, NodeHazards,
+    NodeHealthReport, NodeLoad, ReplicaReport,
 };
 use super::super::frame::PeerFrame;
 use super::*;
@@ -209,6 +209,7 @@ fn status_exchange_matches_golden_bytes() {
         health: None,
         hazards: None,
         load: None,
+        arrivals: None,
     };
     let expected = [
         "03",
@@ -280,10 +281,11 @@ fn hazards_and_load_are_appended_to_an_exchange_in_version_5() {
         connected_peers: vec![NodeId(2)],
     };
     let load = NodeLoad { threads: 2, idlest_thread_permille: 3, shards: vec![(ShardId(4), 5)] };
-    let exchange = PeerStatusMessage { hazards: Some(hazards), load: Some(load), ..without.clone() };
+    let arrivals = Some(NodeArrivals { shards: vec![(ShardId(4), ArrivalRates { settled: 6, routed: 7 })] });
+    let exchange = PeerStatusMessage { hazards: Some(hazards), load: Some(load), arrivals, ..without.clone() };
     let expected =
         ["05", &to_hex(&without.encode()[1..]), "01", "00", "00000001", "0000000000000007", "00000001", "00000002"];
-    let load = ["0002", "0003", "00000001", "00000004", "0005"];
+    let load = ["0002", "0003", "00000001", "00000004", "0005", "00000001", "00000004", "00000006", "00000007"];
     assert_eq!(to_hex(&exchange.encode()), expected.concat() + &load.concat());
     assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
     let mut mislabelled = exchange.encode().to_vec();

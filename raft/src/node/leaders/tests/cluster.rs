@@ -242,3 +242,34 @@ fn write_resumes_as_soon_as_the_new_leader_accepts_it() {
         assert!(longest.iter().all(|latency| *latency < Duration::from_millis(30)), "{longest:?}");
     });
 }
+
+/// Sends `host` about 500 writes a second, for all shards.
+async fn write_for(host: &SimHost, time: Duration) {
+    let (until, mut ticks) = (Instant::now() + time, tokio::time::interval(Duration::from_millis(24)));
+    while ticks.tick().await < until {
+        let keys = (0..12).map(|number| put_command(&format!("key {number}"), number));
+        let written = join_all(keys.map(|put| host.node.keys().write(put, Instant::now() + PATIENCE))).await;
+        assert!(written.iter().all(Result::is_ok), "{written:?}");
+    }
+}
+
+#[test]
+fn leaders_follow_their_clients_without_an_error_and_spread_with_them() {
+    with_hosts(3, |hosts, _fabric| async move {
+        let two = crate::node::api::BootstrapRequest { shards: 2, ..bootstrap_request(&[0, 1, 2]) };
+        hosts[0].node.admin().init_cluster(two, Instant::now() + PATIENCE).await.expect("all are free");
+        sleep(PATIENCE).await;
+        let leaders = || {
+            let leader_of = |shard| hosts[0].node.inner.replicas.get(ShardId(shard))?.leadership().leader;
+            [1, 2].map(|shard| leader_of(shard).expect("somebody leads").node().0)
+        };
+        let spread = leaders();
+        let unloaded = (1..=3).find(|node| !spread.contains(node)).expect("there are three");
+        write_for(&hosts[unloaded as usize - 1], Duration::from_secs(9)).await;
+        assert_eq!(leaders(), [unloaded; 2]);
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(leaders(), [unloaded; 2], "a pause of the clients moves nothing");
+        join_all(hosts.iter().map(|host| write_for(host, Duration::from_secs(14)))).await;
+        assert_eq!(leaders(), spread);
+    });
+}
