@@ -21,12 +21,23 @@ redis.call('HSET', KEYS[1], 'tokens', tokens - taken, 'at', now)
 redis.call('EXPIRE', KEYS[1], 3600)
 return taken";
 
+/// Adds a job to a queue, as job libraries do in one script, and completes the oldest if there is a backlog.
+const JOB_QUEUE_SCRIPT: &str = "\
+local id = redis.call('INCR', KEYS[1] .. ':id')
+redis.call('HSET', KEYS[1] .. ':' .. id, 'name', ARGV[1], 'data', ARGV[2])
+if redis.call('LPUSH', KEYS[1], id) > 1000 then
+  redis.call('DEL', KEYS[1] .. ':' .. redis.call('RPOP', KEYS[1]))
+end
+return id";
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct BenchmarkCase {
     pub(crate) name: &'static str,
     pub(crate) description: &'static str,
     pub(crate) family: BenchProtocolFamily,
     pub(crate) route: LoadRoutingMode,
+    /// Whether all requests are for one key, so that clients need only one address.
+    pub(crate) has_one_key: bool,
     pub(crate) connections: usize,
     pub(crate) pipeline_depth: usize,
     /// The Redis command that the case writes with, if not SET.
@@ -52,6 +63,7 @@ const HTTP: BenchmarkCase = BenchmarkCase {
     description: "",
     family: BenchProtocolFamily::Http,
     route: LoadRoutingMode::Leader,
+    has_one_key: false,
     connections: SATURATING_CLIENTS,
     pipeline_depth: 1,
     command: None,
@@ -73,8 +85,8 @@ const EVAL: BenchmarkCase =
     BenchmarkCase { command: Some(&["EVAL", TOKEN_BUCKET_SCRIPT, "1", "KEY", "10", "1000"]), ..REDIS };
 
 /// All cases, in the order in which they are measured.
-pub(crate) const CASES: [BenchmarkCase; 31] = [
-    BenchmarkCase { name: "http-put", description: "writes, 64 clients, each key at its leader", ..HTTP },
+pub(crate) const CASES: [BenchmarkCase; 33] = [
+    BenchmarkCase { name: "http-put", description: "writes, 64 clients", ..HTTP },
     BenchmarkCase {
         name: "http-put-half",
         description: "the same, at a fixed rate of half the throughput of http-put",
@@ -102,12 +114,7 @@ pub(crate) const CASES: [BenchmarkCase; 31] = [
         locks: Some(LockContention::OneLock),
         ..HTTP
     },
-    BenchmarkCase {
-        name: "http-get",
-        description: "reads, 64 clients, each key at its leader",
-        read_ratio: 1.0,
-        ..HTTP
-    },
+    BenchmarkCase { name: "http-get", description: "reads, 64 clients", read_ratio: 1.0, ..HTTP },
     BenchmarkCase {
         name: "http-get-any",
         description: "reads, 64 clients, spread over all servers",
@@ -144,6 +151,21 @@ pub(crate) const CASES: [BenchmarkCase; 31] = [
     BenchmarkCase { name: "redis-zadd-16", description: "the same, 16 at a time", pipeline_depth: 16, ..ZADD },
     BenchmarkCase { name: "redis-eval", description: "EVAL of a token bucket in ten lines, 64 clients", ..EVAL },
     BenchmarkCase { name: "redis-eval-16", description: "the same, 16 at a time", pipeline_depth: 16, ..EVAL },
+    BenchmarkCase {
+        name: "redis-scores",
+        description: "a leaderboard: ZADD of a player's new score to one sorted set, 64 clients, 16 at a time",
+        command: Some(&["ZADD", "leaderboard", "NUMBER", "KEY"]),
+        has_one_key: true,
+        pipeline_depth: 16,
+        ..REDIS
+    },
+    BenchmarkCase {
+        name: "redis-jobs",
+        description: "a job queue: a script that adds a job and completes the oldest, 64 clients",
+        command: Some(&["EVAL", JOB_QUEUE_SCRIPT, "1", "{jobs}", "KEY", "VALUE"]),
+        has_one_key: true,
+        ..REDIS
+    },
     BenchmarkCase { name: "mc-set", description: "memcached's set, 64 clients, spread over all servers", ..MEMCACHED },
     BenchmarkCase { name: "mc-set-16", description: "the same, 16 at a time", pipeline_depth: 16, ..MEMCACHED },
     BenchmarkCase {
@@ -229,7 +251,7 @@ mod tests {
             &[BenchedSystemKind::Steadfast, BenchedSystemKind::Redis, BenchedSystemKind::RedisStandalone],
         )
         .expect("some");
-        assert!(redis.len() == 16 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
+        assert!(redis.len() == 18 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
         assert_eq!(selected_case_names(&[], &[BenchedSystemKind::Steadfast]).map(|all| all.len()), Ok(CASES.len() - 4));
         assert_eq!(
             selected_case_names(&[], &[BenchedSystemKind::Steadfast, BenchedSystemKind::Memcached]),

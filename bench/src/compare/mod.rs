@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use self::case::{BenchProtocolFamily, BenchmarkCase};
+use self::memory::KeyMemoryRow;
 use crate::error::BenchError;
 use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition};
 use crate::machine::ProcessUsage;
@@ -19,10 +20,12 @@ use crate::servers::{
     BenchScratchSpace, BenchServerFleet, BenchServerSpec, BenchedSystemKind, DiskSyncProbePercentiles,
     start_server_group,
 };
+use crate::target::LoadRoutingMode;
 use crate::units::{self, format_three_digits, format_with_commas, sanitize_for_terminal};
 use crate::wire::{LoadProtocol, LoadRequestOptions};
 
 pub(crate) mod case;
+mod memory;
 
 pub(crate) const HELP: &str = "\
 Benchmarks steadfast against other servers on this machine, with the same workloads.
@@ -34,9 +37,10 @@ Examples:
   steadfast bench compare --with steadfast --with steadfast:binary=/old/steadfast
 
 Servers run on free loopback ports in a temporary directory, and stop afterwards. A three-node
-steadfast cluster always runs first. Name it to change its settings: shards, nodes (1, or 3 to 9),
-binary, tls (true), eviction (a policy), one_address (true: clients know only the first node), or any
-settings file key of `steadfast start`, such as steadfast:shards=3,threads=2.
+steadfast cluster always runs first, with default settings, and its clients know only the first node.
+Name it to change that: shards (a number, or auto), nodes (1, or 3 to 9), binary, tls (true), eviction
+(a policy), one_address (false: clients ask each key's leader), or any settings file key of
+`steadfast start`, such as steadfast:shards=3,threads=2.
 
   etcd       three members, over gRPC
   valkey     for writes, a primary and two replicas with appendfsync always, and WAIT 1 after each
@@ -83,6 +87,10 @@ pub(crate) struct BenchCompareFlags {
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = units::parse_value_size)]
     value_size: usize,
 
+    /// Also measure bytes per key, by writing twice this many strings and hashes; use a million or more
+    #[arg(long, value_name = "COUNT", value_parser = crate::keys::parse_key_count)]
+    memory: Option<u64>,
+
     /// Parent of the temporary directory; must be on a disk
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
     dir: PathBuf,
@@ -98,6 +106,7 @@ pub(crate) struct ComparisonReport {
     pub(crate) seconds_each: f64,
     /// A row for each load and each of the servers that took part, the first servers first.
     pub(crate) rows: Vec<ComparisonRow>,
+    pub(crate) memory: Vec<KeyMemoryRow>,
 }
 
 /// The measurements of one system's servers under one load.
@@ -164,6 +173,7 @@ impl BenchCompareFlags {
         for round in 0..contest.flags.rounds {
             cases.iter().try_for_each(|case| contest.run_case_on_each_system(round, case, &mut say))?;
         }
+        let memory = contest.measure_memory(&mut say)?;
         contest.fleets.iter_mut().for_each(BenchServerFleet::stop_nodes);
         contest.rows.retain(|row| !row.rounds.is_empty());
         if contest.rows.is_empty() {
@@ -177,6 +187,7 @@ impl BenchCompareFlags {
             value_bytes: contest.flags.value_size,
             seconds_each: contest.flags.time.as_secs_f64(),
             rows: std::mem::take(&mut contest.rows),
+            memory,
         })
     }
 
@@ -292,6 +303,23 @@ impl BenchComparisonSession<'_> {
         Ok(())
     }
 
+    /// Measures bytes per key on each server that has a Redis port, if that is asked for.
+    fn measure_memory(&self, say: &mut impl FnMut(&str)) -> Result<Vec<KeyMemoryRow>, BenchError> {
+        let Some(count) = self.flags.memory else { return Ok(Vec::new()) };
+        let kinds = [BenchedSystemKind::Steadfast, BenchedSystemKind::RedisStandalone];
+        let load = LoadSpec { connections: PREFILL_CLIENTS, ..self.flags.load_for_case(&self.cases[0]) };
+        let mut rows = Vec::new();
+        for fleet in self.fleets.iter().filter(|fleet| kinds.contains(&fleet.kind)) {
+            say(&format!("measuring the memory of {}", fleet.name));
+            let row = KeyMemoryRow::measure(fleet, &load, (self.flags.keys, count), self.site.stop)?;
+            if self.site.stop.load(Ordering::Relaxed) {
+                break;
+            }
+            rows.push(row);
+        }
+        Ok(rows)
+    }
+
     fn measure(&self, case: &BenchmarkCase, fleet: usize) -> Result<BenchRoundMeasurement, BenchError> {
         let whole = self.rows.iter().find(|row| Some(row.load) == case.half_rate_of && row.fleet == fleet);
         let whole = whole.and_then(|row| row.rounds.last()).map(|it| it.requests_per_second);
@@ -301,8 +329,16 @@ impl BenchComparisonSession<'_> {
             has_idempotency_keys: case.has_idempotency_keys,
             ..request_options(self.flags.value_size)
         };
-        let (target, options) = fleet.target_for(case.protocols(), case.route, &options)?;
+        let (target, options) = if case.has_one_key {
+            fleet.first_address(case.protocols(), &options)?
+        } else {
+            fleet.target_for(case.protocols(), case.route, &options)?
+        };
         let load = LoadSpec { options, rate: whole.map(|it| it / 2.0), ..self.flags.load_for_case(case) };
+        if case.route == LoadRoutingMode::Leader && !case.has_one_key && case.locks.is_none() {
+            let brief = LoadSpec { limit: LoadStopCondition::Time(WARM_UP), ..load.clone() };
+            fleet.draw_leaders(|| brief.run(&target, self.site.stop, |_| {}).map(drop))?;
+        }
         let (usage, syncs) = (fleet.resource_usage()?, fleet.log_sync_count());
         let outcome = load.run(&target, self.site.stop, |_| {})?;
         let (used, synced) = (fleet.resource_usage()?.since(&usage), fleet.log_sync_count());
@@ -441,6 +477,7 @@ impl ComparisonReport {
                 text += &ours.format_ratios_row(row, width);
             }
         }
+        text += &memory::format_table(&self.memory, width);
         let mut failures = String::new();
         for row in &self.rows {
             for (what, count) in row.rounds.iter().flat_map(|round| &round.failures) {
@@ -510,6 +547,7 @@ mod tests {
             value_bytes: 256,
             seconds_each: 4.0,
             rows: vec![row("steadfast", ours), row("etcd", theirs)],
+            memory: Vec::new(),
         }
     }
 

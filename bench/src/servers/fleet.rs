@@ -1,5 +1,10 @@
 //! One cluster of running servers.
 
+use std::cell::Cell;
+use std::time::Duration;
+
+use steadfast_cli::api::routing::Routing;
+
 use super::process::BenchServerProcess;
 use super::site::BenchScratchSpace;
 use super::spec::BenchedSystemKind;
@@ -9,12 +14,18 @@ use crate::machine::ProcessUsage;
 use crate::target::{LoadRoutingMode, LoadTarget, ServerEndpoint};
 use crate::wire::{LoadProtocol, LoadRequestOptions};
 
+/// How long leaders may take to follow their clients.
+const FOLLOWING_TIME_MAX: Nanos = 15 * clock::SECOND;
+const MEMORY_SAMPLES: usize = 5;
+
 /// The processes of one system under test. Dropping it kills them.
 #[derive(Debug)]
 pub(crate) struct BenchServerFleet {
     pub(crate) name: String,
     pub(crate) kind: BenchedSystemKind,
     pub(super) has_one_address: bool,
+    /// Whether the leaders can be expected to follow the load's clients.
+    pub(super) leaders_follow: Cell<bool>,
     pub(super) servers: Vec<BenchServerProcess>,
     pub(super) listeners: Vec<FleetProtocolEndpoints>,
 }
@@ -35,7 +46,28 @@ impl BenchServerFleet {
         route: LoadRoutingMode,
         shape: &LoadRequestOptions,
     ) -> Result<(LoadTarget, LoadRequestOptions), BenchError> {
-        let route = if self.has_one_address { LoadRoutingMode::Any } else { route };
+        if self.has_one_address && route == LoadRoutingMode::Leader {
+            return self.first_address(protocols, shape);
+        }
+        self.target_among(usize::MAX, protocols, route, shape)
+    }
+
+    /// Returns the first endpoint that speaks one of `protocols`, for clients that know no other.
+    pub(crate) fn first_address(
+        &self,
+        protocols: &[LoadProtocol],
+        shape: &LoadRequestOptions,
+    ) -> Result<(LoadTarget, LoadRequestOptions), BenchError> {
+        self.target_among(1, protocols, LoadRoutingMode::Any, shape)
+    }
+
+    fn target_among(
+        &self,
+        known_max: usize,
+        protocols: &[LoadProtocol],
+        route: LoadRoutingMode,
+        shape: &LoadRequestOptions,
+    ) -> Result<(LoadTarget, LoadRequestOptions), BenchError> {
         let fits = |listener: &&FleetProtocolEndpoints| {
             protocols.contains(&listener.protocol) && listener.route.is_none_or(|only| only == route)
         };
@@ -49,8 +81,39 @@ impl BenchServerFleet {
         let route = if leads { LoadRoutingMode::Leader } else { LoadRoutingMode::Any };
         let replicas = u32::from(self.kind == BenchedSystemKind::Redis);
         let shape = LoadRequestOptions { protocol: listener.protocol, replicas, ..shape.clone() };
-        let known = if self.has_one_address { &listener.endpoints[..1] } else { &listener.endpoints[..] };
-        Ok((LoadTarget::with_routing(known.to_vec(), route, &shape)?, shape))
+        let known = listener.endpoints.iter().take(known_max).cloned().collect();
+        Ok((LoadTarget::with_routing(known, route, &shape)?, shape))
+    }
+
+    /// Calls `load` until the leaders have followed its clients to the first node, as they have in a cluster that has run
+    /// for a minute. If they do not, as in earlier releases, later calls do nothing.
+    pub(crate) fn draw_leaders(&self, mut load: impl FnMut() -> Result<(), BenchError>) -> Result<(), BenchError> {
+        let began = clock::now();
+        while self.leaders_follow.get() && !self.leads_at_first_node() {
+            load()?;
+            self.leaders_follow.set(clock::now() - began < FOLLOWING_TIME_MAX);
+        }
+        Ok(())
+    }
+
+    fn leads_at_first_node(&self) -> bool {
+        let routing = self.listeners[0].endpoints[0].http_request("/v1/routing", None, "").ok();
+        let Some(routing) = routing.and_then(|json| serde_json::from_slice::<Routing>(&json).ok()) else {
+            return false;
+        };
+        let first = routing.nodes.first().map(|node| node.id);
+        let mut on_first = routing.shards.iter().filter(|shard| shard.replicas.iter().any(|node| Some(*node) == first));
+        on_first.all(|shard| shard.leader == first)
+    }
+
+    /// Returns the resident memory of all servers, once a snapshot that is under way has had time to end.
+    #[expect(clippy::disallowed_methods, reason = "no runtime runs between loads")]
+    pub(crate) fn settled_memory_bytes(&self) -> Result<u64, BenchError> {
+        let sample = |_| {
+            std::thread::sleep(Duration::from_secs(1));
+            Ok(self.resource_usage()?.memory_bytes)
+        };
+        (0..MEMORY_SAMPLES).map(sample).try_fold(u64::MAX, |least, bytes: Result<_, _>| Ok(least.min(bytes?)))
     }
 
     pub(crate) fn server_count(&self) -> usize {
@@ -126,6 +189,7 @@ mod tests {
             name: String::new(),
             kind: BenchedSystemKind::Steadfast,
             has_one_address: true,
+            leaders_follow: false.into(),
             servers: Vec::new(),
             listeners: vec![listener(LoadRoutingMode::Leader, [3, 4]), listener(LoadRoutingMode::Any, [1, 2])],
         };

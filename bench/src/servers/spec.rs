@@ -23,11 +23,12 @@ pub(crate) struct BenchServerSpec {
     pub(crate) kind: BenchedSystemKind,
     /// `None`: search for the program.
     pub(crate) binary: Option<PathBuf>,
-    pub(crate) shards: u32,
+    /// `None`: automatic shards.
+    pub(crate) shards: Option<u32>,
     pub(crate) nodes: u16,
     /// Whether clients and nodes speak TLS.
     pub(crate) tls: bool,
-    /// Whether clients know only the first node's address, as most applications do, whatever the load would choose.
+    /// Whether clients know only the first node's address, as most applications do. Otherwise they ask each leader.
     pub(crate) has_one_address: bool,
     /// Whether nodes open a memcached port, which older releases lack.
     pub(crate) has_memcached_port: bool,
@@ -53,10 +54,10 @@ impl FromStr for BenchServerSpec {
             name: text.to_owned(),
             kind,
             binary: None,
-            shards: 6,
+            shards: Some(6),
             nodes: 3,
             tls: false,
-            has_one_address: false,
+            has_one_address: kind == BenchedSystemKind::Steadfast,
             has_memcached_port: false,
             eviction: None,
             settings: Vec::new(),
@@ -69,7 +70,8 @@ impl FromStr for BenchServerSpec {
                 _ if kind != BenchedSystemKind::Steadfast => {
                     return Err(format!("{name} takes only binary=PATH"));
                 }
-                "shards" => spec.shards = value.parse().map_err(no_number)?,
+                "shards" if value == "auto" => spec.shards = None,
+                "shards" => spec.shards = Some(value.parse().or(Err("shards is a number, or auto"))?),
                 "tls" => spec.tls = value.parse().or(Err("tls must be true or false"))?,
                 "one_address" => spec.has_one_address = value.parse().or(Err("one_address must be true or false"))?,
                 "eviction" => spec.eviction = Some(value.to_owned()),
@@ -77,7 +79,7 @@ impl FromStr for BenchServerSpec {
                 _ => spec.settings.push(settings_line(key, value)),
             }
         }
-        if spec.shards == 0 || !matches!(spec.nodes, 1 | 3..=9) {
+        if spec.shards == Some(0) || !matches!(spec.nodes, 1 | 3..=9) {
             return Err("nodes must be 1, or 3 to 9, and shards at least 1".to_owned());
         }
         Ok(spec)
@@ -110,7 +112,7 @@ mod tests {
     #[test]
     fn bench_server_specs_parse_with_their_settings() {
         let spec: BenchServerSpec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB,threads=2".parse().expect("good");
-        assert_eq!((spec.shards, spec.nodes), (48, 1));
+        assert_eq!((spec.shards, spec.nodes), (Some(48), 1));
         assert_eq!(spec.settings, ["segment_bytes = \"16MiB\"\n", "threads = 2\n"]);
         let redis: BenchServerSpec = "redis:binary=/opt/redis".parse().expect("good");
         assert_eq!(redis.with_standalone_redis_variant().len(), 2);

@@ -14,8 +14,8 @@ use super::site::BenchScratchSpace;
 use super::spec::{BenchServerSpec, BenchedSystemKind};
 use crate::error::BenchError;
 use crate::target::{LoadRoutingMode, ServerEndpoint, load_tls_config};
+use crate::units;
 use crate::wire::LoadProtocol;
-use crate::{machine, units};
 
 pub(crate) fn start_server_group(
     spec: &BenchServerSpec,
@@ -33,6 +33,7 @@ pub(crate) fn start_server_group(
         name: spec.name.clone(),
         kind: spec.kind,
         has_one_address: spec.has_one_address,
+        leaders_follow: spec.has_one_address.into(),
         servers,
         listeners,
     })
@@ -80,7 +81,10 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
     site.wait_until(&mut servers, "the nodes should respond", || {
         endpoints.iter().try_for_each(|node| node.http_request("/livez", None, "").map(drop))
     })?;
-    let (shards, peers) = (spec.shards.to_string(), peer.iter().map(|it| format!("--node={it}")));
+    let (shards, peers) = (
+        spec.shards.map_or("auto".to_owned(), |count| count.to_string()),
+        peer.iter().map(|it| format!("--node={it}")),
+    );
     let peers: Vec<_> = peers.collect();
     let mut init = vec!["cluster", "init", "--shards", &shards];
     init.extend(peers.iter().map(String::as_str));
@@ -88,7 +92,7 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
     run_cli(&program, &connect, &init)?;
     run_cli(&program, &connect, &["cluster", "wait", "--for", "healthy"])?;
     site.wait_until(&mut servers, "every shard should have its preferred leader", || {
-        check_preferred_leaders_lead(&endpoints[0], spec.shards)
+        check_preferred_leaders_lead(&endpoints[0], spec.shards.unwrap_or(1))
     })?;
     let listener = |protocol, route, endpoints| FleetProtocolEndpoints { protocol, route, endpoints };
     let listeners = vec![
@@ -103,11 +107,6 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
 /// Returns the environment that gives nodes their settings. Writes the file that it names into `dir`.
 fn settings_variables(spec: &BenchServerSpec, dir: &Path) -> Result<Vec<(&'static str, String)>, BenchError> {
     let mut variables = Vec::new();
-    if !spec.settings.iter().any(|line| line.starts_with("threads =")) {
-        // The nodes share the cores with each other, and with the load.
-        let threads = (machine::available_cpus() / (usize::from(spec.nodes) + 1)).clamp(1, 16);
-        variables.push(("STEADFAST_THREADS", threads.to_string()));
-    }
     if !spec.settings.is_empty() {
         let file = dir.join("settings.toml");
         std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&file, spec.settings.concat())).map_err(|error| {

@@ -195,6 +195,7 @@ impl LoadRequestCodec {
             // To add a member that is there already would be no write.
             let digits = if self.has_command { keys::key_digits(rand::random()) } else { *digits };
             let (head, length) = self.value.encoded_prefix(&digits);
+            let length = if self.has_command { length.min(KEY_DIGITS) } else { length };
             request[template.value_offset..][..length].copy_from_slice(&head[..length]);
         }
     }

@@ -58,25 +58,28 @@ pub(super) fn set_and_get_templates(
     (template(b"SET", &[&[value][..], args].concat()), template(b"GET", &[]))
 }
 
-/// Substitutes a key for `KEY` and `value` for `VALUE`. Each command has keys of its own, in the slots of the usual
-/// ones.
+/// Substitutes a key for `KEY`, and `value` for `VALUE` or a number for `NUMBER`. Each command has keys of its own, in the
+/// slots of the usual ones.
 pub(super) fn command_template(args: &[&str], value: &[u8]) -> EncodedLoadRequestTemplate {
-    let key = format!("{}:{{{KEY_PREFIX}{}}}", args[0], "0".repeat(KEY_DIGITS));
+    let zeros = "0".repeat(KEY_DIGITS);
+    let key = format!("{}:{{{KEY_PREFIX}{zeros}}}", args[0]);
     let filled = args.iter().map(|arg| match *arg {
         "KEY" => key.as_bytes(),
         "VALUE" => value,
+        "NUMBER" => zeros.as_bytes(),
         arg => arg.as_bytes(),
     });
     let filled: Vec<_> = filled.collect();
-    assert!(args.len() < 10, "so that the count of words has one digit");
-    let end = |name| Some(encode_command(&filled[..=args.iter().position(|it| *it == name)?]).len() - 2);
     let bytes = encode_command(&filled);
-    let key_offset = end("KEY").expect("it names a key") - 1 - KEY_DIGITS;
-    EncodedLoadRequestTemplate {
-        key_offset,
-        value_offset: end("VALUE").map_or(bytes.len(), |end| end - value.len()),
-        bytes,
-    }
+    let start = |name| {
+        let at = args.iter().position(|it| *it == name)?;
+        let behind: usize =
+            filled[at + 1..].iter().map(|arg| format!("${}\r\n", arg.len()).len() + arg.len() + 2).sum();
+        Some(bytes.len() - behind - 2 - filled[at].len())
+    };
+    let key_offset = start("KEY").expect("it names a key") + key.len() - 1 - KEY_DIGITS;
+    let value_offset = start("VALUE").or(start("NUMBER")).unwrap_or(bytes.len());
+    EncodedLoadRequestTemplate { bytes, key_offset, value_offset }
 }
 
 pub(super) fn check_reply(
