@@ -75,11 +75,11 @@ impl Mirrors {
     /// Drops a shard's copies if `request` may change one of those keys in the workspace.
     pub(super) fn forget_if_outdated_by(&mut self, shard: ShardId, request: &WorkspaceRequest) {
         let Some(mirror) = self.by_shard.get_mut(&shard) else { return };
-        mirror.copies.take_if(|(keys, _)| match request {
-            WorkspaceRequest::Run { writes, .. } => {
-                writes.iter().any(|it| it.is_flush() || it.written_keys().iter().any(|key| keys.contains(key)))
-            }
-            other => matches!(other, WorkspaceRequest::RollBack { .. }),
+        mirror.copies.take_if(|(keys, _)| {
+            let WorkspaceRequest::Run { writes, .. } = request else {
+                return matches!(request, WorkspaceRequest::RollBack { .. });
+            };
+            writes.iter().any(|it| it.is_flush() || it.written_keys().iter().any(|key| keys.contains(key)))
         });
     }
 }
