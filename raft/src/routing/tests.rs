@@ -301,7 +301,7 @@ fn forwarded_scan_over_the_key_limit_is_rejected() {
 }
 
 #[test]
-fn a_forwarded_read_carries_its_senders_vote_in_version_2() {
+fn a_forwarded_read_carries_its_senders_vote_in_version_3() {
     use steadfast_codec::types::{LeaderTerm, ReplicaId, Vote};
 
     let vote = Vote { term: LeaderTerm { number: 3, leader: ReplicaId(4) }, committed: true };
@@ -309,7 +309,7 @@ fn a_forwarded_read_carries_its_senders_vote_in_version_2() {
     let header = super::forward::RequestHeader { time_left: LEFT, sender_vote };
     let bytes = encode_request(&read_request(sample_key()), header);
     let voted = [&5_u64.to_be_bytes()[..], &3_u64.to_be_bytes(), &4_u64.to_be_bytes(), &[1]].concat();
-    assert_eq!(bytes, [&[2, 1, 0, 0, 5, 220][..], &voted, &[1, 0, 0, 1, b'k']].concat());
+    assert_eq!(bytes, [&[3, 1, 0, 0, 5, 220][..], &voted, &[1, 0, 0, 1, b'k']].concat());
     assert_eq!(ForwardedRequest::decode(bytes), Ok((ForwardedRequest::Get(read_request(sample_key())), header)));
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   request   version u8 = 1 | hop u8 = 1 | deadline left ms u32 |
-//!             in version 2, which reads have since 0.4: the sender's replica u64 | its stored vote |
+//!             in version 3, which reads have since 0.4: the sender's replica u64 | its stored vote |
 //!             1 get         consistency | key     0 linearizable, 1 lease, 2 stale and option max ms
 //!             2 write       command
 //!             3 change      shard u32 | command
@@ -55,7 +55,8 @@ use crate::node::api::RequestError;
 use crate::replica::read::confirm::StoredVote;
 
 const VERSION: u8 = 1;
-const VERSION_WITH_VOTE: u8 = 2;
+/// Version 2 is that of [`pieces`].
+const VERSION_WITH_VOTE: u8 = 3;
 /// The hop count of every forwarded request: a request that came from a peer is never sent on.
 const HOP: u8 = 1;
 

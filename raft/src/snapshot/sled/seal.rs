@@ -12,7 +12,7 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use steadfast_codec::limits::SNAPSHOT_COPY_BYTES;
@@ -154,11 +154,11 @@ impl SledFileList {
             let before = file.metadata()?.modified()?;
             file.set_modified(time).map(|()| before)
         };
-        let times = self.files.iter().map(|path| replace_time(path, SystemTime::UNIX_EPOCH));
+        let times = self.files.iter().map(|path| replace_time(path, UNIX_EPOCH));
         let times = times.collect::<io::Result<Vec<_>>>()?;
         work()?;
         let mut files = self.files.iter().zip(times);
-        files.try_fold(true, |all, (path, time)| Ok(all & (replace_time(path, time)? == SystemTime::UNIX_EPOCH)))
+        files.try_fold(true, |all, (path, time)| Ok(all & (replace_time(path, time)? == UNIX_EPOCH)))
     }
 }
 

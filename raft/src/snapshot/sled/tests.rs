@@ -86,7 +86,7 @@ fn sled_snapshot_has_little_overhead_and_is_verified() {
     let manifest = tally.to_manifest(GROUP, position_at(1), Bytes::new());
     assert!(writer.publish_and_report_if_verified(&manifest).unwrap(), "it was read back");
     let files = snapshot_file_contents(&snapshot_path(&snapshots, 1));
-    assert_eq!(files.len(), 3, "a database, its settings and the seal");
+    assert_eq!(files.len(), 4, "a database, its settings, its table of pages and the seal");
     let bytes = files.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
     assert!(5 * bytes < 6 * manifest.bytes, "{bytes} bytes for {}", manifest.bytes);
     verify_snapshot(&mut *snapshots.open_reader(GROUP, position_at(1)).unwrap()).unwrap();
@@ -98,7 +98,7 @@ fn half_written_sled_file_does_not_make_the_snapshot_unreadable() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = SledSnapshotStore::open(directory.path()).unwrap();
     write_snapshot(&snapshots, 1);
-    let planted = snapshot_path(&snapshots, 1).join("snap.0000000000000000.generating");
+    let planted = snapshot_path(&snapshots, 1).join("snap.7FFFFFFFFFFFFFFF.generating");
     fs::write(&planted, b"").unwrap();
     assert_eq!(assert_listed_intact(&snapshots, BYTES_MAX, "planted"), [1]);
 

@@ -7,7 +7,7 @@ use std::task::{Wake, Waker};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::threads::is_pool_thread;
+use super::current::is_pool_thread;
 
 /// The tasks of one thread that other threads have woken. Only the first of a batch interrupts the thread.
 #[derive(Debug)]

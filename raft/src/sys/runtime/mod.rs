@@ -24,6 +24,7 @@ use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 
 mod background;
+mod current;
 mod family;
 pub mod freezer;
 mod mailbox;
@@ -32,9 +33,10 @@ mod threads;
 pub mod watch;
 
 pub(crate) use self::background::BackgroundPace;
+pub(crate) use self::current::current_thread;
 pub(crate) use self::family::TaskFamily;
 use self::freezer::SimProcessFreezer;
-pub(crate) use self::threads::{Lane, current_thread};
+pub(crate) use self::threads::Lane;
 pub use self::threads::{RuntimeHandlePool, RuntimeThreadsGuard};
 
 /// tokio, with numbers drawn from the seeds of tasks.

@@ -13,7 +13,6 @@
 //! their number [changes](super::scaling), a lane's tasks move at their next wake-up. Any other task stays where it was
 //! spawned.
 
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::num::NonZeroUsize;
@@ -30,6 +29,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::current::{current_thread, is_pool_thread, set_current_thread};
 use super::mailbox::Mailbox;
 use super::scaling::{SAMPLE_INTERVAL, ScalingPolicy, ThreadStatistics, ThreadTimes};
 use super::{AbortOnDrop, Task, spawn};
@@ -37,17 +37,6 @@ use super::{AbortOnDrop, Task, spawn};
 /// A thread's stack is as large as the one that Linux gives the main thread: a request must not depend on which thread
 /// serves it.
 const STACK_BYTES: usize = 8 << 20;
-
-thread_local!(static THREAD_NUMBER: Cell<Option<usize>> = const { Cell::new(None) });
-
-/// Returns the number of the caller's thread. The main thread is 0, and so is any that is not a pool's.
-pub(crate) fn current_thread() -> usize {
-    THREAD_NUMBER.get().unwrap_or(0)
-}
-
-pub(super) fn is_pool_thread(number: usize) -> bool {
-    THREAD_NUMBER.get() == Some(number)
-}
 
 /// Where tasks run. Cheap to clone. The default is the caller's runtime alone, as simulations need.
 #[derive(Clone, Debug, Default)]
@@ -104,7 +93,7 @@ impl RuntimeHandlePool {
     /// Starts threads until there are `count`, including the caller's, which runs `main`. All are active. At shutdown,
     /// blocking work gets `grace` to finish.
     pub fn start(main: &Handle, count: NonZeroUsize, grace: Duration) -> io::Result<(Self, RuntimeThreadsGuard)> {
-        THREAD_NUMBER.set(Some(0));
+        set_current_thread(0);
         let (mut runtimes, mut others) = (vec![main.clone()], RuntimeThreadsGuard::default());
         for number in 1..count.get() {
             let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -113,7 +102,7 @@ impl RuntimeHandlePool {
             others.stops.push(stop);
             let thread = std::thread::Builder::new().name(format!("node-{number}"));
             others.threads.push(thread.stack_size(STACK_BYTES).spawn(move || {
-                THREAD_NUMBER.set(Some(number));
+                set_current_thread(number);
                 // Closed, never sent.
                 drop(runtime.block_on(stopped));
                 runtime.shutdown_timeout(grace);

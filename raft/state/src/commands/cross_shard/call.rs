@@ -14,7 +14,7 @@ use steadfast_codec::types::ShardId;
 
 use super::keyspace::{CrossShardKeyspace, Interruption, too_large_to_copy};
 use super::split::ReplyMerge;
-use super::workspace::{ExpiringValue, PartWrite, PartWriteResult};
+use super::workspace::{ExpiringValue, PartWrite, PartWriteResult, reply_of};
 use crate::commands::key::sort;
 use crate::commands::list::pop::{LPOP, RPOP};
 use crate::commands::list::push::{LPUSH, RPUSH};
@@ -200,14 +200,5 @@ impl CrossShardKeyspace {
             }
         }
         Ok(output)
-    }
-}
-
-pub(super) fn reply_of(outcome: PartWriteResult) -> Option<RedisReply> {
-    match outcome {
-        PartWriteResult::Ran { result, .. } => result.into_call_replies()?.pop(),
-        // A workspace of release 0.3 has one kind for all limits.
-        PartWriteResult::Failed(why) => Some(why.with_kind_of_limit().into()),
-        PartWriteResult::OverLimit(violation) => Some(Failure::from(&violation).into()),
     }
 }

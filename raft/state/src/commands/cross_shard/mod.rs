@@ -26,13 +26,15 @@
 //!   call       one call: on its shard, split by key, or on gathered copies of its keys
 //!   split      the calls that work key by key
 //!   keyspace   the participants: what was read and written on each, and savepoints across them
-//!   mirror     keys of a participant on another node, from which the calls of scripts are answered ahead of it
+//!   prediction a script's calls for a participant on another node, answered ahead of it
+//!   mirror     the keys from which they are answered
 //!   workspace  the copy of one participant, and the messages that it answers
 //! ```
 
 mod call;
 pub mod keyspace;
 mod mirror;
+mod prediction;
 mod request;
 pub mod sessions;
 pub mod split;

@@ -288,6 +288,15 @@ impl Workspace {
     }
 }
 
+pub(super) fn reply_of(outcome: PartWriteResult) -> Option<RedisReply> {
+    match outcome {
+        PartWriteResult::Ran { result, .. } => result.into_call_replies()?.pop(),
+        // A workspace of release 0.3 has one kind for all limits.
+        PartWriteResult::Failed(why) => Some(why.with_kind_of_limit().into()),
+        PartWriteResult::OverLimit(violation) => Some(Failure::from(&violation).into()),
+    }
+}
+
 fn revision_of(keyspace: &Keyspace, key: &Key) -> Revision {
     keyspace.get(key).map_or(Revision(0), StoredKeyValue::revision)
 }
