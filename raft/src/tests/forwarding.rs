@@ -327,9 +327,9 @@ fn cluster_stays_stable_with_a_100_ms_round_trip() {
         }
         let killed = Instant::now();
         hosts[leader].node.stop_without_handover().await;
-        write_bytes(&hosts[other], 1, 100).await.expect_err("a lease must end first");
         while write_bytes(&hosts[other], 1, 100).await.is_err() {}
-        assert!(killed.elapsed() < Duration::from_secs(2), "{:?}", killed.elapsed());
+        let pause_ms = killed.elapsed().as_millis();
+        assert!((600..2_000).contains(&pause_ms), "a lease must end first, but writes paused for {pause_ms} ms");
     });
 }
 

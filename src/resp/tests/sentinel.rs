@@ -146,6 +146,10 @@ fn a_node_without_a_majority_closes_the_connections_that_need_one() {
         let mut subscriber = nodes.subscribe(0, "SUBSCRIBE news").await;
         assert_eq!(idle.run_inline("SET k v").await, "+OK");
         assert_eq!(stale.run_inline("READONLY").await, "+OK");
+        // A follower learns of a commit only with the leader's next message.
+        while stale.run_inline("GET k").await != "$1 v" {
+            sleep(Duration::from_millis(1)).await;
+        }
         pops::send_and_wait_until_blocked(port, &mut blocked, "BLPOP l 0").await;
         nodes.cut_off(0);
         owed.send("PING\r\nSET k w\r\n").await;

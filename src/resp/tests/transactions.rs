@@ -40,13 +40,15 @@ fn watch_reads_its_keys_together() {
         let watch = encode_command(&Vec::from_iter(
             ["WATCH".to_owned()].into_iter().chain((0..1_000).map(|n| format!("k{n}"))),
         ));
+        let mut rounds = Vec::new();
         for port in &nodes.ports {
             let (mut client, before) = (RespTestClient::connect(port), count_rounds());
             assert!(client.run_encoded(&watch).await.starts_with("+OK"));
-            let rounds = count_rounds() - before;
-            assert!((1..40).contains(&rounds), "{rounds} quorum checks");
+            rounds.push(count_rounds() - before);
             assert!(client.run_inline("SET k999 1\r\nMULTI\r\nINCR a\r\nEXEC").await.ends_with("*-1"));
         }
+        // Only the leader's own client needs any: a forwarded read brings its confirmation along.
+        assert!((1..40).contains(&rounds.iter().sum::<u64>()), "{rounds:?} quorum checks");
     });
 }
 
