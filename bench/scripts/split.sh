@@ -30,16 +30,21 @@ print(f"{sys.argv[1]}: {rate:.0f} writes/s, p99 {ms[0.99]:.0f} ms, longest {max(
 ' "$* ($took_s s)" <"$work/report"
 }
 shard() { "$binary" -q --timeout 30s shard "$@"; }
+# It may have to wait for one that the load has caused.
+snapshot() {
+    for _ in {1..5}; do shard snapshot 1 "$@" && return; done
+    return 1
+}
 # A split keeps all replicas busy at once, and here they share the cores.
 snapshot_all_replicas() {
     local node snapshots=()
     for node in 1 2 3; do
-        shard snapshot 1 --endpoint "http://$(http "$node")" &
+        snapshot --endpoint "http://$(http "$node")" &
         snapshots+=("$!")
     done
     for node in "${snapshots[@]}"; do wait "$node"; done
 }
-measure shard snapshot 1
+measure snapshot
 measure snapshot_all_replicas
 measure shard split 1 --yes --wait
 measure shard merge 2 3 --yes --wait

@@ -271,6 +271,16 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
         "a_forwarded_read_needs_a_round_unless_sender_and_leader_are_a_majority",
     ),
     (
+        "direct-part-gives-up",
+        "direct commits need more nodes than replicas, and the scenarios have three of each",
+        "a_decided_commit_is_applied_although_its_node_has_gone",
+    ),
+    (
+        "direct-parts-ignore-votes",
+        "direct commits need more nodes than replicas, and the scenarios have three of each",
+        "a_share_that_disagrees_leaves_all_shards_unchanged",
+    ),
+    (
         "stale-slot-map",
         "a read must come between a shard's seal and the map that names its children",
         "local_read_of_an_unowned_slot_fails_with_not_owner",

@@ -66,6 +66,8 @@ mutants! {
     ReadsNotPrepared "reads-not-prepared" "a shard that a transaction has only read takes no part in its commit"
     CommitWithoutVotes "commit-without-votes" "a transaction is committed although a shard has not prepared it"
     PreparedGivesUp "prepared-gives-up" "a shard aborts a prepared transaction whose coordinator is late"
+    DirectPartGivesUp "direct-part-gives-up" "a shard drops a direct commit's late part without asking the home"
+    DirectPartsIgnoreVotes "direct-parts-ignore-votes" "a direct commit's parts are applied although a shard refused"
     UnconfirmedRelease "unconfirmed-release" "a read-only transaction does not confirm that its shards were held"
     UnverifiedMultiRead "unverified-multi-read" "a read of several shards does not check that they stayed unchanged"
     FenceIgnored "fence-ignored" "a fenced write is applied whoever holds the lock"

@@ -1,6 +1,8 @@
 //! Reads the shards of a cluster from the data directories of its stopped nodes.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -17,6 +19,7 @@ use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanc
 use steadfast_raft::replica::snapshots::OfflineReplica;
 use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_raft::transport::hello::MemberId;
+use steadfast_state::entry::direct::DirectCommitId;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::meta::ClusterMap;
 use tempfile::TempDir;
@@ -29,6 +32,8 @@ pub(super) struct StoppedCluster {
     pub(super) meta: Option<ShardStateMachine>,
     /// How many entries of shard 0 a damaged log has lost.
     meta_lost_entries: u64,
+    /// The direct commits that each home has decided, of the homes that have been read for that.
+    direct_decisions: RefCell<BTreeMap<ShardId, BTreeSet<DirectCommitId>>>,
     /// A temporary directory for copies of snapshots.
     _scratch: TempDir,
 }
@@ -64,7 +69,8 @@ impl StoppedCluster {
                 map.unfinished_reshards().filter(|it| it.children.iter().any(|child| found.contains_key(&child.id())));
             begun.for_each(|reshard| meta.decide_reshard(reshard.operation));
         }
-        Ok(Self { nodes, with_uncommitted, meta, meta_lost_entries: lost.unwrap_or(0), _scratch: scratch })
+        let (meta_lost_entries, direct_decisions) = (lost.unwrap_or(0), RefCell::default());
+        Ok(Self { nodes, with_uncommitted, meta, meta_lost_entries, direct_decisions, _scratch: scratch })
     }
 
     pub(super) fn first_node(&self) -> MemberId {
@@ -100,6 +106,7 @@ impl StoppedCluster {
             if let Some(meta) = &self.meta {
                 read.content.state.apply_part_if_committed(shard, meta);
             }
+            self.finish_direct_parts(&mut read.content.state).map_err(io::Error::other)?;
             lost_entries.insert(shard, read.lost);
             let as_of_ms = read.content.state.now().0;
             let keys = visit(shard, read.content.state)?;
@@ -134,6 +141,21 @@ impl StoppedCluster {
         Ok(summary)
     }
 
+    /// Applies a shard's parts of the direct commits that their homes have decided, and drops the others.
+    fn finish_direct_parts(&self, state: &mut ShardStateMachine) -> Result<(), NodeStartError> {
+        for (id, home) in Vec::from_iter(state.direct_parts()) {
+            let mut decided = self.direct_decisions.borrow_mut();
+            if let Entry::Vacant(unread) = decided.entry(home) {
+                let best = most_advanced_replicas(&self.nodes, self.with_uncommitted)?.get(&home).copied();
+                let read = best.map(|(group, node)| node.read_replica(group, self.with_uncommitted)).transpose()?;
+                let ids = read.flatten().map(|it| it.content.state.direct_decisions().keys().copied().collect());
+                unread.insert(ids.unwrap_or_default());
+            }
+            state.finish_direct_part_offline(id, decided[&home].contains(&id));
+        }
+        Ok(())
+    }
+
     /// Reads a shard from its most advanced replica, or else derives it from its parents on any node that has them.
     fn read_shard<'a>(
         &'a self,
@@ -149,7 +171,9 @@ impl StoppedCluster {
             let own = best.filter(|(_, its_node)| its_node.path() == node.path());
             let own = own.map(|(group, _)| node.read_replica(group, self.with_uncommitted)).transpose()?;
             let read = match (own.flatten().filter(has_slots), as_child) {
-                (None, Some((meta, child))) => node.read_child(child, meta, self.with_uncommitted)?,
+                (None, Some((meta, child))) => {
+                    node.read_child(child, meta, |parent| self.finish_direct_parts(parent), self.with_uncommitted)?
+                }
                 (own, _) => own,
             };
             if let Some(read) = read {

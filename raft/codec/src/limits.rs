@@ -135,6 +135,16 @@ pub const SCRIPT_REPLIES_BYTES_MAX: usize = 64 << 20;
 pub const SCRIPT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// Most requests across shards that share a commit.
 pub const COMMIT_REQUESTS_MAX: usize = ENTRY_COMMANDS_MAX;
+/// Most keys of a request that is committed across shards without the coordinator. Larger ones would often conflict.
+pub const DIRECT_KEYS_MAX: usize = 32;
+/// Most bytes of such a request.
+pub const DIRECT_BYTES_MAX: usize = 16 << 10;
+/// Most parts of direct commits that are prepared in one shard.
+pub const DIRECT_PARTS_MAX: usize = 128;
+/// Most decisions of direct commits that one shard keeps.
+pub const DIRECT_DECISIONS_MAX: usize = 8_192;
+/// How long a request waits for locked slots before its shard stops preparing further direct commits.
+pub const LOCKED_OUT_TIME_MAX: Duration = Duration::from_millis(10);
 /// Most calls that a brief run across shards sends to other nodes.
 pub const SCRIPT_BRIEF_ROUND_TRIPS_MAX: usize = 256;
 /// Time after which no further script of an entry begins.

@@ -12,7 +12,6 @@ use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::entry::two_phase::CommitId;
 use steadfast_state::failure::FailureKind;
 use steadfast_state::machine::{ShardStateMachine, SlotUnavailable, StoredKeyValue};
 use tokio::time::Instant;
@@ -85,7 +84,7 @@ impl LockedSlots {
     pub(super) fn view(self, state: &ShardStateMachine) -> Cow<'_, ShardStateMachine> {
         match self {
             Self::Refused => Cow::Borrowed(state),
-            Self::ReadAsBefore => Cow::Owned(state.without_prepared_part()),
+            Self::ReadAsBefore => Cow::Owned(state.without_prepared_parts()),
         }
     }
 }
@@ -330,50 +329,12 @@ impl Shard {
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send + Copy,
         deadline: Instant,
     ) -> UnconfirmedReadResult<Q::Body> {
-        loop {
-            match query.look_up(self, LockedSlots::Refused, stamp, deadline).await {
-                Err(ShardReadError::Locked) => {}
-                found => return found,
-            }
-            Box::pin(self.wait_for_finish(deadline)).await?;
+        let look = move || query.look_up(self, LockedSlots::Refused, stamp, deadline);
+        match look().await {
+            Err(ShardReadError::Locked) => {}
+            found => return found,
         }
-    }
-
-    /// Returns a copy of the state, once `check` finds no slot in it that a commit across shards has locked.
-    pub(crate) async fn unlocked_view(
-        &self,
-        check: impl Fn(&ShardStateMachine) -> Result<(), SlotUnavailable>,
-        deadline: Instant,
-    ) -> Result<ShardStateMachine, ShardReadError> {
-        loop {
-            let view = self.read_applied_state().state.clone();
-            match check(&view) {
-                Err(SlotUnavailable::Locked) => drop(view),
-                checked => return Ok(checked.map(|()| view)?),
-            }
-            self.wait_for_finish(deadline).await?;
-        }
-    }
-
-    /// Returns the commit across shards whose part the replica has prepared, if any.
-    pub(crate) fn prepared_commit(&self) -> Option<CommitId> {
-        self.read_applied_state().state.prepared_part().map(|part| part.id)
-    }
-
-    /// Waits until the replica's currently prepared part of a commit across shards, if any, is finished.
-    pub(crate) async fn wait_for_finish(&self, deadline: Instant) -> Result<(), ShardReadError> {
-        let (prepared, mut progress) = (self.prepared_commit(), self.watch_progress());
-        let finished = progress.wait_for(|_| prepared.is_none() || self.prepared_commit() != prepared);
-        // A leader that is cut off would never learn of it, while the next one has.
-        let deposed =
-            async { if self.is_leader() { self.wait_leadership_change().await } else { std::future::pending().await } };
-        tokio::select! {
-            biased;
-            finished = tokio::time::timeout_at(deadline, finished) => {
-                finished.or(Err(ShardReadError::Locked))?.map(drop).or(Err(ShardReadError::Halted))
-            }
-            () = deposed => Err(ShardReadError::NotLeader),
-        }
+        Box::pin(self.retry_while_locked(look, deadline)).await
     }
 
     /// Runs a slow read on a copy of the state, off the runtime, so that it blocks neither writes nor other clients.

@@ -139,7 +139,7 @@ impl Shard {
     /// Like [`Self::close_workspace`], and keeps the state at which writes paused for [`Self::take_kept_state`].
     pub(crate) fn keep_state_and_close_workspace(&self, token: u64) -> Option<Hold> {
         let (hold, content) = (self.close_workspace(token)?, self.read_applied_state());
-        (content.position == Some(hold.position) && content.state.prepared_part().is_none()).then(|| {
+        (content.position == Some(hold.position) && !content.state.has_locks()).then(|| {
             self.inner.workspaces.kept.lock().insert(token, (content.state.clone(), Instant::now()));
             hold
         })

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::RequestRouter;
 use super::cross_shard::cut::BackupCutRequest;
 use super::cross_shard::participant::ParticipantRequest;
+use super::cross_shard::settling::DirectStepRequest;
 use super::forward::layouts::decode_scan_request;
 use super::forward::{self, RequestHeader, request_tag};
 use super::leader::LeaderQuery;
@@ -47,6 +48,7 @@ pub(super) enum ForwardedRequest {
     Leader(LeaderQuery),
     Participant(ParticipantRequest),
     Cut,
+    DirectStep(DirectStepRequest),
 }
 
 impl ForwardedRequest {
@@ -79,6 +81,7 @@ impl ForwardedRequest {
             request_tag::OUTCOME => Self::Outcome(input.read()?),
             request_tag::LEADER => Self::Leader(input.read()?),
             request_tag::PARTICIPANT => Self::Participant(input.read()?),
+            request_tag::DIRECT_STEP => Self::DirectStep(input.read()?),
             request_tag::CUT => Self::Cut,
             request_tag::REQUEST_MAP_VERSION => Self::MapVersion,
             tag @ (request_tag::REQUEST_SCAN | request_tag::REQUEST_STALE_SCAN) => {
@@ -101,6 +104,7 @@ impl ForwardedRequest {
             | Self::Outcome(OutcomeQuery { shard, .. })
             | Self::Leader(LeaderQuery(shard))
             | Self::Participant(ParticipantRequest { shard, .. })
+            | Self::DirectStep(DirectStepRequest { shard, .. })
             | Self::Scan(ShardKeyScanRequest { shard, .. }) => Some(*shard),
             Self::MapVersion | Self::Cut => Some(ShardId::META),
         }
@@ -135,9 +139,10 @@ impl RequestRouter {
             | ForwardedRequest::Calls(_)
             | ForwardedRequest::Sessions(_)
             | ForwardedRequest::Scan(_) => runtime::current_thread(),
-            ForwardedRequest::Write(_) | ForwardedRequest::Keyless(_) | ForwardedRequest::Tagged(_) => {
-                self.replicas.threads.thread_of(group.shard)
-            }
+            ForwardedRequest::Write(_)
+            | ForwardedRequest::Keyless(_)
+            | ForwardedRequest::Tagged(_)
+            | ForwardedRequest::DirectStep(_) => self.replicas.threads.thread_of(group.shard),
             ForwardedRequest::Change(_)
             | ForwardedRequest::MapVersion
             | ForwardedRequest::Cut
@@ -165,6 +170,7 @@ impl RequestRouter {
             ForwardedRequest::Outcome(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::Leader(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::Participant(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
+            ForwardedRequest::DirectStep(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, terms).await,
             ForwardedRequest::Cut => Box::pin(self.serve_and_encode(group, &BackupCutRequest, terms)).await,
         }

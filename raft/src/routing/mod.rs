@@ -13,6 +13,7 @@ use steadfast_state::entry::meta::MetaCommand;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
+use self::cross_shard::direct::DirectCommitter;
 use self::cross_shard::queue::CoordinatorQueue;
 use self::forward::pieces::RequestJoiner;
 use self::leader::RemoteLeaders;
@@ -48,6 +49,7 @@ pub(crate) struct RequestRouter {
     remote_leaders: RemoteLeaders,
     pending_writes: PendingWrites,
     pub(crate) coordinator: CoordinatorQueue,
+    direct: DirectCommitter,
     large_requests: RequestJoiner,
     /// A permit for each response to a peer that exceeds a frame.
     large_responses: Arc<Semaphore>,
@@ -58,8 +60,18 @@ impl RequestRouter {
         let large_responses = Arc::new(Semaphore::new(limits::LARGE_RESPONSES_MAX));
         let pending_writes = PendingWrites::new(ctx.directory.current_boot());
         let large_requests = RequestJoiner::new(ctx.config.settings.request_limits);
-        let (remote_leaders, coordinator) = Default::default();
-        Self { ctx, replicas, leaders, remote_leaders, pending_writes, coordinator, large_requests, large_responses }
+        let (remote_leaders, coordinator, direct) = Default::default();
+        Self {
+            ctx,
+            replicas,
+            leaders,
+            remote_leaders,
+            pending_writes,
+            coordinator,
+            direct,
+            large_requests,
+            large_responses,
+        }
     }
 
     /// Waits until this node's cluster map is at least as new as the meta shard's was when the wait began.

@@ -75,6 +75,11 @@ pub(crate) trait ShardRequest: ShardCodec + Send + Sync + Sized {
         self.is_safe_to_resend()
     }
 
+    /// Whether the request is also for the parent of a split or merge, whose seal may be waiting for it.
+    fn precedes_seal(&self) -> bool {
+        false
+    }
+
     /// Whether the request is a client's read: frequent, and free to overtake other requests on its way to a peer.
     fn is_client_read(&self) -> bool {
         false

@@ -355,6 +355,7 @@ impl RequestRouter {
 fn is_misplaced(request: &impl ShardRequest, table: &RoutingTable) -> bool {
     match request.destination() {
         ShardDestination::OwnerOf(_) => request.spans_shards(table),
+        ShardDestination::Shard(shard) if request.precedes_seal() => table.cluster_map().is_retired_shard(shard),
         ShardDestination::Shard(shard) => table.cluster_map().is_past_shard(shard),
     }
 }

@@ -23,6 +23,7 @@ impl RequestRouter {
 
     /// Logs the seal of a shard that this node leads. Returns whether the entry was applied.
     pub(crate) async fn seal(&self, shard: &Shard, seal: Seal, deadline: Instant) -> bool {
+        self.close_decisions(shard, |_| true).await;
         let sealed = self.propose(shard, LogCommand::Meta(MetaCommand::Seal(seal)), None, deadline).await;
         // Each follower begins the children once it knows of the commit.
         shard.announce_commit_to_all();

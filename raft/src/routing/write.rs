@@ -30,7 +30,7 @@ use crate::replica::write::script_runner::TrialVerdict;
 use crate::replica::write::tags::TermTag;
 use crate::wal::{WalFullError, WalReservation};
 
-/// A write that names no key, for a shard as a whole.
+/// A write for one shard, which does not follow its keys to another: it names none, or is a share of a direct commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeylessWriteRequest {
     pub(crate) shard: ShardId,
@@ -235,11 +235,12 @@ impl RequestRouter {
         tag: Option<TermTag>,
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
-        let started = Instant::now();
+        let (started, is_share) = (Instant::now(), request.modifiers().direct.is_some());
         let AppliedProposal { reply: LogCommandReply { result, applied, log_time }, term, proposed_at } =
             self.propose(shard, LogCommand::Write(request), tag, deadline).await?;
         let body = match result {
             LogCommandResult::Write(result) => result,
+            LogCommandResult::Locked if is_share => return Err(overloaded_error(InflightLimitKind::Locks)),
             LogCommandResult::WrongShard { .. } | LogCommandResult::Locked => {
                 return Err(ServeAttemptError::Retry(None));
             }
@@ -280,11 +281,14 @@ impl RequestRouter {
         let _growth = self.replicas.reserve_growth(shard, &command, deadline).await?;
         let unblocks_keys = matches!(
             command,
-            LogCommand::TwoPhase(TwoPhaseStep::Finish { .. }) | LogCommand::Meta(MetaCommand::Seal(_))
+            LogCommand::TwoPhase(TwoPhaseStep::Finish { .. } | TwoPhaseStep::Direct(_))
+                | LogCommand::Meta(MetaCommand::Seal(_))
         );
         let room = self.reserve_log(codec::command_encoded_len(&command), unblocks_keys)?;
         shard.write(command, tag, room, deadline).await.map_err(|error| match error {
-            ProposalError::ExpiredInQueue if shard.prepared_commit().is_some() => {
+            ProposalError::Locked => overloaded_error(InflightLimitKind::Locks),
+            ProposalError::Paused => overloaded_error(InflightLimitKind::Commits),
+            ProposalError::ExpiredInQueue if shard.read_applied_state().state.has_locks() => {
                 overloaded_error(InflightLimitKind::Locks)
             }
             // A majority is there: what held it up were the writes before it.

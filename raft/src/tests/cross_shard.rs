@@ -72,7 +72,7 @@ pub(super) fn isolate(fabric: &SimNetwork, hosts: usize, host: usize) {
 }
 
 pub(super) fn is_anything_prepared<'a>(hosts: impl IntoIterator<Item = &'a SimHost>) -> bool {
-    hosts.into_iter().flat_map(|host| host.node.inner.replicas.all()).any(|shard| shard.prepared_commit().is_some())
+    hosts.into_iter().flat_map(|host| host.node.inner.replicas.all()).any(|shard| !shard.prepared_parts().is_empty())
 }
 
 fn number(reply: &RedisReply) -> usize {
@@ -260,12 +260,13 @@ fn changes_for_near_caches_wait_for_prepared_parts_and_need_a_quorum() {
         // The commit may be decided from now on. Two of the nodes have no replica of the shard.
         let poll = async {
             let replica = hosts[leader].node.inner.replicas.get(shard).expect("it leads");
-            while replica.prepared_commit().is_none() {
+            while replica.prepared_parts().is_empty() {
                 sleep(Duration::from_millis(1)).await;
             }
             join_all(hosts.iter().map(|host| changes(host, Some(&start)))).await
         };
-        let keys = [a, b];
+        // The first key's shard decides, and prepares no part.
+        let keys = [b, a];
         let (counted, polls) = tokio::join!(count(&hosts[1], &keys), poll);
         counted.expect("it commits");
         for poll in polls {

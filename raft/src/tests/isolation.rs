@@ -79,7 +79,7 @@ fn stale_read_of_a_locked_key_without_a_majority_is_as_old_as_it_says() {
         let reader: &SimHost = &hosts[leader_of(&hosts, shard)];
         let replica = reader.node.inner.replicas.get(shard).expect("it leads");
         let cut_off = async {
-            wait_until(|| replica.prepared_commit().is_some()).await;
+            wait_until(|| !replica.prepared_parts().is_empty()).await;
             (0..3).for_each(|host| isolate(&fabric, 3, host));
             Instant::now()
         };

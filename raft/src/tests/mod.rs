@@ -42,6 +42,7 @@ mod bootstrap;
 mod channels;
 mod cross_shard;
 mod deferral;
+mod direct_commits;
 mod eviction;
 mod failover;
 mod feed;

@@ -85,11 +85,12 @@ impl OfflineDataDirectory {
     }
 
     /// Reads the child of a split or merge that has no snapshot yet: from its parents, and then its own log. `None`: a
-    /// parent cannot be read here. `meta` is the state of shard 0.
+    /// parent cannot be read here. `meta` is the state of shard 0, and `finish_direct_parts` settles a parent.
     pub fn read_child(
         &self,
         (reshard, child): (&Reshard, &ShardRecord),
         meta: &ShardStateMachine,
+        finish_direct_parts: impl Fn(&mut ShardStateMachine) -> Result<(), NodeStartError>,
         all: bool,
     ) -> Result<Option<OfflineReplica>, NodeStartError> {
         let Some(seal) = reshard.seal() else { return Ok(None) };
@@ -100,6 +101,7 @@ impl OfflineDataDirectory {
             let read = self.read_replica(parent.group, all || has_begun)?;
             let Some(mut read) = read.filter(|it| it.content.state.epoch() == parent.epoch) else { return Ok(None) };
             read.content.state.apply_part_if_committed(parent.id(), meta);
+            finish_direct_parts(&mut read.content.state)?;
             read.content.state.seal_here(seal);
             states.push(std::mem::take(&mut read.content.state));
             last = Some(read);

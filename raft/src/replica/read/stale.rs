@@ -28,7 +28,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::Revision;
-use steadfast_state::entry::two_phase::CommitId;
+use steadfast_state::machine::locks::PartId;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -72,8 +72,8 @@ pub(crate) struct StalenessTracker {
     /// Until when to refresh at the active rate.
     active_until: Mutex<Option<Instant>>,
     wanted: Notify,
-    /// The last commit across shards for which a read has waited in vain.
-    stalled_commit: Mutex<Option<CommitId>>,
+    /// The last part of a commit across shards for which a read has waited in vain.
+    stalled_part: Mutex<Option<PartId>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -98,7 +98,7 @@ impl StalenessTracker {
             state: watch::LatestValueSender::default(),
             active_until: Mutex::default(),
             wanted: Notify::new(),
-            stalled_commit: Mutex::default(),
+            stalled_part: Mutex::default(),
         }
     }
 
@@ -244,7 +244,7 @@ impl Shard {
         bounds: StalenessBounds,
         deadline: Instant,
     ) -> Result<Option<(T, Duration)>, ShardReadError> {
-        let (freshness, mut locked) = (&self.inner.freshness, LockedSlots::Refused);
+        let (freshness, mut locked, mut has_waited) = (&self.inner.freshness, LockedSlots::Refused, false);
         loop {
             if self.halt_reason().is_some() {
                 return Err(ShardReadError::Halted);
@@ -254,28 +254,40 @@ impl Shard {
             let fresh_at = if locked == LockedSlots::Refused { known.fresh_at } else { known.locked_slots_fresh_at };
             let Some(fresh_at) = fresh_at else { return Ok(None) };
             match look(locked).await {
-                Err(ShardReadError::Locked) => locked = Box::pin(self.wait_unless_stalled(bounds, deadline)).await?,
+                Err(ShardReadError::Locked) => {
+                    locked = Box::pin(self.wait_unless_stalled(bounds, has_waited, deadline)).await?;
+                    has_waited = true;
+                }
                 found => return Ok(Some((found?, freshness.time_since(fresh_at)))),
             }
         }
     }
 
-    /// Waits for the commit across shards that has locked a read's slots. Returns how to read them next.
+    /// Waits for the commits across shards that have locked a read's slots. Returns how to read them next.
     async fn wait_unless_stalled(
         &self,
         bounds: StalenessBounds,
+        has_waited: bool,
         deadline: Instant,
     ) -> Result<LockedSlots, ShardReadError> {
-        let part = self.read_applied_state().state.prepared_part().map(|part| (part.id, part.revision_before));
-        let Some((id, revision_before)) = part else { return Ok(LockedSlots::Refused) };
-        // The revision that the read needs may be that of the commit's own write.
-        if bounds.min_applied.is_some_and(|wanted| revision_before < wanted) {
-            return self.wait_for_finish(deadline).await.map(|()| LockedSlots::Refused);
+        let (parts, revision_before) = {
+            let state = &self.read_applied_state().state;
+            (Vec::from_iter(state.prepared_parts()), state.revision_before_parts())
+        };
+        // The revision that the read needs may be that of a commit's own write.
+        if parts.is_empty() || bounds.min_applied.is_some_and(|wanted| revision_before < wanted) {
+            return self.wait_for_any_finish(&parts, deadline).await.map(|()| LockedSlots::Refused);
         }
-        let (stalled, patience) = (&self.inner.freshness.stalled_commit, Instant::now() + LOCK_WAIT_MAX);
-        if *stalled.lock() != Some(id) {
+        let (stalled, patience) = (&self.inner.freshness.stalled_part, Instant::now() + LOCK_WAIT_MAX);
+        // Direct commits overlap, so there may always be another.
+        let is_hopeless = stalled.lock().is_some_and(|id| parts.contains(&id))
+            || has_waited && parts.iter().any(|id| matches!(id, PartId::Direct(_)));
+        if !is_hopeless {
             match self.wait_for_finish(deadline.min(patience)).await {
-                Err(ShardReadError::Locked) if patience <= deadline => *stalled.lock() = Some(id),
+                Err(ShardReadError::Locked) if patience <= deadline => {
+                    let left = parts.into_iter().find(|id| 0 < self.count_prepared(&[*id]));
+                    *stalled.lock() = left;
+                }
                 Err(ShardReadError::Locked) => {}
                 finished => return finished.map(|()| LockedSlots::Refused),
             }
@@ -283,8 +295,9 @@ impl Shard {
         Ok(LockedSlots::ReadAsBefore)
     }
 
-    /// Requests a read index once, and waits until this replica has applied the log up to that index.
-    async fn refresh_staleness(&self) {
+    /// Requests a read index once, and waits until this replica has applied the log up to that index. `unsettled` is an
+    /// earlier refresh that holds for locked slots once the parts are finished that were prepared then.
+    async fn refresh_staleness(&self, unsettled: &mut Option<(Duration, Vec<PartId>)>) {
         let freshness = &self.inner.freshness;
         let asked_at = freshness.clock.boottime();
         freshness.state.send_modify(|known| known.begun += 1);
@@ -294,7 +307,10 @@ impl Shard {
             let waited = applied.wait_for(|progress| index.is_reached(progress)).await;
             fresh_at = waited.is_ok().then_some(asked_at);
         }
-        let locked_slots_fresh_at = fresh_at.filter(|_| self.prepared_commit().is_none());
+        let parts = self.prepared_parts();
+        let settled = unsettled.take_if(|(_, parts)| self.count_prepared(parts) == 0).map(|(fresh_at, _)| fresh_at);
+        let locked_slots_fresh_at = fresh_at.filter(|_| parts.is_empty()).or(settled);
+        *unsettled = unsettled.take().or(fresh_at.map(|fresh_at| (fresh_at, parts)));
         let unsealed_fresh_at = fresh_at.filter(|_| !self.is_sealed());
         freshness.state.send_modify(|known| {
             known.ended += 1;
@@ -307,10 +323,10 @@ impl Shard {
 
 /// Renews the bound on the replica's staleness, more often while it serves stale reads, until the shard stops.
 pub(crate) async fn run_staleness_refresher(shard: Shard) {
-    let freshness = &shard.inner.freshness;
+    let (freshness, mut unsettled) = (&shard.inner.freshness, None);
     loop {
         let began = Instant::now();
-        shard.refresh_staleness().await;
+        shard.refresh_staleness(&mut unsettled).await;
         // With no known age, refresh at once: quorum may be lost soon after the start.
         if !freshness.has_recent_stale_reads() && freshness.current_staleness_bound().is_some() {
             // At the same moment as the node's other replicas: they share packets, and the leader's round.

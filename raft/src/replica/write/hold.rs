@@ -38,6 +38,10 @@ pub(crate) struct Hold {
 }
 
 impl HoldRequest {
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.granted.is_closed()
+    }
+
     /// Grants the requested pause of proposals, and returns once it has ended.
     pub(super) async fn grant(self, content: AppliedReplicaState, leader: OpenraftLeaderId, stamp: LogTime) {
         let Some(position) = content.position else { return };

@@ -14,7 +14,9 @@
 //! is unknown until the reply. [`ProposalWithdrawalFlag`], which exactly one side takes, distinguishes the two cases.
 //!
 //! A command whose slot is locked by a commit across shards is *parked*. It goes into the entry that unlocks the slot,
-//! ahead of the next [hold](super::hold), so neither kind of write starves the other.
+//! ahead of the next [hold](super::hold), so neither kind of write starves the other. A share of a direct commit is
+//! refused instead, because it may have locks in other shards. It is also refused during a hold, and while a hold or a
+//! parked command needs the shard to be without parts.
 //!
 //! # Errors
 //!
@@ -33,11 +35,11 @@ use openraft::raft::ClientWriteResult;
 use openraft::{Raft, ServerState};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
+use steadfast_state::entry::direct::DirectRole;
 use steadfast_state::entry::eviction::EVICTION_BYTES;
 use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::entry::tag::encode_tagged_entry;
-use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
 use tokio::sync::mpsc::error::TrySendError;
@@ -184,6 +186,7 @@ pub(crate) struct ProposeLoop {
     next_hold: Option<HoldRequest>,
     /// How many deadlines the last entry may have set.
     last_deadlines: u32,
+    has_direct_commits: bool,
 }
 
 /// Returns the two ends of a queue into `raft`.
@@ -222,6 +225,7 @@ pub(crate) fn proposal_queue(
         holds,
         next_hold: None,
         last_deadlines: 0,
+        has_direct_commits: false,
     };
     (proposer, proposing)
 }
@@ -322,20 +326,21 @@ impl ProposeLoop {
         }
     }
 
-    /// Whether this replica leads and has prepared its part of an unfinished commit across shards.
+    /// Whether this replica leads and has prepared parts of unfinished commits across shards.
     fn is_locked(&self) -> bool {
-        let is_prepared = self.replica.read_content().state.prepared_part().is_some();
+        let is_prepared = self.replica.read_content().state.has_locks();
         is_prepared && self.raft.as_leader().is_ok()
     }
 
-    /// Drops the commands that wait for locked slots and whose clients have gone, and releases the rest unless slots
-    /// are still locked. Returns whether slots are locked.
+    /// Drops the commands that wait for locked slots and whose clients have gone, and releases those whose slots
+    /// are no longer locked. Returns whether any slots are locked.
     fn update_parked(&mut self) -> bool {
         let gone = self.parked.extract_if(.., |it| it.waiting.reply.is_closed());
         gone.for_each(|it| self.inflight.release(it.waiting.bytes));
         let is_locked = self.is_locked();
-        if !is_locked {
-            self.unparked.extend(self.parked.drain(..));
+        if !self.parked.is_empty() {
+            let state = &self.replica.read_content().state;
+            self.unparked.extend(self.parked.extract_if(.., |it| !is_locked || !state.is_blocked(&it.command)));
         }
         is_locked
     }
@@ -347,12 +352,34 @@ impl ProposeLoop {
         if content.state.seal().is_some() {
             return;
         }
-        if content.state.prepared_part().is_some() {
+        if content.state.has_locks() {
             // An earlier leader has prepared it.
             self.next_hold = Some(hold).filter(|_| self.is_locked());
             return;
         }
-        hold.grant(content, leader, stamp).await;
+        let mut held = std::pin::pin!(hold.grant(content, leader, stamp));
+        // The holder may be waiting for another shard to finish a part whose decision is queued here.
+        while self.has_direct_commits && self.unparked.len() < limits::PROPOSALS_INFLIGHT_MAX {
+            let next = tokio::select! {
+                biased;
+                () = &mut held => return,
+                next = async { if self.left_over.is_some() { self.left_over.take() } else { self.queue.recv().await } } => next,
+            };
+            let Some(next) = next else { break };
+            self.pacer.record_dequeued(1);
+            match next.command.direct_role() {
+                Some(_) => self.refuse(next.waiting, ProposalError::Paused),
+                None => self.unparked.push_back(next),
+            }
+        }
+        held.await;
+    }
+
+    /// Whether something waits for the shard to be without parts, or has waited too long for a slot.
+    fn is_draining(&mut self) -> bool {
+        self.next_hold = self.next_hold.take().filter(HoldRequest::is_awaited).or_else(|| self.holds.try_recv().ok());
+        self.next_hold.is_some()
+            || self.parked.first().is_some_and(|it| limits::LOCKED_OUT_TIME_MAX < it.waiting.since.elapsed())
     }
 
     /// Dequeues commands, skipping withdrawn ones and setting aside those whose slots are locked, up to the limits of
@@ -376,18 +403,24 @@ impl ProposeLoop {
                 break;
             }
             dequeued += usize::from(!was_parked);
+            self.has_direct_commits |= next.command.direct_role().is_some();
             if locked.as_ref().is_some_and(|state| state.is_blocked(&next.command)) {
-                self.parked.push(next);
+                match next.command.direct_role() {
+                    Some(_) => self.refuse(next.waiting, ProposalError::Locked),
+                    None => self.parked.push(next),
+                }
+                continue;
+            }
+            if is_direct_part(&next.command) && self.is_draining() {
+                self.refuse(next.waiting, ProposalError::Paused);
                 continue;
             }
             // If the client has gone, its command is dropped.
             let ProposalWaiter { bytes: its_bytes, claim, reply, .. } = &next.waiting;
             if !reply.is_closed() && claim.try_claim() {
                 bytes += its_bytes;
-                if let LogCommand::TwoPhase(TwoPhaseStep::Finish { id, .. }) = next.command
-                    && locked.take_if(|state| state.prepared_part().is_some_and(|part| part.id == id)).is_some()
-                {
-                    self.unparked.extend(self.parked.drain(..));
+                if next.command.finished_part().zip(locked.as_mut()).is_some_and(|(id, state)| state.drop_part(id)) {
+                    self.parked.drain(..).rev().for_each(|it| self.unparked.push_front(it));
                 }
                 batch.push(next);
             } else {
@@ -395,6 +428,10 @@ impl ProposeLoop {
             }
         }
         self.pacer.record_dequeued(dequeued);
+        if self.has_direct_commits {
+            // Parts go last, so that the other commands meet no locks but those that they were checked against.
+            batch.sort_by_key(|it| is_direct_part(&it.command));
+        }
         batch
     }
 
@@ -539,13 +576,19 @@ impl ProposeLoop {
 
     /// Rejects commands that were never part of an entry. Returns an empty batch.
     fn fail_batch_as_not_leader(&self, batch: impl IntoIterator<Item = ProposalWaiter>) -> Vec<Proposal> {
-        for proposal in batch {
-            self.inflight.release(proposal.bytes);
-            // The client may have gone.
-            drop(proposal.reply.send(Err(ProposalError::NotLeader)));
-        }
+        batch.into_iter().for_each(|proposal| self.refuse(proposal, ProposalError::NotLeader));
         Vec::new()
     }
+
+    fn refuse(&self, proposal: ProposalWaiter, why: ProposalError) {
+        self.inflight.release(proposal.bytes);
+        // The client may have gone.
+        drop(proposal.reply.send(Err(why)));
+    }
+}
+
+fn is_direct_part(command: &LogCommand) -> bool {
+    matches!(command.direct_role(), Some(DirectRole::Part { .. }))
 }
 
 /// Commands still queued at shutdown get no reply, and the pacer stops counting them.
@@ -614,6 +657,10 @@ pub(crate) enum ProposalError {
     TooManyCommands,
     /// The command was not queued: too many bytes are in flight.
     TooManyBytes,
+    /// The command is a share of a direct commit, and was not proposed: one of its slots is locked.
+    Locked,
+    /// The command is a share of a direct commit, and was not proposed: the shard is held, or needs to be without parts.
+    Paused,
     /// The deadline passed while the command was queued.
     ExpiredInQueue,
     /// The deadline passed while the command's entry was in flight.

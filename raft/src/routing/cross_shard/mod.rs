@@ -1,5 +1,6 @@
-//! Requests whose keys are on several shards (decision 37). The leader of shard 0 coordinates them all, one batch at a
-//! time, so they never conflict with each other, and clients of a hot key share commits.
+//! Requests whose keys are on several shards (decision 37). The leader of shard 0 coordinates them, one batch at a
+//! time, so they never conflict with each other, and clients of a hot key share commits. In a cluster with more nodes
+//! than a shard has replicas, small requests go around it by a [`direct`] commit, which [`settling`] ends.
 //! [`steadfast_state::commands::cross_shard`] has the glossary.
 //!
 //! ```text
@@ -27,8 +28,10 @@
 
 pub(crate) mod commit;
 pub(super) mod cut;
+pub(super) mod direct;
 mod executor;
 pub(super) mod participant;
 pub(crate) mod queue;
 pub(crate) mod recovery;
 mod request;
+pub(super) mod settling;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use steadfast_codec::types::ShardId;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::two_phase::{CommitId, TwoPhaseStep};
@@ -19,6 +19,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run_recovery(router: Arc<RequestRouter>) {
+    join(finish_overdue_parts(&router), router.settle_direct_commits()).await;
+}
+
+async fn finish_overdue_parts(router: &RequestRouter) {
     let mut prepared_before = BTreeMap::new();
     loop {
         sleep(POLL_INTERVAL).await;
@@ -28,10 +32,11 @@ pub(crate) async fn run_recovery(router: Arc<RequestRouter>) {
         let shards = router.replicas.all();
         shards.iter().for_each(|shard| shard.close_abandoned_workspaces(position.term));
         let led = shards.iter().filter(|shard| shard.is_leader());
-        let prepared: Vec<_> = led.filter_map(|shard| Some((shard, shard.prepared_commit()?))).collect();
+        let part_of = |shard: &Shard| shard.read_applied_state().state.prepared_part().map(|part| part.id);
+        let prepared: Vec<_> = led.filter_map(|shard| Some((shard, part_of(shard)?))).collect();
         // A coordinator that lives finishes sooner.
         let overdue = prepared.iter().filter(|(shard, id)| prepared_before.get(&shard.group()) == Some(id));
-        join_all(overdue.map(|(shard, id)| finish_if_decided(&router, &meta, shard, *id))).await;
+        join_all(overdue.map(|(shard, id)| finish_if_decided(router, &meta, shard, *id))).await;
         prepared_before = prepared.into_iter().map(|(shard, id)| (shard.group(), id)).collect();
     }
 }

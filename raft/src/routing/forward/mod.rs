@@ -74,6 +74,7 @@ pub(super) mod request_tag {
     pub(crate) const PARTICIPANT: u8 = 19;
     pub(crate) const CUT: u8 = 20;
     pub(crate) const SESSIONS: u8 = 21;
+    pub(crate) const DIRECT_STEP: u8 = 22;
 }
 
 pub(super) mod response_tag {

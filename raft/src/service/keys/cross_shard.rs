@@ -1,6 +1,6 @@
-//! Requests whose keys are on several shards (decision 37). Writes go to the [coordinator](crate::routing::cross_shard).
+//! Requests whose keys are on several shards (decision 37). Writes are [committed](crate::routing::cross_shard) in two phases.
 //!
-//! Reads such as `MGET` do not: each shard returns its values with a [version](KEYVERSION) of their keys, and then its
+//! Reads such as `MGET` are not: each shard returns its values with a [version](KEYVERSION) of their keys, and then its
 //! leader returns that version again.
 //!
 //! ```text
@@ -62,6 +62,9 @@ impl KeysHandle<'_> {
         deadline: Instant,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
         self.node.check_release_0_3(deadline).await?;
+        if let Some(outcome) = self.inner.router.commit_directly(request, deadline).await {
+            return outcome;
+        }
         let bytes = request.encoded_len();
         let _permit = self.admit_large_request(request, bytes, deadline).await?;
         let more = u32::try_from(bytes / BYTES_PER_TIMEOUT).expect("a request is bounded");

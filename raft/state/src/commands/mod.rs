@@ -696,11 +696,13 @@ impl RedisCall {
     /// Whether the call may touch a key that a commit across shards has locked. Every call is put to this test, be it a
     /// read, a write or a script's.
     pub(crate) fn is_locked_in(&self, keyspace: &Keyspace) -> bool {
-        keyspace.prepared_part().is_some_and(|part| {
-            // Release 0.3 has applied a `SORT` whatever its patterns named.
-            let has_patterns = ReleaseVersion::V0_4 <= part.release && self.has_patterns_across_slots();
-            has_patterns || self.slot().is_none() || self.keys().any(|key| part.slots.contains_key(key))
-        })
+        // Release 0.3 has applied a `SORT` whatever its patterns named.
+        let has_patterns = || {
+            keyspace.prepared_part().is_none_or(|part| ReleaseVersion::V0_4 <= part.release)
+                && self.has_patterns_across_slots()
+        };
+        keyspace.has_locks()
+            && (has_patterns() || self.slot().is_none() || self.keys().any(|key| keyspace.is_locked(key)))
     }
 
     /// Whether the call may write more than its arguments and a value.

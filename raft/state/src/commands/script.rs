@@ -483,7 +483,7 @@ impl ScriptScratchKeyspace {
         if !has_all_keys && (command != KeyspaceCommand::Info || may_cross && keyspace::is_info_about_data(args)) {
             return Err(self.out_of_scope(SEVERAL_SHARDS));
         }
-        if has_all_keys && self.keyspace.prepared_part().is_some() {
+        if has_all_keys && self.keyspace.has_locks() {
             return Err(self.locked_out());
         }
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));

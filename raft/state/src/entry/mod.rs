@@ -10,6 +10,7 @@ use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch};
 pub mod access;
 pub mod call;
 pub mod codec;
+pub mod direct;
 pub mod eviction;
 pub mod increment;
 pub mod library;
@@ -24,6 +25,7 @@ pub mod tag;
 pub mod two_phase;
 pub mod upload;
 
+use self::direct::DirectRole;
 use self::eviction::EvictionRequest;
 use self::meta::MetaCommand;
 use self::request::WriteRequest;
@@ -65,5 +67,10 @@ impl LogCommand {
     /// Returns the write request, if this command is one.
     pub fn as_write_request(&self) -> Option<&WriteRequest> {
         if let Self::Write(request) = self { Some(request) } else { None }
+    }
+
+    /// Returns the command's role, if it is a share of a direct commit.
+    pub fn direct_role(&self) -> Option<&DirectRole> {
+        self.as_write_request()?.modifiers().direct.as_ref()
     }
 }

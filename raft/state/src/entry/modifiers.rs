@@ -4,6 +4,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{LogTime, Revision, TtlMs};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, layout};
 
+use super::direct::DirectRole;
 use super::session::{Fence, SessionId};
 
 /// What a request carries besides conditions and commands. The fields are checked in order, before the conditions.
@@ -21,6 +22,8 @@ pub struct RequestModifiers {
     /// Set in a write of a restore, which is refused unless this attempt holds the [fence](super::meta::RestoreFence).
     /// Since 0.4.
     pub restore_attempt: Option<u64>,
+    /// Set in a share of a direct commit, which has no other modifiers. Since 0.4.
+    pub direct: Option<DirectRole>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,8 +74,15 @@ pub enum IdempotencyError {
 }
 
 impl RequestModifiers {
-    pub(crate) const NONE: Self =
-        Self { idempotency: None, fence: None, owner: None, is_sequential: false, record: None, restore_attempt: None };
+    pub(crate) const NONE: Self = Self {
+        idempotency: None,
+        fence: None,
+        owner: None,
+        is_sequential: false,
+        record: None,
+        restore_attempt: None,
+        direct: None,
+    };
 
     /// Returns the modifiers boxed, as a request holds them, or `None` if none is set.
     pub fn boxed(self) -> Option<Box<Self>> {
@@ -99,7 +109,9 @@ impl<T: Default> CustomFieldCodec<T> for InFront {
     }
 }
 
-layout!(struct RequestModifiers { idempotency, fence, owner, is_sequential, record, restore_attempt: InFront });
+layout!(struct RequestModifiers {
+    idempotency, fence, owner, is_sequential, record, restore_attempt: InFront, direct: InFront
+});
 layout!(struct KeyOwner { session, restricted_to });
 layout!(struct Idempotency { id, sequence, fingerprint, ttl, table_bytes_max });
 layout!(struct IdempotencyRecord { id, deadline, sequence, fingerprint, revision, log_time, result });

@@ -13,6 +13,8 @@ use bytes::Bytes;
 use steadfast_codec::layout;
 use steadfast_codec::types::{LeaderTerm, LogTime, ReleaseVersion, Revision, ShardId, Slot};
 
+use super::direct::DirectStep;
+
 /// Names a two-phase commit. Later ones have greater ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommitId {
@@ -40,6 +42,8 @@ pub enum TwoPhaseStep {
     },
     /// Applies or drops the prepared part, and unlocks its slots.
     Finish { id: CommitId, is_committed: bool },
+    /// A step of a commit without the coordinator. Since 0.4.
+    Direct(DirectStep),
 }
 
 /// One shard's share of a two-phase commit, without its writes.
@@ -94,4 +98,5 @@ layout!(enum TwoPhaseStep, "step of a commit" {
     2 => Append { id, offset, writes },
     3 => Decide { id, participants },
     4 => Finish { id, is_committed },
+    5 => Direct(step),
 });

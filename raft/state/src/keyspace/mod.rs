@@ -19,10 +19,11 @@
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, TtlMs, Value};
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, Slot, TtlMs, Value};
 
 use self::stored::{CollectionDowncast, FromStoredValue, StoredKeyValue, StoredString};
 use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, KeyTreeNode, TreeOrder};
@@ -126,6 +127,8 @@ pub struct Keyspace {
     removals: RemovedKeyTable,
     /// The prepared part of a commit across shards, which has locked slots. See [`locks`].
     prepared: Option<Arc<PartHeader>>,
+    /// The slots that the parts of direct commits have locked.
+    locked_slots: Arc<BTreeSet<Slot>>,
     is_replaying: bool,
     /// Set only in a copy on which writes are tried. See [`trial`].
     trial: Option<trial::TrialLimit>,

@@ -9,6 +9,7 @@
 //!             since version 9: | last session id | last check for expiry: time, term | available since | records u32
 //!             | idempotency records u32 | the probe's counter u64
 //!             since version 10: | option seal | inherited idempotency records: bytes u64, last deadline u64
+//!             | direct commits: parts, decisions, the latest that is refused of each node
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
 //!   each piece of an upload
@@ -115,7 +116,7 @@ impl ShardStateMachine {
             self.keyspace.probe_counter.put(&mut buffer);
         }
         if CONTENT_VERSION_SESSIONS < version {
-            (self.seal, self.keyspace.idempotency.inherited).put(&mut buffer);
+            (self.seal, self.keyspace.idempotency.inherited, &self.direct).put(&mut buffer);
         }
         SnapshotChunkEncoder {
             buffer,
@@ -445,6 +446,7 @@ impl SnapshotStateLoader {
         }
         if CONTENT_VERSION_SESSIONS < version {
             (state.seal, state.keyspace.idempotency.inherited) = input.read()?;
+            state.restore_direct_commits(input.read()?);
         }
         (self.version, self.state, self.keys_left) = (version, state, Some(keys));
         let taken = self.buffer.len() - input.len();

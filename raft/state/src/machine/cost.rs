@@ -2,6 +2,7 @@
 
 use steadfast_codec::{Encode, limits};
 
+use super::locks::PartId;
 use super::{MemoryGrowth, ShardStateMachine};
 use crate::commands::string::increment::SUM_BYTES_MAX;
 use crate::context::CommandContext;
@@ -39,7 +40,11 @@ impl ShardStateMachine {
             let steps = self.prepared_part().map(|it| it.steps + u64::from(it.write_bytes) / PART_BYTES_PER_STEP);
             return steps.unwrap_or(ITEM_STEPS);
         }
-        let Some(request) = command.as_write_request() else { return ITEM_STEPS };
+        let request = match command.finished_part() {
+            Some(PartId::Direct(id)) => self.direct.part(id).and_then(|part| part.writes.as_ref()),
+            Some(PartId::Coordinated(_)) | None => command.as_write_request(),
+        };
+        let Some(request) = request else { return ITEM_STEPS };
         match request.upload_step() {
             None | Some(UploadStep::Discard) => {}
             Some(UploadStep::Piece(it)) if it.offset as usize + it.bytes.len() < it.total_bytes as usize => {
@@ -65,7 +70,10 @@ impl ShardStateMachine {
         }
         let (mut after, mut changes) = (self.clone(), AppliedKeyChanges::default());
         after.keyspace.limit_trial_growth(growth_max);
-        after.apply_command(command, &mut changes);
+        // A part of a direct commit would be undone.
+        let share = command.as_write_request().filter(|_| command.direct_role().is_some());
+        let applied = share.map(|it| LogCommand::Write(WriteRequest { modifiers: None, ..it.clone() }));
+        after.apply_command(applied.as_ref().unwrap_or(command), &mut changes);
         if after.keyspace.has_ended_trial() {
             return MemoryGrowth { bytes: u64::MAX, key_bytes: 0 };
         }

@@ -28,6 +28,8 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, Slot, SlotMapEpoch};
 
+use self::direct::DirectCommits;
+use self::locks::PartId;
 use self::meta::ClusterMap;
 use self::two_phase::TwoPhaseState;
 use self::uploads::StagedUploads;
@@ -52,8 +54,10 @@ use crate::sessions::SessionTable;
 
 pub mod content;
 mod cost;
+mod direct;
 pub mod draft;
 pub mod effects;
+pub mod locks;
 pub mod meta;
 pub mod recovery;
 pub mod release;
@@ -75,6 +79,7 @@ pub struct ShardStateMachine {
     meta: Arc<ClusterMap>,
     uploads: StagedUploads,
     two_phase: TwoPhaseState,
+    direct: DirectCommits,
     seal: Option<Seal>,
 }
 
@@ -154,12 +159,14 @@ impl ShardStateMachine {
         self.uploads.remove_expired(self.now());
         // Eviction spares what this entry writes, which since 0.4 includes a part with its reserved revisions.
         let part = self.part_applied_by(entry).filter(|part| ReleaseVersion::V0_4 <= part.release);
-        let before = part.map_or(self.revision(), |part| part.revision_before);
-        let was_locked = self.prepared_part().is_some();
+        let finished = || entry.commands.iter().filter_map(LogCommand::finished_part);
+        let direct = finished().filter(|id| matches!(id, PartId::Direct(_))).filter_map(|id| self.revision_before(id));
+        let before = direct.fold(part.map_or(self.revision(), |part| part.revision_before), Revision::min);
+        let unlocks_slots = finished().any(|id| self.is_prepared(id));
         let commands = entry.commands.iter();
         let replies = commands.map(|command| self.apply_command(command, &mut changes)).collect();
         // A hot slot may be locked at the start of nearly every entry.
-        if was_locked && self.prepared_part().is_none() {
+        if unlocks_slots {
             self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
         }
         if let Some(eviction) = entry.eviction.as_ref().filter(|_| !self.restore_fence().is_up()) {
@@ -209,12 +216,12 @@ impl ShardStateMachine {
         Ok(PagedReply::open(call, &self.keyspace, now, context))
     }
 
-    /// Checks that the shard can list its keys: it has its slots, and no two-phase commit has locked any.
+    /// Checks that the shard can list its keys: it has its slots, and no commit across shards has locked any.
     pub fn check_listable(&self) -> Result<(), SlotUnavailable> {
         if self.epoch == SlotMapEpoch(0) || self.seal.is_some() {
             return Err(SlotUnavailable::NotOwner { epoch: self.epoch });
         }
-        self.prepared_part().map_or(Ok(()), |_| Err(SlotUnavailable::Locked))
+        if self.has_locks() { Err(SlotUnavailable::Locked) } else { Ok(()) }
     }
 
     /// Returns a copy of the keyspace as of `time`, on which requests across shards run.
@@ -340,6 +347,8 @@ impl ShardStateMachine {
         let result = match command {
             _ if self.seal.is_some() => self.refusal_of_sealed(command),
             _ if self.is_blocked(command) => LogCommandResult::Locked,
+            // Participants may still ask for the decisions.
+            LogCommand::Meta(MetaCommand::Seal(_)) if !self.direct_decisions().is_empty() => LogCommandResult::Locked,
             LogCommand::Write(request) => return self.apply_write(request, changes),
             LogCommand::TwoPhase(step) => {
                 LogCommandResult::TwoPhase { is_accepted: self.apply_two_phase_step(step, changes) }
@@ -380,6 +389,10 @@ impl ShardStateMachine {
         if let Some(reply) = self.replay_or_refuse(request) {
             let rejoin = request.as_session_command().and_then(|command| rejoin_after_replay(command, &reply));
             return rejoin.map_or(reply, |rejoin| self.apply_write(&rejoin, changes));
+        }
+        if let Some(role) = &request.modifiers().direct {
+            let result = self.apply_direct_share(request, role, changes);
+            return self.reply_with(result);
         }
         let before = self.revision();
         let result = match commands::request::execute(request, &mut self.keyspace, changes) {

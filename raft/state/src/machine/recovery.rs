@@ -34,6 +34,7 @@ impl ShardStateMachine {
     /// `ephemeral` names the keys that release 0.3 has stored for sessions, on any shard.
     pub fn end_sessions_and_commits(&mut self, ephemeral: &[EphemeralKey]) {
         self.finish_prepared_part(false, &mut AppliedKeyChanges::default());
+        self.end_direct_commits();
         (self.two_phase, self.uploads, self.seal) = Default::default();
         self.keyspace.sessions.clear();
         self.keyspace.remove_ephemeral_keys();
@@ -50,9 +51,10 @@ impl ShardStateMachine {
         self.apply_meta_command(&MetaCommand::Decide { at: self.meta.version(), decision });
     }
 
-    /// Seals this copy of a shard where it is, if it was read before its seal. A part that is still prepared is dropped.
+    /// Seals this copy of a shard where it is, if it was read before its seal. Parts that are still prepared are dropped.
     pub fn seal_here(&mut self, seal: Seal) {
         self.finish_prepared_part(false, &mut AppliedKeyChanges::default());
+        self.end_direct_commits();
         self.apply_meta_command(&MetaCommand::Seal(seal));
     }
 

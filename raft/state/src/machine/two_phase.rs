@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //!
-//! 1. A shard has at most one prepared part, and prepares no id twice.
+//! 1. A shard has at most one prepared part of the coordinator, and prepares no id twice.
 //! 2. A prepared part changes no key, and ends only by a `Finish`.
 //! 3. Applying it cannot fail, and has the results that its coordinator saw.
 
@@ -16,8 +16,6 @@ use steadfast_codec::{ByteSource, layout};
 
 use super::ShardStateMachine;
 use crate::commands::cross_shard::workspace::PartWrite;
-use crate::entry::meta::MetaCommand;
-use crate::entry::request::{UploadStep, WriteRequest};
 use crate::entry::two_phase::{CommitId, PartHeader, TwoPhaseStep};
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::AppliedKeyChanges;
@@ -91,53 +89,13 @@ impl ShardStateMachine {
         }
     }
 
-    /// Returns a copy of the state in which no slot is locked: the keys of the prepared part are as they were before it.
-    /// So is the revision, which must not promise the part's writes.
-    #[must_use]
-    pub fn without_prepared_part(&self) -> Self {
-        let mut copy = self.clone();
-        copy.keyspace.forget_prepared_part();
-        copy
-    }
-
-    /// Whether a command must wait until the shard's prepared part of a two-phase commit is applied or aborted.
-    pub fn is_blocked(&self, command: &LogCommand) -> bool {
-        match command {
-            LogCommand::Write(request) => self.is_write_blocked(request),
-            // The part's writes depend on these.
-            LogCommand::OwnSlots { .. }
-            | LogCommand::Meta(
-                MetaCommand::Namespaces(_)
-                | MetaCommand::RaiseRevision(_)
-                | MetaCommand::RestoreFence(_)
-                | MetaCommand::Seal(_),
-            ) => self.prepared_part().is_some(),
-            LogCommand::Meta(_) | LogCommand::TwoPhase(_) => false,
-        }
-    }
-
-    pub(super) fn is_write_blocked(&self, request: &WriteRequest) -> bool {
-        let Some(part) = self.prepared_part() else { return false };
-        match request.upload.as_deref() {
-            _ if request.batch_options().is_some_and(|batch| batch.has_met_lock) => true,
-            Some((upload, UploadStep::Commit { .. })) => {
-                self.uploads.request(upload.id).is_some_and(|staged| self.is_write_blocked(&staged))
-            }
-            Some((_, UploadStep::Piece(_) | UploadStep::Discard)) => false,
-            None => {
-                request.keys().any(|key| part.slots.contains_key(key))
-                    || request.calls().any(|call| call.is_locked_in(&self.keyspace))
-            }
-        }
-    }
-
     /// Applies a step of a two-phase commit. Returns whether the shard has taken the step, now or before.
     pub(super) fn apply_two_phase_step(&mut self, step: &TwoPhaseStep, changes: &mut AppliedKeyChanges) -> bool {
         let prepared = self.prepared_part().map(|part| part.id);
         match step {
             TwoPhaseStep::Prepare { part, writes } => {
                 let is_as_found = self.revision() == part.revision_before && self.keyspace.release() <= part.release;
-                let is_valid = prepared.is_none()
+                let is_valid = !self.has_locks()
                     && !self.restore_fence().is_up()
                     && self.two_phase.last_id < part.id
                     && is_as_found;
@@ -169,6 +127,7 @@ impl ShardStateMachine {
                 }
                 true
             }
+            TwoPhaseStep::Direct(step) => self.apply_direct_step(step, changes),
         }
     }
 
@@ -177,15 +136,15 @@ impl ShardStateMachine {
     /// If the writes do not repeat what the coordinator saw: other shards apply theirs, so it cannot be skipped.
     pub(super) fn finish_prepared_part(&mut self, is_committed: bool, changes: &mut AppliedKeyChanges) {
         let pieces = std::mem::take(&mut self.two_phase.writes);
-        if is_committed {
+        if let Some(part) = self.keyspace.prepared_part().filter(|_| is_committed).cloned() {
             let mut writes = if let [only] = &pieces[..] { only.clone() } else { pieces.concat().into() };
-            let revision = self.keyspace.replay_prepared_part(|keyspace| {
+            let revision = self.keyspace.replay((part.release, part.time, part.revision_before), |keyspace| {
                 while !writes.is_empty() {
                     let write: PartWrite = writes.read().expect("a committed part is whole");
                     write.apply(keyspace, changes).expect("no limit applies to a replay");
                 }
             });
-            assert_eq!(self.prepared_part().map(|it| it.revision_after), Some(revision), "a part ran on another state");
+            assert_eq!(part.revision_after, revision, "a part ran on another state");
         }
         self.keyspace.unlock();
     }

@@ -35,7 +35,7 @@ type ShardParts = Vec<(ShardId, ShardPart)>;
 
 /// The keys `a` to `h` are spread over all three.
 const SLOTS: [(u16, u16); 3] = [(0, 4_999), (5_000, 11_999), (12_000, Slot::COUNT - 1)];
-const SHARDS: [ShardId; 3] = [ShardId(1), ShardId(2), ShardId(3)];
+pub(super) const SHARDS: [ShardId; 3] = [ShardId(1), ShardId(2), ShardId(3)];
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 /// Each `_` becomes a random key.
 const MULTI_KEY_COMMANDS: &str = "MGET _ _ _|MSET _ 1 _ 2 _ 3|MSETNX _ 1 _ 2|MSETEX 2 _ 1 _ 2 NX PX 70|\
@@ -69,9 +69,13 @@ struct TestClient {
     times: BTreeMap<ShardId, LogTime>,
 }
 
+pub(super) fn owner_of_slot(slot: Slot) -> ShardId {
+    SHARDS[SLOTS.iter().position(|(_, last)| slot.number() <= *last).expect("they cover all")]
+}
+
 impl ParticipantClient for TestClient {
     fn owner_of(&self, slot: Slot) -> ShardId {
-        SHARDS[SLOTS.iter().position(|(_, last)| slot.number() <= *last).expect("they cover all")]
+        owner_of_slot(slot)
     }
 
     fn open(&mut self, shard: ShardId) -> Result<WorkspaceHandle, Interruption> {
@@ -113,7 +117,7 @@ fn entry(stamp: LogTime, command: LogCommand) -> TimestampedLogCommands {
     TimestampedLogCommands { stamp, expired_max: 0, eviction: None, commands: vec![command] }
 }
 
-fn apply(state: &mut ShardStateMachine, stamp: LogTime, command: LogCommand) -> ApplyOutcome {
+pub(super) fn apply(state: &mut ShardStateMachine, stamp: LogTime, command: LogCommand) -> ApplyOutcome {
     state.apply(&codec::decode_entry(&codec::encode_entry(&entry(stamp, command))).expect("it decodes"))
 }
 
@@ -127,7 +131,7 @@ pub(super) fn commands(text: &str) -> WriteRequest {
     batch(text.split('|').map(|command| call_for_key(command, "")).collect(), true)
 }
 
-fn key(name: &'static str) -> Key {
+pub(super) fn key(name: &'static str) -> Key {
     Key::try_from(Bytes::from(name)).expect("it is short")
 }
 
@@ -197,7 +201,7 @@ impl Cluster {
     }
 }
 
-fn random_request(random: &mut StdRng, single_key: &[RedisCall]) -> WriteRequest {
+pub(super) fn random_request(random: &mut StdRng, single_key: &[RedisCall]) -> WriteRequest {
     let command = |random: &mut StdRng| {
         let templates: Vec<_> = if random.random() { MULTI_KEY_COMMANDS.split('|').collect() } else { FILLS.concat() };
         let words = templates.choose(random).expect("there are some").split(' ');
@@ -231,7 +235,7 @@ fn random_request(random: &mut StdRng, single_key: &[RedisCall]) -> WriteRequest
 }
 
 /// Drops what differs by design: each shard counts its own revisions.
-fn without_revisions(mut result: WriteResult) -> WriteResult {
+pub(super) fn without_revisions(mut result: WriteResult) -> WriteResult {
     if let WriteResult::Executed { results, .. } = &mut result {
         for result in results {
             if let KeyCommandResult::OfShard { result: inner, .. } = result {
@@ -254,7 +258,7 @@ pub(super) fn contents<'a>(states: impl IntoIterator<Item = &'a ShardStateMachin
     shown
 }
 
-fn events(outcomes: &[ApplyOutcome]) -> BTreeMap<Key, Vec<String>> {
+pub(super) fn events(outcomes: &[ApplyOutcome]) -> BTreeMap<Key, Vec<String>> {
     let mut by_key = BTreeMap::<_, Vec<_>>::new();
     for event in outcomes.iter().flat_map(|outcome| &outcome.changes.events) {
         by_key.entry(event.key.clone()).or_default().push(format!("{} {:?}", event.operation, event.effect));
@@ -262,15 +266,20 @@ fn events(outcomes: &[ApplyOutcome]) -> BTreeMap<Key, Vec<String>> {
     by_key
 }
 
-#[test]
-fn several_shards_answer_store_and_notify_as_one_does() {
+pub(super) fn comparable_single_key_calls(random: &mut StdRng) -> Vec<RedisCall> {
     // Their replies are random, or depend on revisions, as do those of memcached.
     const UNEQUAL: [&str; 7] = ["ITEMS", "SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER", "MISSLEASE", "KEYVERSION"];
-    let mut random = StdRng::seed_from_u64(crate::test_seed());
-    let mut single_key = random_calls(&mut random, "");
+    let mut single_key = random_calls(random, "");
     single_key.retain(|call| !call.name().starts_with("MC."));
     single_key
         .retain(|call| call.keys().count() == 1 && !call.name().contains("EVAL") && !UNEQUAL.contains(&call.name()));
+    single_key
+}
+
+#[test]
+fn several_shards_answer_store_and_notify_as_one_does() {
+    let mut random = StdRng::seed_from_u64(crate::test_seed());
+    let single_key = comparable_single_key_calls(&mut random);
     let (mut one, mut several) = (shard_owning((0, Slot::COUNT - 1)), Cluster::new());
     for round in 0..2_500 {
         several.now.0 += random.random_range(0..20);

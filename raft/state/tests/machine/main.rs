@@ -7,6 +7,7 @@ mod codec;
 mod content;
 mod cross_shard;
 mod databases;
+mod direct;
 mod ephemeral;
 mod events;
 mod eviction;

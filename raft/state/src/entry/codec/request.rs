@@ -13,6 +13,7 @@
 //!   step         1 piece: offset u32 | total u32 | staged max u32 | bytes; 2 commit: has scripts u8; 3 discard
 //!   modified     10 | modifiers | a single command, a transaction or a batch. Since 0.3
 //!   of a restore 20 | attempt u64 | then as modified, without its tag. Since 0.4
+//!   direct       21 | role | a transaction or a batch. Since 0.4
 //! ```
 //!
 //! A field that a later release adds to requests goes under a new tag in front of one of these forms, as modifiers do.
@@ -26,6 +27,7 @@ use steadfast_codec::{
 };
 
 use crate::entry::increment::{IncrementCommand, IncrementTtlPolicy};
+use crate::entry::modifiers::RequestModifiers;
 use crate::entry::request::{
     Atomicity, BatchExecutionContext, Condition, KeyCommand, Predicate, Upload, UploadPiece, UploadStep, WriteRequest,
 };
@@ -38,6 +40,7 @@ const BATCH: u8 = 7;
 const UPLOAD: u8 = 8;
 const MODIFIED: u8 = 10;
 const OF_RESTORE: u8 = 20;
+const DIRECT: u8 = 21;
 
 /// Set in the number of watched keys of a batch that ends with rights.
 const HAS_RIGHTS: usize = 1 << 15;
@@ -83,9 +86,10 @@ impl Encode for WriteRequest {
         }
         out.assert_encodable(|| is_encodable_in_its_mode(self), "shape of a request");
         if let Some(modifiers) = &self.modifiers {
-            match modifiers.restore_attempt {
-                None => (MODIFIED, modifiers).put(out),
-                Some(attempt) => (OF_RESTORE, attempt, modifiers).put(out),
+            match (&modifiers.direct, modifiers.restore_attempt) {
+                (Some(role), _) => (DIRECT, role).put(out),
+                (None, None) => (MODIFIED, modifiers).put(out),
+                (None, Some(attempt)) => (OF_RESTORE, attempt, modifiers).put(out),
             }
         }
         match &self.mode {
@@ -113,7 +117,7 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
         BATCH => decode_batch(input),
         UPLOAD => decode_upload(input),
         MODIFIED => match input.read()? {
-            (_, tag @ (UPLOAD | MODIFIED | OF_RESTORE)) => {
+            (_, tag @ (UPLOAD | MODIFIED | OF_RESTORE | DIRECT)) => {
                 Err(DecodeError::UnknownTag { what: "modified command", tag })
             }
             (modifiers, tag) => Ok(WriteRequest { modifiers: Some(modifiers), ..decode_write_request(tag, input)? }),
@@ -123,6 +127,13 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
             request.modifiers.get_or_insert_default().restore_attempt = Some(attempt);
             Ok(request)
         }
+        DIRECT => match input.read()? {
+            (role, tag @ (TRANSACTION | BATCH)) => {
+                let modifiers = RequestModifiers { direct: Some(role), ..RequestModifiers::NONE }.boxed();
+                Ok(WriteRequest { modifiers, ..decode_write_request(tag, input)? })
+            }
+            (_, tag) => Err(DecodeError::UnknownTag { what: "share of a direct commit", tag }),
+        },
         tag => Err(DecodeError::UnknownTag { what: "command", tag }),
     }
 }

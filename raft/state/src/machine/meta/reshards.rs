@@ -108,6 +108,12 @@ impl ClusterMap {
         shard <= self.last_shard && !self.shards.contains_key(&shard) && !is_to_come()
     }
 
+    /// Whether the shard is past, and is known to be sealed.
+    pub fn is_retired_shard(&self, shard: ShardId) -> bool {
+        self.is_past_shard(shard)
+            && self.unfinished_reshard_of(shard).is_none_or(|it| it.phase == ReshardPhase::Retired)
+    }
+
     /// Returns the ids of the data shards, ascending: those of today, and then those before each reshard, latest first.
     pub fn shard_lists(&self) -> impl Iterator<Item = BTreeSet<ShardId>> + use<> {
         let mut decided: Vec<_> =

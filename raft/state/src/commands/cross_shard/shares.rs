@@ -1,0 +1,153 @@
+//! Divides a request into one request for each of its shards, for a [direct commit](crate::entry::direct), and puts
+//! their results together.
+//!
+//! That works only if no shard needs more from the others than their agreement. A share agrees if its conditions hold
+//! and none of its commands fails. What a failure undoes differs from request to request, and is left to the coordinator.
+
+use std::collections::BTreeMap;
+
+use steadfast_codec::types::{LogTime, Revision, ShardId};
+use steadfast_codec::{Encode, limits};
+
+use super::split::ReplyMerge;
+use crate::commands::KeySplit;
+use crate::entry::call::{RedisCall, RedisReply};
+use crate::entry::reply::{KeyCommandResult, WriteResult};
+use crate::entry::request::{Atomicity, KeyCommand, WriteRequest};
+
+/// A request that is divided among several shards.
+#[derive(Debug)]
+pub struct Shares<'a> {
+    request: &'a WriteRequest,
+    /// The shard of the request's first key.
+    pub home: ShardId,
+    pub by_shard: BTreeMap<ShardId, WriteRequest>,
+    /// For each of the request's commands, the shards that run it and, for a call that is split, how their replies merge.
+    commands: Vec<(Vec<ShardId>, Option<ReplyMerge>)>,
+}
+
+/// The result of a share, with its shard's revision and time after it.
+pub type ShareResult = (WriteResult, Revision, LogTime);
+
+impl<'a> Shares<'a> {
+    /// `None`: the request needs the coordinator, only reads, or has one shard.
+    pub fn of(request: &'a WriteRequest, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<Self> {
+        let is_small =
+            request.encoded_len() <= limits::DIRECT_BYTES_MAX && request.keys().nth(limits::DIRECT_KEYS_MAX).is_none();
+        if !is_small || request.modifiers.is_some() || !request.commands.iter().any(KeyCommand::is_write) {
+            return None;
+        }
+        let home = owner_of(request.keys().next()?);
+        let mut shares = Self { request, home, by_shard: BTreeMap::new(), commands: Vec::new() };
+        for condition in &request.conditions {
+            shares.share_of(owner_of(condition.key.as_bytes())).conditions.push(condition.clone());
+        }
+        for command in &request.commands {
+            let (parts, merge) = match command {
+                KeyCommand::Session(_) => return None,
+                KeyCommand::Call(call) => divide_call(call, &owner_of)?,
+                KeyCommand::Get(_) | KeyCommand::Put { .. } | KeyCommand::Delete(_) | KeyCommand::Increment(_) => {
+                    (vec![(owner_of(command.key()?.as_bytes()), command.clone())], None)
+                }
+            };
+            shares.commands.push((parts.iter().map(|(shard, _)| *shard).collect(), merge));
+            parts.into_iter().for_each(|(shard, part)| shares.share_of(shard).commands.push(part));
+        }
+        let count = u32::try_from(shares.by_shard.len()).ok().filter(|count| 1 < *count)?;
+        for share in shares.by_shard.values_mut() {
+            match &mut share.mode {
+                Atomicity::Single => return None,
+                Atomicity::Transaction { otherwise, read_bytes_max } => {
+                    otherwise.clear();
+                    *read_bytes_max /= count;
+                }
+                Atomicity::Batch(options) => options.output_bytes_max /= count,
+            }
+        }
+        Some(shares)
+    }
+
+    fn share_of(&mut self, shard: ShardId) -> &mut WriteRequest {
+        self.by_shard.entry(shard).or_insert_with(|| WriteRequest {
+            conditions: Vec::new(),
+            commands: smallvec::SmallVec::new(),
+            mode: self.request.mode.clone(),
+            upload: None,
+            modifiers: None,
+        })
+    }
+
+    /// Whether the result of a share that disagrees is that of the whole request, which then changes nothing.
+    pub fn is_ended_by(&self, result: &WriteResult) -> bool {
+        match (result, &self.request.mode) {
+            (WriteResult::ConditionFailed { .. }, _) => true,
+            (WriteResult::Executed { succeeded: false, .. }, Atomicity::Transaction { otherwise, .. }) => {
+                otherwise.is_empty()
+            }
+            _ => {
+                (self.request.commands.len(), self.request.conditions.len()) == (1, 0)
+                    && result.call_replies().eq([&RedisReply::Integer(0)])
+            }
+        }
+    }
+
+    /// Returns the request's result.
+    ///
+    /// # Panics
+    ///
+    /// Unless `results` has one for each share, by which it agrees.
+    pub fn merge(&self, results: BTreeMap<ShardId, ShareResult>) -> WriteResult {
+        let changed =
+            results.values().any(|(result, ..)| matches!(result, WriteResult::Executed { changed: true, .. }));
+        let listed = results.into_iter().map(|(shard, (result, revision, log_time))| {
+            let WriteResult::Executed { results, .. } = result else { unreachable!("the share has agreed") };
+            (shard, (results.into_iter(), revision, log_time))
+        });
+        let mut listed: BTreeMap<_, _> = listed.collect();
+        let mut next = |shard: &ShardId| {
+            let (results, revision, log_time) = listed.get_mut(shard).expect("each share has a result");
+            let result = results.next().expect("each command has a result");
+            if let KeyCommandResult::Output(_) = result {
+                return result;
+            }
+            KeyCommandResult::OfShard { result: result.into(), revision: *revision, log_time: *log_time }
+        };
+        let results = self.commands.iter().map(|(shards, merge)| {
+            let Some(merge) = merge else { return next(&shards[0]) };
+            let replies = WriteResult::executed(shards.iter().map(&mut next)).into_call_replies();
+            KeyCommandResult::Output(merge.merge(replies.expect("they ran")))
+        });
+        WriteResult::Executed { succeeded: true, changed, results: results.collect() }
+    }
+}
+
+/// The commands that shards run in place of a call, and how their replies merge if there are several.
+type DividedCall = (Vec<(ShardId, KeyCommand)>, Option<ReplyMerge>);
+
+fn divide_call(call: &RedisCall, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<DividedCall> {
+    // The memory that a part will add is reserved only until it is prepared, so it must be small.
+    if call.as_script().is_some() || call.copies_stored_data() || 0 < call.padded_bytes_max() {
+        return None;
+    }
+    if let Some(shard) = call.only_shard(&owner_of) {
+        return Some((vec![(shard, KeyCommand::Call(call.clone()))], None));
+    }
+    let (parts, merge) = call.keys().next().and_then(|_| call.split(&owner_of))?;
+    let parts = parts.into_iter().map(|(shard, part)| (shard, KeyCommand::Call(part)));
+    match merge {
+        ReplyMerge::Values(_) | ReplyMerge::Sum | ReplyMerge::AllOrNothing => Some((parts.collect(), Some(merge))),
+        ReplyMerge::Streams | ReplyMerge::FirstFound => None,
+    }
+}
+
+impl WriteRequest {
+    /// Whether this share of a direct commit, which has had `result`, lets the commit go on.
+    pub fn agrees_by(&self, result: &WriteResult) -> bool {
+        let agrees = |(call, reply): (&RedisCall, &RedisReply)| {
+            reply.failure().is_none()
+                && !(call.key_split() == Some(KeySplit::AllOrNothing) && *reply == RedisReply::Integer(0))
+        };
+        matches!(result, WriteResult::Executed { succeeded: true, results, .. } if results.len() == self.commands.len())
+            && self.calls().zip(result.call_replies()).all(agrees)
+    }
+}
