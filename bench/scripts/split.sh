@@ -30,21 +30,27 @@ print(f"{sys.argv[1]}: {rate:.0f} writes/s, p99 {ms[0.99]:.0f} ms, longest {max(
 ' "$* ($took_s s)" <"$work/report"
 }
 shard() { "$binary" -q --timeout 30s shard "$@"; }
-# It may have to wait for one that the load has caused.
+snapshots_taken() { curl -sf "http://$(http "$1")/metrics" | awk '$1 == "steadfast_shard_snapshots_taken_total{shard=\"1\"}" { print $2 }'; }
+# Takes a snapshot at a node. Under load that takes longer than a request may wait.
 snapshot() {
-    for _ in {1..5}; do shard snapshot 1 "$@" && return; done
-    return 1
+    local before
+    before=$(snapshots_taken "$1")
+    [[ $before ]]
+    shard snapshot 1 --endpoint "http://$(http "$1")" 2>/dev/null && return
+    until ((before < $(snapshots_taken "$1"))); do sleep 0.5; done
 }
 # A split keeps all replicas busy at once, and here they share the cores.
 snapshot_all_replicas() {
     local node snapshots=()
     for node in 1 2 3; do
-        snapshot --endpoint "http://$(http "$node")" &
+        snapshot "$node" &
         snapshots+=("$!")
     done
     for node in "${snapshots[@]}"; do wait "$node"; done
 }
-measure snapshot
+# Loading the keys may have begun some.
+snapshot_all_replicas >/dev/null
+measure snapshot 1
 measure snapshot_all_replicas
 measure shard split 1 --yes --wait
 measure shard merge 2 3 --yes --wait
