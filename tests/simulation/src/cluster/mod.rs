@@ -89,7 +89,8 @@ fn machine_setup(script: &Script, machine: usize, sync_latency: Duration) -> Mac
     settings.0.extend(machine.checked_rem(options.number("zones", 0)).map(|zone| format!("zone=z{zone}")));
     let settings = SimulatedSettings::new(&host_name(machine), settings.pairs()).expect("the settings are valid");
     let usual = settings.tuning();
-    let brief_time_max = if options.has("slow_scripts") { Duration::ZERO } else { usual.script_limits.brief_time_max };
+    // Scripts run in real time, and on a busy machine the usual limit would end some, so that a seed would not repeat.
+    let brief_time_max = if options.has("slow_scripts") { Duration::ZERO } else { Duration::from_millis(500) };
     let tuning = NodeTuning {
         memory_bytes_max: options.has("memory_max").then(|| options.number("memory_max", 0)).or(usual.memory_bytes_max),
         segment_bytes: options.number("segment_bytes", 256 << 10),
