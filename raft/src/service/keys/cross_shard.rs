@@ -12,7 +12,7 @@
 //! here serves it, unless a reply needs the leader's clock. Of several calls, those before the first whose shard has changed are answered. A single call that
 //! keeps meeting writes goes to the coordinator after all.
 //!
-//! A node that leads all the shards needs no versions: it reads them [together](crate::replica::read::together).
+//! A node that leads all the shards needs no versions: it reads them [together].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
