@@ -262,9 +262,9 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
     let machines = client_machines(&env, options.nodes);
     let shared = Arc::new(workload_context(options, &recorder, &machines));
     let compare = ReplicaHashPoller::new(&shared.machines, &recorder, None).map_err(|error| cluster_error(&error))?;
-    let testbed = NemesisTestbed::new(env, machines.clone(), observer.clone());
+    let mut testbed = NemesisTestbed::new(env, machines.clone(), observer.clone());
     if schedule.fault_kinds().contains(&FaultKind::OldDirectory) {
-        testbed.back_up_directories()?;
+        testbed.back_up_directories().await?;
     }
     let mut driver = NemesisDriver::new(testbed, Arc::clone(&recorder), &schedule);
     let worked = async {

@@ -137,11 +137,14 @@ pub(super) struct BadDataDirectoryFault {
 }
 
 impl NemesisTestbed {
-    /// Copies every node's directory, for [`NemesisTestbed::restart_on_stale_data_dir`].
-    pub(crate) fn back_up_directories(&self) -> Result<(), TestEnvironmentError> {
-        for node in &self.env.nodes {
-            copy_dir_recursive(&node.config.data, &node.config.data.with_extension("founded"))
-                .map_err(|error| directory_error(node.config.id, &error))?;
+    /// Copies every node's directory, for [`NemesisTestbed::restart_on_stale_data_dir`]. Each node is paused meanwhile,
+    /// since a running one renames and removes files.
+    pub(crate) async fn back_up_directories(&mut self) -> Result<(), TestEnvironmentError> {
+        for node in &mut self.env.nodes {
+            node.pause().await;
+            let copied = copy_dir_recursive(&node.config.data, &node.config.data.with_extension("founded"));
+            node.server.resume();
+            copied.map_err(|error| directory_error(node.config.id, &error))?;
         }
         Ok(())
     }
