@@ -1,25 +1,23 @@
 """The applications: how each is installed and started."""
 
 import contextlib
-import json
 import os
 import shutil
 import signal
 import subprocess
-import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-TOOLS = Path(os.environ.get("CARGO_TARGET_DIR", HERE.parents[1] / "target")).resolve() / "apps"
+import install
+from install import HERE, TOOLS
 
 
 @dataclass
 class App:
     name: str
-    # `pip`, `npm` or `apt`.
+    # `pip`, `npm`, `apt`, `maven` or `go`.
     installer: str
-    # The first is the application itself.
+    # The first is the application itself. For `maven` and `go` it is the only one: pom.xml and go.mod have the rest.
     packages: str
     # With the argument `check`, prints a line `passed: NAME` or `failed: NAME: REASON` for each check.
     program: str
@@ -27,14 +25,18 @@ class App:
     worker: str = ""
     # `redis` or `memcached`.
     protocol: str = "redis"
+    # Whether its checks get SENTINEL_PORTS and CLUSTER_PORTS beside PORT.
+    all_modes: bool = False
+    # Only checks that hang take so long.
+    timeout_s: int = 120
+
+    @property
+    def project(self) -> str:
+        """Its folder in java/ or go/."""
+        return self.program.split()[0].removeprefix("java-")
 
     def version(self) -> str:
-        package = self.packages.split()[0]
-        if self.installer == "pip":
-            return dict(line.split("==") for line in (HERE / "constraints.txt").read_text().lower().split())[package]
-        if self.installer == "npm":
-            return json.loads((HERE / "package.json").read_text())["dependencies"][package]
-        return debian_version(package).split("+")[0]
+        return install.version(self.installer, self.packages.split()[0], self.project)
 
 
 APPS = {app.name: app for app in [
@@ -49,6 +51,12 @@ APPS = {app.name: app for app in [
     App("flask-limiter", "pip", "flask-limiter redis", "python flask_limiter_app.py"),
     App("redis-py-cache", "pip", "redis", "python redis_py_cache.py"),
     App("node-redis-cache", "npm", "redis", "node node_redis_cache.js"),
+    App("spring-boot", "maven", "spring-boot-starter-parent", "java-spring-boot", all_modes=True, timeout_s=400),
+    App("redisson", "maven", "redisson", "java-redisson", all_modes=True, timeout_s=400),
+    App("jcache-tck", "maven", "cache-tests", "java-jcache-tck", timeout_s=600),
+    App("go-redis", "go", "github.com/redis/go-redis/v9", "go-redis", all_modes=True),
+    App("rueidis", "go", "github.com/redis/rueidis", "rueidis", all_modes=True),
+    App("asynq", "go", "github.com/hibiken/asynq", "asynq", all_modes=True, timeout_s=240),
     App("memccapable", "apt", "libmemcached-tools", "python3 memccapable_app.py", protocol="memcached"),
     App("pymemcache", "pip", "pymemcache pytest", "python pymemcache_app.py", protocol="memcached"),
     App("pymemcache-pool", "pip", "pymemcache", "python memcached_pool_app.py client", protocol="memcached"),
@@ -59,39 +67,28 @@ APPS = {app.name: app for app in [
     App("django-pylibmc", "pip", "django pylibmc", "python django_app.py memcached.PyLibMCCache", protocol="memcached"),
     App("rails-dalli", "apt", "ruby-dalli ruby-activesupport", "ruby rails_cache_app.rb", protocol="memcached"),
     App("php-sessions", "apt", "php-memcached php-cli", "php php_sessions_app.php", protocol="memcached"),
+    App("gomemcache", "go", "github.com/bradfitz/gomemcache", "gomemcache", protocol="memcached"),
+    App("spymemcached", "maven", "spymemcached", "java-memcached spymemcached", protocol="memcached"),
+    App("xmemcached", "maven", "xmemcached", "java-memcached xmemcached", protocol="memcached"),
 ]}
 
 
-def debian_version(package: str) -> str:
-    """Empty unless the package is installed."""
-    query = ["dpkg-query", "--show", "--showformat", "${db:Status-Status} ${Version}", package]
-    status, _, version = subprocess.run(query, capture_output=True, text=True).stdout.partition(" ")
-    return version if status == "installed" else ""
-
-
-def install(apps: list[App]) -> None:
+def prepare(apps: list[App]) -> None:
     """Installs what these applications need and is not there yet."""
     def packages(installer: str) -> list[str]:
         return sorted({name for app in apps if app.installer == installer for name in app.packages.split()})
 
-    def run(*words: str | Path) -> None:
-        subprocess.run(words, check=True, stdout=sys.stderr)
-
-    TOOLS.mkdir(parents=True, exist_ok=True)
-    if names := packages("pip"):
-        if not (TOOLS / "bin/pip").exists():
-            run(sys.executable, "-m", "venv", TOOLS)
-        run(TOOLS / "bin/pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile",
-            "--constraint", HERE / "constraints.txt", *names)
+    (TOOLS / "bin").mkdir(parents=True, exist_ok=True)
+    if packages("pip"):
+        install.pip(packages("pip"))
     if packages("npm"):
-        shutil.copy(HERE / "package.json", TOOLS)
-        run("npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", TOOLS)
-    if names := [name for name in packages("apt") if not debian_version(name)]:
-        if os.geteuid() != 0:
-            sys.exit(f"missing: apt-get install {' '.join(names)}")
-        run("apt-get", "update", "--quiet")
-        run("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "--quiet", "--yes",
-            "--no-install-recommends", *names)
+        install.npm()
+    install.apt(packages("apt"))
+    for app in apps:
+        if app.installer == "maven":
+            install.maven(app.project)
+        if app.installer == "go":
+            install.go(app.project)
 
 
 class Workspace(contextlib.ExitStack):

@@ -151,7 +151,7 @@ def split_and_merge(cluster: Cluster, queues: list[Queue], jobs: int) -> float:
 
 def run(cluster: Cluster, folder: Path, options: argparse.Namespace) -> bool:
     sentinel = options.failover == "sentinel"
-    ports = cluster.redis_ports
+    ports = cluster.all_ports("redis")
     address = {"SENTINEL_PORTS": " ".join(map(str, ports))} if sentinel else {"PORT": str(ports[-1])}
     with contextlib.ExitStack() as stack:
         queues = [Queue(stack.enter_context(Workspace(app, folder / app.name, **address))) for app in options.apps]

@@ -15,8 +15,8 @@ WARM_UP_JOBS = 100
 
 def measure(app: App, folder: Path, cluster: Cluster, jobs: int) -> float:
     """From the first enqueue to the last run, at one node."""
-    call(cluster.redis_ports[0], "FLUSHALL")
-    with Workspace(app, folder, PORT=str(cluster.redis_ports[-1])) as space:
+    call(cluster.all_ports("redis")[0], "FLUSHALL")
+    with Workspace(app, folder, PORT=str(cluster.all_ports("redis")[-1])) as space:
         queue = Queue(space)
         for total in [WARM_UP_JOBS, WARM_UP_JOBS + jobs]:
             began = time.monotonic()

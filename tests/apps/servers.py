@@ -1,13 +1,13 @@
-"""Throw-away servers on loopback. Each runs for the length of a `with` block."""
+"""A throw-away cluster on loopback, which runs for the length of a `with` block."""
 
 import json
 import os
-import re
 import shutil
 import socket
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 HOST = "127.0.0.1"
@@ -20,6 +20,10 @@ def call(port: int, command: str) -> None:
         reply = connection.makefile().readline()
     if not reply.startswith(("+", "OK")):
         raise ConnectionError(f"{command} on port {port}: {reply!r}")
+
+
+def spaced(ports: Sequence[int]) -> str:
+    return " ".join(map(str, ports))
 
 
 def require_free(port: int) -> None:
@@ -39,56 +43,28 @@ def await_port(port: int, process: subprocess.Popen, log: Path) -> None:
     sys.exit(f"{log.read_text()}\nthe server for port {port} exited")
 
 
-class Redis:
-    def __init__(self, program: str, folder: Path, port: int):
-        self.program, self.log, self.port = program, folder / "redis.log", port
-        version = subprocess.check_output([program, "--version"], text=True)
-        self.name = re.sub(r"(?s) server v=(\S+).*", r" \1", version)
-
-    def __enter__(self) -> "Redis":
-        require_free(self.port)
-        self.process = subprocess.Popen([self.program, "--bind", HOST, "--port", str(self.port), "--save", "",
-                                         "--dir", self.log.parent, "--logfile", self.log])
-        await_port(self.port, self.process, self.log)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.process.kill()
-        self.process.wait()
-
-
-class Memcached:
-    def __init__(self, folder: Path, port: int):
-        self.log, self.port = folder / "memcached.log", port
-        self.name = subprocess.check_output(["memcached", "--version"], text=True).strip()
-
-    def __enter__(self) -> "Memcached":
-        require_free(self.port)
-        with open(self.log, "w") as log:
-            # Only root needs to name a user.
-            command = ["memcached", "--listen", HOST, "--port", str(self.port), "--udp-port", "0", "--user", "root"]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
-        await_port(self.port, self.process, self.log)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.process.kill()
-        self.process.wait()
-
-
 class Cluster:
-    """Nodes 1 to `nodes`, with default settings. For clients of memcached they have its port, and its limit on values."""
+    """Nodes 1 to `nodes`, with default settings. For clients of memcached they have its limit on values.
 
-    def __init__(self, binary: Path, folder: Path, base_port: int, nodes: int, shards: int, memcached: bool = False):
-        self.settings = {"STEADFAST_VALUE_BYTES_MAX": "1MiB"} if memcached else {}
-        self.port_names = ["http", "peer", "redis"] + ["memcached"] * memcached
+    `more_ports` are flags of `steadfast start`. Each takes ten ports after the thirty for HTTP, peers and Redis.
+    """
+
+    def __init__(self, binary: Path, folder: Path, base_port: int, nodes: int, shards: int | str,
+                 more_ports: Sequence[str] = ()):
+        self.settings = {"STEADFAST_VALUE_BYTES_MAX": "1MiB"} if "memcached" in more_ports else {}
+        self.port_names = ["http", "peer", "redis", *more_ports]
+        if "sentinel" in more_ports and b"--sentinel <" not in subprocess.check_output([binary, "start", "--help"]):
+            self.port_names.remove("sentinel")
         self.binary, self.folder, self.base_port, self.shards = binary, folder, base_port, shards
         self.ids = range(1, nodes + 1)
-        self.redis_ports = [self.ports(node)["redis"] for node in self.ids]
         self.processes: dict[int, subprocess.Popen] = {}
 
     def ports(self, node: int) -> dict[str, int]:
         return {name: self.base_port + 10 * i + node for i, name in enumerate(self.port_names)}
+
+    def all_ports(self, name: str) -> list[int]:
+        name = "redis" if name == "sentinel" and name not in self.port_names else name
+        return [self.ports(node)[name] for node in self.ids]
 
     def __enter__(self) -> "Cluster":
         try:
