@@ -18,7 +18,7 @@ record Server(RedisConnectionFactory factory, StringRedisTemplate redis, Browser
         // This comes first, because it also removes what the previous setup has left.
         setup.check("flush", this::flush);
         setup.check("health", () -> health(setup));
-        setup.check("client list", this::clientList);
+        setup.check("client list", () -> clientList(setup));
         switch (setup.topology()) {
             case STANDALONE -> {}
             case SENTINEL -> setup.check("masters", this::masters);
@@ -47,8 +47,7 @@ record Server(RedisConnectionFactory factory, StringRedisTemplate redis, Browser
         }
     }
 
-    /** Each getter throws if its field is missing. */
-    private void clientList() {
+    private void clientList(Setup setup) {
         var clients = redis.getClientList();
         expect(clients.isEmpty(), false);
         for (var client : clients) {
@@ -56,8 +55,10 @@ record Server(RedisConnectionFactory factory, StringRedisTemplate redis, Browser
             expect(client.getDatabaseId(), 0L);
             expect(client.getAge() >= client.getIdle(), true);
         }
-        // Spring Session and the repositories listen to patterns.
-        expect(clients.stream().anyMatch(client -> client.getPatternSubscrbtions() > 0), true);
+        // Spring Session listens to patterns. In a cluster it may do so on a replica, which this list leaves out.
+        if (!setup.isCluster()) {
+            expect(clients.stream().anyMatch(client -> client.getPatternSubscrbtions() > 0), true);
+        }
     }
 
     private void masters() throws Exception {
