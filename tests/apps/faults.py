@@ -1,169 +1,161 @@
-"""Job queues work through numbered jobs, all at once, while the leader of shard 0 is killed and frozen, or shards change.
-
-Files, not the store, say what happened. A queue's program takes two more arguments for this:
-
-  produce   reads job numbers from its input, enqueues each once, and appends it to `accepted` or `refused`
-  count     prints how many jobs the store holds that have not succeeded
-
-A job appends its number to `ran`.
-"""
+"""Job queues work through numbered jobs, all at once, while nodes are killed, frozen and cut off, or shards change."""
 
 import argparse
 import contextlib
+import dataclasses
 import itertools
 import json
 import signal
-import subprocess
 import time
-from collections import Counter
-from collections.abc import Callable
+from collections.abc import Iterator
 from pathlib import Path
 
 from catalog import Workspace
-from servers import Cluster
+from queues import COLUMNS, QUEUES, Queue
+from servers import Cluster, await_condition, spaced
+from stores import Steadfast, Store
 
-# The slowest comes first, so that it is still at work when the fastest has begun.
-QUEUES = ["rq", "celery", "bullmq"]
-# An RQ worker runs one job at a time, and a Celery worker one for each core.
-WORKERS = {"rq": 4, "celery": 1, "bullmq": 2}
 # Longer than the 5 s after which redis-py gives up on a reply.
 FREEZE_S = 6
-# A queue that runs no job for so long is stuck.
-STALL_S = 30
+# Long enough for either store to replace the node, and for its clients to follow.
+PARTITION_S = 15
+# Too short for any queue to finish a batch.
+RUSH_S = 0.05
 # BullMQ takes up to a minute to hand out a job again whose worker lost it.
 REDELIVERY_S = 65
 
 
-class Queue:
-    def __init__(self, space: Workspace):
-        self.space, self.app = space, space.app
-        for name in ["accepted", "refused", "ran"]:
-            (space.folder / name).touch()
-        self.workers = [space.start(f"worker-{i}", self.app.worker) for i in range(WORKERS[self.app.name])]
-        self.producer = space.start("producer", f"{self.app.program} produce")
-        self.offered = self.faults_at_work = self.stalls = 0
+class Load:
+    """Hands every queue its jobs in equal batches."""
 
-    def read(self, name: str) -> list[bytes]:
-        return (self.space.folder / name).read_bytes().split()
+    def __init__(self, queues: list[Queue], jobs: int, batches: int):
+        self.queues, self.began = queues, time.monotonic()
+        self.totals = (jobs * batch // batches for batch in itertools.count(1))
 
-    def runs(self) -> int:
-        return (self.space.folder / "ran").read_bytes().count(b"\n")
-
-    def missing(self) -> set[bytes]:
-        return set(self.read("accepted")) - set(self.read("ran"))
-
-    def is_alive(self) -> bool:
-        return self.producer.poll() is None and any(worker.poll() is None for worker in self.workers)
-
-    def wait(self, condition: Callable[[], bool], poll_s: float) -> bool:
-        """Waits for the condition as long as jobs keep running. Returns whether it holds."""
-        runs, progress_at = self.runs(), time.monotonic()
-        while not condition():
-            if self.runs() > runs:
-                runs, progress_at = self.runs(), time.monotonic()
-            if not self.is_alive() or time.monotonic() > progress_at + STALL_S:
-                return False
-            time.sleep(poll_s)
-        return True
-
-    def feed(self, total: int) -> None:
-        """Offers the jobs up to this total, and returns once the workers have begun on them."""
-        first, self.offered = self.offered, total
-        if self.is_alive():
-            assert self.producer.stdin
-            self.producer.stdin.write("".join(f"{job}\n" for job in range(first, total)).encode())
-            self.stalls += not self.wait(lambda: self.runs() > first + (total - first) // 10, poll_s=0.02)
-
-    def is_drained(self) -> bool:
-        return len(self.read("accepted")) + len(self.read("refused")) == self.offered and not self.missing()
-
-    def unfinished(self) -> int:
-        command = [*self.app.program.split(), "count"]
-        return int(subprocess.check_output(command, cwd=self.space.folder, env=self.space.environment, timeout=60))
-
-    def report(self, own_node_fails: bool) -> bool:
-        """Prints a row. A client that loses its connection may lose or repeat a job, so then only survival counts."""
-        accepted, refused, unfinished = len(self.read("accepted")), len(self.read("refused")), self.unfinished()
-        missing, repeated = len(self.missing()), sum(runs > 1 for runs in Counter(self.read("ran")).values())
-        exits = sum(process.poll() is not None for process in [self.producer, *self.workers])
-        passed = not exits and not self.stalls and accepted + refused == self.offered
-        if not own_node_fails:
-            passed &= not (refused or missing or repeated or unfinished)
-        cells = [f"{self.app.name} {self.app.version()}", accepted, refused, missing, repeated, unfinished, exits,
-                 self.stalls, self.faults_at_work, "passed" if passed else "FAILED"]
-        print("|", " | ".join(map(str, cells)), "|", flush=True)
-        return passed
-
-
-def inject_faults(cluster: Cluster, queues: list[Queue], options: argparse.Namespace) -> float:
-    """Offers a batch of jobs before each fault, and one after it. Returns the time of the last fault."""
-    faults = options.kills + options.freezes
-    freezes = {(2 * i + 1) * faults // (2 * options.freezes) for i in range(options.freezes)}
-    totals = (options.jobs * batch // (2 * faults) for batch in itertools.count(1))
-    victims = itertools.cycle(cluster.ids if options.failover == "sentinel" else cluster.ids[:-1])
-    began = struck = time.monotonic()
-
-    def feed() -> None:
-        total = next(totals)
-        for queue in queues:
+    def feed(self) -> None:
+        """Returns once every queue has begun on a batch."""
+        total = next(self.totals)
+        for queue in self.queues:
             queue.feed(total)
 
-    for fault, victim in zip(range(faults), victims):
-        cluster.make_leader(victim)
-        feed()
-        # In case that the leadership has moved since.
-        cluster.make_leader(victim)
-        for queue in queues:
-            queue.faults_at_work += queue.is_alive() and queue.runs() < queue.offered - 1
-        struck = time.monotonic()
-        progress = ", ".join(f"{queue.app.name} {queue.runs()}" for queue in queues)
-        print(f"{struck - began:4.0f} s: {'freeze' if fault in freezes else 'kill'} node {victim}; runs: {progress}",
-              flush=True)
-        if fault in freezes:
-            cluster.processes[victim].send_signal(signal.SIGSTOP)
-            time.sleep(FREEZE_S)
-            cluster.processes[victim].send_signal(signal.SIGCONT)
-            feed()
+    def trickle(self, duration_s: int) -> None:
+        """Spreads a batch over this time, so that there is work in every phase of a fault."""
+        first, total, steps = self.queues[0].offered, next(self.totals), 20 * duration_s
+        for step in range(1, steps + 1):
+            for queue in self.queues:
+                queue.offer(first + (total - first) * step // steps)
+            time.sleep(duration_s / steps)
+
+    def rush_into(self, fault: str) -> None:
+        """Offers a batch to all queues at once, so that the fault meets requests in flight."""
+        total = next(self.totals)
+        for queue in self.queues:
+            queue.offer(total)
+        time.sleep(RUSH_S)
+        for queue in self.queues:
+            queue.note_fault()
+        progress = ", ".join(f"{queue.app.name} {queue.runs()}" for queue in self.queues)
+        print(f"{time.monotonic() - self.began:4.0f} s: {fault}; runs: {progress}", flush=True)
+
+
+def kill(store: Store, node: int, load: Load) -> None:
+    store.kill(node)
+    # The node stays down until every queue has shown that it works without it.
+    load.feed()
+    store.start(node)
+
+
+def freeze(store: Store, node: int, load: Load) -> None:
+    store.process(node).send_signal(signal.SIGSTOP)
+    load.trickle(FREEZE_S)
+    store.process(node).send_signal(signal.SIGCONT)
+
+
+def partition(store: Store, node: int, load: Load) -> None:
+    """The node loses the other servers, while clients still reach it."""
+    with store.network.cut_off(node):
+        load.trickle(PARTITION_S)
+        await_condition(f"the others to replace node {node}", lambda: store.is_replaced(node))
+
+
+def change_shards(cluster: Cluster, change: str, load: Load) -> None:
+    load.feed()
+    shards = [it for it in json.loads(cluster.cli("cluster", "status"))["shards"] if it["slots"]]
+    # The oldest shard has the most slots, and the first two are neighbours.
+    chosen = shards[:1] if change == "split" else sorted(shards, key=lambda it: it["slots"])[:2]
+    ids = [str(it["id"]) for it in chosen]
+    load.rush_into(f"{change} shard {' and '.join(ids)}")
+    cluster.cli("shard", change, *ids, "--yes", "--wait")
+
+
+def inject_faults(store: Store, victims: Iterator[int], queues: list[Queue], options: argparse.Namespace) -> None:
+    """Spreads each kind of fault evenly over the run, with two batches of jobs before each fault and one with it."""
+    counts = {"kill": options.kills, "freeze": options.freezes, "partition": options.partitions, "split": options.splits}
+    schedule = sorted(((i + 0.5) / count, fault) for fault, count in counts.items() for i in range(count))
+    load = Load(queues, options.jobs, 3 * len(schedule))
+    for _, fault in schedule:
+        if fault == "split":
+            assert isinstance(store, Steadfast)
+            change_shards(store, "split", load)
+            load.feed()
         else:
-            cluster.kill(victim)
-            # The node stays down until every queue has shown that it works without it.
-            feed()
-            cluster.start(victim)
-        cluster.await_healthy()
-    return struck
+            victim = next(victims)
+            store.expose(victim)
+            load.feed()
+            # In case that the leadership has moved since.
+            store.expose(victim)
+            load.rush_into(f"{fault} node {victim}")
+            {"kill": kill, "freeze": freeze, "partition": partition}[fault](store, victim, load)
+        store.await_healthy()
 
 
-def split_and_merge(cluster: Cluster, queues: list[Queue], jobs: int) -> float:
-    """Goes from one shard to eight and back, with a batch of jobs before each change. Returns the time of the last."""
+def split_and_merge(cluster: Cluster, queues: list[Queue], jobs: int) -> None:
+    """Goes from one shard to eight and back, with two batches of jobs before each change."""
     changes = ["split"] * 7 + ["merge"] * 7
-    for number, change in enumerate(changes, 1):
-        for queue in queues:
-            queue.feed(jobs * number // len(changes))
-            queue.faults_at_work += queue.is_alive() and queue.runs() < queue.offered - 1
-        shards = [it for it in json.loads(cluster.cli("cluster", "status"))["shards"] if it["slots"]]
-        # The oldest shard has the most slots, and the first two are neighbours.
-        chosen = shards[:1] if change == "split" else sorted(shards, key=lambda it: it["slots"])[:2]
-        done = json.loads(cluster.cli("shard", change, *(str(it["id"]) for it in chosen), "--yes", "--wait"))
-        progress = ", ".join(f"{queue.app.name} {queue.runs()}" for queue in queues)
-        print(f"{change} {done['parents']} into {done['children']}; runs: {progress}", flush=True)
-    return time.monotonic()
+    load = Load(queues, jobs, 2 * len(changes))
+    for change in changes:
+        change_shards(cluster, change, load)
 
 
-def run(cluster: Cluster, folder: Path, options: argparse.Namespace) -> bool:
-    sentinel = options.failover == "sentinel"
-    ports = cluster.all_ports("redis")
-    address = {"SENTINEL_PORTS": " ".join(map(str, ports))} if sentinel else {"PORT": str(ports[-1])}
+def report(queues: list[Queue], failover: str | None) -> bool:
+    """A client that loses its connection may lose or repeat a job, so then only survival counts. Redis is not judged."""
+    def print_row(*cells: object) -> None:
+        print("|", " | ".join("-" if it is None else str(it) for it in cells), "|", flush=True)
+
+    print()
+    print_row(*COLUMNS, "Result")
+    print("|---" * (len(COLUMNS) + 1) + "|")
+    all_passed = True
+    for outcome in map(Queue.outcome, queues):
+        passed = outcome.has_survived() if failover == "sentinel" else outcome.is_flawless()
+        print_row(*dataclasses.astuple(outcome), None if failover == "redis" else "passed" if passed else "FAILED")
+        all_passed &= passed
+    return all_passed or failover == "redis"
+
+
+def run(store: Store, folder: Path, options: argparse.Namespace) -> bool:
+    by_sentinel = direct = {"SENTINEL_PORTS": spaced(store.sentinel_ports)}
+    victims = iter(store.master, None)
+    if isinstance(store, Steadfast) and options.failover != "sentinel":
+        # All applications use the node that Sentinel names, and no fault hits it.
+        survivor = store.master()
+        direct = {"PORT": str(store.ports(survivor)["redis"])}
+        victims = itertools.cycle(node for node in store.ids if node != survivor)
     with contextlib.ExitStack() as stack:
-        queues = [Queue(stack.enter_context(Workspace(app, folder / app.name, **address))) for app in options.apps]
-        last = split_and_merge(cluster, queues, options.jobs) if options.reshard else inject_faults(cluster, queues, options)
-        deadline = last + REDELIVERY_S
+        queues = []
+        for app in options.apps:
+            variables = (by_sentinel if QUEUES[app.name].always_sentinel else direct) | {"JOB_MS": str(options.job_ms)}
+            queues.append(Queue(stack.enter_context(Workspace(app, folder / app.name, **variables))))
+        if options.reshard:
+            assert isinstance(store, Steadfast)
+            split_and_merge(store, queues, options.jobs)
+        else:
+            inject_faults(store, victims, queues, options)
+        deadline = time.monotonic() + REDELIVERY_S
         for queue in queues:
             queue.wait(queue.is_drained, poll_s=0.5)
         # A job that has run but is still in the store may yet run again.
         for queue in queues:
             while queue.is_alive() and time.monotonic() < deadline and queue.unfinished():
                 time.sleep(3)
-        columns = ["Queue", "Accepted", "Enqueue errors", "Never ran", "Ran twice", "Unfinished in the store", "Exits",
-                   "Stalls", "Faults while at work", "Result"]
-        print(f"\n| {' | '.join(columns)} |\n|{'---|' * len(columns)}")
-        return all([queue.report(own_node_fails=sentinel) for queue in queues])
+        return report(queues, options.failover)

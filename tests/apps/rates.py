@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 from catalog import App, Workspace
-from faults import Queue
+from queues import Queue
 from servers import Cluster, call
 
 ROUNDS = 3

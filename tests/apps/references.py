@@ -2,40 +2,17 @@
 
 import contextlib
 import re
-import socket
 import subprocess
-import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
-from servers import HOST, await_port, call, require_free
+from servers import HOST, MASTER_NAME, ask, await_condition, await_port, call, require_free
 
-MASTER_NAME = "mymaster"
 SLOTS = 16384
-WAIT_S = 60
 
 
 def name(program: str) -> str:
     return re.sub(r"(?s) server v=(\S+).*", r" \1", subprocess.check_output([program, "--version"], text=True)).strip()
-
-
-def ask(port: int, command: str) -> str:
-    """The reply as it was sent."""
-    with socket.create_connection((HOST, port), timeout=30) as connection:
-        connection.sendall(f"{command}\r\nECHO end-of-reply\r\n".encode())
-        reply = b""
-        while b"end-of-reply" not in reply and (more := connection.recv(65536)):
-            reply += more
-    return reply.decode()
-
-
-def await_condition(what: str, condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            sys.exit(f"waited {WAIT_S} s for {what}")
-        time.sleep(0.1)
 
 
 class Server:
@@ -76,10 +53,17 @@ def redis(program: str, folder: Path, port: int, *settings: str) -> Server:
     return Server([program, home / "redis.conf"], port, home / "redis.log")
 
 
-def sentinel(program: str, folder: Path, port: int, master_port: int, quorum: int, *settings: str) -> Server:
-    server = redis(program, folder, port, f"sentinel monitor {MASTER_NAME} {HOST} {master_port} {quorum}", *settings)
-    server.command.append("--sentinel")
-    return server
+@contextlib.contextmanager
+def sentinels(program: str, folder: Path, ports: list[int], master_port: int, *settings: str) -> Iterator[list[Server]]:
+    """Three, with a quorum of two. Redisson refuses a single one."""
+    monitor = f"sentinel monitor {MASTER_NAME} {HOST} {master_port} 2"
+    servers = [redis(program, folder, port, monitor, *settings) for port in ports]
+    with contextlib.ExitStack() as stack:
+        for server in servers:
+            server.command.append("--sentinel")
+            stack.enter_context(server)
+        await_condition("the Sentinels to meet", lambda: all(len(ask(it, f"SENTINEL SENTINELS {MASTER_NAME}")) == 2 for it in ports))
+        yield servers
 
 
 @contextlib.contextmanager

@@ -1,5 +1,7 @@
 """A throw-away cluster on loopback, which runs for the length of a `with` block."""
 
+import contextlib
+import http.client
 import json
 import os
 import shutil
@@ -7,10 +9,13 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Any, BinaryIO, Self
 
 HOST = "127.0.0.1"
+MASTER_NAME = "mymaster"
+WAIT_S = 60
 
 
 def call(port: int, command: str) -> None:
@@ -20,6 +25,29 @@ def call(port: int, command: str) -> None:
         reply = connection.makefile().readline()
     if not reply.startswith(("+", "OK")):
         raise ConnectionError(f"{command} on port {port}: {reply!r}")
+
+
+def ask(port: int, command: str) -> Any:
+    """The reply to a Redis command, which must be a string or an array."""
+    def read(replies: BinaryIO) -> Any:
+        header = replies.readline().decode()
+        if header.startswith("*"):
+            return [read(replies) for _ in range(int(header[1:]))]
+        if header.startswith("$"):
+            return replies.read(int(header[1:]) + 2).decode()[:-2]
+        raise ConnectionError(f"{command} on port {port}: {header!r}")
+
+    with socket.create_connection((HOST, port), timeout=30) as connection:
+        connection.sendall(f"{command}\r\n".encode())
+        return read(connection.makefile("rb"))
+
+
+def await_condition(what: str, condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + WAIT_S
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"waited {WAIT_S} s for {what}")
+        time.sleep(0.1)
 
 
 def spaced(ports: Sequence[int]) -> str:
@@ -66,11 +94,14 @@ class Cluster:
         name = "redis" if name == "sentinel" and name not in self.port_names else name
         return [self.ports(node)[name] for node in self.ids]
 
-    def __enter__(self) -> "Cluster":
+    def advertised_peer_port(self, node: int) -> int:
+        return self.ports(node)["peer"]
+
+    def __enter__(self) -> Self:
         try:
             for node in self.ids:
                 self.start(node)
-            peers = [f"--node={HOST}:{self.ports(node)['peer']}" for node in self.ids]
+            peers = [f"--node={HOST}:{self.advertised_peer_port(node)}" for node in self.ids]
             self.cli("cluster", "init", f"--shards={self.shards}", *peers)
             self.await_healthy()
         except BaseException:
@@ -85,9 +116,10 @@ class Cluster:
 
     def start(self, node: int) -> None:
         ports, log = self.ports(node), self.folder / f"node-{node}.log"
-        for port in ports.values():
+        for port in {*ports.values(), self.advertised_peer_port(node)}:
             require_free(port)
         addresses = [f"--{name}={HOST}:{port}" for name, port in ports.items()]
+        addresses.append(f"--advertise-peer={HOST}:{self.advertised_peer_port(node)}")
         with open(log, "a") as output:
             self.processes[node] = subprocess.Popen(
                 [self.binary, "start", "--data", self.folder / f"node-{node}", *addresses], stdout=output, stderr=output,
@@ -108,7 +140,12 @@ class Cluster:
     def await_healthy(self) -> None:
         self.cli("cluster", "wait", "--for", "healthy", "--timeout", "60s")
 
-    def make_leader(self, node: int) -> None:
-        """Makes the node lead shard 0."""
-        if json.loads(self.cli("shard", "show", "0"))["leader"] != node:
-            self.cli("shard", "transfer-leader", "0", "--to", str(node))
+    def shards_seen_by(self, node: int) -> list[dict[str, Any]]:
+        with contextlib.closing(http.client.HTTPConnection(HOST, self.ports(node)["http"], timeout=30)) as connection:
+            connection.request("GET", "/v1/cluster/status")
+            return json.load(connection.getresponse())["shards"]
+
+    def make_leader(self, node: int, shards: list[dict[str, Any]]) -> None:
+        for shard in shards:
+            if shard["leader"] != node:
+                self.cli("shard", "transfer-leader", str(shard["id"]), "--to", str(node))
