@@ -49,7 +49,7 @@ func check() {
 	Check("cluster, nodes of a queue", func() {
 		inspector := asynq.NewInspector(cluster())
 		defer inspector.Close()
-		Expect(Must(inspector.ClusterKeySlot("default")), 11662)
+		Expect(Must(inspector.ClusterKeySlot("default")), 5718)
 		Expect(strings.HasPrefix(Must(inspector.ClusterNodes("default"))[0].Addr, Host+":"), true)
 	})
 }

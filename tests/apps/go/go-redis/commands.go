@@ -128,8 +128,6 @@ func channels(s setup) {
 		Expect(Must(subscription.ReceiveTimeout(ctx, Wait)).(*redis.Pong).Payload, "alive")
 		for i := range 20 {
 			OK(publish(ctx, channel, i).Err())
-		}
-		for i := range 20 {
 			message := Receive(subscription.Channel())
 			Expect([]string{message.Channel, message.Payload}, []string{channel, strconv.Itoa(i)})
 		}

@@ -8,6 +8,7 @@ import (
 	. "apps/checks"
 
 	"github.com/redis/rueidis"
+	"github.com/redis/rueidis/rueidislock"
 )
 
 var ctx = context.Background()
@@ -70,7 +71,10 @@ func checkTopology(mode rueidis.ClientMode, option, otherOption rueidis.ClientOp
 	run("racing writes", racingWrites)
 	run("broadcast", broadcast)
 	run("flush", flush)
-	run("lock exclusion", lockExclusion)
-	run("lock loss", lockLoss)
+	run("lock exclusion", func(s setup) { lockExclusion(s, rueidislock.LockerOption{}) })
+	run("lock loss", func(s setup) { lockLoss(s, rueidislock.LockerOption{}) })
+	run("patient lock exclusion", func(s setup) { lockExclusion(s, patient) })
+	run("patient lock loss", func(s setup) { lockLoss(s, patient) })
+	run("lock renewal", lockRenewal)
 	run("cache-aside", cacheAside)
 }
