@@ -71,8 +71,11 @@ record Maps(Clients clients) {
         cache.put("key", "a");
         cache.put("key", "b");
         cache.remove("key");
-        cache.put("brief", "c", 100, MILLISECONDS);
-        eventually(() -> events, Set.of("created a", "a to b", "removed key", "created c", "expired c"));
+        eventually(() -> events, Set.of("created a", "a to b", "removed key"));
+        events.clear();
+        // One script announces all that have expired, and stops if PUBLISH says that nobody listens.
+        cache.putAll(Map.of("one", "c", "other", "d"), 100, MILLISECONDS);
+        eventually(() -> events, Set.of("created c", "created d", "expired c", "expired d"));
     }
 
     void localCache() throws Exception {

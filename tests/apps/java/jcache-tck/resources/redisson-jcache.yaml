@@ -1,0 +1,2 @@
+singleServerConfig:
+  address: "redis://127.0.0.1:${PORT}"
