@@ -1,27 +1,36 @@
 """Partitions without privileges: servers reach each other through relays, which can hold back their traffic.
 
-A relay learns from Linux's /proc which server has opened a connection. Any other process is a client, and always passes.
+A relay learns from Linux which server has opened a connection. Any other process is a client, and always passes.
 """
 
 import contextlib
 import functools
 import os
 import socket
+import struct
 import threading
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 from servers import HOST
 
+# From linux/netlink.h and linux/sock_diag.h.
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, ANY_STATE, NO_COOKIE = 4, 20, 1, 0xFFFFFFFF, b"\xff" * 8
+INODE_OFFSET = 84
+
 
 def socket_name(local_port: int, remote_port: int) -> str:
-    """What a descriptor of this connection links to in /proc. Empty if the connection has ended."""
-    # The kernel may skip a row while other connections come and go.
-    for _ in range(3):
-        for row in map(str.split, Path("/proc/net/tcp").read_text().splitlines()):
-            if row[1].endswith(f":{local_port:04X}") and row[2].endswith(f":{remote_port:04X}"):
-                return f"socket:[{row[9]}]"
-    return ""
+    """What a descriptor of this connection links to in /proc. Empty if the connection has ended.
+
+    Reading /proc/net/tcp for each connection is so slow that Sentinel takes healthy servers for dead.
+    """
+    host = socket.inet_aton(HOST)
+    request = struct.pack("=BBxxI", socket.AF_INET, socket.IPPROTO_TCP, ANY_STATE)
+    request += struct.pack("!HH16s16s4x8s", local_port, remote_port, host, host, NO_COOKIE)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(struct.pack("=IHH8x", 16 + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST) + request)
+        reply = kernel.recv(4096)
+    is_found = struct.unpack_from("=4xH", reply)[0] == SOCK_DIAG_BY_FAMILY
+    return f"socket:[{struct.unpack_from('=I', reply, INODE_OFFSET)[0]}]" if is_found else ""
 
 
 def open_files(pid: int) -> Iterator[str]:
@@ -81,13 +90,13 @@ class Network:
 
         # Not looked up before a partition, because a node may connect before its process is recorded.
         @functools.cache
-        def ends() -> set[int]:
+        def crosses_cut(isolated: int) -> bool:
             name = socket_name(address[1], relay_port)
-            callers = [it for it, pid in self.pids.items() if it != node and name in open_files(pid)]
-            return {node, *callers} if callers else set()
+            far_side = [pid for it, pid in self.pids.items() if (it == isolated) != (node == isolated)]
+            return any(name in open_files(pid) for pid in far_side)
 
         def await_passage() -> None:
-            if (isolated := self.isolated) and isolated in ends():
+            if (isolated := self.isolated) and crosses_cut(isolated):
                 self.healed.wait()
 
         with contextlib.suppress(OSError), caller, socket.create_connection((HOST, port)) as server:

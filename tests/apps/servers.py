@@ -124,15 +124,19 @@ class Cluster:
             self.processes[node] = subprocess.Popen(
                 [self.binary, "start", "--data", self.folder / f"node-{node}", *addresses], stdout=output, stderr=output,
                 env=os.environ | self.settings)
-        await_port(ports["http"], self.processes[node], log)
+        for port in ports.values():
+            await_port(port, self.processes[node], log)
 
     def kill(self, node: int) -> None:
         self.processes[node].kill()
         self.processes[node].wait()
 
-    def cli(self, *words: str) -> str:
+    def try_cli(self, *words: str) -> subprocess.CompletedProcess[str]:
         endpoints = [f"--endpoint=http://{HOST}:{self.ports(node)['http']}" for node in self.ids]
-        done = subprocess.run([self.binary, *endpoints, "-o", "json", *words], capture_output=True, text=True)
+        return subprocess.run([self.binary, *endpoints, "-o", "json", *words], capture_output=True, text=True)
+
+    def cli(self, *words: str) -> str:
+        done = self.try_cli(*words)
         if done.returncode:
             sys.exit(f"steadfast {' '.join(words)}: {done.stdout}{done.stderr}the logs are in {self.folder}")
         return done.stdout
@@ -148,4 +152,6 @@ class Cluster:
     def make_leader(self, node: int, shards: list[dict[str, Any]]) -> None:
         for shard in shards:
             if shard["leader"] != node:
-                self.cli("shard", "transfer-leader", str(shard["id"]), "--to", str(node))
+                # A node that has only just connected is refused.
+                transfer = ["shard", "transfer-leader", str(shard["id"]), "--to", str(node)]
+                await_condition(" ".join(transfer), lambda: self.try_cli(*transfer).returncode == 0)
