@@ -64,7 +64,8 @@ record Maps(Clients clients) {
         Set<String> events = ConcurrentHashMap.newKeySet();
         var heard = theirs("events");
         heard.addListener((EntryCreatedListener<String, String>) it -> events.add("created " + it.getValue()));
-        heard.addListener((EntryUpdatedListener<String, String>) it -> events.add(it.getOldValue() + " to " + it.getValue()));
+        heard.addListener((EntryUpdatedListener<String, String>)
+                it -> events.add(it.getOldValue() + " to " + it.getValue()));
         heard.addListener((EntryRemovedListener<String, String>) it -> events.add("removed " + it.getKey()));
         heard.addListener((EntryExpiredListener<String, String>) it -> events.add("expired " + it.getValue()));
         var cache = mine("events");
