@@ -18,6 +18,6 @@ ENV STEADFAST_DATA=/data/node
 # A node refuses to listen at these without a token, unless it is told to be insecure.
 ENV STEADFAST_HTTP=0.0.0.0:7301 STEADFAST_PEER=0.0.0.0:7401 STEADFAST_REDIS=0.0.0.0:7501
 VOLUME /data
-EXPOSE 7301 7401 7501
+EXPOSE 7301 7401 7501 7801
 ENTRYPOINT ["steadfast"]
 CMD ["start"]

@@ -1,8 +1,8 @@
 # Three nodes on one machine: docker compose -f deploy/compose.yaml up
 #
 # Ports 7301 to 7303 (HTTP) and 7501 to 7503 (Redis) are published only on loopback, so there is no token.
-# Nodes advertise their container names, so run Sentinel clients and commands that contact several nodes inside
-# a container: docker compose -f deploy/compose.yaml exec n1 steadfast cluster status
+# Nodes advertise their container names, so run Sentinel clients (port 7801) and commands that contact several nodes
+# inside a container: docker compose -f deploy/compose.yaml exec n1 steadfast cluster status
 name: steadfast
 
 x-node: &node
@@ -21,6 +21,7 @@ services:
       STEADFAST_INSECURE: "yes"
       STEADFAST_ADVERTISE_HTTP: n1:7301
       STEADFAST_ADVERTISE_PEER: n1:7401
+      STEADFAST_SENTINEL: 0.0.0.0:7801
     ports: ["127.0.0.1:7301:7301", "127.0.0.1:7501:7501"]
     volumes: ["n1:/data"]
   n2:
@@ -29,6 +30,7 @@ services:
       STEADFAST_INSECURE: "yes"
       STEADFAST_ADVERTISE_HTTP: n2:7301
       STEADFAST_ADVERTISE_PEER: n2:7401
+      STEADFAST_SENTINEL: 0.0.0.0:7801
     ports: ["127.0.0.1:7302:7301", "127.0.0.1:7502:7501"]
     volumes: ["n2:/data"]
   n3:
@@ -37,6 +39,7 @@ services:
       STEADFAST_INSECURE: "yes"
       STEADFAST_ADVERTISE_HTTP: n3:7301
       STEADFAST_ADVERTISE_PEER: n3:7401
+      STEADFAST_SENTINEL: 0.0.0.0:7801
     ports: ["127.0.0.1:7303:7301", "127.0.0.1:7503:7501"]
     volumes: ["n3:/data"]
   # Bootstraps the cluster. Idempotent.

@@ -20,8 +20,9 @@ spec:
   selector: { app: steadfast }
   ports:
     - { name: http, port: 7301 }
-    # The token is the password. Sentinel clients can start here too.
+    # The token is the password.
     - { name: redis, port: 7501 }
+    - { name: sentinel, port: 7801 }
 ---
 # DNS names for the pods, including unready ones: nodes must reach each other to become ready, and a restore must reach them.
 apiVersion: v1
@@ -37,6 +38,7 @@ spec:
     - { name: http, port: 7301 }
     - { name: peer, port: 7401 }
     - { name: redis, port: 7501 }
+    - { name: sentinel, port: 7801 }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -81,6 +83,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: STEADFAST_ADVERTISE_HTTP, value: "$(POD).steadfast-nodes.$(NAMESPACE).svc:7301" }
             - { name: STEADFAST_ADVERTISE_PEER, value: "$(POD).steadfast-nodes.$(NAMESPACE).svc:7401" }
+            - { name: STEADFAST_SENTINEL, value: "0.0.0.0:7801" }
             - { name: STEADFAST_TOKEN_FILE, value: /etc/steadfast/token }
             # TLS:
             # - { name: STEADFAST_TLS_CERT, value: /etc/steadfast/node.pem }
@@ -90,6 +93,7 @@ spec:
             - { name: http, containerPort: 7301 }
             - { name: peer, containerPort: 7401 }
             - { name: redis, containerPort: 7501 }
+            - { name: sentinel, containerPort: 7801 }
           # A node responds only after it has loaded its data. Probes stay plain HTTP with TLS, too.
           startupProbe:
             httpGet: { path: /livez, port: http }

@@ -14,7 +14,7 @@ use crate::http::{AllowedHosts, FILES_WANTED, HttpSharedState};
 use crate::listener::CONNECTIONS_MAX;
 use crate::memcached::MemcachedPort;
 use crate::memory::ClientMemoryPools;
-use crate::resp::{HttpToRedisClusterPortOffset, RedisPortSettings, RedisPortState, RedisPorts};
+use crate::resp::{HttpToRedisClusterPortOffset, RedisPortSettings, RedisPortState, RedisPorts, describe_commands};
 use crate::tls::TlsContext;
 
 /// What the process has for its ports, besides its settings.
@@ -26,6 +26,8 @@ pub(crate) struct PortResources {
     pub(crate) files: Option<u64>,
     /// The numbers of the Redis, Redis Cluster and memcached ports that are open.
     pub(crate) numbers: [Option<u16>; 3],
+    /// The number of the Sentinel port, which shares the state of the Redis port.
+    pub(crate) sentinel_port: Option<u16>,
     /// Only under `steadfast dev`.
     pub(crate) dev_console_port: Option<u16>,
 }
@@ -41,9 +43,10 @@ pub(crate) struct PortStates {
 impl PortStates {
     /// Makes the states, and starts the tasks that watch the node for its clients.
     pub(crate) fn start(node: &Node, config: &ValidatedConfig, resources: PortResources) -> anyhow::Result<Self> {
-        let PortResources { authenticator, tls, files, numbers, dev_console_port } = resources;
+        let PortResources { authenticator, tls, files, numbers, sentinel_port, dev_console_port } = resources;
         let ([redis, redis_cluster, memcached], memory) = (numbers, ClientMemoryPools::new(config.memory_limit));
         node.events().set_channel_budget(memory.pubsub_memory_budget());
+        node.commands().script_host().describe_commands.get_or_init(|| describe_commands);
         node.status().set_advertised_client_ports(ClientPorts { http: config.http.port(), redis_cluster });
         let count = numbers.into_iter().flatten().count() as u64;
         let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, count)).unzip();
@@ -51,7 +54,7 @@ impl PortStates {
             let settings =
                 RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout: config.redis_timeout() };
             let port = RedisPortState::for_protocol(protocol, node, Arc::clone(&authenticator), number, settings);
-            configure_redis_port(port, config, protocol == ClientProtocol::Redis && cluster.is_none())
+            configure_redis_port(port, config, sentinel_port, protocol == ClientProtocol::Redis && cluster.is_none())
         };
         let offset = |number| Some(HttpToRedisClusterPortOffset::new(config.http.port(), number));
         let redis = redis.map(|number| start(ClientProtocol::Redis, number, None));
@@ -70,14 +73,19 @@ impl PortStates {
     }
 }
 
-fn configure_redis_port(mut port: RedisPortState, config: &ValidatedConfig, is_plain: bool) -> Arc<RedisPortState> {
+fn configure_redis_port(
+    mut port: RedisPortState,
+    config: &ValidatedConfig,
+    sentinel_port: Option<u16>,
+    is_plain: bool,
+) -> Arc<RedisPortState> {
     port.splits_multi_key = config.redis_split_multi_key;
     if config.order_per_shard {
         port.order = PipelineOrder::Shard;
     }
     port.consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
     if let Some(address) = config.advertise_redis.as_ref().filter(|_| is_plain) {
-        port.start_sentinel(&config.sentinel_name, &address.0);
+        port.start_sentinel(&config.sentinel_name, &address.0, sentinel_port);
     }
     let port = Arc::new(port);
     if is_plain {

@@ -120,6 +120,7 @@ async fn serve_node(
     let redis = listen_if_set(config.redis, "Redis", "--redis").await?;
     let redis_cluster = listen_if_set(config.redis_cluster, "Redis", "--redis-cluster").await?;
     let memcached = listen_if_set(config.memcached, "memcached", "--memcached").await?;
+    let sentinel = listen_if_set(config.sentinel, "Sentinel", "--sentinel").await?;
     let node = tokio::select! {
         node = start_node(&config, tls.clone(), threads) => node?,
         name = stop.recv() => {
@@ -130,10 +131,13 @@ async fn serve_node(
     };
     tls.iter().for_each(TlsContext::spawn_reloader);
     let numbers = [&redis, &redis_cluster, &memcached].map(|bound| bound.as_ref().map(|(_, number)| *number));
-    let resources = PortResources { authenticator, tls: tls.clone(), files, numbers, dev_console_port };
+    let sentinel_port = sentinel.as_ref().map(|(_, number)| *number);
+    let resources = PortResources { authenticator, tls: tls.clone(), files, numbers, sentinel_port, dev_console_port };
     let (ports, threads) = (PortStates::start(&node, &config, resources)?, node.threads());
     let mut listeners = Vec::new();
-    for ((socket, _), port) in redis.zip(ports.redis).into_iter().chain(redis_cluster.zip(ports.redis_cluster)) {
+    let redis_ports =
+        [sentinel.zip(ports.redis.clone()), redis.zip(ports.redis), redis_cluster.zip(ports.redis_cluster)];
+    for ((socket, _), port) in redis_ports.into_iter().flatten() {
         listeners.push(ClientListener::start(socket, port, tls.clone(), threads.clone()));
     }
     if let Some(((socket, _), port)) = memcached.zip(ports.memcached) {

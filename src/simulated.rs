@@ -78,7 +78,14 @@ impl SimulatedPorts {
     pub async fn start(node: &Node, settings: &SimulatedSettings, network: &dyn PeerNetwork) -> anyhow::Result<Self> {
         let authenticator = Arc::new(Authenticator::new(AuditLog::default()));
         let numbers = [REDIS_PORT, REDIS_CLUSTER_PORT, MEMCACHED_PORT].map(Some);
-        let resources = PortResources { authenticator, tls: None, files: None, numbers, dev_console_port: None };
+        let resources = PortResources {
+            authenticator,
+            tls: None,
+            files: None,
+            numbers,
+            sentinel_port: None,
+            dev_console_port: None,
+        };
         let ports = PortStates::start(node, &settings.config, resources)?;
         let mut listeners = vec![settings.listen(network, (ports.http, HTTP_PORT)).await?];
         for port in ports.redis.into_iter().zip([REDIS_PORT]).chain(ports.redis_cluster.zip(Some(REDIS_CLUSTER_PORT))) {

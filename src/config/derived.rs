@@ -113,7 +113,8 @@ impl ValidatedConfig {
     pub(crate) fn is_unauthenticated(&self) -> bool {
         let is_exposed = |address: SocketAddr| !address.ip().to_canonical().is_loopback();
         let strict_tls = self.tls().filter(|tls| !tls.optional);
-        let mut client_ports = [Some(self.http), self.redis, self.redis_cluster, self.memcached].into_iter().flatten();
+        let mut client_ports =
+            [Some(self.http), self.redis, self.redis_cluster, self.memcached, self.sentinel].into_iter().flatten();
         let clients = client_ports.any(is_exposed) && !strict_tls.as_ref().is_some_and(|tls| tls.requires_client_certs);
         let peers = is_exposed(self.peer) && strict_tls.is_none();
         self.token_file.is_none() && (clients || peers)

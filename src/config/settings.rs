@@ -151,6 +151,24 @@ settings! {
         check: |set, all| all.optional_port(&set, &[all.redis()?, all.redis_cluster()?]),
     }
 
+    /// Listen address for Redis Sentinel clients, usually 127.0.0.1:7801; needs --redis [default: disabled]
+    #[arg(long, value_name = "ADDR")]
+    sentinel: String => Option<SocketAddr> {
+        unit: "address", default: "none", example: "127.0.0.1:6",
+        meaning: "listen address that is [nothing but a Sentinel](use/sentinel.md#the-sentinel-port), usually \
+                  127.0.0.1:7801; use the same port offset from `redis` on all nodes",
+        check: |set, all| {
+            let address = all.optional_port(&set, &[all.redis()?, all.redis_cluster()?, all.memcached()?])?;
+            match (address, all.redis()?) {
+                (Some(address), None) => Err(set.refuse(address, "a Sentinel names a Redis port: set redis too")),
+                (Some(address), Some(redis)) if address.port() == redis.port() => {
+                    Err(set.refuse(address, "its port number must differ from that of redis"))
+                }
+                _ => Ok(address),
+            }
+        },
+    }
+
     /// HOST:PORT to advertise to clients [default: same as --http]
     #[arg(long, value_name = "ADDR")]
     advertise_http: String => PeerAddress {

@@ -40,7 +40,8 @@ pub(crate) struct DevFlags {
     pub(super) data: Option<PathBuf>,
 
     /// Node n listens on this port + n for HTTP, + 100 + n for peers, + 200 + n and + 300 + n for
-    /// Redis clients, and + 400 + n for memcached's. The console is on this port itself [default: 7300]
+    /// Redis clients, + 400 + n for memcached's and + 500 + n for Sentinel's. The console is on this port
+    /// itself [default: 7300]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub(super) base_port: Option<u16>,
 

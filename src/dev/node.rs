@@ -36,6 +36,7 @@ pub(super) struct DevNode {
     pub(super) peer: SocketAddr,
     pub(super) redis: RedisAddresses,
     pub(super) memcached: SocketAddr,
+    sentinel: SocketAddr,
     pub(super) process: ServerProcess,
     command: Command,
     /// The link to the node's process, until the process closes it.
@@ -51,8 +52,8 @@ impl DevNode {
         let mut command = Command::new(program);
         command.args(node_start_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
         command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);
-        let memcached = at(400);
-        command.arg(format!("--memcached={memcached}"));
+        let (memcached, sentinel) = (at(400), at(500));
+        command.args([format!("--memcached={memcached}"), format!("--sentinel={sentinel}")]);
         if let Some(file) = &access.token_file {
             command.arg("--token-file").arg(file);
         }
@@ -63,7 +64,7 @@ impl DevNode {
         let scheme = if access.certificates.is_some() { "https" } else { "http" };
         let endpoint = format!("{scheme}://{http}");
         let process = ServerProcess::new(place.join(format!("n{id}.log")));
-        Self { id, endpoint, http, peer, redis, memcached, process, command, link: None, exit: None }
+        Self { id, endpoint, http, peer, redis, memcached, sentinel, process, command, link: None, exit: None }
     }
 
     /// Links the node to `steadfast dev`, and tells it the port of the proxy through which the web console reaches it.
@@ -79,6 +80,7 @@ impl DevNode {
             (self.redis.any, "Redis clients"),
             (self.redis.cluster, "Redis cluster clients"),
             (self.memcached, "memcached clients"),
+            (self.sentinel, "Sentinel clients"),
         ];
         let taken = ports.into_iter().filter(|(address, _)| !is_port_free(*address));
         taken.map(|(address, what)| format!("port {} (node {}, for {what})", address.port(), self.id))

@@ -159,7 +159,8 @@ mod tests {
         match route.name {
             "put64" | "delete64" | "increment64" => ("?key64=YXBwOms", "{}"),
             "acquireLock" | "releaseLock" => ("?session=1", ""),
-            "list" | "export" | "watch" | "changes" | "putSequential" => ("?prefix=app:", ""),
+            "setLockValue" => ("?session=1&fence=1", ""),
+            "list" | "locks" | "export" | "watch" | "changes" | "putSequential" => ("?prefix=app:", ""),
             "publish" | "subscribe" => ("?channel=app:k", ""),
             "transact" => ("", r#"{"else": [{"delete": {"key": "app:k"}}]}"#),
             "command" => ("", r#"["DEL", "app:k"]"#),

@@ -399,6 +399,8 @@ fn session_parameters() -> Value {
     let permits = json!({ "type": "integer", "minimum": 1, "maximum": limits::LOCK_HOLDERS_MAX, "default": 1 });
     let mut optional_session = parameter("session", "query", "The written keys end with this session.", &id);
     optional_session["required"] = false.into();
+    let (mut held_grant, text) = (parameter("fence", "query", "The grant's token.", &id), json!({ "type": "string" }));
+    held_grant["required"] = true.into();
     json!({
         "session_ttl": pattern_query_param("ttl", DURATION, "From 2s to 24h; 10s by default."),
         "session_id": parameter("session", "path", "The session's id.", &id),
@@ -411,6 +413,10 @@ fn session_parameters() -> Value {
         "permits": parameter("permits", "query", "How many sessions may hold it at once.", &permits),
         "grant": parameter("fence", "query", "Release only the grant that has this token.", &id),
         "after_fence": parameter("after", "query", "Wait while the first holder has this token; 0 is none.", &id),
+        "after_value": parameter("after_value", "query", "Stop waiting if that holder has another value.", &text),
+        "held_grant": held_grant,
+        "lock_prefix": parameter("prefix", "query", "The start of the locks' names.", &text),
+        "after_lock": parameter("after", "query", "The last name of the previous page.", &text),
         "owner": optional_session,
         "sequence": parameter("sequence", "query", "A higher one lets the `Idempotency-Key` be used again.", &id),
         "idempotency_key": openapi_pattern_header_param(header::IDEMPOTENCY_KEY, "^.{1,255}$", "A repeat gets the first reply."),

@@ -19,6 +19,7 @@ use super::problem::ErrorCode;
 pub(super) enum QueryParam {
     After,
     AfterMs,
+    AfterValue,
     AllowEviction,
     By,
     Channel,
@@ -68,6 +69,7 @@ impl QueryParam {
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::After => "after",
+            Self::AfterValue => "after_value",
             Self::AfterMs => "after_ms",
             Self::AllowEviction => "allow_eviction",
             Self::By => "by",

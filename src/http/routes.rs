@@ -29,7 +29,9 @@ use steadfast_client::api::membership::{
 use steadfast_client::api::namespace::{NamespaceRequest, NamespacesView};
 use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
 use steadfast_client::api::routing::Routing;
-use steadfast_client::api::session::{LockGrant, LockView, ObserveEvent, SequentialKey, SessionView, SessionsView};
+use steadfast_client::api::session::{
+    LockGrant, LockView, LocksView, ObserveEvent, SequentialKey, SessionView, SessionsView,
+};
 use steadfast_client::api::txn::{TxnAnswer, TxnRequest};
 use steadfast_client::api::users::{Identity, NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
 use steadfast_client::api::watch::{CHANGES_PATH, ChangesAnswer, WATCH_PATH, WatchEvent};
@@ -339,6 +341,18 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         )
         .body(BodyKind::Text)
         .responses(LOCK_RESPONSES),
+    declare_route("PUT", "/v1/locks/{key}", "setLockValue", call!(sessions::set_value))
+        .summary("Makes the body the value of a grant, which keeps its fencing token.")
+        .with_session_defaults(
+            RequiredAccess::Write,
+            &["lock", "session", "held_grant", "idempotency_key", "sequence", "timeout"],
+        )
+        .body(BodyKind::Text)
+        .responses(&[(204, "The value is changed.", BodyKind::None)]),
+    declare_route("GET", "/v1/locks", "locks", call!(sessions::list_locks))
+        .summary("Lists the locks that are held.")
+        .with_session_defaults(RequiredAccess::Read, &["lock_prefix", "after_lock", "timeout"])
+        .responses(&[ok_json_response::<LocksView>("A page.")]),
     declare_route("DELETE", "/v1/locks/{key}", "releaseLock", call!(sessions::release))
         .summary("Releases a lock, or leaves its queue.")
         .with_session_defaults(
@@ -348,7 +362,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .responses(&[(204, "It is released.", BodyKind::None)]),
     declare_route("GET", "/v1/locks/{key}", "lock", call!(sessions::show))
         .summary("Shows a lock's holders and queue, or waits for a new holder.")
-        .with_session_defaults(RequiredAccess::Read, &["lock", "after_fence", "lock_wait", "timeout"])
+        .with_session_defaults(RequiredAccess::Read, &["lock", "after_fence", "after_value", "lock_wait", "timeout"])
         .responses(&[ok_json_response::<LockView>("The lock.")]),
     declare_route("GET", "/v1/observe/{key}", "observe", call!(leaders::handle_observe))
         .summary("Streams the leader of an election: a lock's first holder.")

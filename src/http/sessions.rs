@@ -9,15 +9,17 @@ use steadfast_client::api::duration;
 use steadfast_client::api::key::percent_decode;
 use steadfast_client::api::problem::Problem;
 use steadfast_client::api::session::{
-    ClaimView, LockGrant, LockView, SESSIONS_PATH, SHARED_PERMITS, SessionView, SessionsView,
+    ClaimView, ListedLock, LockGrant, LockView, LocksView, SESSIONS_PATH, SHARED_PERMITS, SessionView, SessionsView,
 };
 use steadfast_codec::limits;
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::modifiers::WriteModifiers;
 use steadfast_raft::service::sessions::SessionTtl;
-use steadfast_raft::service::sessions::{LockRelease, LockWait};
-use steadfast_state::entry::session::{ClaimState, LockClaim, LockInfo, LockName, LockRequest, SessionId, SessionInfo};
+use steadfast_raft::service::sessions::{KnownHolder, LockRelease, LockWait};
+use steadfast_state::entry::session::{
+    ClaimId, ClaimState, LockClaim, LockInfo, LockName, LockRequest, LockSummary, SessionId, SessionInfo,
+};
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
@@ -79,9 +81,7 @@ pub(super) async fn acquire(
     let node = with_idempotency_key(app, &request, &query)?;
     let (lock, session, permits) = (parse_lock_name(request.uri())?, parse_session(&query)?, parse_permits(&query)?);
     let (wait, keeps_place) = (parse_wait(&query, timeout)?, query.parse_bool_param(KeepPlace)?);
-    body::check_length_and_encoding(request.headers(), limits::TEXT_BYTES_MAX)?;
-    let value = body::read_body(request.into_body(), limits::TEXT_BYTES_MAX, Instant::now() + timeout).await?;
-    let value = String::from_utf8(value.into()).or(Err(ErrorCode::BadLock.with_detail("the value is not UTF-8")))?;
+    let value = read_value(request, timeout).await?;
     let (request, mut draining) = (LockRequest { lock, session, permits, value }, caller.draining.clone());
     let state = node.sessions().acquire_lock(request, wait, keeps_place, draining.wait_for_end()).await;
     match state.map_err(write_problem(app))? {
@@ -91,6 +91,41 @@ pub(super) async fn acquire(
             Err(ErrorCode::LockBusy.with_detail("other sessions hold it, or are ahead in its queue"))
         }
     }
+}
+
+pub(super) async fn set_value(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+    let (query, timeout) = parse_query(&request, &[QueryParam::Fence, QueryParam::Sequence, QueryParam::Session])?;
+    let missing =
+        || ErrorCode::BadLock.with_hint("no fencing token is given", "add fence=TOKEN, from the lock's grant");
+    let (node, token) = (with_idempotency_key(app, &request, &query)?, query.number(QueryParam::Fence)?);
+    let (lock, session) = (parse_lock_name(request.uri())?, parse_session(&query)?);
+    let (grant, value) =
+        (ClaimId { lock, session, token: token.ok_or_else(missing)? }, read_value(request, timeout).await?);
+    node.sessions().set_lock_value(grant, value, Instant::now() + timeout).await.map_err(write_problem(app))?;
+    Ok(empty_response(StatusCode::NO_CONTENT))
+}
+
+async fn read_value(request: Request, timeout: Duration) -> Result<String, Box<Problem>> {
+    body::check_length_and_encoding(request.headers(), limits::TEXT_BYTES_MAX)?;
+    let value = body::read_body(request.into_body(), limits::TEXT_BYTES_MAX, Instant::now() + timeout).await?;
+    String::from_utf8(value.into()).or(Err(ErrorCode::BadLock.with_detail("the value is not UTF-8")))
+}
+
+pub(super) async fn list_locks(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (query, timeout) = parse_query(&request, &[QueryParam::After, QueryParam::Prefix])?;
+    let [prefix, after] = [QueryParam::Prefix, QueryParam::After].map(|name| query.get(name).unwrap_or_default());
+    let locks = app.node.sessions().list_locks(prefix, after, Instant::now() + timeout).await;
+    let view = |LockSummary { name, holder_count, waiter_count }| ListedLock {
+        name: name.to_string(),
+        holder_count,
+        waiter_count,
+    };
+    let locks = locks.map_err(read_problem(app))?.into_iter().map(view).collect();
+    Ok(json_response(StatusCode::OK, &LocksView { locks }))
 }
 
 pub(super) async fn release(
@@ -110,8 +145,9 @@ pub(super) async fn release(
 }
 
 pub(super) async fn show(app: &HttpSharedState, caller: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
-    let (query, timeout) = parse_query(&request, &[QueryParam::After, QueryParam::Wait])?;
-    let (lock, known) = (parse_lock_name(request.uri())?, query.number(QueryParam::After)?.unwrap_or(0));
+    let (query, timeout) = parse_query(&request, &[QueryParam::After, QueryParam::AfterValue, QueryParam::Wait])?;
+    let (lock, token) = (parse_lock_name(request.uri())?, query.number(QueryParam::After)?.unwrap_or(0));
+    let known = KnownHolder { token, value: query.get(QueryParam::AfterValue).map(str::to_owned) };
     let (wait, mut draining) = (parse_wait(&query, timeout)?, caller.draining.clone());
     let info = app.node.sessions().wait_for_new_holder(lock, known, wait, draining.wait_for_end()).await;
     let LockInfo { holder_count, waiter_count, holders, waiters } = info.map_err(read_problem(app))?;
@@ -230,6 +266,55 @@ mod tests {
                 (format!("POST {lock}&sequence=2 ordered"), 422),
             ] {
                 assert_eq!(http.status("writer", &line).await, status, "{line}");
+            }
+        });
+    }
+
+    #[test]
+    fn only_the_holder_changes_a_locks_value_and_observers_wake_up() {
+        run_test_on_in_memory_http(2, async |http| {
+            let lock = format!("/v1/locks/app:job?session={}", http.json("writer", "POST /v1/sessions").await["id"]);
+            let fence = http.json("writer", &format!("POST {lock}")).await["fence"].as_u64().unwrap();
+            let (set, started) = (format!("PUT {lock}&fence={fence}"), Instant::now());
+            let poll = format!("GET /v1/locks/app:job?after={fence}&after_value=&wait=30s");
+            let change = async {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                http.send_request(Some("writer"), &set, "here").await.status()
+            };
+            let (seen, status) = tokio::join!(http.json("writer", &poll), change);
+            assert_eq!((status, &seen["holders"][0]["value"]), (StatusCode::NO_CONTENT, &"here".into()));
+            assert!(seen["holders"][0]["fence"] == fence && started.elapsed() < Duration::from_secs(1));
+            assert_eq!(http.status("writer", &format!("PUT {lock}&fence={}", fence + 1)).await, 409);
+            assert_eq!(http.status("writer", &format!("PUT {lock}")).await, 400);
+            assert_eq!(http.status("other", &set).await, 403);
+        });
+    }
+
+    #[test]
+    fn locks_are_listed_by_name_in_pages() {
+        run_test_on_in_memory_http(2, async |http| {
+            let session = &http.json("admin", "POST /v1/sessions?ttl=1h").await["id"];
+            let waiter = &http.json("admin", "POST /v1/sessions?ttl=1h").await["id"];
+            let mut names: Vec<_> = (0..230).map(|number| format!("app:{}", number * 7)).collect();
+            for name in names.iter().map(String::as_str).chain(["a", "app", "apq:1", "zz"]) {
+                assert_eq!(http.status("admin", &format!("POST /v1/locks/{name}?session={session}")).await, 200);
+            }
+            http.status("admin", &format!("POST /v1/locks/app:0?session={waiter}&keep_place=true")).await;
+            let mut listed = Vec::<Value>::new();
+            for expected in [100, 100, 30, 0] {
+                let after = listed.last().map_or("", |it| it["name"].as_str().unwrap());
+                let page = http.json("writer", &format!("GET /v1/locks?prefix=app:&after={after}")).await;
+                assert_eq!(page["locks"].as_array().unwrap().len(), expected);
+                listed.extend_from_slice(page["locks"].as_array().unwrap());
+            }
+            names.sort();
+            assert_eq!(Vec::from_iter(listed.iter().map(|it| it["name"].as_str().unwrap())), names);
+            assert_eq!(listed[0], serde_json::json!({ "name": "app:0", "holder_count": 1, "waiter_count": 1 }));
+            assert_eq!(http.status("writer", "GET /v1/locks").await, 403);
+            let metrics = http.app.node.status().render_metrics();
+            for (name, count) in [("sessions", 2), ("lock_holders", 234), ("lock_waiters", 1)] {
+                let mut lines = metrics.lines().filter(|it| it.starts_with(&format!("steadfast_shard_{name}{{")));
+                assert!(lines.any(|it| it.ends_with(&format!(" {count}"))), "{name}");
             }
         });
     }

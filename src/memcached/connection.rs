@@ -5,7 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Database, LogTime, Revision, ValueMetadata};
+use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::paged::ReplyPart;
 use steadfast_state::commands::string::memcached::Item;
@@ -128,6 +128,7 @@ impl MemcachedSession {
         if matches!(request.command, MemcachedCommand::Store(_)) && self.exceeds_namespace_limit(&request) {
             request.refuse_value();
         }
+        request.reads_old_ttl = request.reads_old_ttl && ReleaseVersion::V0_4 <= self.port.node.cluster_release();
         if request.command != MemcachedCommand::Get && self.recaching_keys.contains(&request.key) {
             self.execute(wire).await?;
         }
@@ -206,8 +207,13 @@ impl MemcachedSession {
         }
     }
 
-    async fn after_recaching(&self, request: &MemcachedRequest, response: MemcachedResponse) -> MemcachedResponse {
-        match request.recache_call(&response, || self.port.node.wall_ms()) {
+    async fn after_recaching(&self, request: &MemcachedRequest, mut response: MemcachedResponse) -> MemcachedResponse {
+        let now_ms = || self.port.node.wall_ms();
+        let call = request.recache_call(&response, now_ms);
+        if let MemcachedResponse::Found { item, .. } = &mut response {
+            item.ttl_s = request.ttl_at_flag(b't', item, now_ms);
+        }
+        match call {
             Some(call) => Box::pin(self.ask_to_recache(request, call, response)).await,
             None => response,
         }
@@ -293,6 +299,7 @@ impl MemcachedSession {
             | MemcachedResponse::NotStored
             | MemcachedResponse::Stats(_) => {}
         }
+        stats::count_outcome(&self.port, request, &response);
         let end = render(request, &response, out)?;
         if let MemcachedResponse::Found { item: Item { value: Some(value), .. }, .. } = response {
             out.put_value(value);

@@ -65,6 +65,7 @@ fn parse_key_and_flags(request: &mut MemcachedRequest, flags: &[u8]) -> Result<(
         }
         seen |= 1 << flag;
     }
+    request.reads_old_ttl = request.may_recache() && (request.precedes_new_ttl(b't') || request.precedes_new_ttl(b'R'));
     // Of these commands, 0 means no condition.
     if let MemcachedCommand::Increment
     | MemcachedCommand::Decrement

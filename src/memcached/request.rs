@@ -7,7 +7,7 @@ use steadfast_codec::limits;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::key::lease::MISSLEASE;
 use steadfast_state::commands::string::memcached::{
-    MC_APPEND, MC_CLAIM, MC_DEL, MC_GAT, MC_GET, MC_INCR, MC_SET, MC_TOUCH,
+    Item, MC_APPEND, MC_CLAIM, MC_DEL, MC_GAT, MC_GET, MC_INCR, MC_SET, MC_TOUCH,
 };
 
 use super::response::{MemcachedError, MemcachedResponse};
@@ -41,6 +41,8 @@ pub(super) struct MemcachedRequest {
     pub(super) expiry_on_miss: Option<Expiry>,
     /// An item with fewer seconds left is to be replaced.
     pub(super) recache_s: i64,
+    /// Whether a flag of an `mg` asks about the TTL before its flag `T` sets a new one.
+    pub(super) reads_old_ttl: bool,
     pub(super) marks_stale: bool,
     pub(super) delta: u64,
     pub(super) initial: u64,
@@ -143,7 +145,10 @@ impl MemcachedRequest {
         let mut args = CallArgs(Vec::with_capacity(if self.command == MemcachedCommand::Get { 1 } else { 6 }));
         args.0.push(self.key.clone());
         let (operation, expiry) = match self.command {
-            MemcachedCommand::Get if self.expiry.is_some() => (&MC_GAT, self.expiry),
+            MemcachedCommand::Get if self.expiry.is_some() => {
+                args.word_if(self.reads_old_ttl, "OLDTTL");
+                (&MC_GAT, self.expiry)
+            }
             MemcachedCommand::Get | MemcachedCommand::Describe => (&MC_GET, None),
             MemcachedCommand::Touch => (&MC_TOUCH, self.expiry),
             MemcachedCommand::Store(mode) => self.push_store_args(mode, &mut args),
@@ -203,18 +208,30 @@ impl MemcachedRequest {
         (&MC_SET, self.expiry.filter(is_set))
     }
 
+    /// Whether a meta request has `flag` before the flag `T`. Flags act in their order.
+    pub(super) fn precedes_new_ttl(&self, flag: u8) -> bool {
+        let Format::Meta { flags } = &self.format else { return false };
+        self.expiry.is_some() && words(flags).take_while(|word| word[0] != b'T').any(|word| word[0] == flag)
+    }
+
+    /// Returns the seconds that the item of an `mg` has left when `flag` acts.
+    pub(super) fn ttl_at_flag(&self, flag: u8, item: &Item, now_ms: impl Fn() -> u64) -> i64 {
+        // A lease has no value, and is not touched.
+        match self.expiry.filter(|_| self.reads_old_ttl && item.value.is_some() && !self.precedes_new_ttl(flag)) {
+            None => item.ttl_s,
+            Some(Expiry(0)) => -1,
+            Some(expiry) => expiry.ms_after(now_ms()).div_ceil(1_000).cast_signed(),
+        }
+    }
+
     /// Returns the call that asks for the right to fetch the item anew, if `mg` has found that someone should. It is a
     /// second step, so that a hit stays a read.
-    pub(super) fn recache_call(
-        &self,
-        response: &MemcachedResponse,
-        now_ms: impl FnOnce() -> u64,
-    ) -> Option<OperationCall> {
+    pub(super) fn recache_call(&self, response: &MemcachedResponse, now_ms: impl Fn() -> u64) -> Option<OperationCall> {
         if !self.may_recache() {
             return None;
         }
         if let MemcachedResponse::Found { item, .. } = response {
-            let is_due = item.metadata.is_stale || (0..self.recache_s).contains(&item.ttl_s);
+            let is_due = item.metadata.is_stale || (0..self.recache_s).contains(&self.ttl_at_flag(b'R', item, &now_ms));
             let args = || vec![self.key.clone(), "CAS".into(), item.cas.0.to_string().into()];
             return (is_due && !item.metadata.is_claimed).then(|| (&MC_CLAIM, args()));
         }

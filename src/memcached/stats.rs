@@ -5,8 +5,50 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use steadfast_codec::types::Database;
 
+use super::request::{MemcachedCommand, MemcachedRequest};
 use super::response::{MEMCACHED_VERSION, MemcachedError, MemcachedResponse};
-use crate::resp::RedisPortState;
+use crate::resp::{RedisPortState, cpu_seconds};
+
+/// What [`count_outcome`] counts.
+const OUTCOMES: [&str; 13] = [
+    "cmd_flush",
+    "total_items",
+    "cas_hits",
+    "cas_badval",
+    "cas_misses",
+    "incr_hits",
+    "incr_misses",
+    "decr_hits",
+    "decr_misses",
+    "delete_hits",
+    "delete_misses",
+    "touch_hits",
+    "touch_misses",
+];
+
+pub(super) fn count_outcome(port: &RedisPortState, request: &MemcachedRequest, response: &MemcachedResponse) {
+    use MemcachedCommand::{Decrement, Delete, Flush, Get, Increment, Store, Touch};
+    use MemcachedResponse::{Done, Exists, Found, NotFound, Stored};
+    let command = if request.command == Get && request.expiry.is_some() { Touch } else { request.command };
+    let names: &[&str] = match (command, response) {
+        (Store(_), Stored(_)) if request.cas.is_some() => &["total_items", "cas_hits"],
+        (Store(_), Stored(_)) => &["total_items"],
+        (Store(_), Exists) => &["cas_badval"],
+        (Store(_), NotFound) => &["cas_misses"],
+        (Increment, Found { .. }) => &["incr_hits"],
+        (Increment, NotFound) => &["incr_misses"],
+        (Decrement, Found { .. }) => &["decr_hits"],
+        (Decrement, NotFound) => &["decr_misses"],
+        (Delete, Done) => &["delete_hits"],
+        (Delete, NotFound) => &["delete_misses"],
+        (Touch, Found { .. }) => &["touch_hits"],
+        (Touch, NotFound) => &["touch_misses"],
+        (Flush, Done) => &["cmd_flush"],
+        _ => return,
+    };
+    let mut counters = port.counters.of_this_thread();
+    names.iter().for_each(|name| *counters.outcomes.entry(name).or_default() += 1);
+}
 
 pub(super) fn stats(port: &RedisPortState, group: &[u8]) -> MemcachedResponse {
     let limit_bytes = port.node.memory_bytes_max().unwrap_or(0);
@@ -42,6 +84,7 @@ fn general_stats(port: &RedisPortState, limit_bytes: u64) -> Vec<(&'static str, 
         ("curr_connections", port.clients.connected_count() as u64),
         ("total_connections", port.clients.connections_ever_accepted()),
         ("rejected_connections", port.connections.rejected_count()),
+        ("accepting_conns", 1),
         ("cmd_get", count(&["mc.get"])),
         ("cmd_set", count(&["mc.set", "mc.append"])),
         ("cmd_touch", count(&["mc.touch", "mc.gat"])),
@@ -55,6 +98,9 @@ fn general_stats(port: &RedisPortState, limit_bytes: u64) -> Vec<(&'static str, 
         ("evictions", port.node.status().removed_key_counts().evicted),
     ];
     let versions = [("version", MEMCACHED_VERSION), ("steadfast_version", env!("CARGO_PKG_VERSION"))];
-    let numbers = numbers.map(|(name, number)| (name, number.to_string()));
-    versions.map(|(name, version)| (name, version.to_owned())).into_iter().chain(numbers).collect()
+    let outcomes = OUTCOMES.map(|name| (name, counters.outcomes.get(name).copied().unwrap_or(0)));
+    let numbers = numbers.into_iter().chain(outcomes).map(|(name, number)| (name, number.to_string()));
+    let cpu_times =
+        cpu_seconds().into_iter().flat_map(|[system, user]| [("rusage_user", user), ("rusage_system", system)]);
+    versions.map(|(name, version)| (name, version.to_owned())).into_iter().chain(numbers).chain(cpu_times).collect()
 }

@@ -456,3 +456,42 @@ fn fuzzed_input_never_ends_a_connection_with_a_panic() {
         assert!(0 < port.counters.sum().hits, "some requests reach items");
     });
 }
+
+#[test]
+fn meta_flags_act_in_their_order() {
+    with_node(2, async |node| {
+        while node.cluster_release() < ReleaseVersion::V0_4 {
+            sleep(Duration::from_millis(10)).await;
+        }
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        for (flags, response) in [
+            ("R30 T100", "HD W"),
+            ("T100 R30", "HD"),
+            ("t T100", "HD t20"),
+            ("T100 t", "HD t100"),
+            ("R30 T0 t", "HD t-1 W"),
+            ("t T100 R30", "HD t20"),
+        ] {
+            client.check(&format!("ms k 1 T20|a|mg k {flags}|"), &format!("HD|{response}|")).await;
+        }
+        client.check("mg k t|", "HD t100|").await;
+    });
+}
+
+#[test]
+fn stats_count_the_outcomes_that_exporters_read() {
+    with_node(2, async |node| {
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        let cas = client.run("ms n 1 c|1|").await.replace("HD c", "").replace("|MN|", "");
+        client.run(&format!("cas n 0 0 1 {cas}|2|cas n 0 0 1 {cas}|3|cas none 0 0 1 {cas}|4|")).await;
+        client.run("incr n 1|incr none 1|decr n 1|decr none 1|touch n 9|gat 9 none|delete n|delete n|flush_all|").await;
+        let stats = client.run("stats|").await;
+        let outcomes =
+            ["cas", "incr", "decr", "touch", "delete"].map(|it| [format!("{it}_hits 1"), format!("{it}_misses 1")]);
+        let others = ["cas_badval 1", "cmd_flush 1", "total_items 2"].map(str::to_owned);
+        for line in outcomes.as_flattened().iter().chain(&others) {
+            assert!(stats.contains(&format!("|STAT {line}|")), "{line} in {stats}");
+        }
+        assert!(client.run("stats reset|stats|").await.contains("|STAT cas_hits 0|"));
+    });
+}

@@ -126,6 +126,10 @@ impl RedisClientRegistry {
         self.connected.lock().len()
     }
 
+    pub(super) fn subscribed_count(&self) -> usize {
+        self.connected.lock().values().filter(|client| client.lock_details().subscriptions != [0; 3]).count()
+    }
+
     pub(crate) fn connections_ever_accepted(&self) -> u64 {
         self.accepted.load(Relaxed)
     }
@@ -302,6 +306,11 @@ impl RedisClientDetails {
 impl RedisClientInfo {
     pub(crate) fn lock_details(&self) -> MutexGuard<'_, RedisClientDetails> {
         self.details.lock()
+    }
+
+    /// Returns the number of the port that the client has connected to.
+    pub(super) fn local_port(&self) -> u16 {
+        self.local.port()
     }
 
     pub(crate) fn address(&self) -> SocketAddr {

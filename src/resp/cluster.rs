@@ -4,6 +4,7 @@
 //! Clients take a node for either a master or a replica, never both, and send `READONLY` to replicas. So only nodes
 //! that lead no shard are listed as replicas. All others are listed anyway.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use steadfast_codec::types::{ClusterId, NodeId, Slot};
@@ -107,11 +108,16 @@ impl RedisClusterTopology<'_> {
         RedisReply::List(ranges)
     }
 
+    /// Returns one entry for all shards of each master: in Redis a master is in one shard, and clients rely on that.
     pub(super) fn shards_reply(&self) -> RedisReply {
-        let shards = self.routing.shards.iter().map(|shard| {
-            let ends = shard.slots.iter().flat_map(|range| [range.start(), range.end()]);
+        let mut by_master = BTreeMap::<_, Vec<_>>::new();
+        self.routing.shards.iter().for_each(|shard| by_master.entry(self.master(shard)).or_default().push(shard));
+        let shards = by_master.into_values().map(|shards| {
+            let ends = shards.iter().flat_map(|shard| &shard.slots).flat_map(|range| [range.start(), range.end()]);
+            let mut members = self.members(shards[0]);
+            members.retain(|(node, _)| self.is_master(*node) || shards.iter().all(|it| it.replicas.contains(node)));
             let ends = ends.map(|slot| RedisReply::Integer(slot.number().into())).collect();
-            let nodes = self.members(shard).into_iter().enumerate().map(|(at, (node, place))| {
+            let nodes = members.into_iter().enumerate().map(|(at, (node, place))| {
                 map_reply([
                     ("id", text_reply(&place.id)),
                     ("port", RedisReply::Integer(place.port.into())),

@@ -91,6 +91,8 @@ pub(super) type RespHandlerResult = Result<RedisReply, Failure>;
 pub(super) enum ConnectionCommandHandler {
     Immediate(fn(ConnectionCommandContext<'_>) -> RespHandlerResult),
     Async(fn(ConnectionCommandContext<'_>) -> BoxFuture<'_, RespHandlerResult>),
+    /// The command takes only the table and its arguments, so a script can call it too.
+    Stateless(fn(ConnectionCommandTable, &[Bytes]) -> RespHandlerResult),
     /// The command replies once for each name, so it writes to the socket itself.
     Subscription(SubscriptionCommand),
     /// The command must learn when its client leaves, so it runs [beside a read](super::attended) of the socket.
@@ -214,6 +216,7 @@ impl ConnectionCommandSpec {
             // If it concerns keys, it needs access to all of them.
             ConnectionCommandHandler::Immediate(_)
             | ConnectionCommandHandler::Async(_)
+            | ConnectionCommandHandler::Stateless(_)
             | ConnectionCommandHandler::Attended(_)
             | ConnectionCommandHandler::Subscription(_) => rights.check_access(&permission, [&b""[..]]),
         }
@@ -316,6 +319,7 @@ impl ConnectionCommandTable {
         match handler {
             ConnectionCommandHandler::Immediate(handler) => handler(invocation),
             ConnectionCommandHandler::Async(handler) => handler(invocation).await,
+            ConnectionCommandHandler::Stateless(handler) => handler(self, args),
             ConnectionCommandHandler::Subscription(_) | ConnectionCommandHandler::Attended(_) => {
                 unreachable!("it is neither deferred nor run here")
             }

@@ -30,6 +30,8 @@ pub(crate) struct CommandCounters {
     connection_commands: BTreeMap<&'static str, CommandLatencyStats>,
     pub(crate) hits: u64,
     pub(crate) misses: u64,
+    /// The outcomes of memcached requests, by their names in `stats`.
+    pub(crate) outcomes: BTreeMap<&'static str, u64>,
     pub(super) failures: u64,
     /// The failures, by error code.
     pub(super) failures_by_code: BTreeMap<String, u64>,
@@ -62,6 +64,10 @@ impl PerThreadCounters {
         sum
     }
 
+    pub(super) fn total_calls(&self) -> u64 {
+        self.0.iter().map(|counters| counters.lock().total_calls()).sum()
+    }
+
     pub(crate) fn reset(&self) {
         self.0.iter().for_each(|counters| *counters.lock() = CommandCounters::default());
     }
@@ -74,6 +80,7 @@ impl Default for CommandCounters {
             connection_commands: BTreeMap::new(),
             hits: 0,
             misses: 0,
+            outcomes: BTreeMap::new(),
             failures: 0,
             failures_by_code: BTreeMap::new(),
         }
@@ -88,6 +95,9 @@ impl CommandCounters {
         }
         for (code, count) in &other.failures_by_code {
             *self.failures_by_code.entry(code.clone()).or_default() += count;
+        }
+        for (name, count) in &other.outcomes {
+            *self.outcomes.entry(name).or_default() += count;
         }
         self.hits += other.hits;
         self.misses += other.misses;
@@ -201,8 +211,12 @@ impl CommandCounters {
         RedisReply::Map(self.called_commands().filter(|(name, _)| is_meant(name)).map(of).collect())
     }
 
+    fn total_calls(&self) -> u64 {
+        self.commands.iter().chain(self.connection_commands.values()).map(|it| it.calls).sum()
+    }
+
     pub(super) fn write_stats(&self, out: &mut String) {
-        let commands = self.commands.iter().chain(self.connection_commands.values()).map(|it| it.calls).sum::<u64>();
+        let commands = self.total_calls();
         let Self { hits, misses, failures, .. } = self;
         write!(
             out,

@@ -27,10 +27,12 @@ use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, Connection
 use super::commands::{COMMANDS, add_modifier, is_memory_stats, memory_stats};
 use super::monitor;
 use super::parser::RespRequest;
+use super::pause::is_write_operation;
 use super::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline};
 use super::pop;
 use super::publish::{PendingPublish, is_publish};
 use super::reply::is_definitely_not_applied;
+use super::sentinel::check_sentinel_command;
 use super::session::RedisSession;
 use super::split::{CrossSlotSplitCommand, split_by_slot};
 use super::stream::{open_large_read, send_streamed};
@@ -64,6 +66,9 @@ impl RedisSession {
         let mut fetched_scripts = BTreeSet::new();
         let mut requests = requests.peekable();
         while let Some(request) = requests.next() {
+            if self.port.pause.is_possible() {
+                Box::pin(self.wait_while_paused(&request, pipeline, wire)).await?;
+            }
             self.fetch_missing_script(&request, &mut fetched_scripts).await;
             let dispatch = match request {
                 RespRequest::Command(args) if is_fcall(&args[0]) && !self.needs_login() => {
@@ -114,6 +119,39 @@ impl RedisSession {
         if self.tracking.on.is_some() {
             Box::pin(self.finish_tracking(wire)).await;
         }
+        if self.subscriptions.take_changed() {
+            Box::pin(self.port.node.events().wait_until_subscriptions_are_counted()).await;
+        }
+        Ok(())
+    }
+
+    /// Waits while `CLIENT PAUSE` holds a request back. Logins and `CLIENT` go on, so that a pause can be ended.
+    async fn wait_while_paused(
+        &mut self,
+        request: &RespRequest,
+        pipeline: &mut CommandPipeline,
+        wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
+    ) -> Result<(), RedisClientDisconnected> {
+        let RespRequest::Command(args) = request else { return Ok(()) };
+        let command = COMMANDS.find_by_name(&args[0]);
+        let is_exempt = command.is_some_and(|it| matches!(it.name, "AUTH" | "CLIENT" | "HELLO" | "SENTINEL"));
+        let is_change = |args: &[Bytes]| COMMANDS.find_by_name(&args[0]).is_some_and(|it| has_effects(it, args));
+        let is_write = match command {
+            Some(it) if it.has_flag(ConnectionCommandFlag::RunsTransaction) => self.transaction.may_write(is_change),
+            _ => !self.transaction.is_open() && (is_change(args) || is_write_operation(&args[0])),
+        };
+        if is_exempt || self.is_sentinel || self.needs_login() || self.port.pause.holds_until(is_write).is_none() {
+            return Ok(());
+        }
+        self.execute_queued_calls(pipeline, wire).await?;
+        wire.send_replies(0).await?;
+        tokio::select! {
+            biased;
+            gone = wire.wait_for_disconnect() => return Err(gone),
+            () = self.client.wait_for_close() => return Err(RedisClientDisconnected),
+            () = self.port.pause.wait_for_end(is_write) => {}
+        }
+        self.log_out_if_revoked();
         Ok(())
     }
 
@@ -346,7 +384,8 @@ impl RedisSession {
     }
 
     fn authorize_and_classify(&mut self, mut args: Vec<Bytes>) -> ClassifiedRedisCommand {
-        if let Err(why) = COMMANDS.check_acl_for_command(self, &args) {
+        let is_served = if self.is_sentinel { check_sentinel_command(&args[0]) } else { Ok(()) };
+        if let Err(why) = is_served.and_then(|()| COMMANDS.check_acl_for_command(self, &args)) {
             self.mark_transaction_failed(&args[0], &args[1..]);
             self.port.counters.of_this_thread().count_rejection(&args[0], &why);
             return ClassifiedRedisCommand::Refused(why);

@@ -31,6 +31,10 @@ impl RedisPorts {
         RedisTotals { commands, errors: counters.failures, latency: counters.data_latency() }
     }
 
+    pub(crate) fn sample_rates(&self) {
+        self.0.iter().for_each(|port| port.sample_rates());
+    }
+
     pub(crate) fn clients(&self) -> impl Iterator<Item = ClientView> {
         self.0.iter().flat_map(|port| port.clients.client_views(port.protocol))
     }

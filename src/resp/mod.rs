@@ -24,6 +24,8 @@
 //!       question   what nodes ask each other about those
 //!     capacity     memory budgets for requests, replies and open transactions
 //!     counters     call counts and latencies
+//!     rates        their growth per second
+//!     pause        CLIENT PAUSE
 //!     slow_commands  SLOWLOG, LATENCY
 //!     cluster      the slot map for cluster clients
 //!     sentinel     the node that Sentinel clients are sent to
@@ -44,7 +46,9 @@ use tokio::io::AsyncWriteExt;
 pub(crate) use self::batch::RespShardBatchExecutor;
 pub(crate) use self::clients::{RedisClientDisconnected, RedisClientInfo};
 pub(crate) use self::cluster::HttpToRedisClusterPortOffset;
-pub(crate) use self::commands::{connection_command_synopses, flush_keys, normalize_acl_command_rule};
+pub(crate) use self::commands::{
+    connection_command_synopses, cpu_seconds, describe_commands, flush_keys, normalize_acl_command_rule,
+};
 pub(crate) use self::connection::{open_wire, with_login_deadline, yield_if_batch_is_full};
 pub(crate) use self::metrics::{RedisPorts, RedisTotals};
 pub(crate) use self::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline, LargeRead};
@@ -73,12 +77,14 @@ mod metrics;
 mod monitor;
 mod opening;
 mod parser;
+mod pause;
 mod peers;
 mod pipeline;
 mod pop;
 mod port;
 mod publish;
 mod question;
+mod rates;
 mod recycle;
 mod reply;
 mod round;

@@ -1,4 +1,4 @@
-//! Makes the plain ports of all nodes one server to `CLIENT LIST`, `KILL`, `UNBLOCK` and `REDIRECT`: behind a load
+//! Makes the plain ports of all nodes one server to `CLIENT LIST`, `KILL`, `UNBLOCK`, `PAUSE` and `REDIRECT`: behind a load
 //! balancer, a program's connections reach any of them. Cluster clients ask each node themselves.
 
 use std::future::ready;
@@ -30,6 +30,7 @@ impl RedisPortState {
             ClientQuestion::List { args } => Bytes::from(clients.list(&args, ids).ok()?).to_bytes(),
             ClientQuestion::Kill { caller, args } => clients.kill(&args, ids, caller).ok()?.to_bytes(),
             ClientQuestion::Unblock { args } => clients.unblock(&args, ids).ok()?.to_bytes(),
+            ClientQuestion::Pause { args } => self.pause.change(&args).ok()?.to_bytes(),
             ClientQuestion::Deliver { deliveries } => {
                 let receive = |it| self.redirects.receive(it, |id| clients.find(id, ids));
                 deliveries.into_iter().map(receive).collect::<Vec<_>>().to_bytes()
@@ -39,17 +40,18 @@ impl RedisPortState {
 
     /// Returns the answers of the other nodes, without those that give none.
     pub(super) async fn ask_peers<T: Decode>(&self, question: &ClientQuestion) -> Vec<T> {
-        let peers = self
-            .node
-            .status()
-            .redis_nodes()
-            .into_iter()
-            .filter(|it| it.is_up && !it.is_local && self.cluster.is_none());
-        let ask = async |peer: NodeId| {
-            let answer = question.ask(&self.node, peer).await;
-            answer.inspect_err(|why| tracing::debug!(%peer, why, "the clients of a node are left out")).ok()
-        };
-        join_all(peers.map(|it| ask(it.node))).await.into_iter().flatten().collect()
+        let answers = self.ask_each_peer(question).await.into_iter().map(|(peer, answer)| {
+            answer.inspect_err(|why| tracing::debug!(%peer, why, "the clients of a node are left out"))
+        });
+        answers.flatten().collect()
+    }
+
+    /// Returns the answer of each other node that is up and has a plain port, or why there is none.
+    pub(super) async fn ask_each_peer<T: Decode>(&self, question: &ClientQuestion) -> Vec<(NodeId, Result<T, String>)> {
+        let nodes = self.node.status().redis_nodes().into_iter();
+        let peers = nodes.filter(|it| it.is_up && !it.is_local && it.address.is_some() && self.cluster.is_none());
+        let ask = async |peer: NodeId| (peer, question.ask(&self.node, peer).await);
+        join_all(peers.map(|it| ask(it.node))).await
     }
 
     /// Returns the other node that has given out a client id.

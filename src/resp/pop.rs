@@ -27,7 +27,7 @@ pub(super) async fn execute_blocking(
     session: &mut RedisSession,
     wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
 ) -> Result<RedisReply, RedisClientDisconnected> {
-    let keys_max = limits::BATCH_CALLS_MAX;
+    let keys_max = limits::WATCHED_KEYS_MAX;
     if keys_max < wait.keys.len() {
         return Ok(RedisReply::Failed(format!("a client waits for {keys_max} keys at most").into()));
     }

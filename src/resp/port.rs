@@ -1,7 +1,7 @@
 //! State shared by a port's connections.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -22,6 +22,8 @@ use super::clients::{RedisClientInfo, RedisClientRegistry};
 use super::cluster::HttpToRedisClusterPortOffset;
 use super::counters::PerThreadCounters;
 use super::monitor::MonitorRegistry;
+use super::pause::ClientPause;
+use super::rates::RecentRates;
 use super::reply;
 use super::sentinel::Sentinel;
 use super::slow_commands::{SlowCommands, SlowlogSettings};
@@ -60,7 +62,9 @@ pub(crate) struct RedisPortState {
     /// Present on the plain port.
     pub(super) sentinel: Option<Arc<Sentinel>>,
     pub(super) monitors: Arc<MonitorRegistry>,
+    pub(super) pause: ClientPause,
     pub(crate) traffic: TrafficCounters,
+    pub(super) rates: Mutex<RecentRates>,
     pub(crate) number: u16,
     pub(crate) clients: Arc<RedisClientRegistry>,
     pub(crate) connections: Arc<ConnectionTable>,
@@ -114,7 +118,9 @@ impl RedisPortState {
             cluster,
             sentinel: None,
             monitors: Arc::default(),
+            pause: ClientPause::default(),
             traffic: TrafficCounters::default(),
+            rates: Mutex::default(),
             number,
             clients: Arc::default(),
             connections,
@@ -144,9 +150,16 @@ impl RedisPortState {
         Instant::now() + self.timeout.duration
     }
 
-    /// Serves Sentinel clients that ask for the master `name`. They reach this port at `address`.
-    pub(crate) fn start_sentinel(&mut self, name: &str, address: &str) {
-        self.sentinel = Some(Sentinel::start(&self.node, name, address, &self.clients));
+    /// Serves Sentinel clients that ask for the master `name`. They reach this port at `address`. Connections that
+    /// come in at `sentinel_port` see nothing but a Sentinel.
+    pub(crate) fn start_sentinel(&mut self, name: &str, address: &str, sentinel_port: Option<u16>) {
+        self.sentinel = Some(Sentinel::start(&self.node, name, address, sentinel_port, &self.clients));
+    }
+
+    pub(super) fn sample_rates(&self) {
+        let bytes = |counter: &AtomicUsize| counter.load(Relaxed) as u64;
+        let TrafficCounters { input_bytes, output_bytes } = &self.traffic;
+        self.rates.lock().sample([self.counters.total_calls(), bytes(input_bytes), bytes(output_bytes)]);
     }
 
     /// Whether the port sends clients away, because the node has lost its majority.

@@ -5,6 +5,7 @@
 //!                1 | 2 | caller u64 | args   how many CLIENT KILL has closed, u64
 //!                1 | 3 | args                whether CLIENT UNBLOCK has woken one, flag
 //!                1 | 4 | deliveries          a receipt for each
+//!                1 | 5 | args                nothing; CLIENT PAUSE, or CLIENT UNPAUSE without args
 //! ```
 
 use std::time::Duration;
@@ -27,6 +28,7 @@ pub(super) enum ClientQuestion {
     Kill { caller: u64, args: Vec<Bytes> },
     Unblock { args: Vec<Bytes> },
     Deliver { deliveries: Vec<Delivery> },
+    Pause { args: Vec<Bytes> },
 }
 
 /// `CLIENT TRACKING` invalidations for a client of another node. An empty delivery shows that `REDIRECT` still works.
@@ -68,6 +70,7 @@ layout!(enum ClientQuestion, "question about clients" {
     2 => Kill { caller, args: LIST32 },
     3 => Unblock { args: LIST32 },
     4 => Deliver { deliveries },
+    5 => Pause { args: LIST32 },
 });
 layout!(struct Delivery { redirect, receiver, stage, invalidations });
 layout!(struct RedirectId { reader, serial });

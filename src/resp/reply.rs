@@ -6,6 +6,7 @@ use std::io::{self, IoSlice};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::commands::args::truncate_for_error;
+use steadfast_state::commands::number::float_for_client;
 use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::session::SessionError;
@@ -73,8 +74,9 @@ impl ReplyBuffer {
             RedisReply::Verbatim(text) if protocol == RespVersion::Resp3 => self.put_bytes(b'=', text),
             RedisReply::Verbatim(text) => self.put_bytes(b'$', &text.slice(VERBATIM_PREFIX_BYTES..)),
             RedisReply::BigNumber(text) if protocol == RespVersion::Resp3 => self.put_text(b'(', text),
-            RedisReply::Number(text) if protocol == RespVersion::Resp3 => self.put_text(b',', text),
+            RedisReply::Number(text) if protocol == RespVersion::Resp3 => self.put_text(b',', &float_for_client(text)),
             RedisReply::Number(text) | RedisReply::BigNumber(text) => {
+                let text = float_for_client(text);
                 self.put_length_line(b'$', text.len());
                 self.last.put_slice(text.as_bytes());
                 self.last.put_slice(b"\r\n");

@@ -15,11 +15,32 @@ use parking_lot::Mutex;
 use steadfast_codec::types::NodeId;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::runtime::spawn;
+use steadfast_state::commands::args::truncate_for_error;
+use steadfast_state::failure::Failure;
 use steadfast_state::permissions::SWITCH_MASTER_CHANNEL;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clients::RedisClientRegistry;
 use super::cluster::split_host_port;
+use super::command::is_keyword;
+
+/// The commands of the Sentinel port, which are those of Redis Sentinel.
+const COMMANDS: &[&str] = &[
+    "ACL",
+    "AUTH",
+    "CLIENT",
+    "COMMAND",
+    "HELLO",
+    "INFO",
+    "PING",
+    "PSUBSCRIBE",
+    "PUNSUBSCRIBE",
+    "QUIT",
+    "ROLE",
+    "SENTINEL",
+    "SUBSCRIBE",
+    "UNSUBSCRIBE",
+];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For how many election timeouts a node may miss its majority. An election takes up to two.
@@ -34,6 +55,8 @@ pub(super) struct Sentinel {
     node: Node,
     /// The master name that clients ask for.
     pub(super) name: String,
+    /// The number of the Sentinel port, if that is open.
+    pub(super) own_port: Option<u16>,
     /// Whether a client has sent `SENTINEL`.
     was_asked: AtomicBool,
     /// When a majority last confirmed this node's cluster map.
@@ -61,12 +84,28 @@ pub(super) struct SentinelView {
     pub(super) quorum: usize,
 }
 
+/// Refuses a command that Redis Sentinel does not have.
+pub(super) fn check_sentinel_command(name: &[u8]) -> Result<(), Failure> {
+    // A page in a browser is disconnected by these two.
+    if COMMANDS.iter().chain(&["POST", "HOST:"]).any(|it| is_keyword(name, it)) {
+        return Ok(());
+    }
+    let name = truncate_for_error(name);
+    Err(format!("unknown command '{name}' on the Sentinel port; send it to the port of --redis").into())
+}
+
 impl Sentinel {
     /// Advertises this node's `host:port` to its peers, and announces changes for as long as the result lives.
-    pub(super) fn start(node: &Node, name: &str, address: &str, clients: &Arc<RedisClientRegistry>) -> Arc<Self> {
+    pub(super) fn start(
+        node: &Node,
+        name: &str,
+        address: &str,
+        own_port: Option<u16>,
+        clients: &Arc<RedisClientRegistry>,
+    ) -> Arc<Self> {
         node.status().advertise_redis_address(address.to_owned());
         let (was_asked, confirmed_at) = Default::default();
-        let sentinel = Arc::new(Self { node: node.clone(), name: name.to_owned(), was_asked, confirmed_at });
+        let sentinel = Arc::new(Self { node: node.clone(), name: name.to_owned(), own_port, was_asked, confirmed_at });
         drop(spawn(watch_majority(Arc::downgrade(&sentinel), Arc::clone(clients))));
         drop(spawn(announce_changes(Arc::downgrade(&sentinel))));
         sentinel
@@ -86,12 +125,12 @@ impl Sentinel {
         }
     }
 
-    fn unconfirmed_max(&self) -> Duration {
+    pub(super) fn unconfirmed_max(&self) -> Duration {
         TIMEOUTS_UNCONFIRMED_MAX * self.node.tuning().election_max
     }
 
     /// Returns what this node knows as a Sentinel. `None`: this node's cluster map may be out of date.
-    fn view(&self) -> Option<SentinelView> {
+    pub(super) fn view(&self) -> Option<SentinelView> {
         self.confirmed_at.lock().filter(|at| at.elapsed() < self.unconfirmed_max())?;
         let (route, nodes) = (self.node.status().first_shard_route()?, self.node.status().redis_nodes());
         let instances = nodes.iter().filter_map(|it| {

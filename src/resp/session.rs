@@ -38,6 +38,8 @@ pub(super) struct RedisSession {
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) tracking: ConnectionTracking,
     pub(super) monitor: Option<Monitor>,
+    /// Whether the client has connected to the Sentinel port.
+    pub(super) is_sentinel: bool,
     pub(super) has_quit: bool,
 }
 
@@ -50,6 +52,7 @@ impl RedisSession {
         let transaction = MultiState::new(&port);
         Self {
             consistency: port.consistency,
+            is_sentinel: port.sentinel.as_ref().is_some_and(|it| it.own_port == Some(client.local_port())),
             port,
             client,
             protocol: RespVersion::default(),
@@ -77,6 +80,15 @@ impl RedisSession {
 
     pub(super) fn id(&self) -> u64 {
         self.port.client_ids().id(self.client.number)
+    }
+
+    /// Returns the kind of Redis server that the client sees.
+    pub(super) fn redis_mode(&self) -> &'static str {
+        match self.port.cluster {
+            _ if self.is_sentinel => "sentinel",
+            Some(_) => "cluster",
+            None => "standalone",
+        }
     }
 
     pub(super) fn allow_stale_reads(&mut self, is_allowed: bool) {

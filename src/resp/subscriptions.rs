@@ -34,6 +34,7 @@ pub(super) struct RedisSubscriptions {
     pub(super) node: Node,
     /// Present while there are subscriptions.
     subscriber: Option<Subscriber>,
+    has_changed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +47,13 @@ pub(super) struct SubscriptionCommand {
 
 impl RedisSubscriptions {
     pub(super) fn new(port: &Arc<RedisPortState>, client: &Arc<RedisClientInfo>) -> Self {
-        Self { port: Arc::clone(port), client: Arc::clone(client), node: port.node.clone(), subscriber: None }
+        Self {
+            port: Arc::clone(port),
+            client: Arc::clone(client),
+            node: port.node.clone(),
+            subscriber: None,
+            has_changed: false,
+        }
     }
 
     fn count(&self, interest: SubscriptionKind) -> usize {
@@ -55,6 +62,11 @@ impl RedisSubscriptions {
 
     pub(super) fn is_subscribed(&self) -> bool {
         self.subscriber.is_some()
+    }
+
+    /// Returns whether the client has subscribed or unsubscribed since the last call.
+    pub(super) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
     }
 
     /// Returns the count reported to the client; shard channels are counted separately.
@@ -101,6 +113,7 @@ impl RedisSubscriptions {
                 wire.replies.put_push(&[static_bulk(name), RedisReply::Nil, left], protocol);
             }
         }
+        self.has_changed |= !names.is_empty();
         for asked in names {
             match &mut self.subscriber {
                 Some(subscriber) if subscribes => subscriber.subscribe(interest, &asked),

@@ -1,12 +1,12 @@
 //! `WATCH`, `MULTI` and `EXEC`: what a connection has watched and queued.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use steadfast_codec::limits;
-use steadfast_codec::types::{Database, Key, Slot};
+use steadfast_codec::types::{Database, Key, ReleaseVersion, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::commands::CROSSSLOT;
 use steadfast_raft::service::modifiers::WriteModifiers;
@@ -14,7 +14,7 @@ use steadfast_state::commands::args::parse_db;
 use steadfast_state::commands::key::keyspace::{KeyspaceCommand, is_info_section_asked};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
-use steadfast_state::entry::request::Condition;
+use steadfast_state::entry::request::{Condition, Predicate};
 use steadfast_state::failure::{Failure, FailureKind};
 
 use super::parser::args_memory_bytes;
@@ -44,7 +44,7 @@ const NO_MEMORY: Failure = Failure::from_static(
 #[derive(Debug)]
 pub(super) struct MultiState {
     queue: Option<MultiQueue>,
-    watched: Vec<Condition>,
+    watched: BTreeMap<Key, Predicate>,
     /// The bytes of the watched keys' names.
     watched_bytes: usize,
     failed_watches: WatchCommandErrors,
@@ -86,7 +86,7 @@ pub(super) type CommandsDeferredAfterExec = Vec<(usize, Vec<Bytes>)>;
 impl MultiState {
     pub(super) fn new(port: &RedisPortState) -> Self {
         let (failed_watches, parked) = (WatchCommandErrors::None, port.capacity.new_parked_reservation());
-        Self { queue: None, watched: Vec::new(), watched_bytes: 0, failed_watches, parked }
+        Self { queue: None, watched: BTreeMap::new(), watched_bytes: 0, failed_watches, parked }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -115,9 +115,16 @@ impl MultiState {
     /// Whether the open transaction is known to need several shards.
     pub(super) fn crosses_shards(&self, port: &RedisPortState) -> bool {
         let calls = self.queue.iter().flat_map(|queue| &queue.calls);
-        let keys = self.watched.iter().map(|it| it.key.as_bytes()).chain(calls.clone().flat_map(RedisCall::keys));
+        let keys = self.watched.keys().map(Key::as_bytes).chain(calls.clone().flat_map(RedisCall::keys));
         port.node.commands().spans_shards(keys, calls.clone())
             || calls.filter(|call| call.as_script().is_some()).any(|call| port.crosses_shards(call))
+    }
+
+    /// Whether `EXEC` would do something that other clients can see.
+    pub(super) fn may_write(&self, has_effects: impl Fn(&[Bytes]) -> bool) -> bool {
+        self.queue.as_ref().is_some_and(|queue| {
+            queue.calls.iter().any(RedisCall::is_write) || queue.deferred.iter().any(|(_, args)| has_effects(args))
+        })
     }
 
     pub(super) fn is_watching(&self) -> bool {
@@ -149,7 +156,7 @@ impl MultiState {
     }
 
     pub(super) fn unwatch(&mut self) {
-        (self.watched, self.watched_bytes) = (Vec::new(), 0);
+        (self.watched, self.watched_bytes) = (BTreeMap::new(), 0);
         self.failed_watches = WatchCommandErrors::None;
     }
 
@@ -209,23 +216,25 @@ impl MultiState {
         let conditions: Vec<_> =
             stream::iter(keys).map(read).buffered(CONCURRENT_WATCH_READS_MAX).try_collect().await?;
         self.watched_bytes += conditions.iter().map(|it| it.key.as_bytes().len()).sum::<usize>();
-        self.watched.extend(conditions);
+        self.watched.extend(conditions.into_iter().map(|it| (it.key, it.predicate)));
         Ok(())
     }
 
     /// Returns the keys that are not watched yet, with memory reserved for them. The first sight of a key counts.
     fn admit_watched(&mut self, node: &Node, db: Database, names: &[Bytes]) -> Result<Vec<Key>, Failure> {
         let (mut keys, mut seen, mut name_bytes) = (Vec::new(), BTreeSet::new(), 0);
+        let is_upgrading = node.cluster_release() < ReleaseVersion::V0_4;
+        let keys_max = if is_upgrading { limits::TRANSACTION_ITEMS_MAX } else { limits::WATCHED_KEYS_MAX };
         for name in names {
             node.commands().check_key_size(name)?;
             let key = Key::new(db, Bytes::copy_from_slice(name))?;
-            if !seen.insert(name) || self.watched.iter().any(|watched| watched.key == key) {
+            if !seen.insert(name) || self.watched.contains_key(&key) {
                 continue;
             }
             keys.push(key);
             name_bytes += name.len();
             let has_room = name_bytes + WATCHED_ENTRY_BYTES * keys.len() <= self.calls_bytes_max(node);
-            if limits::TRANSACTION_ITEMS_MAX < self.watched.len() + keys.len() || !has_room {
+            if keys_max < self.watched.len() + keys.len() || !has_room {
                 return Err("too many keys are watched".into());
             }
             if !self.parked.try_resize(self.memory_bytes() + name_bytes + WATCHED_MEMORY_BYTES * keys.len()) {
@@ -297,7 +306,9 @@ impl MultiState {
             self.queue.take().ok_or("EXEC without MULTI")?;
         let is_unguarded = self.failed_watches != WatchCommandErrors::None;
         let calls_bytes_max = self.calls_bytes_max(node);
-        let watched = std::mem::take(&mut self.watched);
+        let watched =
+            std::mem::take(&mut self.watched).into_iter().map(|(key, predicate)| Condition { key, predicate });
+        let watched = Vec::from_iter(watched);
         self.unwatch();
         if let Some(why) = aborted.or(is_unguarded.then_some(WATCH_FAILED)) {
             return Err(why);

@@ -24,7 +24,7 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_steadfast");
 
 /// The ports that the data of releases names. They lie below those of [`free_address`].
 pub(crate) const PORTS_RECORDED: std::ops::Range<u16> = 17_801..17_815;
-/// Where base ports lie: above those of [`free_address`], in blocks of five hundred, ten in each.
+/// Where base ports lie: above those of [`free_address`], in blocks of six hundred, ten in each.
 const BASES: std::ops::Range<u16> = 26_000..32_000;
 
 /// A node. It is killed when dropped.
@@ -225,12 +225,12 @@ impl Drop for NodeProcess {
 pub(crate) fn free_base_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let is_free = |port| is_port_free((Ipv4Addr::LOCALHOST, port).into());
-    let bases = (BASES.end - BASES.start) / 500 * 10;
+    let bases = (BASES.end - BASES.start) / 600 * 10;
     let start = u16::try_from(std::process::id() % u32::from(bases)).expect("less than a port");
     loop {
         let number = NEXT.fetch_add(1, Ordering::Relaxed).wrapping_add(start) % bases;
-        let base = BASES.start + number / 10 * 500 + number % 10 * 10;
-        let mut ports = (0..=5).flat_map(|n| [0, 100, 200, 300, 400].map(|kind| base + kind + n));
+        let base = BASES.start + number / 10 * 600 + number % 10 * 10;
+        let mut ports = (0..=5).flat_map(|n| [0, 100, 200, 300, 400, 500].map(|kind| base + kind + n));
         if claim_port((Ipv4Addr::LOCALHOST, base).into()) && ports.all(is_free) {
             return base;
         }

@@ -110,7 +110,10 @@ pub(crate) async fn sessions(client: &Client) -> Result<(), Error> {
     println!("registered as {member:?}");
 
     let lock = session.lock("every/job", &LockOptions::default()).await?.expect("it waits without limit");
-    println!("{:?}", client.wait_for_new_holder("every/job", 0).await?);
+    let held = client.wait_for_new_holder("every/job", 0).await?;
+    lock.set_value("half done").await?;
+    println!("{:?}", client.wait_for_new_value("every/job", &held).await?);
+    println!("{:?}", client.list_locks("every/").await?);
     tokio::select! {
         () = session.in_doubt(ttl / 5) => println!("another may soon have the lock"),
         () = session.ended() => println!("another may have the lock"),

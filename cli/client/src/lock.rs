@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, StatusCode};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,7 +28,7 @@ use super::session::Session;
 use super::{ApiRequest, Client, ClientError, append_query_parameter};
 use crate::api::duration::{duration_to_ms, format_ms};
 use crate::api::problem::{Outcome, code};
-use crate::api::session::{Fence, LockGrant, LockView, lock_path};
+use crate::api::session::{Fence, LOCKS_PATH, ListedLock, LockGrant, LockView, LocksView, lock_path};
 
 /// How long each long poll of a lock waits, and so how long a node that hangs can hide a change.
 const POLL_WAIT: Duration = Duration::from_secs(5);
@@ -166,6 +167,14 @@ async fn send_release(
 }
 
 impl Lock {
+    /// Changes what observers see of this holder. The fencing token stays the same.
+    pub async fn set_value(&self, value: &str) -> Result<(), ClientError> {
+        let (Fence { lock, token }, session) = (&self.fence, self.session.id());
+        let target = format!("{}?session={session}&fence={token}", lock_path(lock));
+        let request = ApiRequest { body: value.to_owned().into(), ..ApiRequest::new(Method::PUT, target) };
+        self.session.client().send(request).await.map(drop)
+    }
+
     /// Returns the grant, for writes to depend on.
     pub fn fence(&self) -> &Fence {
         &self.fence
@@ -244,13 +253,48 @@ impl Client {
         self.send(ApiRequest::new(Method::GET, lock_path(name))).await?.parse_json(false)
     }
 
+    /// Returns the locks that are held and have this prefix, by name.
+    pub async fn list_locks(&self, prefix: &str) -> Result<Vec<ListedLock>, ClientError> {
+        let mut all = Vec::<ListedLock>::new();
+        loop {
+            let texts = [prefix, all.last().map_or("", |last| &last.name)];
+            let [prefix, after] = texts.map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
+            let request = ApiRequest::new(Method::GET, format!("{LOCKS_PATH}?prefix={prefix}&after={after}"));
+            let LocksView { locks } = self.send(request).await?.parse_json(false)?;
+            if locks.is_empty() {
+                return Ok(all);
+            }
+            all.extend(locks);
+        }
+    }
+
+    /// Waits, also through outages, until a lock has another first holder than in `known`, or that has another value.
+    pub async fn wait_for_new_value(&self, name: &str, known: &LockView) -> Result<LockView, ClientError> {
+        let (fence, value) = (known.first_fence(), known.first_value());
+        let query = format!("after={fence}&after_value={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
+        match self.poll_lock(name, &query, |lock| (lock.first_fence(), lock.first_value()) != (fence, value)).await {
+            // That node runs release 0.3, where values do not change.
+            Err(error) if error.has_code(code::UNKNOWN_PARAMETER) => self.wait_for_new_holder(name, fence).await,
+            result => result,
+        }
+    }
+
     /// Waits, also through outages, until a lock's [first holder](LockView::first_fence) is not `known`. Called in a
     /// loop it observes an election, and may skip a leader whose term was short.
     pub async fn wait_for_new_holder(&self, name: &str, known: u64) -> Result<LockView, ClientError> {
+        self.poll_lock(name, &format!("after={known}"), |lock| lock.first_fence() != known).await
+    }
+
+    async fn poll_lock(
+        &self,
+        name: &str,
+        query: &str,
+        is_new: impl Fn(&LockView) -> bool,
+    ) -> Result<LockView, ClientError> {
         loop {
-            let request = long_poll(Method::GET, format!("{}?after={known}", lock_path(name)), POLL_WAIT);
+            let request = long_poll(Method::GET, format!("{}?{query}", lock_path(name)), POLL_WAIT);
             match self.send(request).await.and_then(|answer| answer.parse_json::<LockView>(false)) {
-                Ok(lock) if lock.first_fence() == known => {}
+                Ok(lock) if !is_new(&lock) => {}
                 Err(error) if error.is_transient() => sleep(RETRY_PAUSE).await,
                 result => return result,
             }

@@ -29,6 +29,7 @@ Examples:
   steadfast lock backup --no-wait -- ./backup.sh     exits with 8 if another has the lock
   steadfast lock deploys --permits 3 -- ./deploy.sh  three at a time
   steadfast lock backup
+  steadfast lock                                     lists the locks that are held
 
 The command gets STEADFAST_FENCE=NAME=TOKEN. With that set, writes by `steadfast` are refused once
 the lock is lost. Signals are passed on, and the exit code is the command's. If the lock is lost, or the
@@ -50,7 +51,11 @@ ends.";
 #[derive(Clone, Debug, clap::Args)]
 pub struct LockCliArgs {
     /// The name of the lock
-    name: String,
+    name: Option<String>,
+
+    /// Without a name: list only the locks that begin with this
+    #[arg(long, conflicts_with = "name")]
+    prefix: Option<String>,
 
     /// Share it with others that ask so
     #[arg(long, requires = "command", conflicts_with = "permits")]
@@ -98,12 +103,19 @@ struct GuardedCommand {
 
 impl LockCliArgs {
     pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        let Some(name) = &self.name else {
+            if !self.guarded.command.is_empty() {
+                return Err(CliError::usage("a command needs the name of a lock", "steadfast lock NAME -- COMMAND"));
+            }
+            let locks = client.list_locks(&self.prefix.unwrap_or_default()).await?;
+            return Ok(CliCommandResult::Sessions(SessionOutput::Locks(locks)));
+        };
         if self.guarded.command.is_empty() {
-            return Ok(CliCommandResult::Sessions(SessionOutput::Lock(client.inspect_lock(&self.name).await?)));
+            return Ok(CliCommandResult::Sessions(SessionOutput::Lock(client.inspect_lock(name).await?)));
         }
         let permits = self.permits.unwrap_or(if self.shared { SHARED_PERMITS } else { 1 });
         self.guarded
-            .run(client, &self.name, LockOptions { permits, value: describe_this_process(), wait: None }, globals)
+            .run(client, name, LockOptions { permits, value: describe_this_process(), wait: None }, globals)
             .await
     }
 }
@@ -166,10 +178,10 @@ async fn follow_election(
 ) -> Result<CliCommandResult, CliError> {
     let (mut lock, mut stdout) = (client.inspect_lock(name).await?, std::io::stdout());
     loop {
-        let (known, style) = (lock.first_fence(), TerminalStyle::for_stdout(globals.no_color));
-        let leader = CliCommandResult::Sessions(SessionOutput::Leader(lock.holders.into_iter().next()));
+        let style = TerminalStyle::for_stdout(globals.no_color);
+        let leader = CliCommandResult::Sessions(SessionOutput::Leader(lock.holders.first().cloned()));
         match leader.write(globals.output, style, &mut stdout).and_then(|()| stdout.flush()) {
-            Ok(()) => lock = client.wait_for_new_holder(name, known).await?,
+            Ok(()) => lock = client.wait_for_new_value(name, &lock).await?,
             // The pipe was closed, as by `head`.
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(CliCommandResult::Streamed),
             Err(error) => {

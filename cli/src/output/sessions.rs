@@ -6,7 +6,7 @@ use super::escape::escape_line;
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
 use crate::api::duration::format_ms;
-use crate::api::session::{ClaimView, LockView, SHARED_PERMITS, SequentialKey, SessionView};
+use crate::api::session::{ClaimView, ListedLock, LockView, SHARED_PERMITS, SequentialKey, SessionView};
 
 #[derive(Clone, Debug)]
 pub enum SessionOutput {
@@ -16,6 +16,7 @@ pub enum SessionOutput {
     Closed,
     Sequential(SequentialKey),
     Lock(LockView),
+    Locks(Vec<ListedLock>),
     Leader(Option<ClaimView>),
 }
 
@@ -38,6 +39,13 @@ impl SessionOutput {
                 let table = table_fitted_to_width(&["SESSION", "STATE", "MODE", "FENCE", "VALUE"], rows, &[], style);
                 format!("{table}\n{} holding, {} waiting", lock.holder_count, lock.waiter_count)
             }
+            Self::Locks(locks) if locks.is_empty() => "no lock is held".to_owned(),
+            Self::Locks(locks) => {
+                let row = |ListedLock { name, holder_count, waiter_count }: &ListedLock| {
+                    vec![escape_line(name.as_bytes()), holder_count.to_string(), waiter_count.to_string()]
+                };
+                table_fitted_to_width(&["LOCK", "HOLDING", "WAITING"], locks.iter().map(row).collect(), &[], style)
+            }
             Self::Leader(None) => "no leader".to_owned(),
             Self::Leader(Some(ClaimView { value, fence, .. })) => {
                 format!("{} leads, with fence {}", escape_line(value.as_bytes()), fence.unwrap_or_default())
@@ -45,7 +53,7 @@ impl SessionOutput {
         }
     }
 
-    /// Returns the ids of the sessions or holders, or the leader's value.
+    /// Returns the ids of the sessions or holders, the names of the locks, or the leader's value.
     pub(super) fn to_raw(&self) -> String {
         match self {
             Self::Sessions(sessions) => sessions.iter().map(|session| format!("{}\n", session.id)).collect(),
@@ -53,6 +61,7 @@ impl SessionOutput {
             Self::Sequential(stored) => format!("{}\n", key_text(stored)),
             Self::Closed => String::new(),
             Self::Lock(lock) => lock.holders.iter().map(|holder| format!("{}\n", holder.session)).collect(),
+            Self::Locks(locks) => locks.iter().map(|lock| format!("{}\n", lock.name)).collect(),
             Self::Leader(leader) => format!("{}\n", leader.as_ref().map_or("", |leader| &leader.value)),
         }
     }
@@ -64,6 +73,7 @@ impl SessionOutput {
             Self::Sequential(stored) => json!(stored),
             Self::Closed => json!({ "closed": true }),
             Self::Lock(lock) => json!(lock),
+            Self::Locks(locks) => json!({ "locks": locks }),
             Self::Leader(leader) => json!({ "leader": leader }),
         }
     }

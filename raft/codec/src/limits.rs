@@ -110,6 +110,8 @@ pub const ENTRY_COMMANDS_MAX: usize = 1_024;
 pub const ENTRY_BYTES_MAX: usize = 2 << 20;
 /// Most checks and steps of one transaction.
 pub const TRANSACTION_ITEMS_MAX: usize = 1_000;
+/// Most keys that a Redis client watches, or waits for. Before 0.4 it can watch `TRANSACTION_ITEMS_MAX`.
+pub const WATCHED_KEYS_MAX: usize = u16::MAX as usize;
 /// Largest transaction that is logged in one piece: alone it fills an entry.
 pub const TRANSACTION_BYTES_MAX: usize = ENTRY_BYTES_MAX - (1 << 10);
 /// Most bytes of a logged request besides its conditions and commands.

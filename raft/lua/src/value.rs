@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
 use steadfast_codec::limits;
 use steadfast_codec::types::ReleaseVersion;
-use steadfast_state::commands::number::format_float;
+use steadfast_state::commands::number::{float_for_client, format_float};
 use steadfast_state::entry::call::{DEPTH_MAX, RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::Failure;
 use steadfast_state::limit::SCRIPT_REPLY_TOO_LARGE;
@@ -56,7 +56,7 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, running: &ScriptRunSt
         RedisReply::Number(number) if is_resp3 => {
             field("double", Value::Number(number.parse().map_err(mlua::Error::external)?))
         }
-        RedisReply::Number(number) | RedisReply::BigNumber(number) => text(number),
+        RedisReply::Number(number) | RedisReply::BigNumber(number) => text(&float_for_client(number)),
         RedisReply::Set(items) if is_resp3 => {
             let set = lua.create_table()?;
             items.iter().try_for_each(|item| set.raw_set(of(item)?, true))?;
@@ -187,7 +187,7 @@ pub(super) fn to_command_arg(value: &Value) -> Option<Bytes> {
     match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Some(number.to_string().into()),
-        Value::Number(number) => Some(format_float(*number).into()),
+        Value::Number(number) => Some(float_for_client(&format_float(*number)).into_owned().into()),
         _ => None,
     }
 }

@@ -234,6 +234,13 @@ pub struct RedisNode {
     pub is_up: bool,
     /// Whether the node is up and wants Redis clients: it is neither stopping nor cut off from its majority.
     pub is_serving: bool,
+    /// How long ago the node was last heard, if it ever was.
+    pub heard_ms_ago: Option<u64>,
+}
+
+impl RedisNode {
+    /// The silence after which clients are no longer sent to a peer: the peer has missed two status exchanges.
+    pub const UP_SILENCE_MAX: Duration = Duration::from_millis(2_500);
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, RequestMo
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::session::{
-    ClaimState, LockInfo, SessionCommand, SessionError, SessionInfo, SessionQuery, SessionResult,
+    ClaimState, LockInfo, LockSummary, SessionCommand, SessionError, SessionInfo, SessionQuery, SessionResult,
 };
 use tokio::time::Instant;
 
@@ -118,6 +118,12 @@ impl SessionReply for ClaimState {
 impl SessionReply for LockInfo {
     fn from_result(result: SessionResult) -> Option<Self> {
         if let SessionResult::Lock(lock) = result { Some(lock) } else { None }
+    }
+}
+
+impl SessionReply for Vec<LockSummary> {
+    fn from_result(result: SessionResult) -> Option<Self> {
+        if let SessionResult::Locks(locks) = result { Some(locks) } else { None }
     }
 }
 

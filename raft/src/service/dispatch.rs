@@ -9,6 +9,7 @@ use steadfast_codec::types::GroupId;
 
 use super::NodeInner;
 use super::commands::scripts::{SCRIPT_CACHE, SCRIPT_KILL};
+use super::events::pubsub::census::SUBSCRIBER_COUNTS;
 use super::events::pubsub::notifications::NOTIFY_FLAGS;
 use super::events::pubsub::parts::PUBLISH;
 use super::events::pubsub::survey::PUBSUB_QUERY;
@@ -16,6 +17,7 @@ use super::events::watch::remote::SHARD_EVENTS;
 use super::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use super::keys::views::VIEW;
 use super::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS, InspectionTopic};
+use super::status::key_counts::{KEY_COUNTS, count_keys};
 use super::status::probe::PROBE_HISTORY;
 use crate::cluster::membership::reshards::survey::SHARD_SURVEY;
 use crate::cluster::membership::upgrade::{PIN_RELEASE, check_release};
@@ -34,6 +36,7 @@ use crate::routing::confirm::CONFIRM_LEADERSHIP;
 use crate::routing::final_outcome::FINAL_OUTCOME;
 use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, MEMORY_LIMIT, UNCLAIM};
 use crate::transport::call::RawBody;
+use crate::transport::call::Repeated;
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
 use crate::transport::frame::{PeerRefusalReason as Reason, PeerRequestKind as Kind, PeerRequestRefusal};
 use crate::transport::{IncomingPeerRequest, TransportCallbacks};
@@ -87,6 +90,7 @@ fn refuse(reason: Reason, text: &str) -> PeerResponse {
 
 impl NodeInner {
     /// Serves a peer's frame. Each kind boxes its own future: a common future would be as large as the largest.
+    #[expect(clippy::too_many_lines, reason = "it has an arm for each kind of request")]
     fn handle_peer_frame(self: Arc<Self>, incoming: IncomingPeerRequest) -> PeerResponse {
         let IncomingPeerRequest { from, kind, group, body, offloader } = incoming;
         let (replica, bytes) = (|| self.replica_or_refuse(group), body.len() as u64);
@@ -128,6 +132,11 @@ impl NodeInner {
             }),
             Kind::Publish => PUBLISH.serve(body, move |frame| ready(self.channels.handle_publish(from, frame))),
             Kind::PubSubQuery => PUBSUB_QUERY.serve(body, move |it| ready(Ok(self.channels.handle_pubsub_query(it)))),
+            Kind::SubscriberCounts => {
+                SUBSCRIBER_COUNTS.serve(body, move |update| ready(Ok(self.channels.handle_census_update(from, update))))
+            }
+            Kind::KeyCounts => KEY_COUNTS
+                .serve(body, move |()| ready(self.replica_or_refuse(group).map(|shard| Repeated(count_keys(&shard))))),
             Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |setting| {
                 self.channels.handle_notify_flags(setting).await;
                 Ok(())

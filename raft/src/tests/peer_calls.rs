@@ -15,12 +15,14 @@ use crate::node::replicas::memory::MEMORY_BUDGET;
 use crate::replica::history::{WatchEventCursor, WatchEventPage};
 use crate::replica::scrub::STATE_HASH;
 use crate::service::events::pubsub::SubscriptionKind;
+use crate::service::events::pubsub::census::{CensusUpdate, SUBSCRIBER_COUNTS, SubscriberCount};
 use crate::service::events::pubsub::notifications::{NOTIFY_FLAGS, NotifyFlags, NotifySetting};
 use crate::service::events::pubsub::parts::PUBLISH;
 use crate::service::events::pubsub::survey::{PUBSUB_QUERY, PubSubQuery};
 use crate::service::events::watch::remote::{HistoryRequest, SHARD_EVENTS};
 use crate::service::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use crate::service::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS};
+use crate::service::status::key_counts::{KEY_COUNTS, KeyCounts};
 use crate::service::status::probe::PROBE_HISTORY;
 use crate::service::status::probe::history::{ClockReading, ProbeOperation, ProbeReport};
 use crate::transport::call::{PeerCall, RawBody, Repeated};
@@ -76,6 +78,12 @@ fn calls_for_clients_have_stable_bytes() {
     assert_bytes(INSPECT_HTTP, &raw("a"), &raw("b"), "2f | 61 | 62");
     assert_bytes(INSPECT_REDIS_CLIENTS, &raw("a"), &raw("b"), "30 | 61 | 62");
     assert_bytes(PUBLISH, &raw("a"), &Repeated(vec![1, 2]), "26 | 61 | 00000001 00000002");
+
+    let count = SubscriberCount { kind: SubscriptionKind::Pattern, name: "*".into(), subscribers: 2 };
+    let update = CensusUpdate { number: 3, counts: Repeated(vec![count]) };
+    assert_bytes(SUBSCRIBER_COUNTS, &update, &true, "37 | 0000000000000003 01 00000001 2a 00000002 | 01");
+    let counts = Repeated(vec![KeyCounts { keys: 2, expiring_keys: 1 }]);
+    assert_bytes(KEY_COUNTS, &(), &counts, "38 | | 0000000000000002 0000000000000001");
 
     let names = PubSubQuery::Names { interest: SubscriptionKind::ShardChannel, pattern: "*".into() };
     assert_bytes(PUBSUB_QUERY, &names, &raw("b"), "27 | 01 00 02 00000001 2a | 62");

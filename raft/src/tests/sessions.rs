@@ -122,7 +122,12 @@ fn reading_sessions_and_waiting_for_a_lock_log_nothing() {
             let request = LockRequest { lock: lock_name(), session: waiter, permits: 1, value: String::new() };
             let (claim, lock) = tokio::join!(
                 sessions.acquire_lock(request, wait, true, pending()),
-                sessions.wait_for_new_holder(lock_name(), token, wait, pending())
+                sessions.wait_for_new_holder(
+                    lock_name(),
+                    crate::service::sessions::KnownHolder { token, value: None },
+                    wait,
+                    pending()
+                )
             );
             assert!(matches!(claim, Ok(ClaimState::Waiting { .. })) && lock.unwrap().first_token() == token);
         };

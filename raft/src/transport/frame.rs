@@ -124,10 +124,14 @@ pub enum PeerRequestKind {
     ShardSurvey = 53,
     /// Asks any replica of a shard what became of a write.
     FinalOutcome = 54,
+    /// The sender's numbers of subscribers, for the receiver's scripts.
+    SubscriberCounts = 55,
+    /// Asks any replica of a shard how many keys it has.
+    KeyCounts = 56,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 38] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -157,6 +161,8 @@ impl PeerRequestKind {
         Self::ChildProgress,
         Self::ShardSurvey,
         Self::FinalOutcome,
+        Self::SubscriberCounts,
+        Self::KeyCounts,
         Self::ProbeHistory,
         Self::InspectHttp,
         Self::InspectRedisClients,

@@ -7,7 +7,7 @@ use axum::extract::Request;
 use steadfast_client::api::session::{ObserveEvent, ObserveEventKind};
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::sessions::LockWait;
+use steadfast_raft::service::sessions::{KnownHolder, LockWait};
 use steadfast_state::entry::session::{LockInfo, LockName};
 use tokio::time::Instant;
 
@@ -24,8 +24,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 struct LeaderEventProducer {
     node: Node,
     lock: LockName,
-    /// The token of the last leader that was sent. 0: none.
-    known: u64,
+    /// The last leader that was sent.
+    known: KnownHolder,
     wait: LockWait,
     framing: EventFraming,
 }
@@ -42,13 +42,19 @@ pub(in crate::http) async fn handle_observe(
     let info = app.node.sessions().inspect_lock(lock.clone(), Instant::now() + timeout).await;
     let info =
         info.map_err(|error| request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster()))?;
-    let mut producer = LeaderEventProducer { node: app.node.clone(), lock, known: 0, wait, framing: stream.framing };
+    let mut producer = LeaderEventProducer {
+        node: app.node.clone(),
+        lock,
+        known: KnownHolder::default(),
+        wait,
+        framing: stream.framing,
+    };
     Ok(stream.respond(producer.leader_event(info), producer))
 }
 
 impl LeaderEventProducer {
     fn leader_event(&mut self, info: LockInfo) -> Vec<u8> {
-        self.known = info.first_token();
+        self.known = KnownHolder { token: info.first_token(), value: Some(info.first_value().to_owned()) };
         let leader = info.holders.into_iter().next().map(claim_view);
         let kind = if leader.is_some() { ObserveEventKind::Leader } else { ObserveEventKind::Vacant };
         self.framing.encode(None, &ObserveEvent { kind, leader, reason: None })
@@ -57,9 +63,10 @@ impl LeaderEventProducer {
 
 impl HttpEventStreamProducer for LeaderEventProducer {
     async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
-        let info = self.node.sessions().wait_for_new_holder(self.lock.clone(), self.known, self.wait, pending()).await;
+        let info =
+            self.node.sessions().wait_for_new_holder(self.lock.clone(), self.known.clone(), self.wait, pending()).await;
         let info = info.map_err(|error| error.to_string())?;
-        if info.first_token() != self.known {
+        if self.known.differs_from(&info) {
             return Ok(self.leader_event(info));
         }
         Ok(self.framing.encode(None, &ObserveEvent { kind: ObserveEventKind::Progress, leader: None, reason: None }))

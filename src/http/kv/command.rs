@@ -13,6 +13,7 @@ use steadfast_codec::types::Database;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::CommandSpec;
+use steadfast_state::commands::number::float_for_client;
 use steadfast_state::commands::script::is_evalsha;
 use steadfast_state::entry::call::{RedisCall, RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::permissions::CommandPermission;
@@ -115,7 +116,7 @@ pub(super) fn reply_to_json(output: &RedisReply) -> Result<Word, Box<Problem>> {
         RedisReply::Status(text) => Word::Text(text.clone().into_owned()),
         RedisReply::Integer(number) => Word::of_integer(*number),
         RedisReply::Bytes(bytes) => Word::of(bytes),
-        RedisReply::Number(text) | RedisReply::BigNumber(text) => Word::Text(text.clone()),
+        RedisReply::Number(text) | RedisReply::BigNumber(text) => Word::Text(float_for_client(text).into_owned()),
         RedisReply::List(list) | RedisReply::Set(list) => {
             Word::List(list.iter().map(reply_to_json).collect::<Result<_, _>>()?)
         }

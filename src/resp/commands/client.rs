@@ -16,7 +16,7 @@ use crate::resp::command::{
     ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
 };
 use crate::resp::question::ClientQuestion;
-use crate::resp::reply::{RespVersion, count_reply, map_reply, report_reply, text_reply, unknown_or_wrong_arity};
+use crate::resp::reply::{RespVersion, count_reply, report_reply, text_reply, unknown_or_wrong_arity};
 use crate::resp::session::RedisSession;
 
 const NAME_BYTES_MAX: usize = 1 << 10;
@@ -33,12 +33,14 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[Admin], Async(|it| Box::pin(client_list(it)))),
     RedisSubcommandSpec("NO-EVICT", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON", "OFF"]).ok_or(SYNTAX_ERROR))),
     RedisSubcommandSpec("NO-TOUCH", 0..=UNLIMITED_ARGS, &[], Immediate(client_no_touch)),
+    RedisSubcommandSpec("PAUSE", 1..=2, &[Admin, Audit("CLIENT PAUSE")], Async(|it| Box::pin(client_pause(it)))),
     RedisSubcommandSpec("REPLY", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON"]).ok_or(SYNTAX_ERROR))),
     RedisSubcommandSpec("SETINFO", 2..=2, &[], Immediate(client_setinfo)),
     RedisSubcommandSpec("SETNAME", 1..=1, &[], Immediate(client_setname)),
     RedisSubcommandSpec("TRACKING", 1..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(tracking::client_tracking(it)))),
     RedisSubcommandSpec("TRACKINGINFO", 0..=0, &[], Immediate(tracking::client_trackinginfo)),
     RedisSubcommandSpec("UNBLOCK", 0..=UNLIMITED_ARGS, &[Admin], Async(|it| Box::pin(client_unblock(it)))),
+    RedisSubcommandSpec("UNPAUSE", 0..=0, &[Admin, Audit("CLIENT UNPAUSE")], Async(|it| Box::pin(client_pause(it)))),
 ];
 
 pub(super) fn ping(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -168,15 +170,17 @@ pub(super) async fn hello(
     if let Some(name) = name {
         said.name = name;
     }
-    Ok(map_reply([
+    let fields = [
         ("server", text_reply("redis")),
         ("version", text_reply(session.port.node.commands().redis_version())),
         ("proto", RedisReply::Integer(number.into())),
         ("id", count_reply(session.id())),
-        ("mode", text_reply(if session.port.cluster.is_some() { "cluster" } else { "standalone" })),
+        ("mode", text_reply(session.redis_mode())),
         ("role", text_reply("master")),
         ("modules", RedisReply::List(Vec::new())),
-    ]))
+    ];
+    let fields = fields.into_iter().filter(|(name, _)| !session.is_sentinel || *name != "role");
+    Ok(RedisReply::Map(fields.map(|(name, value)| (text_reply(name), value)).collect()))
 }
 
 fn client_getname(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -236,6 +240,21 @@ async fn client_unblock(
     let is_woken = ClientQuestion::Unblock { args: args.to_vec() }.ask::<bool>(&port.node, peer).await;
     let unknown = |why| format!("node {peer}, which has that client, gave no answer: {why}; the client may still wait");
     Ok(RedisReply::Integer(is_woken.map_err(unknown)?.into()))
+}
+
+/// Runs `CLIENT PAUSE`, or `CLIENT UNPAUSE` if there are no arguments.
+async fn client_pause(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let port = &session.port;
+    port.pause.change(args)?;
+    let answers = port.ask_each_peer::<()>(&ClientQuestion::Pause { args: args.to_vec() }).await;
+    let Some((peer, why)) = answers.into_iter().find_map(|(peer, answer)| Some((peer, answer.err()?))) else {
+        return Ok(RedisReply::Done);
+    };
+    let why =
+        format!("it took effect here, but perhaps not at node {peer}, which gave no answer: {why}; send it again");
+    Err(Failure::new(FailureKind::OutcomeUnknown, why))
 }
 
 fn client_no_touch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

@@ -6,19 +6,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use procfs::process::Process;
 use procfs::{Current, Meminfo, ProcResult, WithCurrentSystemInfo, ticks_per_second};
-use steadfast_codec::types::{Database, SlotMapEpoch};
+use steadfast_codec::types::{Database, NodeId, SlotMapEpoch};
 use steadfast_raft::service::events::pubsub::SubscriptionKind;
+use steadfast_raft::service::status::key_counts::KeyCounts;
 use steadfast_state::entry::call::RedisReply;
-use steadfast_state::keyspace::usage::KeyTotals;
 
-use crate::resp::command::is_keyword;
+use crate::resp::cluster::redis_node_id;
+use crate::resp::command::{ConnectionCommandContext, RespHandlerResult, is_keyword};
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::{count_reply, report_reply, text_reply};
+use crate::resp::session::RedisSession;
 
 /// Writes a section: lines of names and values.
-type InfoSectionFn = fn(&RedisPortState, &mut InfoSectionText);
+type InfoSectionFn = fn(&RedisSession, &mut InfoSectionText);
 
-/// All sections, and whether each is shown by default.
+/// The sections about this node, and whether each is shown by default.
 const SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
     ("Server", true, write_server_section),
     ("Clients", true, write_clients_section),
@@ -27,19 +29,30 @@ const SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
     ("Stats", true, write_stats_section),
     ("Replication", true, write_replication_section),
     ("CPU", true, write_cpu_section),
-    ("Commandstats", false, |port, lines| port.counters.sum().write_commandstats(&mut lines.0)),
-    ("Errorstats", true, |port, lines| port.counters.sum().write_errorstats(&mut lines.0)),
-    ("Latencystats", false, |port, lines| port.counters.sum().write_latencystats(&mut lines.0)),
-    ("Cluster", true, |port, lines| {
-        lines.add("cluster_enabled", u8::from(port.cluster.is_some()));
-    }),
-    ("Keyspace", true, write_keyspace_section),
+    ("Modules", true, |_, _| {}),
+    ("Commandstats", false, |it, lines| it.port.counters.sum().write_commandstats(&mut lines.0)),
+    ("Errorstats", true, |it, lines| it.port.counters.sum().write_errorstats(&mut lines.0)),
+    ("Latencystats", false, |it, lines| it.port.counters.sum().write_latencystats(&mut lines.0)),
+    ("Cluster", true, |it, lines| lines.add("cluster_enabled", u8::from(it.port.cluster.is_some()))),
+];
+
+const SENTINEL_SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
+    ("Server", true, write_server_section),
+    ("Clients", true, write_clients_section),
+    ("Stats", true, write_stats_section),
+    ("CPU", true, write_cpu_section),
+    ("Sentinel", true, write_sentinel_section),
 ];
 
 #[derive(Debug, Default)]
 struct InfoSectionText(String);
 
 impl InfoSectionText {
+    fn begin_section(&mut self, name: &str) {
+        let before = if self.0.is_empty() { "" } else { "\r\n" };
+        write!(self.0, "{before}# {name}\r\n").expect("a text takes all");
+    }
+
     fn add(&mut self, name: &str, value: impl std::fmt::Display) {
         write!(self.0, "{name}:{value}\r\n").expect("a text takes all");
     }
@@ -60,49 +73,62 @@ impl InfoSectionText {
     }
 }
 
-pub(super) fn handle_info(port: &RedisPortState, asked: &[Bytes]) -> RedisReply {
+pub(super) async fn handle_info(
+    ConnectionCommandContext { session, args: asked, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
     let is_asked = |name: &str, by_default: bool| {
         let names =
             |names: &[&str]| asked.iter().any(|arg| names.iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes())));
         names(&[name, "all", "everything"]) || by_default && (asked.is_empty() || names(&["default"]))
     };
     let mut lines = InfoSectionText::default();
-    for (name, by_default, write) in SECTIONS {
+    for (name, by_default, write) in if session.is_sentinel { SENTINEL_SECTIONS } else { SECTIONS } {
         if is_asked(name, *by_default) {
-            let before = if lines.0.is_empty() { "" } else { "\r\n" };
-            write!(lines.0, "{before}# {name}\r\n").expect("a text takes all");
-            write(port, &mut lines);
+            lines.begin_section(name);
+            write(session, &mut lines);
         }
     }
-    report_reply(&lines.0)
+    if !session.is_sentinel && is_asked("Keyspace", true) {
+        lines.begin_section("Keyspace");
+        let counts = Database::all().zip(session.port.node.status().key_counts().await);
+        for (db, KeyCounts { keys, expiring_keys }) in counts.filter(|(_, it)| 0 < it.keys) {
+            lines.add(&format!("db{db}"), format_args!("keys={keys},expires={expiring_keys},avg_ttl=0"));
+        }
+    }
+    Ok(report_reply(&lines.0))
 }
 
-fn write_server_section(port: &RedisPortState, lines: &mut InfoSectionText) {
+fn write_server_section(session: &RedisSession, lines: &mut InfoSectionText) {
+    let port = &session.port;
     let uptime = port.began.elapsed().as_secs();
     lines.add("redis_version", port.node.commands().redis_version());
-    lines.add("redis_mode", if port.cluster.is_some() { "cluster" } else { "standalone" });
+    lines.add("redis_mode", session.redis_mode());
     lines.add("steadfast_version", env!("CARGO_PKG_VERSION"));
     lines.add("os", std::env::consts::OS);
     lines.add("arch_bits", usize::BITS);
     lines.add("process_id", std::process::id());
-    lines.add("tcp_port", port.number);
+    lines.add("run_id", redis_node_id(port.node.cluster_id(), port.node.id()));
+    lines.add("tcp_port", if session.is_sentinel { session.client.local_port() } else { port.number });
     lines.add("server_time_usec", port.node.wall_ms() * 1_000);
     lines.add("uptime_in_seconds", uptime);
     lines.add("uptime_in_days", uptime / (24 * 3600));
 }
 
-fn write_clients_section(port: &RedisPortState, lines: &mut InfoSectionText) {
+fn write_clients_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
     lines.add("connected_clients", port.clients.connected_count());
     lines.add("maxclients", port.connections.connections_max);
     lines.add("blocked_clients", port.wait_queues.blocked_count());
+    lines.add("pubsub_clients", port.clients.subscribed_count());
     let names = ["tracking_clients", "tracking_total_keys", "tracking_total_prefixes"];
     names.into_iter().zip(port.tracking.counts()).for_each(|(name, count)| lines.add(name, count));
 }
 
-fn write_memory_section(port: &RedisPortState, lines: &mut InfoSectionText) {
+fn write_memory_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
     let bytes = port.node.status().cluster().shards.iter().map(|shard| shard.bytes).sum();
     lines.add_size_raw_and_human("used_memory", bytes);
     lines.add_size_raw_and_human("used_memory_dataset", bytes);
+    // An interpreter holds no data between scripts.
+    lines.add_size_raw_and_human("used_memory_lua", 0);
     if let Err(error) = write_process_memory(lines) {
         tracing::debug!(%error, "the system says nothing of this process's memory");
     }
@@ -134,17 +160,24 @@ fn write_process_memory(lines: &mut InfoSectionText) -> ProcResult<()> {
     Ok(())
 }
 
-fn write_persistence_section(port: &RedisPortState, lines: &mut InfoSectionText) {
+fn write_persistence_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
     // Clients that see it wait and ask again.
     lines.add("loading", u8::from(port.node.status().cluster().map_version == SlotMapEpoch(0)));
     // Each acknowledged write is on disk, as with appendfsync always.
     lines.add("rdb_changes_since_last_save", 0);
     lines.add("rdb_bgsave_in_progress", 0);
     lines.add("rdb_last_save_time", port.node.wall_ms() / 1_000);
+    let status = |has_failed| if has_failed { "err" } else { "ok" };
+    // Snapshots stand for both RDB files and rewrites of the append-only file.
+    let snapshots = status(port.node.status().lacks_snapshot_space());
+    lines.add("rdb_last_bgsave_status", snapshots);
     lines.add("aof_enabled", 1);
+    lines.add("aof_rewrite_in_progress", 0);
+    lines.add("aof_last_bgrewrite_status", snapshots);
+    lines.add("aof_last_write_status", status(port.node.status().is_disk_full()));
 }
 
-fn write_stats_section(port: &RedisPortState, lines: &mut InfoSectionText) {
+fn write_stats_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
     lines.add("total_connections_received", port.clients.connections_ever_accepted());
     lines.add("rejected_connections", port.connections.rejected_count());
     let removed = port.node.status().removed_key_counts();
@@ -152,37 +185,59 @@ fn write_stats_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     lines.add("evicted_keys", removed.evicted);
     lines.add("total_net_input_bytes", port.traffic.input_bytes.load(Relaxed));
     lines.add("total_net_output_bytes", port.traffic.output_bytes.load(Relaxed));
+    let [commands, input_bytes, output_bytes] = port.rates.lock().per_second;
+    lines.add("instantaneous_ops_per_sec", commands);
+    for (name, bytes) in [("instantaneous_input_kbps", input_bytes), ("instantaneous_output_kbps", output_bytes)] {
+        lines.add(name, format_args!("{}.{:02}", bytes >> 10, (bytes % 1_024 * 100) >> 10));
+    }
     lines.add("pubsub_channels", port.node.events().local_subscription_count(SubscriptionKind::Channel));
     lines.add("pubsub_patterns", port.node.events().local_subscription_count(SubscriptionKind::Pattern));
     lines.add("pubsubshard_channels", port.node.events().local_subscription_count(SubscriptionKind::ShardChannel));
     port.counters.sum().write_stats(&mut lines.0);
 }
 
-fn write_replication_section(port: &RedisPortState, lines: &mut InfoSectionText) {
+fn write_replication_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
     let status = port.node.status().cluster();
     let me = status.member.map(|it| it.1);
     let led = status.shards.iter().filter(|shard| me.is_some() && shard.leader == me).count();
     lines.add("role", "master");
     lines.add("connected_slaves", 0);
+    lines.add("master_replid", redis_node_id(port.node.cluster_id(), NodeId::default()));
+    lines.add("master_repl_offset", replication_offset(port));
     lines.add("nodes", status.nodes.len());
     lines.add("shards_led", led);
 }
 
-fn write_cpu_section(_port: &RedisPortState, lines: &mut InfoSectionText) {
-    let times = Process::myself().and_then(|process| process.stat());
-    let Ok(stat) = times else { return };
-    for (name, ticks) in [("used_cpu_sys", stat.stime), ("used_cpu_user", stat.utime)] {
-        let ms = u128::from(ticks) * 1_000 / u128::from(ticks_per_second());
-        lines.add(name, format_args!("{}.{:03}", ms / 1_000, ms % 1_000));
-    }
+/// Returns how many log entries this node's replicas have applied.
+pub(super) fn replication_offset(port: &RedisPortState) -> u64 {
+    port.node.status().cluster().shards.iter().filter_map(|shard| shard.applied).map(|it| it.index).sum()
 }
 
-fn write_keyspace_section(port: &RedisPortState, lines: &mut InfoSectionText) {
-    for db in Database::all() {
-        let KeyTotals { keys, expiring_keys, .. } = port.node.status().local_db_totals(db);
-        if 0 < keys {
-            lines.add(&format!("db{db}"), format_args!("keys={keys},expires={expiring_keys},avg_ttl=0"));
-        }
+fn write_cpu_section(_: &RedisSession, lines: &mut InfoSectionText) {
+    let names = ["used_cpu_sys", "used_cpu_user"];
+    names.into_iter().zip(cpu_seconds().into_iter().flatten()).for_each(|(name, seconds)| lines.add(name, seconds));
+}
+
+/// Returns the CPU time of this process in the kernel and outside, with six decimal places.
+pub(crate) fn cpu_seconds() -> Option<[String; 2]> {
+    let stat = Process::myself().and_then(|process| process.stat()).ok()?;
+    Some([stat.stime, stat.utime].map(|ticks| {
+        let us = u128::from(ticks) * 1_000_000 / u128::from(ticks_per_second());
+        format!("{}.{:06}", us / 1_000_000, us % 1_000_000)
+    }))
+}
+
+fn write_sentinel_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
+    let Some(sentinel) = &port.sentinel else { return };
+    let view = sentinel.view().unwrap_or_default();
+    lines.add("sentinel_masters", u8::from(view.master.is_some()));
+    lines.add("sentinel_tilt", 0);
+    if let Some(master) = &view.master {
+        let (name, address, nodes) = (&sentinel.name, format!("{}:{}", master.host, master.port), view.instances.len());
+        lines.add(
+            "master0",
+            format_args!("name={name},status=ok,address={address},slaves={},sentinels={nodes}", nodes - 1),
+        );
     }
 }
 

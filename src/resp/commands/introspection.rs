@@ -1,32 +1,28 @@
 //! `COMMAND`, from which clients learn where keys are, and the `HELP` of commands with subcommands.
 
 use bytes::Bytes;
-use steadfast_state::commands::args::{CommandArity, SYNTAX_ERROR, unknown_subcommand};
+use steadfast_state::commands::args::{CommandArity, SYNTAX_ERROR, subcommand_arity_error, unknown_subcommand};
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
 
-use crate::resp::command::ConnectionCommandHandler::{Immediate, Subscription};
+use crate::resp::command::ConnectionCommandHandler::{Stateless, Subscription};
 use crate::resp::command::{
     ConnectionCommandContext, ConnectionCommandSpec, ConnectionCommandTable, RedisSubcommandSpec, RespHandlerResult,
     UNLIMITED_ARGS, is_keyword,
 };
 use crate::resp::reply::{count_reply, map_reply, text_reply};
 
+#[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
-    RedisSubcommandSpec("COUNT", 0..=0, &[], Immediate(|it| Ok(count_reply(KnownCommand::all(it.table).count())))),
-    RedisSubcommandSpec("DOCS", 0..=UNLIMITED_ARGS, &[], Immediate(command_docs)),
-    RedisSubcommandSpec(
-        "GETKEYS",
-        1..=UNLIMITED_ARGS,
-        &[],
-        Immediate(|it| Ok(RedisReply::List(find_keys(it.args)?.1))),
-    ),
-    RedisSubcommandSpec("GETKEYSANDFLAGS", 1..=UNLIMITED_ARGS, &[], Immediate(command_getkeysandflags)),
-    RedisSubcommandSpec("INFO", 0..=UNLIMITED_ARGS, &[], Immediate(command_info)),
-    RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[], Immediate(command_list)),
+    RedisSubcommandSpec("COUNT", 0..=0, &[], Stateless(|table, _| Ok(count_reply(KnownCommand::all(table).count())))),
+    RedisSubcommandSpec("DOCS", 0..=UNLIMITED_ARGS, &[], Stateless(command_docs)),
+    RedisSubcommandSpec("GETKEYS", 1..=UNLIMITED_ARGS, &[], Stateless(|_, args| Ok(RedisReply::List(find_keys(args)?.1)))),
+    RedisSubcommandSpec("GETKEYSANDFLAGS", 1..=UNLIMITED_ARGS, &[], Stateless(|_, args| command_getkeysandflags(args))),
+    RedisSubcommandSpec("INFO", 0..=UNLIMITED_ARGS, &[], Stateless(command_info)),
+    RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[], Stateless(command_list)),
 ];
 
 /// Most names of one `COMMAND INFO`, whose entries are far larger than the names.
@@ -220,34 +216,45 @@ pub(super) fn help_or_unknown_subcommand(
 }
 
 pub(super) fn bare_command_info_or_help(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    if it.args.is_empty() { command_info(it) } else { help_or_unknown_subcommand(it) }
+    if it.args.is_empty() { command_info(it.table, it.args) } else { help_or_unknown_subcommand(it) }
 }
 
-fn command_info(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    if it.args.is_empty() {
-        return Ok(RedisReply::List(KnownCommand::all(it.table).map(|it| it.info_reply(None)).collect()));
+pub(super) fn describe_for_script(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerResult {
+    let Some((name, args)) = args.split_first() else { return command_info(table, args) };
+    match SUBCOMMANDS.iter().find(|it| is_keyword(name, it.0)) {
+        Some(RedisSubcommandSpec(_, arity, _, Stateless(handler))) if arity.contains(&args.len()) => {
+            handler(table, args)
+        }
+        Some(_) => Err(subcommand_arity_error("COMMAND", name)),
+        None => Err(unknown_subcommand("COMMAND", name)),
+    }
+}
+
+fn command_info(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerResult {
+    if args.is_empty() {
+        return Ok(RedisReply::List(KnownCommand::all(table).map(|it| it.info_reply(None)).collect()));
     }
     let entry = |name: &Bytes| {
         let mut parts = name.splitn(2, |byte| *byte == b'|');
-        let command = KnownCommand::find(it.table, parts.next()?)?;
+        let command = KnownCommand::find(table, parts.next()?)?;
         let Some(asked) = parts.next() else { return Some(command.info_reply(None)) };
         let subcommand = command.subcommands().into_iter().find(|(name, _)| is_keyword(asked, name))?;
         Some(command.info_reply(Some(subcommand)))
     };
-    if INFO_NAMES_MAX < it.args.len() {
+    if INFO_NAMES_MAX < args.len() {
         return Err(format!("COMMAND INFO takes at most {INFO_NAMES_MAX} names; give none to get all commands").into());
     }
-    Ok(RedisReply::List(it.args.iter().map(|name| entry(name).unwrap_or(RedisReply::Nil)).collect()))
+    Ok(RedisReply::List(args.iter().map(|name| entry(name).unwrap_or(RedisReply::Nil)).collect()))
 }
 
-fn command_docs(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let commands = KnownCommand::find_by_names(it.table, it.args).into_iter();
+fn command_docs(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerResult {
+    let commands = KnownCommand::find_by_names(table, args).into_iter();
     Ok(RedisReply::Map(commands.flatten().map(KnownCommand::docs_entry).collect()))
 }
 
-fn command_list(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let mut commands: Vec<_> = KnownCommand::all(it.table).collect();
-    match it.args {
+fn command_list(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerResult {
+    let mut commands: Vec<_> = KnownCommand::all(table).collect();
+    match args {
         [] => {}
         [filter, by, value] if is_keyword(filter, "FILTERBY") => {
             let value = value.to_ascii_lowercase();
@@ -278,8 +285,8 @@ fn find_keys(words: &[Bytes]) -> Result<(&'static CommandSpec, Vec<RedisReply>),
     Ok((operation, keys))
 }
 
-fn command_getkeysandflags(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (operation, keys) = find_keys(it.args)?;
+fn command_getkeysandflags(args: &[Bytes]) -> RespHandlerResult {
+    let (operation, keys) = find_keys(args)?;
     let flags = status_set(KnownCommand::Operation(operation).key_flags().iter().copied());
     Ok(RedisReply::List(keys.into_iter().map(|key| RedisReply::List(vec![key, flags.clone()])).collect()))
 }

@@ -5,6 +5,7 @@
 
 #![expect(clippy::needless_pass_by_value, reason = "all handlers have one signature")]
 
+use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::service::events::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
 use steadfast_state::commands::KeySpec;
@@ -18,11 +19,12 @@ use super::command::ConnectionCommandFlag::{
     ModifiesTransaction, Publishes, RunsTransaction, Watches,
 };
 use super::command::ConnectionCommandHandler::{self, Async, Attended, Immediate, Subscription};
-use super::command::{ConnectionCommandTable, UNLIMITED_ARGS, declare_command};
+use super::command::{ConnectionCommandTable, RespHandlerResult, UNLIMITED_ARGS, declare_command};
 use super::reply::count_reply;
 use super::subscriptions::SubscriptionCommand;
 use crate::access::edit::AclChangeError;
 
+pub(crate) use self::info::cpu_seconds;
 pub(crate) use self::keyspace::flush_keys;
 
 mod acl;
@@ -61,8 +63,8 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[username] password", "Authenticates with a token, or a username and password."),
     declare_command("CLIENT", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(client::SUBCOMMANDS)
-        .doc("CACHING|CONSISTENCY|GETNAME|GETREDIR|ID|INFO|KILL|LIST|NO-EVICT|NO-TOUCH|REPLY|SETINFO|SETNAME|TRACKING|TRACKINGINFO|UNBLOCK [...]",
-             "Inspects, configures and closes connections."),
+        .doc("CACHING|CONSISTENCY|GETNAME|GETREDIR|ID|INFO|KILL|LIST|NO-EVICT|NO-TOUCH|PAUSE|REPLY|SETINFO|SETNAME|TRACKING|TRACKINGINFO|UNBLOCK|UNPAUSE [...]",
+             "Inspects, configures, pauses and closes connections."),
     declare_command("CLUSTER", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Async(|it| Box::pin(server::cluster_command(it))))
         .doc("COUNTKEYSINSLOT|GETKEYSINSLOT|INFO|KEYSLOT|MYID|NODES|REPLICAS|SHARDS|SLAVES|SLOTS [...]",
              "Returns the slot layout, on the Redis Cluster port."),
@@ -97,7 +99,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[2|3 [AUTH username password] [SETNAME name]]", "Selects the protocol version."),
     declare_command("IDEMPOTENT", 1..=1, TRANSACTION, &[DeferredInMulti, ModifiesTransaction], Immediate(sessions::modifier_without_multi))
         .doc("idempotency-key", "Inside MULTI: the transaction takes effect once, and a repeat with this key gets the first reply."),
-    declare_command("INFO", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(|it| Ok(info::handle_info(&it.session.port, it.args))))
+    declare_command("INFO", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Async(|it| Box::pin(info::handle_info(it))))
         .doc("[section ...]", "Returns node information in Redis format."),
     declare_command("KEYS", 1..=1, READ, &[FiltersByRights], Async(|it| Box::pin(keyspace::list_matching_keys(it))))
         .with_reply_size_bound(|_| limits::REPLY_BYTES_MAX)
@@ -111,8 +113,12 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("lock session [SHARED|PERMITS count] [VALUE value] [WAIT milliseconds] [KEEPPLACE] [IDEMPOTENT idempotency-key]",
              "Acquires a lock. Returns its fencing token, nil if it is taken, or 0 if the session is still in its queue."),
     declare_command("LOCKINFO", 1..=UNLIMITED_ARGS, READ, &[FiltersByRights], Attended(|it| Box::pin(sessions::lock_info(it))))
-        .doc("lock [AFTER token] [WAIT milliseconds]",
-             "Returns a lock's holders and queue. It can wait until the first holder has another token."),
+        .doc("lock [AFTER token] [VALUE value] [WAIT milliseconds]",
+             "Returns a lock's holders and queue. It can wait until the first holder has another token or value."),
+    declare_command("LOCKLIST", 0..=UNLIMITED_ARGS, READ, &[FiltersByRights], Async(|it| Box::pin(sessions::list_locks(it))))
+        .doc("[PREFIX prefix] [AFTER lock]", "Returns up to 100 of the locks that are held, by name."),
+    declare_command("LOCKVALUE", 4..=UNLIMITED_ARGS, WRITE, &[Changes, FiltersByRights], Async(|it| Box::pin(sessions::set_lock_value(it))))
+        .doc("lock session token value [IDEMPOTENT idempotency-key]", "Changes the value of a grant, which keeps its fencing token."),
     declare_command("MODULE", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::MODULE)
         .doc("LIST [...]", "Returns no modules."),
@@ -206,6 +212,11 @@ const fn unsubscribe_handler(name: &'static str, interest: SubscriptionKind) -> 
 /// Returns the name and the synopsis of each command of the table.
 pub(crate) fn connection_command_synopses() -> Vec<(&'static str, &'static str)> {
     COMMANDS.0.iter().map(|command| (command.name, command.synopsis)).collect()
+}
+
+/// Answers a script's `COMMAND`.
+pub(crate) fn describe_commands(args: &[Bytes]) -> RespHandlerResult {
+    introspection::describe_for_script(COMMANDS, args)
 }
 
 /// Returns the stored form of an ACL rule about commands, if it is valid.

@@ -1,8 +1,10 @@
 //! `SENTINEL`: the subcommands with which clients find a node. All values are text, as in Redis Sentinel.
 
+use steadfast_raft::node::api::RedisNode;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 
+use super::info::replication_offset;
 use crate::resp::cluster::redis_node_id;
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
 use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult};
@@ -72,13 +74,19 @@ fn my_id(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 
 async fn replicas(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (view, master) = named_master(&it.session.port, &it.args[0]).await?;
+    let (port, offset) = (&it.session.port, replication_offset(&it.session.port));
     let described = view.instances.iter().filter(|it| **it != master).map(|replica| {
         let more = [
+            ("master-link-down-time", if replica.is_up { 0 } else { silence_ms(port, replica) }.to_string()),
             ("master-link-status", if replica.is_up { "ok" } else { "err" }.to_owned()),
             ("master-host", master.host.clone()),
             ("master-port", master.port.to_string()),
+            ("slave-priority", "100".to_owned()),
+            // Every node serves the latest data, so none is behind another.
+            ("slave-repl-offset", offset.to_string()),
+            ("replica-announced", "1".to_owned()),
         ];
-        describe(&it.session.port, replica, "slave", &format!("{}:{}", replica.host, replica.port), &more)
+        describe(port, replica, "slave", &format!("{}:{}", replica.host, replica.port), &more)
     });
     Ok(RedisReply::List(described.collect()))
 }
@@ -86,8 +94,17 @@ async fn replicas(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 async fn sentinels(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (port, (view, _)) = (&it.session.port, named_master(&it.session.port, &it.args[0]).await?);
     let others = view.instances.iter().filter(|it| !it.is_local);
-    let described =
-        others.map(|it| describe(port, it, "sentinel", &redis_node_id(port.node.cluster_id(), it.node), &[]));
+    // All nodes have their Sentinel port at the same distance from their Redis port.
+    let distance = sentinel_of(port)?.own_port.map_or(0, |number| number.wrapping_sub(port.number));
+    let described = others.map(|other| {
+        let more = [
+            ("last-hello-message", silence_ms(port, other).to_string()),
+            ("voted-leader", "?".to_owned()),
+            ("voted-leader-epoch", "0".to_owned()),
+        ];
+        let sentinel = SentinelInstance { port: other.port.wrapping_add(distance), ..other.clone() };
+        describe(port, &sentinel, "sentinel", &redis_node_id(port.node.cluster_id(), other.node), &more)
+    });
     Ok(RedisReply::List(described.collect()))
 }
 
@@ -98,6 +115,8 @@ fn describe_master(port: &RedisPortState, view: &SentinelView, master: &Sentinel
         ("num-slaves", others.clone()),
         ("num-other-sentinels", others),
         ("quorum", view.quorum.to_string()),
+        ("failover-timeout", sentinel_of(port)?.unconfirmed_max().as_millis().to_string()),
+        ("parallel-syncs", "1".to_owned()),
     ];
     Ok(describe(port, master, "master", &sentinel_of(port)?.name, &more))
 }
@@ -109,12 +128,31 @@ fn describe(
     name: &str,
     more: &[(&str, String)],
 ) -> RedisReply {
+    let silence_ms = silence_ms(port, instance).to_string();
     let fields = [
         ("name", name.to_owned()),
         ("ip", instance.host.clone()),
         ("port", instance.port.to_string()),
         ("runid", redis_node_id(port.node.cluster_id(), instance.node)),
         ("flags", if instance.is_up { role.to_owned() } else { format!("s_down,{role},disconnected") }),
+        ("link-pending-commands", "0".to_owned()),
+        ("link-refcount", "1".to_owned()),
+        ("last-ping-sent", "0".to_owned()),
+        ("last-ok-ping-reply", silence_ms.clone()),
+        ("last-ping-reply", silence_ms.clone()),
+        ("down-after-milliseconds", RedisNode::UP_SILENCE_MAX.as_millis().to_string()),
     ];
-    RedisReply::Map(fields.iter().chain(more).map(|(name, value)| (text_reply(name), text_reply(value))).collect())
+    let of_servers = [
+        ("info-refresh", silence_ms),
+        ("role-reported", role.to_owned()),
+        ("role-reported-time", port.began.elapsed().as_millis().to_string()),
+    ];
+    let fields = fields.iter().chain(of_servers.iter().filter(|_| role != "sentinel")).chain(more);
+    RedisReply::Map(fields.map(|(name, value)| (text_reply(name), text_reply(value))).collect())
+}
+
+/// Returns for how long this node has not heard from another.
+fn silence_ms(port: &RedisPortState, instance: &SentinelInstance) -> u128 {
+    let heard = port.node.status().redis_nodes().into_iter().find(|it| it.node == instance.node);
+    heard.and_then(|it| it.heard_ms_ago).map_or_else(|| port.began.elapsed().as_millis(), u128::from)
 }

@@ -1,7 +1,6 @@
 //! Commands about the node and its cluster: `CLUSTER`, `SLOWLOG`, `LATENCY`, `MONITOR`, `WAIT`, `TIME`.
 
 use steadfast_codec::types::Slot;
-use steadfast_state::commands::args::{NOT_AN_INTEGER, parse_integer};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
@@ -37,7 +36,10 @@ pub(super) const SLOWLOG: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("RESET", 0..=0, &[], Immediate(|it| Ok(it.session.port.slow_commands().reset_slow_log()))),
 ];
 
-pub(super) fn role(_: ConnectionCommandContext<'_>) -> RespHandlerResult {
+pub(super) fn role(ConnectionCommandContext { session, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    if let Some(sentinel) = session.port.sentinel.as_ref().filter(|_| session.is_sentinel) {
+        return Ok(RedisReply::List(vec![text_reply("sentinel"), RedisReply::List(vec![text_reply(&sentinel.name)])]));
+    }
     Ok(RedisReply::List(vec![text_reply("master"), RedisReply::Integer(0), RedisReply::List(Vec::new())]))
 }
 
@@ -58,13 +60,7 @@ pub(super) fn time(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 
 /// Returns at once how many replicas beside the leader have a write on disk when it is acknowledged.
 pub(super) fn wait_reply_from_quorum_size(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (timeout, counts) = it.args.split_last().expect("its arity requires one");
-    counts.iter().try_for_each(|count| parse_integer(count).map(drop).ok_or(NOT_AN_INTEGER))?;
-    if parse_integer(timeout).ok_or("timeout is not an integer or out of range")? < 0 {
-        return Err("timeout is negative".into());
-    }
-    let shards = it.session.port.node.status().routing_info().shards;
-    Ok(count_reply(shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0) / 2))
+    it.session.port.node.commands().script_host().wait(it.args)
 }
 
 pub(super) fn waitaof_reply_from_quorum_size(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

@@ -1,4 +1,4 @@
-//! `SESSION`, `LOCK`, `UNLOCK`, `LOCKINFO`, `SETSEQ`, and the modifiers of a transaction.
+//! `SESSION`, the commands about locks, `SETSEQ`, and the modifiers of a transaction.
 
 use std::time::Duration;
 
@@ -9,16 +9,18 @@ use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::modifiers::{IdempotencyKey, WriteModifiers};
 use steadfast_raft::service::sessions::SessionTtl;
-use steadfast_raft::service::sessions::{LockRelease, LockWait};
+use steadfast_raft::service::sessions::{KnownHolder, LockRelease, LockWait};
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer};
 use steadfast_state::entry::call::RedisReply;
-use steadfast_state::entry::session::{ClaimState, Fence, LockClaim, LockName, LockRequest, SessionId, SessionInfo};
+use steadfast_state::entry::session::{
+    ClaimId, ClaimState, Fence, LockClaim, LockName, LockRequest, LockSummary, SessionId, SessionInfo,
+};
 use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
 use crate::resp::attended::{AttendedCommand, STILL_QUEUED};
 use crate::resp::command::ConnectionCommandHandler::Async;
-use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult};
+use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, is_keyword};
 use crate::resp::reply::{count_reply, map_reply, request_error_reply, text_reply};
 
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
@@ -95,10 +97,11 @@ pub(super) async fn unlock(AttendedCommand { node, args, timeout, stop }: Attend
 }
 
 pub(super) async fn lock_info(AttendedCommand { node, args, timeout, stop }: AttendedCommand<'_>) -> RespHandlerResult {
-    let (lock, mut known, mut wait_max) = (parse_lock_name(&args[0])?, 0, Duration::ZERO);
+    let (lock, mut known, mut wait_max) = (parse_lock_name(&args[0])?, KnownHolder::default(), Duration::ZERO);
     for option in args[1..].chunks(2) {
         match (option[0].to_ascii_uppercase().as_slice(), option) {
-            (b"AFTER", [_, token]) => known = parse_number(token)?,
+            (b"AFTER", [_, token]) => known.token = parse_number(token)?,
+            (b"VALUE", [_, value]) => known.value = Some(parse_value(value)?),
             (b"WAIT", [_, ms]) => wait_max = parse_wait(ms)?,
             _ => return Err(SYNTAX_ERROR),
         }
@@ -115,6 +118,43 @@ pub(super) async fn lock_info(AttendedCommand { node, args, timeout, stop }: Att
         ("holder-count", count_reply(info.holder_count)),
         ("waiter-count", count_reply(info.waiter_count)),
     ]))
+}
+
+pub(super) async fn list_locks(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let (mut prefix, mut after) = ("", "");
+    for option in args.chunks(2) {
+        let text = |arg| str::from_utf8(arg).or(Err("the name of a lock is UTF-8"));
+        match (option[0].to_ascii_uppercase().as_slice(), option) {
+            (b"PREFIX", [_, start]) => prefix = text(start)?,
+            (b"AFTER", [_, name]) => after = text(name)?,
+            _ => return Err(SYNTAX_ERROR),
+        }
+    }
+    let locks = session.login.node.sessions().list_locks(prefix, after, session.port.deadline()).await;
+    let reply = |LockSummary { name, holder_count, waiter_count }| {
+        map_reply([
+            ("name", text_reply(name.as_str())),
+            ("holder-count", count_reply(holder_count)),
+            ("waiter-count", count_reply(waiter_count)),
+        ])
+    };
+    Ok(RedisReply::List(locks.map_err(to_failure)?.into_iter().map(reply).collect()))
+}
+
+pub(super) async fn set_lock_value(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let grant =
+        ClaimId { lock: parse_lock_name(&args[0])?, session: parse_session(&args[1])?, token: parse_number(&args[2])? };
+    let node = match &args[4..] {
+        [] => session.login.node.clone(),
+        [option, key] if is_keyword(option, "IDEMPOTENT") => with_idempotency_key(&session.login.node, key)?,
+        _ => return Err(SYNTAX_ERROR),
+    };
+    let changed = node.sessions().set_lock_value(grant, parse_value(&args[3])?, session.port.deadline()).await;
+    changed.map(|()| RedisReply::Done).map_err(to_failure)
 }
 
 pub(super) async fn set_sequential(

@@ -1,5 +1,6 @@
 //! What follows from the table of connection commands.
 
+use super::nodes::with_nodes;
 use super::*;
 
 #[test]
@@ -37,5 +38,20 @@ fn command_info_reports_key_positions() {
         let count = ask("COUNT").await;
         assert!(ask("").await.starts_with(&format!("*{} ", &count[1..])));
         assert!(ask("DOCS ping").await.contains("$10 connection"));
+    });
+}
+
+#[test]
+fn integers_are_printed_and_ordered_as_in_redis() {
+    with_nodes(3, 1, async |nodes| {
+        const NANOSECONDS: &str = "1727300000123456768";
+        let score = format!("$19 {NANOSECONDS}");
+        let script = "EVAL \"return(redis.call('ZSCORE','z','a'))\" 0";
+        let replies =
+            nodes.ask(0, &format!("ZINCRBY z {NANOSECONDS} a\r\n{script}\r\nZSCAN z 0\r\nZINCRBY z 5e18 b")).await;
+        assert_eq!(replies, format!("{score} {score} *2 $1 0 *2 $1 a {score} $5 5e+18"));
+        let members = "*3 $2 -1 $1 9 $2 10";
+        let replies = nodes.ask(0, "SADD s 10 9 -1\r\nSMEMBERS s\r\nSUNION s\r\nSSCAN s 0").await;
+        assert_eq!(replies, format!(":3 {members} {members} *2 $1 0 {members}"));
     });
 }

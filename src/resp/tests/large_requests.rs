@@ -1,5 +1,6 @@
 //! Values, commands and transactions that exceed a log entry, and the settings that bound them.
 
+use super::nodes::with_nodes;
 use super::*;
 
 const MIB: usize = 1 << 20;
@@ -85,4 +86,31 @@ fn requests_at_the_limits_are_applied_whole() {
         let copy = encode_command(&["EVAL", restore, "2", "{t}a", "{t}c"]);
         assert_eq!(client.run_encoded(&format!("{copy}STRLEN {{t}}c\r\n")).await, "+OK\r\n:3145728\r\n");
     });
+}
+
+#[test]
+fn a_client_watches_and_waits_for_thousands_of_keys() {
+    for shards in [1, 6] {
+        with_nodes(3, shards, async |nodes| {
+            let keys: Vec<_> = (0..2_500).map(|key| format!("k{key}")).collect();
+            let with_keys = |first: &str, last: &[&str]| {
+                let keys = keys.iter().map(String::as_str);
+                encode_command(&Vec::from_iter([first].into_iter().chain(keys).chain(last.iter().copied())))
+            };
+            let mut client = RespTestClient::connect(&nodes.ports[0]);
+            for (other, reply) in [("SET other 1", "*1 +OK"), ("SET k2499 1\r\nDEL k2499\r\nSET k999 1", "*-1")] {
+                assert_eq!(client.run_encoded(&with_keys("WATCH", &[])).await, "+OK\r\n");
+                nodes.ask(1, other).await;
+                assert_eq!(client.run_inline("MULTI\r\nSET a 1\r\nEXEC").await, format!("+OK +QUEUED {reply}"));
+            }
+            nodes.ask(1, "DEL k999").await;
+            assert_eq!(client.run_encoded(&with_keys("BLPOP", &["0.1"])).await, "*-1\r\n");
+            let push = async {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                nodes.ask(1, "RPUSH k2400 x").await
+            };
+            let pop = with_keys("BLPOP", &["0"]);
+            assert_eq!(tokio::join!(client.run_encoded(&pop), push).0, "*2\r\n$5\r\nk2400\r\n$1\r\nx\r\n");
+        });
+    }
 }

@@ -41,6 +41,7 @@ mod memory;
 mod monitor;
 mod nodes;
 mod order;
+mod pause;
 mod pipelines;
 mod pops;
 mod recent;
@@ -159,8 +160,12 @@ struct RespTestClient {
 
 impl RespTestClient {
     fn connect(port: &Arc<RedisPortState>) -> Self {
+        Self::connect_at(port, 7501)
+    }
+
+    fn connect_at(port: &Arc<RedisPortState>, number: u16) -> Self {
         let (near, far) = duplex(PIPE_BYTES);
-        let client = port.clients.register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 7501).into());
+        let client = port.clients.register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], number).into());
         drop(spawn(connection::serve_connection(far, Arc::clone(port), client)));
         Self { stream: near }
     }
@@ -175,8 +180,12 @@ impl RespTestClient {
 
     /// Sends inline commands, and returns all replies as text.
     async fn run_inline(&mut self, commands: &str) -> String {
+        self.run_until_end(&format!("{commands}\r\nECHO end\r\n")).await
+    }
+
+    async fn run_until_end(&mut self, commands: &str) -> String {
         const END: &[u8] = b"$3\r\nend\r\n";
-        self.send(format!("{commands}\r\nECHO end\r\n")).await;
+        self.send(commands).await;
         let mut replies = Vec::new();
         while !replies.ends_with(END) {
             let read = self.stream.read_buf(&mut replies).await.expect("it answers");
@@ -470,6 +479,9 @@ fn info_has_the_fields_that_exporters_read() {
             "keyspace_hits:1",
             "keyspace_misses:1",
             "role:master",
+            "used_memory_lua:0",
+            "rdb_last_bgsave_status:ok",
+            "aof_last_write_status:ok",
             "cluster_enabled:0",
             "db0:keys=2,expires=1,avg_ttl=0",
         ] {
@@ -477,6 +489,12 @@ fn info_has_the_fields_that_exporters_read() {
         }
         assert!(info.contains(" cmdstat_get:calls=2,usec="), "{info}");
         assert_eq!(info.matches(" keyspace_hits:").count(), 1, "exporters refuse a field that comes twice");
+        port.sample_rates();
+        client.run_inline(&"GET a\r\n".repeat(99)).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        port.sample_rates();
+        let stats = client.run_inline("INFO stats").await;
+        assert!(["49", "50"].iter().any(|it| stats.contains(&format!(" instantaneous_ops_per_sec:{it} "))), "{stats}");
         let one = client.run_inline("INFO keyspace").await;
         assert!(one.ends_with("# Keyspace db0:keys=2,expires=1,avg_ttl=0"), "{one}");
     });

@@ -1,7 +1,8 @@
-//! What clients learn of other nodes: the slot map and the count of `PUBLISH`.
+//! What clients learn of other nodes: the slot map, and the counts of subscribers and keys.
 
 use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::ReadConsistency;
+use steadfast_raft::service::events::pubsub::SubscriptionKind::Channel;
 use tokio::time::sleep;
 
 use super::*;
@@ -31,7 +32,7 @@ pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(Redis
         let (network, mut ports) = (SimNetwork::new(7), Vec::new());
         for at in 0..count {
             let mut port = open_port(&start_node_on(ClusterToken::default(), &network, &format!("m{at}")).await, None);
-            port.start_sentinel("main", &format!("m{at}:7501"));
+            port.start_sentinel("main", &format!("m{at}:7501"), Some(7801));
             ports.push(Arc::new(port));
             ports[at].answer_peers();
         }
@@ -122,10 +123,11 @@ fn the_slot_map_lists_live_replicas() {
 }
 
 #[test]
-fn the_slot_map_lists_no_leader_as_a_replica() {
-    with_nodes(3, 3, async |nodes| {
+fn the_slot_map_lists_each_leader_once_and_never_as_a_replica() {
+    with_nodes(3, 6, async |nodes| {
         let shards = nodes.ask_cluster_port(0, "CLUSTER SHARDS").await;
         assert_eq!((shards.matches(" master ").count(), shards.matches(" replica ").count()), (3, 0), "{shards}");
+        assert_eq!(shards.matches(" slots *4 ").count(), 3, "{shards}");
     });
 }
 
@@ -153,5 +155,69 @@ fn publish_counts_all_nodes_in_few_round_trips_and_waits_once_for_a_silent_node(
             assert_eq!(nodes.ask(0, "PUBLISH news 1").await, ":2");
         }
         assert!(started.elapsed() < Duration::from_millis(800), "{:?}", started.elapsed());
+    });
+}
+
+const COUNT_IN_SCRIPT: &str = "EVAL \"return(redis.call('PUBLISH','news','1'))\" 0";
+
+#[test]
+fn scripts_count_the_subscribers_of_all_nodes_from_their_confirmation_on() {
+    with_nodes(3, 2, async |nodes| {
+        nodes.network.set_latency(Duration::from_millis(10), Duration::from_millis(10));
+        let mut subscribers = Vec::new();
+        for (at, command) in ["SUBSCRIBE news", "PSUBSCRIBE n*", "SUBSCRIBE news"].into_iter().enumerate() {
+            subscribers.push(nodes.subscribe(at, command).await);
+            for port in &nodes.ports {
+                assert_eq!(port.node.commands().script_host().subscribers.receivers(Channel, b"news"), at + 1);
+            }
+        }
+        assert_eq!(nodes.ask(0, COUNT_IN_SCRIPT).await, ":3");
+        let script = "return{redis.call('PUBSUB','NUMSUB','news'),redis.call('PUBSUB','CHANNELS'),\
+                      redis.call('PUBSUB','NUMPAT'),redis.call('WAIT',1,0)}";
+        assert_eq!(nodes.ask(1, &format!("EVAL \"{script}\" 0")).await, "*4 *2 $4 news :2 *1 $4 news :1 :1");
+    });
+}
+
+#[test]
+fn scripts_forget_the_subscribers_of_a_silent_node_and_count_them_again_when_it_returns() {
+    with_nodes(3, 1, async |nodes| {
+        let (leader, away) = (nodes.leader(0), (nodes.leader(0) + 1) % 3);
+        let node = &nodes.ports[away].node;
+        // Unlike a connection, it outlasts the loss of its node's majority.
+        let mut subscriber = node.events().new_subscriber(|| {});
+        subscriber.subscribe(Channel, b"news");
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(nodes.ask(leader, COUNT_IN_SCRIPT).await, ":1");
+        nodes.cut_off(away);
+        let started = Instant::now();
+        for _ in 0..10 {
+            nodes.subscribe(leader, "SUBSCRIBE other").await;
+        }
+        assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
+        sleep(Duration::from_secs(4)).await;
+        assert_eq!(nodes.ask(leader, COUNT_IN_SCRIPT).await, ":0");
+        nodes.network.heal_all();
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(nodes.ask(leader, COUNT_IN_SCRIPT).await, ":1");
+        drop(subscriber);
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(nodes.ask(leader, COUNT_IN_SCRIPT).await, ":0");
+    });
+}
+
+#[test]
+fn info_counts_the_keys_of_shards_on_other_nodes() {
+    with_nodes(5, 5, async |nodes| {
+        nodes.ask(0, &(0..40).map(|key| format!("SET {key} v\r\n")).collect::<String>()).await;
+        nodes.ask(0, "SELECT 3\r\nSET a v EX 100\r\nSET b v").await;
+        sleep(Duration::from_secs(1)).await;
+        let mut led_keys = 0;
+        for at in 0..5 {
+            let info = nodes.ask(at, "INFO keyspace").await;
+            assert!(info.ends_with(" db0:keys=40,expires=0,avg_ttl=0 db3:keys=2,expires=1,avg_ttl=0"), "{info}");
+            let led = nodes.ask_cluster_port(at, "INFO keyspace").await;
+            led_keys += led.split_once("db0:keys=").map_or(0, |(_, it)| it.split(',').next().unwrap().parse().unwrap());
+        }
+        assert_eq!(led_keys, 40, "cluster clients add the nodes' counts");
     });
 }

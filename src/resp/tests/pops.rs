@@ -1,5 +1,6 @@
 //! Blocking commands.
 
+use super::nodes::with_nodes;
 use super::*;
 
 const MS: Duration = Duration::from_millis(1);
@@ -281,5 +282,19 @@ fn clients_with_many_keys_join_and_leave_wait_queues_in_steps() {
         });
         let step_max = step_max.await.expect("it ends");
         assert!(step_max <= 256, "{step_max}");
+    });
+}
+
+#[test]
+fn a_consumer_that_polls_an_empty_stream_is_listed() {
+    with_nodes(3, 2, async |nodes| {
+        let polls = "XGROUP CREATE s g $ MKSTREAM\r\nXREADGROUP GROUP g ann BLOCK 100 STREAMS s >\r\n\
+                     XREADGROUP GROUP g bob STREAMS s >";
+        assert_eq!(nodes.ask(0, polls).await, "+OK *-1 *-1");
+        let consumers = nodes.ask(1, "XINFO CONSUMERS s g").await;
+        assert!(
+            consumers.starts_with("*2 ") && consumers.contains(" ann ") && consumers.contains(" bob "),
+            "{consumers}"
+        );
     });
 }

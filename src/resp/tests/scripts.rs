@@ -138,3 +138,12 @@ fn function_dumps_are_those_of_redis() {
         assert_eq!(replies, "+OK +OK $-1");
     });
 }
+
+#[test]
+fn scripts_can_ask_about_commands() {
+    with_port(1, async |port| {
+        port.node.commands().script_host().describe_commands.set(crate::resp::describe_commands).unwrap();
+        let script = "EVAL \"return(redis.call('COMMAND','GETKEYS','MSET','a','1','b','2'))\" 0";
+        assert_eq!(RespTestClient::connect(&port).run_inline(script).await, "*2 $1 a $1 b");
+    });
+}

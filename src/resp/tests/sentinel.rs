@@ -24,6 +24,10 @@ impl RespTestClient {
         self.expect_bytes(b"*2\r\n$4\r\npong\r\n$0\r\n\r\n").await;
     }
 
+    async fn run_inline_on_sentinel(&mut self, command: &str) -> String {
+        self.run_until_end(&format!("{command}\r\nPING end\r\n")).await
+    }
+
     async fn expect_close_within(&mut self, seconds: u64) -> String {
         timeout(Duration::from_secs(seconds), self.read_to_end()).await.expect("it is closed")
     }
@@ -37,7 +41,7 @@ fn every_sentinel_names_the_same_master_even_without_a_replica() {
             assert_eq!(nodes.master(at).await, Some(master));
             let masters = nodes.ask(at, "SENTINEL MASTERS").await;
             assert!(
-                masters.starts_with(&format!("*1 *18 $4 name $4 main $2 ip $2 m{master} $4 port $4 7501 ")),
+                masters.starts_with(&format!("*1 *40 $4 name $4 main $2 ip $2 m{master} $4 port $4 7501 ")),
                 "{masters}"
             );
             assert!(masters.contains("flags $6 master ") && masters.contains("num-other-sentinels $1 3 "), "{masters}");
@@ -184,5 +188,24 @@ fn the_master_stays_after_a_time_without_any_majority() {
         nodes.network.heal_all();
         sleep(Duration::from_secs(5)).await;
         assert_eq!(nodes.masters().await, [master; 3]);
+    });
+}
+
+#[test]
+fn the_sentinel_port_is_nothing_but_a_sentinel() {
+    with_nodes(3, 1, async |nodes| {
+        let (master, mut client) = (nodes.master(0).await.unwrap(), RespTestClient::connect_at(&nodes.ports[0], 7801));
+        assert_eq!(client.run_inline_on_sentinel(ASK).await, format!("*2 $2 m{master} $4 7501"));
+        assert_eq!(client.run_inline_on_sentinel("ROLE").await, "*2 $8 sentinel *1 $4 main");
+        let info = client.run_inline_on_sentinel("INFO").await;
+        let line = format!("master0:name=main,status=ok,address=m{master}:7501,slaves=2,sentinels=3");
+        assert!(info.contains(" redis_mode:sentinel ") && info.ends_with(&line) && !info.contains("role:"), "{info}");
+        assert!(nodes.ask(0, "INFO server").await.contains(" redis_mode:standalone "));
+        assert!(client.run_inline_on_sentinel("HELLO").await.contains("mode $8 sentinel $7 modules"));
+        let others = client.run_inline_on_sentinel("SENTINEL SENTINELS main").await;
+        assert_eq!(others.matches(" port $4 7801 ").count(), 2, "{others}");
+        for command in ["SET k v", "FLUSHALL", "MULTI", "PUBLISH news 1"] {
+            assert!(client.run_inline_on_sentinel(command).await.starts_with("-ERR unknown command"), "{command}");
+        }
     });
 }

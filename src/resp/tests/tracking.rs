@@ -104,6 +104,33 @@ fn what_a_script_reads_is_tracked_at_every_node() {
 }
 
 #[test]
+fn a_script_invalidates_its_own_keys_only_if_its_client_may_have_cached_them() {
+    const WRITE_AND_READ: &str = "EVAL \"redis.call('INCR',KEYS[1]) redis.call('GET',KEYS[1]) return 1\" 1 k";
+    const READ_AND_WRITE: &str = "EVAL \"redis.call('GET',KEYS[1]) redis.call('INCR',KEYS[1]) return 1\" 1 k";
+    const READ_UNDECLARED: &str = "EVAL \"redis.call('GET','k') return 1\" 0";
+    with_nodes(3, 1, async |nodes| {
+        for at in 0..3 {
+            for (options, commands, is_invalidated) in [
+                ("", &[WRITE_AND_READ][..], false),
+                ("", &[READ_AND_WRITE], true),
+                ("", &["EXISTS k", WRITE_AND_READ], true),
+                ("", &[READ_UNDECLARED, WRITE_AND_READ], true),
+                ("", &[WRITE_AND_READ, WRITE_AND_READ], true),
+                ("", &[WRITE_AND_READ, "INCR k"], true),
+                ("BCAST", &[WRITE_AND_READ], true),
+                ("NOLOOP", &["EXISTS k", READ_AND_WRITE, WRITE_AND_READ], false),
+            ] {
+                let mut cache = RespTestClient::connect_and_track(&nodes.ports[at], options).await;
+                let replies = cache.run_tracked(&commands.join("\r\n")).await;
+                assert_eq!(replies.contains(&invalidate("k")), is_invalidated, "{options} {commands:?}: {replies}");
+                nodes.ask(0, "INCR k").await;
+                assert!(is_invalidated || cache.pushes().await == invalidate("k"), "{options} {commands:?}");
+            }
+        }
+    });
+}
+
+#[test]
 fn a_script_whose_reads_are_unknown_invalidates_everything() {
     with_port(1, async |port| {
         let mut cache = RespTestClient::connect_and_track(&port, "").await;

@@ -123,7 +123,7 @@ impl ConnectionTracking {
         let mut table = port.tracking.lock();
         prefixes.into_iter().for_each(|prefix| table.add_prefix(on.id, prefix));
         let tracker = table.tracker(on.id);
-        tracker.redirect = redirect;
+        (tracker.redirect, tracker.is_noloop) = (redirect, is_noloop);
         if take(&mut self.has_untracked_reads) {
             tracker.has_untracked_reads = true;
             on.caching = CachingException::UntilExecEnds;
@@ -242,6 +242,13 @@ impl ActiveTracking {
         let mut table = self.port.tracking.lock();
         for call in calls {
             let script = call.as_script().filter(|script| script.operation.is_none());
+            if script.is_some_and(|script| !script.is_read_only) {
+                for key in call.keys() {
+                    if self.is_noloop || !table.may_have_cached(self.id, key) {
+                        table.begin_write(self.id, key);
+                    }
+                }
+            }
             if tracks_reads && (!call.is_write() || script.is_some()) {
                 call.keys().for_each(|key| table.begin_read(self.id, key));
             }

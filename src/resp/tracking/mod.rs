@@ -13,7 +13,9 @@
 //! 2. An invalidation that may have overtaken the reply about its key is repeated after that reply.
 //! 3. What the table or an inbox has no room for is invalidated, never forgotten.
 //! 4. The reply to a connection's own write waits for the invalidations that the write causes.
-//! 5. `NOLOOP` drops the events of a key only if there are no more than the connection has surely caused.
+//! 5. `NOLOOP` drops the events of a key only if there are no more than the connection has surely caused. Without
+//!    `NOLOOP`, so does a script's change of a key that the client cannot have cached: one that was not tracked, that
+//!    the script did not read before, and that no other script of the pipeline has used.
 //! 6. What cannot be [redirected](redirect) is reported.
 //!
 //! A user hears only of keys that it may read or watch in their database. When its rights change, it drops everything.

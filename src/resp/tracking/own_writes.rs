@@ -1,7 +1,7 @@
 //! Which events a connection has caused itself, for `NOLOOP`.
 //!
 //! Events do not name their client, so they are counted. That needs replies which prove a change: after any other
-//! write, the one event of its key could be another client's.
+//! write, the one event of its key could be another client's. A script's reply lists its changes.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,10 @@
 //! Which keys a script reads is known only from its reply, too late to register them first. So the keys that change
 //! are remembered while such a reply is awaited, and those among them that the script has read are invalidated at once.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use bytes::Bytes;
 use steadfast_codec::types::Key;
 use steadfast_state::entry::call::RedisCall;
 
@@ -30,12 +31,18 @@ pub(super) struct AwaitedScripts {
     since: u64,
     /// Whether each script's reads are tracked, by the hash of its arguments.
     is_tracked: BTreeMap<u64, bool>,
+    /// The keys with held-back invalidations that the scripts have used so far.
+    pub(super) used: BTreeSet<Bytes>,
 }
 
 impl RecentChanges {
     pub(super) fn begin(&mut self) -> AwaitedScripts {
         self.waiting += 1;
-        AwaitedScripts { since: self.start + self.keys.len() as u64, is_tracked: BTreeMap::new() }
+        AwaitedScripts {
+            since: self.start + self.keys.len() as u64,
+            is_tracked: BTreeMap::new(),
+            used: BTreeSet::new(),
+        }
     }
 
     pub(super) fn end(&mut self, _answered: AwaitedScripts) {

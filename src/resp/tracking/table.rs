@@ -19,7 +19,7 @@ use steadfast_raft::service::events::watch::InvalidatedKeys;
 use steadfast_raft::service::events::watch::tail::InvalidationFeed;
 use steadfast_raft::sys::runtime::{Task, spawn};
 use steadfast_state::entry::access::UserRights;
-use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::call::{RedisCall, ScriptKeyUse};
 use tokio::time::sleep;
 
 use super::inbox::{InvalidationInbox, KEY_OVERHEAD_BYTES};
@@ -55,7 +55,7 @@ pub(super) struct TrackedKeys {
     /// Eviction goes round `reads`, starting after this entry.
     last_evicted: (Bytes, TrackerId),
     prefixes: BTreeMap<Bytes, BTreeSet<TrackerId>>,
-    /// The keys that `NOLOOP` trackers are writing: the events so far, less those that they have surely caused.
+    /// The keys whose invalidations are held back while trackers write them: the events so far, less those that they have surely caused.
     foreign_events: BTreeMap<(Bytes, TrackerId), i64>,
     changes: RecentChanges,
     /// The version of the users that the trackers' rights are at least as new as.
@@ -72,6 +72,7 @@ pub(super) struct Tracker {
     rights: Option<UserRights>,
     visible: VisibleKeys,
     pub(super) redirect: Option<Redirect>,
+    pub(super) is_noloop: bool,
     /// Empty unless the tracker is in `BCAST` mode.
     pub(super) prefixes: Vec<Bytes>,
     /// Whether the tracker has read anything since it was last told to drop everything.
@@ -137,6 +138,7 @@ impl TrackingTable {
             visible: VisibleKeys::new(rights.as_ref()),
             rights,
             redirect: None,
+            is_noloop: false,
             prefixes: Vec::new(),
             has_read: false,
             unanswered: BTreeMap::new(),
@@ -151,7 +153,11 @@ impl TrackingTable {
     /// Returns a node handle whose scripts register their reads for the tracking connection `id`.
     pub(super) fn listen_to_scripts(self: &Arc<Self>, id: TrackerId, node: &Node) -> Node {
         let table = Arc::clone(self);
-        node.reporting_script_reads(move |call, keys| table.lock().add_script_reads(id, call, keys.as_deref()))
+        node.reporting_script_reads(move |call, used| {
+            let mut table = table.lock();
+            used.iter().for_each(|used| table.count_script_events(id, used));
+            table.add_script_reads(id, call, used.as_ref().map(|used| &used.reads[..]));
+        })
     }
 
     async fn follow(self: Arc<Self>, tail: Arc<InvalidationFeed>, node: Node) {
@@ -283,6 +289,26 @@ impl TrackedKeys {
         self.tracker(id).scripts = Some(scripts);
     }
 
+    pub(super) fn may_have_cached(&mut self, id: TrackerId, key: &[u8]) -> bool {
+        let tracker = self.tracker(id);
+        let is_suspect = tracker.has_untracked_reads || !tracker.prefixes.is_empty();
+        is_suspect || self.reads.contains(&(Bytes::copy_from_slice(key), id))
+    }
+
+    /// Discounts the events of a script that its client is not to hear of.
+    fn count_script_events(&mut self, id: TrackerId, ScriptKeyUse { reads, changes }: &ScriptKeyUse) {
+        let tracker = self.trackers.get_mut(&id).expect("only its connection removes a tracker");
+        let Some(scripts) = &mut tracker.scripts else { return };
+        let keys: BTreeSet<_> = reads.iter().chain(changes.iter().map(|change| &change.key)).collect();
+        for key in keys {
+            let Some(events) = self.foreign_events.get_mut(&(key.clone(), id)) else { continue };
+            let own = changes.iter().filter(|it| it.key == *key && (tracker.is_noloop || !it.was_read_before)).count();
+            // One script may have read what another has then changed, so the count must not end at zero.
+            let is_shared = !scripts.used.insert(key.clone()) && !tracker.is_noloop;
+            *events += if is_shared { 1 } else { -i64::try_from(own).expect("a few are reported") };
+        }
+    }
+
     /// Registers the keys that a script has read, and invalidates those that have changed since it was sent.
     fn add_script_reads(&mut self, id: TrackerId, call: &RedisCall, keys: Option<&[Bytes]>) {
         let tracker = self.trackers.get_mut(&id).expect("only its connection removes a tracker");
@@ -322,7 +348,7 @@ impl TrackedKeys {
         }
     }
 
-    /// Holds back a key's invalidations from a `NOLOOP` connection that is about to write it.
+    /// Holds back a key's invalidations from a connection that is about to write it.
     pub(super) fn begin_write(&mut self, id: TrackerId, key: &[u8]) {
         let entry = (Bytes::copy_from_slice(key), id);
         if self.tracker(id).writing.len() < UNANSWERED_KEYS_MAX && !self.foreign_events.contains_key(&entry) {
@@ -337,7 +363,7 @@ impl TrackedKeys {
         }
     }
 
-    /// Sends a `NOLOOP` connection the held-back invalidations that its own writes did not cause. The events of its
+    /// Sends a connection the held-back invalidations that its own writes did not cause. The events of its
     /// writes must have been reported.
     pub(super) fn end_writes(&mut self, id: TrackerId) {
         for key in take(&mut self.tracker(id).writing) {

@@ -68,7 +68,7 @@ pub struct ObserveEvent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ObserveEventKind {
-    /// There is a new leader.
+    /// There is a new leader, or the leader has a new value.
     Leader,
     /// There is no leader.
     Vacant,
@@ -105,6 +105,24 @@ pub struct LockView {
     pub waiter_count: u64,
 }
 
+/// A page of the locks that are held.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LocksView {
+    /// Up to 100, by name. Ask for those after the last one until there are none.
+    pub locks: Vec<ListedLock>,
+}
+
+/// A lock that is held.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ListedLock {
+    /// Its name.
+    pub name: String,
+    /// How many hold it.
+    pub holder_count: u64,
+    /// How many wait.
+    pub waiter_count: u64,
+}
+
 /// A session that holds a lock or waits for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClaimView {
@@ -123,6 +141,11 @@ impl LockView {
     /// Returns the fencing token of the lock's first holder, or 0.
     pub fn first_fence(&self) -> u64 {
         self.holders.first().and_then(|holder| holder.fence).unwrap_or(0)
+    }
+
+    /// Returns the value of the lock's first holder, or nothing.
+    pub fn first_value(&self) -> &str {
+        self.holders.first().map_or("", |holder| &holder.value)
     }
 }
 

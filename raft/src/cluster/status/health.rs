@@ -125,11 +125,15 @@ impl StatusMonitor {
         nodes
     }
 
-    pub(super) fn own_hazards(&self) -> NodeHazards {
+    pub(crate) fn lacks_snapshot_space(&self) -> bool {
         let lacks_space = |shard: &Shard| shard.snapshots().lacked_space_within(SNAPSHOT_FAILURE_REPORT_TIME);
+        self.replicas.serving().iter().any(lacks_space)
+    }
+
+    pub(super) fn own_hazards(&self) -> NodeHazards {
         NodeHazards {
             holds_upgrade: self.ctx.directory.is_holding_upgrade(),
-            lacks_snapshot_space: self.replicas.serving().iter().any(lacks_space),
+            lacks_snapshot_space: self.lacks_snapshot_space(),
             token_fingerprints: self.ctx.config.token.fingerprints(),
             connected_peers: self.leaders.connected_peers(),
         }

@@ -15,6 +15,7 @@ use super::StatusMonitor;
 use crate::replica::Shard;
 use crate::replica::snapshots::SnapshotMetrics;
 use crate::transport::peer::PeerHandle;
+use steadfast_state::sessions::SessionTable;
 
 type OneMetricLabel = [(&'static str, String); 1];
 type PerShardGauges = Family<OneMetricLabel, Gauge>;
@@ -114,6 +115,13 @@ impl StatusMonitor {
         family("shard_state_bytes", "Data size counted against memory_max", &|it| {
             it.read_applied_state().state.bytes()
         });
+        family("shard_sessions", "Open sessions, which one shard keeps", &|it| {
+            it.read_applied_state().state.sessions().session_count()
+        });
+        // A clone is free, and the count then holds no lock.
+        let claims = |it: &Shard| SessionTable::clone(it.read_applied_state().state.sessions());
+        family("shard_lock_holders", "Grants of locks that still hold", &|it| claims(it).holder_and_waiter_counts().0);
+        family("shard_lock_waiters", "Places in the queues of locks", &|it| claims(it).holder_and_waiter_counts().1);
         family(
             "shard_key_waits",
             "Requests blocked on a key change; Redis clients blocked on the same key count as one",

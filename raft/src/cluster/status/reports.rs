@@ -2,7 +2,6 @@
 //! exchange of each second. The last report is kept, with its age.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use steadfast_codec::limits;
@@ -18,9 +17,6 @@ use crate::replica::Shard;
 use crate::transport::exchange::{NodeHazards, NodeHealthReport, NodeLoad, PeerStatusMessage, ReplicaReport};
 use crate::transport::peer::PeerHandle;
 use crate::transport::refusal::ConnectionRefusal;
-
-/// The silence after which clients are no longer sent to a peer: the peer has missed two status exchanges.
-const UP_SILENCE_MAX: Duration = Duration::from_millis(2_500);
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports {
@@ -167,10 +163,10 @@ impl StatusMonitor {
             if node == me {
                 let (address, is_up) = (self.redis_address.get().cloned(), !self.ctx.tasks.is_stopping());
                 let is_serving = address.is_some() && self.wants_redis_clients();
-                return RedisNode { node, is_local: true, address, is_up, is_serving };
+                return RedisNode { node, is_local: true, address, is_up, is_serving, heard_ms_ago: Some(0) };
             }
             let peer = self.ctx.transport().peer(node).filter(PeerHandle::is_connected);
-            let is_up = is_age_within(peer.and_then(|it| it.heard_ms_ago()), UP_SILENCE_MAX);
+            let is_up = is_age_within(peer.and_then(|it| it.heard_ms_ago()), RedisNode::UP_SILENCE_MAX);
             let reports = self.peer_reports.latest.lock();
             let report = reports.get(&node);
             let is_serving = is_up && report.and_then(|it| it.health.as_ref()?.redis_address.as_ref()).is_some();
@@ -180,6 +176,7 @@ impl StatusMonitor {
                 address: report.and_then(|it| it.redis_address.clone()),
                 is_up,
                 is_serving,
+                heard_ms_ago: self.ctx.transport().peer(node).and_then(|it| it.heard_ms_ago()),
             }
         };
         table.cluster_map().nodes().keys().map(of).collect()

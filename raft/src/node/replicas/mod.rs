@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId};
 use steadfast_state::commands::key::cursors::{ScanCursors, ShardScanCursors};
+use steadfast_state::commands::script_host::ScriptHost;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
@@ -139,7 +140,7 @@ impl LocalReplicas {
             reads_wait: Arc::default(),
             pacer: ProposalPacer::new(limits::ROUND_WAIT_MAX, ctx.config.settings.busy_requests_min),
             cursors: Arc::default(),
-            script_runner: ScriptRunner::new(ctx.config.settings.script_limits, headroom),
+            script_runner: ScriptRunner::new(ctx.config.settings.script_limits, headroom, script_host(&ctx)),
             long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
             capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max, headroom),
             snapshot_queue: SnapshotQueue::default(),
@@ -509,4 +510,14 @@ impl LocalReplicas {
     pub(crate) fn snapshot_and_read_queues(&self) -> (&SnapshotQueue, &Semaphore) {
         (&self.snapshot_queue, &self.long_reads)
     }
+}
+
+fn script_host(ctx: &Arc<NodeContext>) -> ScriptHost {
+    let ctx = Arc::downgrade(ctx);
+    ScriptHost::new(move || {
+        let fewest_replicas = |ctx: Arc<NodeContext>| {
+            ctx.with_cluster_map(|map| map.shards().values().map(|shard| shard.replicas.len()).min())
+        };
+        ctx.upgrade().and_then(fewest_replicas).unwrap_or(0) / 2
+    })
 }

@@ -15,6 +15,7 @@ use steadfast_codec::limits::{self, ScriptLimits};
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_lua::CpuTimeBudget;
 use steadfast_state::commands::script::ScriptRunnerFn;
+use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
@@ -38,6 +39,7 @@ const SHORT_TRIAL_DIVISOR: u32 = 4;
 pub(crate) struct ScriptRunner {
     limits: ScriptLimits,
     headroom: MemoryHeadroom,
+    host: Arc<ScriptHost>,
     running: Arc<RunningScripts>,
     /// For each script that has outlasted its brief run, the flag that kills it.
     killable: Arc<Mutex<Vec<Weak<AtomicBool>>>>,
@@ -65,8 +67,12 @@ pub(crate) enum TrialVerdict {
 }
 
 impl ScriptRunner {
-    pub(crate) fn new(limits: ScriptLimits, headroom: MemoryHeadroom) -> Self {
-        Self { limits, headroom, ..Self::default() }
+    pub(crate) fn new(limits: ScriptLimits, headroom: MemoryHeadroom, host: ScriptHost) -> Self {
+        Self { limits, headroom, host: host.into(), ..Self::default() }
+    }
+
+    pub(crate) fn host(&self) -> &Arc<ScriptHost> {
+        &self.host
     }
 
     /// Returns what runs the scripts of one entry or commit, on the calling thread. They share a budget of time.
@@ -85,6 +91,7 @@ impl ScriptRunner {
                 bytes_max: limits.bytes_max.min(share_bytes),
                 ..limits
             });
+            stage.set_host(&runner.host);
             let is_slow = short_time.is_some() || !stage.has_brief_time_limit();
             steadfast_lua::run_killable_script(script, stage, is_slow.then(|| runner.register()))
         })

@@ -1,9 +1,12 @@
 //! [`CommandsHandle`]: what a protocol asks before it runs a call through [`KeysHandle`](super::keys::KeysHandle).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use steadfast_codec::types::{Database, ReleaseVersion, Slot};
 use steadfast_state::commands;
 use steadfast_state::commands::key::sort;
+use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::{Failure, FailureKind};
 
@@ -32,6 +35,11 @@ impl Node {
 }
 
 impl CommandsHandle<'_> {
+    /// Returns what answers scripts' questions about this node.
+    pub fn script_host(self) -> Arc<ScriptHost> {
+        Arc::clone(self.inner.replicas.script_runner.host())
+    }
+
     /// Parses and validates a call from an operation's name and arguments.
     pub fn parse_call(self, db: Database, name: &[u8], args: Vec<Bytes>) -> Result<RedisCall, Failure> {
         let unknown = || {

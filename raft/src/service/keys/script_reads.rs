@@ -3,9 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use steadfast_codec::types::ReleaseVersion;
-use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply, ScriptKeyUse};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
 
@@ -13,7 +12,7 @@ use super::KeysHandle;
 use crate::service::Node;
 
 /// Takes a script's call and the keys that the script has read. `None`: the keys are unknown.
-type ReportFn = dyn Fn(&RedisCall, Option<Vec<Bytes>>) + Send + Sync;
+type ReportFn = dyn Fn(&RedisCall, Option<ScriptKeyUse>) + Send + Sync;
 
 /// A callback that is told which keys each of a client's scripts has read, so that the client's cache can track them.
 #[derive(Clone)]
@@ -30,7 +29,7 @@ impl Node {
     /// `report` gets the call and the keys that the script has read, or `None` if they are unknown.
     pub fn reporting_script_reads(
         &self,
-        report: impl Fn(&RedisCall, Option<Vec<Bytes>>) + Send + Sync + 'static,
+        report: impl Fn(&RedisCall, Option<ScriptKeyUse>) + Send + Sync + 'static,
     ) -> Self {
         Self { script_reads: Some(ScriptReadsListener(Arc::new(report))), ..self.clone() }
     }
@@ -52,7 +51,7 @@ impl KeysHandle<'_> {
         for (call, result) in request.calls().zip(results).filter(|(call, _)| call.is_lua()) {
             let KeyCommandResult::Output(output) = result else { continue };
             if let RedisReply::WithReads(reply, keys) = output {
-                listener.0(call, Some(std::mem::take(keys)));
+                listener.0(call, Some(std::mem::take(&mut **keys)));
                 *output = std::mem::replace(reply, RedisReply::Nil);
             } else if output.failure().is_none() {
                 listener.0(call, None);

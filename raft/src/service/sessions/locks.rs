@@ -54,6 +54,21 @@ pub struct LockRelease {
     pub token: Option<u64>,
 }
 
+/// The first holder of a lock, as a client has last seen it.
+#[derive(Clone, Debug, Default)]
+pub struct KnownHolder {
+    /// 0: the lock was free.
+    pub token: u64,
+    /// `None`: the client does not wait for a change of the value.
+    pub value: Option<String>,
+}
+
+impl KnownHolder {
+    pub fn differs_from(&self, lock: &LockInfo) -> bool {
+        self.token != lock.first_token() || self.value.as_ref().is_some_and(|value| value != lock.first_value())
+    }
+}
+
 /// Why a request stops waiting for a lock before its time is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockWaitAbort {
@@ -142,11 +157,11 @@ impl SessionsHandle<'_> {
         self.unless_given_up(release, client_left).await
     }
 
-    /// Inspects a lock once its first holder has another token than `known`, which is 0 for none, or the time is up.
+    /// Inspects a lock once its first holder is not the `known` one, or the time is up.
     pub async fn wait_for_new_holder(
         self,
         lock: LockName,
-        known: u64,
+        known: KnownHolder,
         wait: LockWait,
         stop: impl Future<Output = LockWaitAbort> + Send,
     ) -> Result<LockInfo, RequestError> {
@@ -329,11 +344,11 @@ impl<S: Future<Output = LockWaitAbort>> KeyWaiter for LockGrantWaiter<'_, '_, S>
     }
 }
 
-/// Waits until a lock's first holder has another token than `known`.
+/// Waits until a lock's first holder is not the `known` one.
 struct LockHolderWaiter<'a, S> {
     node: &'a Node,
     lock: LockName,
-    known: u64,
+    known: KnownHolder,
     timer: LockTimer<'a, S>,
 }
 
@@ -347,7 +362,7 @@ impl<S: Future<Output = LockWaitAbort>> KeyWaiter for LockHolderWaiter<'_, S> {
     async fn check(&mut self, _is_woken: bool) -> Result<Option<LockInfo>, RequestError> {
         let info =
             self.node.sessions().inspect_lock(self.lock.clone(), Instant::now() + self.timer.wait.timeout).await?;
-        let has_changed = info.first_token() != self.known;
+        let has_changed = self.known.differs_from(&info);
         Ok((has_changed || self.timer.is_over()).then_some(info))
     }
 }

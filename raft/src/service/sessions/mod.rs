@@ -6,7 +6,7 @@ use std::time::Duration;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Slot, TtlMs};
 use steadfast_state::entry::session::{
-    self, LockInfo, LockName, SessionError, SessionId, SessionInfo, SessionOperation,
+    self, ClaimId, LockInfo, LockName, LockSummary, SessionError, SessionId, SessionInfo, SessionOperation,
 };
 use steadfast_state::permissions::RequiredAccess;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ mod locks;
 mod request;
 mod upkeep;
 
-pub use locks::{LockRelease, LockWait, LockWaitAbort};
+pub use locks::{KnownHolder, LockRelease, LockWait, LockWaitAbort};
 
 /// A TTL that a session may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +92,33 @@ impl SessionsHandle<'_> {
 
     pub async fn inspect_lock(self, lock: LockName, deadline: Instant) -> Result<LockInfo, RequestError> {
         self.send(SessionRequest::inspect_lock(lock), deadline).await
+    }
+
+    /// Returns a page of the locks that have a holder, by name. Either text may be empty.
+    pub async fn list_locks(
+        self,
+        prefix: &str,
+        after: &str,
+        deadline: Instant,
+    ) -> Result<Vec<LockSummary>, RequestError> {
+        self.check_release_0_4(deadline).await?;
+        if limits::LOCK_NAME_BYTES_MAX < prefix.len() {
+            return Ok(Vec::new());
+        }
+        // No name lies between a longer text and this start of it.
+        let after = &after[..after.ceil_char_boundary(limits::LOCK_NAME_BYTES_MAX)];
+        self.send(SessionRequest::list_locks(prefix.to_owned(), after.to_owned()), deadline).await
+    }
+
+    /// Changes the value of a grant, which keeps its fencing token. The value has at most `TEXT_BYTES_MAX` bytes.
+    pub async fn set_lock_value(self, grant: ClaimId, value: String, deadline: Instant) -> Result<(), RequestError> {
+        self.check_release_0_4(deadline).await?;
+        self.send(SessionRequest::set_value(grant, value), deadline).await
+    }
+
+    async fn check_release_0_4(self, deadline: Instant) -> Result<(), RequestError> {
+        self.node.check_release_0_3(deadline).await?;
+        if self.node.has_release_0_4() { Ok(()) } else { Err(RequestError::NotApplied(RequestRefusal::OldRelease)) }
     }
 }
 

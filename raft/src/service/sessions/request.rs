@@ -4,8 +4,8 @@ use std::marker::PhantomData;
 
 use steadfast_codec::types::TtlMs;
 use steadfast_state::entry::session::{
-    ClaimId, ClaimState, ClaimStep, LockInfo, LockName, LockRequest, SessionCommand, SessionId, SessionInfo,
-    SessionOperation, SessionQuery,
+    ClaimId, ClaimState, ClaimStep, LockInfo, LockName, LockRequest, LockSummary, SessionCommand, SessionId,
+    SessionInfo, SessionOperation, SessionQuery,
 };
 use tokio::time::Instant;
 
@@ -43,6 +43,12 @@ impl SessionRequest<LockInfo> {
     }
 }
 
+impl SessionRequest<Vec<LockSummary>> {
+    pub(super) fn list_locks(prefix: String, after: String) -> Self {
+        Self(SessionOperation::ListLocks { prefix, after }, PhantomData)
+    }
+}
+
 impl SessionRequest<ClaimState> {
     pub(super) fn acquire(request: LockRequest, may_wait: bool) -> Self {
         Self(SessionOperation::Acquire { request, may_wait }, PhantomData)
@@ -68,6 +74,10 @@ impl SessionRequest<()> {
     /// Ends a session, but is refused if the session has ephemeral keys.
     pub(super) fn close(id: SessionId) -> Self {
         Self(SessionOperation::Close(id), PhantomData)
+    }
+
+    pub(super) fn set_value(claim: ClaimId, value: String) -> Self {
+        Self(SessionOperation::SetValue { claim, value }, PhantomData)
     }
 
     pub(super) fn release(lock: LockName, session: SessionId) -> Self {

@@ -27,6 +27,7 @@ use crate::transport::exchange::ClientPorts;
 
 pub mod diagnostics;
 pub mod inspect;
+pub mod key_counts;
 pub mod probe;
 pub(super) mod sentinel;
 
@@ -246,6 +247,16 @@ impl StatusHandle<'_> {
             .iter()
             .map(|shard| shard.read_applied_state().state.keyspace().db_totals(db))
             .sum()
+    }
+
+    /// Whether the log takes no entries, because the disk is full.
+    pub fn is_disk_full(self) -> bool {
+        self.inner.ctx.directory.wal().is_disk_full()
+    }
+
+    /// Whether a snapshot has lately failed for lack of disk space.
+    pub fn lacks_snapshot_space(self) -> bool {
+        self.inner.monitor.lacks_snapshot_space()
     }
 
     pub fn memory_usage_by_part(self) -> Vec<(&'static str, u64)> {

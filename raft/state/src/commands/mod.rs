@@ -44,6 +44,7 @@ mod probe;
 pub(crate) mod request;
 pub mod scan;
 pub mod script;
+pub mod script_host;
 pub mod set;
 pub mod stream;
 pub mod string;
@@ -296,6 +297,8 @@ operations![V0_2: [
     &string::memcached::MC_DEL,
     &string::memcached::MC_INCR,
     &string::memcached::MC_CLAIM,
+], V0_4: [
+    &stream::read::XHASCONSUMER,
 ],];
 
 /// The latest Redis release whose commands on the core types all exist in steadfast. Clients choose commands by it.

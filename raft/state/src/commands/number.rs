@@ -1,5 +1,6 @@
 //! Parsing and formatting of clients' numbers, with Rust's own routines, which behave the same on every machine.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use crate::failure::Failure;
@@ -118,6 +119,14 @@ pub fn format_float(number: f64) -> String {
     }
     let text = format!("{number:e}");
     if text.contains("e-") { text } else { text.replace('e', "e+") }
+}
+
+/// Returns what a client gets for a result of [`format_float`]: as in Redis, an integer up to 2^62. The state keeps the
+/// exponent, because it remembers replies, which must be equal on replicas of all releases.
+pub fn float_for_client(text: &str) -> Cow<'_, str> {
+    const WHOLE_MAX: f64 = (1_u64 << 62) as f64;
+    let large = (text.ends_with("e+17") || text.ends_with("e+18")).then(|| text.parse::<f64>().ok()).flatten();
+    large.filter(|number| number.abs() <= WHOLE_MAX).map_or(text.into(), |number| format!("{number:.0}").into())
 }
 
 #[cfg(test)]

@@ -75,8 +75,12 @@ impl UserRights {
             | SessionOperation::Release { lock, .. }
             | SessionOperation::StopWaiting { lock, .. }
             | SessionOperation::Claim { claim: ClaimId { lock, .. }, .. }
+            | SessionOperation::SetValue { claim: ClaimId { lock, .. }, .. }
             | SessionOperation::InspectClaim { lock, .. } => (CommandPermission::LOCK, lock),
             SessionOperation::InspectLock(lock) => (CommandPermission::LOCKINFO, lock),
+            SessionOperation::ListLocks { prefix, .. } => {
+                return self.check_access(&CommandPermission::LOCKINFO, [prefix.as_bytes()]);
+            }
             SessionOperation::Expire(_)
             | SessionOperation::ExpireAfterTransfer(_)
             | SessionOperation::CloseExpired(_)

@@ -10,6 +10,7 @@ use super::ReadCommandResult;
 use super::args::{RedisArgParser, SYNTAX_ERROR, parse_cursor};
 use super::glob::glob_matches;
 use super::hash::HashReadView;
+use super::set::in_redis_order;
 use crate::context::ItemVisitBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -109,6 +110,8 @@ pub(crate) fn parse_collection_scan(
         let value = |pair: FieldPair<'_>| with_values.then(|| value(pair, view.release())).flatten();
         let shown = |pair: FieldPair<'_>| std::iter::once(RedisReply::Bytes(pair.name.to_bytes())).chain(value(pair));
         let items = page.into_iter().filter(is_wanted).flat_map(shown).collect();
+        // Only a set has no option to leave values out.
+        let items = if names_only.is_none() { in_redis_order(items, view.release()) } else { items };
         Ok(RedisReply::List(vec![RedisReply::Bytes(next.to_string().into()), RedisReply::List(items)]))
     })
 }

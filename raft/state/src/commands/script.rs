@@ -26,17 +26,23 @@ use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_db, parse_integer};
 use super::cost::CommandCost;
 use super::cross_shard::keyspace::CrossShardKeyspace;
 use super::key::cursors::ShardScanCursors;
+use super::key::delete::DELPREFIX;
 use super::key::keyspace::{self, AllKeys, KeyspaceCommand, KeyspaceRequest};
+use super::script_host::ScriptHost;
 use super::{CommandHandler, CommandSpec, KeySpec, check_reply_size, run_call, run_read_call};
 use crate::context::CommandContext;
 use crate::entry::access::UserRights;
-use crate::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage, ScriptTimeLimit};
+use crate::entry::call::{
+    RedisCall, RedisReply, ScriptKeyChange, ScriptKeyUse, ScriptPublishedMessage, ScriptTimeLimit,
+};
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
 use crate::failure::{Failure, FailureKind};
+use crate::keyspace::event::{FIELD_EXPIRY, KeyEvent};
 use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView};
 use crate::limit::{NEEDS_FULL_RUN, NEEDS_LOCKED_KEYS, NEEDS_OTHER_SHARDS};
-use crate::permissions::{AccessDenied, AclCategory, CommandPermission};
+use crate::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
+use crate::subscriptions::SubscriptionKind;
 
 const EVAL_SYNOPSIS: &str = "script numkeys [key ...] [arg ...]";
 const EVALSHA_SYNOPSIS: &str = "sha1 numkeys [key ...] [arg ...]";
@@ -73,6 +79,9 @@ pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution r
 
 /// Most bytes of the keys that the scripts of a batch report as read, each counted with its place in a list.
 const REPORTED_READS_BYTES_MAX: usize = 1 << 20;
+
+/// Most events of a script that are reported with its reads.
+const REPORTED_CHANGES_MAX: usize = 64;
 
 const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
 const SEVERAL_SHARDS: Failure = Failure::from_static(
@@ -212,6 +221,8 @@ pub struct ScriptScratchKeyspace {
     published: Vec<ScriptPublishedMessage>,
     /// The keys that the running script has read. `None`: they are not asked for, or are too many.
     reads: Option<BTreeSet<Bytes>>,
+    /// Events that the running script has caused, while its reads are asked for.
+    changes: Vec<ScriptKeyChange>,
     read_bytes: usize,
     bytes: usize,
     /// The accounted size of the largest key that the last script grew.
@@ -227,6 +238,8 @@ pub struct ScriptScratchKeyspace {
     /// The `SCAN` cursors that are shared with the node. `None`: no cursor outlasts its `SCAN`, so the next one
     /// searches for its key.
     cursors: Option<Arc<ShardScanCursors>>,
+    /// `None`: the node is alone, and has no subscribers.
+    host: Option<Arc<ScriptHost>>,
 }
 
 impl ScriptScratchKeyspace {
@@ -256,6 +269,14 @@ impl ScriptScratchKeyspace {
     pub fn with_cursors(mut self, cursors: &Arc<ShardScanCursors>) -> Self {
         self.cursors.get_or_insert_with(|| Arc::clone(cursors));
         self
+    }
+
+    pub fn set_host(&mut self, host: &Arc<ScriptHost>) {
+        self.host.get_or_insert_with(|| Arc::clone(host));
+    }
+
+    fn host(&self) -> Arc<ScriptHost> {
+        self.host.clone().unwrap_or_default()
     }
 
     /// Has scripts run within `limits` instead of those of release 0.3.
@@ -356,11 +377,17 @@ impl ScriptScratchKeyspace {
         if let Some((operation, _)) = CommandSpec::by_name(name) {
             return rights.check_call(&RedisCall { operation, db: self.db, args: args.to_vec() });
         }
-        let publishes = ["PUBLISH", "SPUBLISH"].into_iter().find(|it| name.eq_ignore_ascii_case(it.as_bytes()));
+        let on_channels = |name| CommandPermission { name, ..CommandPermission::PUBLISH };
+        let on_connection = |name| CommandPermission::new(name, AclCategory::Connection, RequiredAccess::Login);
         let channel = args.first().map(|channel| &channel[..]);
-        publishes.map_or(Ok(()), |name| {
-            rights.check_access(&CommandPermission { name, ..CommandPermission::PUBLISH }, channel)
-        })
+        match name.to_ascii_uppercase().as_slice() {
+            b"PUBLISH" => rights.check_access(&on_channels("PUBLISH"), channel),
+            b"SPUBLISH" => rights.check_access(&on_channels("SPUBLISH"), channel),
+            b"PUBSUB" => rights.check_access(&on_channels("PUBSUB"), []),
+            b"COMMAND" => rights.check_access(&on_connection("COMMAND"), []),
+            b"WAIT" => rights.check_access(&on_connection("WAIT"), []),
+            _ => Ok(()),
+        }
     }
 
     fn validate_and_execute(&mut self, name: &[u8], args: Vec<Bytes>) -> Result<RedisReply, Failure> {
@@ -432,11 +459,24 @@ impl ScriptScratchKeyspace {
         }
     }
 
+    fn note_changes(&mut self, events: Vec<KeyEvent>) {
+        let Some(reads) = &self.reads else { return };
+        // Whether a key or field expires within this call or just before it is for the log to say.
+        let caused =
+            events.into_iter().filter(|event| !["", FIELD_EXPIRY, DELPREFIX.name].contains(&&*event.operation));
+        let changes = caused.map(|event| event.key.into_bytes()).filter(|key| key.len() <= limits::KEY_BYTES_MAX);
+        let changes = changes.map(|key| ScriptKeyChange { was_read_before: reads.contains(&key), key });
+        self.changes.extend(changes.take(REPORTED_CHANGES_MAX - self.changes.len()));
+    }
+
     /// Attaches the keys that the script has read to its reply. A failure stays as it is: others act on its kind, and
     /// no client keeps it.
     fn attach_reads(&mut self, reply: RedisReply) -> RedisReply {
+        let changes = std::mem::take(&mut self.changes);
         match self.reads.take().filter(|_| reply.failure().is_none()) {
-            Some(keys) => RedisReply::WithReads(Box::new(reply), Vec::from_iter(keys)),
+            Some(keys) => {
+                RedisReply::WithReads(reply.into(), ScriptKeyUse { reads: Vec::from_iter(keys), changes }.into())
+            }
             None => reply,
         }
     }
@@ -548,7 +588,7 @@ impl ScriptScratchKeyspace {
             .read_view(self.keyspace.now(), self.unlogged_context.expect("a stage begins with what calls are given"))
     }
 
-    /// Queues a message that a script publishes. Its receivers are not known yet.
+    /// Queues a message that a script publishes, and returns how many would receive it now.
     fn queue_publish(&mut self, is_sharded: bool, args: &[Bytes; 2]) -> Result<RedisReply, Failure> {
         if self.is_read_only {
             return Err(READ_ONLY.into());
@@ -557,13 +597,15 @@ impl ScriptScratchKeyspace {
         if limits::CHANNEL_BYTES_MAX < channel.len() {
             return Err(Failure::limit_exceeded("the channel's name is too long"));
         }
+        let kind = if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
+        let receivers = self.host.as_ref().map_or(0, |host| host.subscribers.receivers(kind, &channel));
         let message = ScriptPublishedMessage { is_sharded, channel, payload };
         self.bytes += message.encoded_size();
         if self.write_limits().request_bytes_max < self.bytes {
             return Err(Failure::limit_exceeded("the script publishes and writes more than script_bytes_max"));
         }
         self.published.push(message);
-        Ok(RedisReply::Integer(0))
+        Ok(RedisReply::from_count(receivers))
     }
 
     fn attach_published_messages(&mut self, reply: RedisReply) -> RedisReply {
@@ -579,6 +621,12 @@ impl ScriptScratchKeyspace {
                 let args = args.first_chunk().expect("there are two");
                 self.queue_publish(name == b"SPUBLISH", args)
             }
+            (b"PUBSUB", _) => {
+                let reply = self.host().pubsub(args, self.rights.as_ref());
+                reply.ok_or_else(|| "Unknown PUBSUB subcommand, or wrong number of args, from script".into())
+            }
+            (b"WAIT", [_, _]) => self.host().wait(args),
+            (b"COMMAND", _) => self.host().command(args),
             (b"TIME", []) => {
                 let ms = self.now().0;
                 let parts = [ms / 1_000, ms % 1_000 * 1_000];
@@ -633,7 +681,9 @@ impl ScriptScratchKeyspace {
         let largest =
             |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_and_value_size(call.db, key)).max().unwrap_or(0);
         let (before, largest_before) = (self.keyspace.revision(), largest(&self.keyspace));
-        let output = run_call(call, &mut self.keyspace, &mut AppliedKeyChanges::default(), context);
+        let mut changes = AppliedKeyChanges::default();
+        let output = run_call(call, &mut self.keyspace, &mut changes, context);
+        self.note_changes(changes.events);
         let largest = Some(largest(&self.keyspace)).filter(|now| largest_before < *now);
         self.largest_grown_key_size = self.largest_grown_key_size.max(largest.unwrap_or(0));
         (output, self.keyspace.revision() != before)
@@ -697,6 +747,7 @@ impl ScriptScratchKeyspace {
                 (self.context, self.bytes) = (context, bytes);
                 self.written.truncate(written);
                 self.published.truncate(published);
+                self.changes.clear();
                 why.into()
             }
         }
@@ -725,7 +776,8 @@ pub type ScriptRunnerFn<'a> = dyn FnMut(&ScriptInvocation<'_>, ScriptScratchKeys
     + 'a;
 
 /// Connection commands that scripts can use.
-const NON_DATA_COMMANDS: &[&[u8]] = &[b"ECHO", b"PING", b"PUBLISH", b"SELECT", b"SPUBLISH", b"TIME"];
+const NON_DATA_COMMANDS: &[&[u8]] =
+    &[b"COMMAND", b"ECHO", b"PING", b"PUBLISH", b"PUBSUB", b"SELECT", b"SPUBLISH", b"TIME", b"WAIT"];
 
 /// Connection and node commands, which scripts cannot use.
 const FORBIDDEN_COMMANDS: &[&[u8]] = &[
@@ -733,7 +785,6 @@ const FORBIDDEN_COMMANDS: &[&[u8]] = &[
     b"AUTH",
     b"CLIENT",
     b"CLUSTER",
-    b"COMMAND",
     b"CONFIG",
     b"DISCARD",
     b"EXEC",
@@ -741,7 +792,6 @@ const FORBIDDEN_COMMANDS: &[&[u8]] = &[
     b"HELLO",
     b"MULTI",
     b"PSUBSCRIBE",
-    b"PUBSUB",
     b"QUIT",
     b"RESET",
     b"ROLE",
@@ -749,6 +799,5 @@ const FORBIDDEN_COMMANDS: &[&[u8]] = &[
     b"SSUBSCRIBE",
     b"SUBSCRIBE",
     b"UNWATCH",
-    b"WAIT",
     b"WATCH",
 ];

@@ -118,6 +118,17 @@ impl RedisCall {
         .collect()
     }
 
+    /// Returns, for each stream of an `XREADGROUP`, the call that says whether its consumer exists.
+    pub fn consumer_probes(&self) -> Vec<Self> {
+        let places =
+            if self.name() == "XREADGROUP" { XreadArgPositions::locate(&self.args) } else { return Vec::new() };
+        let Some([group, consumer]) = places.group.and_then(|at| self.args.get(at..)?.first_chunk()) else {
+            return Vec::new();
+        };
+        let probe = |key| AwaitedKey::new(self.db, key, "XHASCONSUMER", &[key, group, consumer]).probe;
+        self.args[places.keys].iter().map(probe).collect()
+    }
+
     /// Returns the same call restricted to `key`, one of the awaited keys.
     pub fn restrict_to_key(&self, key: &Bytes) -> Self {
         let keys = XreadArgPositions::locate(&self.args).keys;

@@ -88,9 +88,31 @@ pub enum RedisReply {
     Error(String),
     /// A script's reply, with messages to publish. The receiver publishes them and passes the reply on.
     WithMessages(Box<Self>, Vec<ScriptPublishedMessage>),
-    /// A script's reply, with the names of all keys that the script read. Only the node that asked for them sees it.
-    WithReads(Box<Self>, Vec<Bytes>),
+    /// A script's reply, with the keys that the script used. Only the node that asked for them sees it.
+    WithReads(Box<Self>, Box<ScriptKeyUse>),
 }
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScriptKeyUse {
+    /// The names of all keys that the script read.
+    pub reads: Vec<Bytes>,
+    /// Events that the script has surely caused. There may be more.
+    pub changes: Vec<ScriptKeyChange>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScriptKeyChange {
+    pub key: Bytes,
+    pub was_read_before: bool,
+}
+
+layout!(
+    struct ScriptKeyUse {
+        reads: LIST32,
+        changes: LIST32,
+    }
+);
+layout!(struct ScriptKeyChange { key, was_read_before });
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScriptPublishedMessage {
@@ -205,9 +227,7 @@ impl RedisReply {
             Self::Failed(failure) => 5 + failure.text_len(),
             Self::Error(text) | Self::Number(text) | Self::BigNumber(text) => 5 + text.len(),
             Self::Status(text) => 5 + text.len(),
-            Self::WithReads(reply, keys) => {
-                5 + reply.approx_bytes() + keys.iter().map(Encode::encoded_len).sum::<usize>()
-            }
+            Self::WithReads(reply, keys) => 1 + reply.approx_bytes() + keys.encoded_len(),
             Self::WithMessages(reply, messages) => {
                 5 + reply.approx_bytes() + messages.iter().map(ScriptPublishedMessage::encoded_size).sum::<usize>()
             }
@@ -281,8 +301,7 @@ impl Encode for RedisReply {
             Self::Error(text) => put_text(out, ERROR, text),
             Self::Status(text) => put_text(out, STATUS, text),
             Self::WithReads(reply, keys) => {
-                (WITH_READS, reply).put(out);
-                out.put_list32(keys.iter());
+                (WITH_READS, reply, keys).put(out);
             }
             Self::WithMessages(reply, messages) => {
                 (PUBLISHING, reply).put(out);
@@ -298,7 +317,7 @@ impl Decode for RedisReply {
             return Self::decode_nested(input, DEPTH_MAX);
         }
         input.skip(1)?;
-        Ok(Self::WithReads(Box::new(Self::decode_nested(input, DEPTH_MAX)?), LIST32.get(input)?))
+        Ok(Self::WithReads(Box::new(Self::decode_nested(input, DEPTH_MAX)?), input.read()?))
     }
 }
 

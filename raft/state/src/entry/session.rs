@@ -34,7 +34,7 @@ fn key_in_routing_slot(name: &str) -> Key {
 pub struct SessionId(pub u64);
 
 /// Text of 1 to [`limits::LOCK_NAME_BYTES_MAX`] bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LockName(String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -119,6 +119,16 @@ pub enum SessionOperation {
     ExpireAfterTransfer(LeaderTerm),
     /// Forgets the keys that a session has lost. Only a coordinator can run this.
     PruneKeys(SessionId),
+    /// Changes the value of a grant that still holds. Since 0.4, as is `ListLocks`.
+    SetValue {
+        claim: ClaimId,
+        value: String,
+    },
+    /// Lists the locks that have a holder, by name.
+    ListLocks {
+        prefix: String,
+        after: String,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -167,6 +177,14 @@ pub enum SessionResult {
     Lock(LockInfo),
     Keys(Vec<EphemeralKey>),
     Number(u64),
+    Locks(Vec<LockSummary>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockSummary {
+    pub name: LockName,
+    pub holder_count: u64,
+    pub waiter_count: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -258,15 +276,26 @@ impl SessionQuery {
 
 impl SessionOperation {
     /// Whether a late repeat of the operation could touch another place in a lock's queue than the one that it was
-    /// meant for.
+    /// meant for, or bring an earlier value back.
     pub fn takes_idempotency_key(&self) -> bool {
-        matches!(self, Self::Acquire { .. } | Self::Release { .. } | Self::Claim { step: ClaimStep::Release, .. })
+        matches!(
+            self,
+            Self::Acquire { .. }
+                | Self::Release { .. }
+                | Self::SetValue { .. }
+                | Self::Claim { step: ClaimStep::Release, .. }
+        )
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
         matches!(
             self,
-            Self::Inspect(_) | Self::List { .. } | Self::InspectClaim { .. } | Self::InspectLock(_) | Self::ListKeys(_)
+            Self::Inspect(_)
+                | Self::List { .. }
+                | Self::InspectClaim { .. }
+                | Self::InspectLock(_)
+                | Self::ListKeys(_)
+                | Self::ListLocks { .. }
         )
     }
 }
@@ -290,6 +319,11 @@ impl LockInfo {
     /// Returns the token of the lock's first holder, or 0.
     pub fn first_token(&self) -> u64 {
         self.holders.first().map_or(0, |holder| holder.token)
+    }
+
+    /// Returns the value of the lock's first holder, or nothing.
+    pub fn first_value(&self) -> &str {
+        self.holders.first().map_or("", |holder| &holder.value)
     }
 }
 
@@ -384,6 +418,8 @@ layout!(enum SessionOperation, "session operation" {
     16 => Claim { claim, step },
     17 => ExpireAfterTransfer(term),
     18 => PruneKeys(session),
+    19 => SetValue { claim, value },
+    20 => ListLocks { prefix, after },
 });
 layout!(struct ClaimId { lock, session, token });
 layout!(enum ClaimStep, "step of a claim" { 1 => Release, 2 => StopWaiting, 3 => Rejoin, 4 => Abandon });
@@ -397,7 +433,9 @@ layout!(enum SessionResult, "session result" {
     4 => Lock(lock),
     5 => Keys(keys),
     6 => Number(number),
+    7 => Locks(locks),
 });
+layout!(struct LockSummary { name, holder_count, waiter_count });
 layout!(struct SessionInfo { id, ttl, user, expires_in_ms, locks, keys });
 layout!(enum ClaimState, "state of a claim" { 0 => NotQueued, 1 => Waiting { token }, 2 => Granted { token } });
 layout!(struct LockInfo { holder_count, waiter_count, holders, waiters });

@@ -17,9 +17,9 @@ use steadfast_codec::{layout, limits};
 use self::records::{Session, SessionRecords};
 use crate::entry::access::{UserDirectory, name_of_identity};
 use crate::entry::session::{
-    ClaimId, ClaimState, ClaimStep, EphemeralKey, Fence, LockClaim, LockInfo, LockName, LockRequest, SessionCommand,
-    SessionError, SessionId, SessionInfo, SessionOperation, SessionQuery, SessionResult, lock_wakeup_key,
-    session_wakeup_key,
+    ClaimId, ClaimState, ClaimStep, EphemeralKey, Fence, LockClaim, LockInfo, LockName, LockRequest, LockSummary,
+    SessionCommand, SessionError, SessionId, SessionInfo, SessionOperation, SessionQuery, SessionResult,
+    lock_wakeup_key, session_wakeup_key,
 };
 
 pub(crate) mod records;
@@ -57,6 +57,16 @@ impl SessionTable {
 
     pub fn bytes(&self) -> u64 {
         self.records.bytes()
+    }
+
+    pub fn session_count(&self) -> u64 {
+        self.records.session_count() as u64
+    }
+
+    /// Returns the numbers of holders and of waiters of all locks.
+    pub fn holder_and_waiter_counts(&self) -> (u64, u64) {
+        let (claims, granted) = self.records.claim_counts();
+        (granted as u64, (claims - granted) as u64)
     }
 
     /// Makes the next check for expiry count as the first after a failover: another shard's terms say nothing here.
@@ -175,6 +185,11 @@ impl SessionTable {
                 SessionResult::Claim(self.claim_state(lock, session(id)?.id)?)
             }
             SessionOperation::InspectLock(lock) => SessionResult::Lock(self.describe_lock(lock)),
+            SessionOperation::ListLocks { prefix, after } => SessionResult::Locks(self.list_locks(prefix, after)),
+            SessionOperation::SetValue { claim, value } => {
+                session(&claim.session)?;
+                self.set_value(claim, value, release, wakeups)?
+            }
             SessionOperation::SetKeys { session: id, keys } => self.set_keys(&session(id)?, keys, release)?,
             SessionOperation::ListKeys(id) => SessionResult::Keys(self.records.keys_of(session(id)?.id).collect()),
             SessionOperation::NextNumber => SessionResult::Number(self.next_id(now)),
@@ -352,6 +367,23 @@ impl SessionTable {
         self.claim_state(lock, *session).map(SessionResult::Claim)
     }
 
+    fn set_value(
+        &mut self,
+        ClaimId { lock, session, token }: &ClaimId,
+        value: &str,
+        release: ReleaseVersion,
+        wakeups: &mut Vec<Key>,
+    ) -> Result<SessionResult, SessionError> {
+        let claim = self.records.claim(lock, *token).filter(|claim| claim.is_granted && claim.session == *session);
+        let claim = claim.ok_or(SessionError::NotQueued)?;
+        if claim.value.len() < value.len() {
+            self.check_room(&self.records.session(*session).ok_or(SessionError::NoSession)?.user, release)?;
+        }
+        self.records.put_claim(lock, &LockClaim { value: value.to_owned(), ..claim });
+        wakeups.push(lock_wakeup_key(lock));
+        Ok(SessionResult::Done)
+    }
+
     fn end_claim(&mut self, lock: &LockName, claim: &LockClaim, wakeups: &mut Vec<Key>) {
         self.leave_queue(lock, claim, wakeups);
         self.grant_next(lock, wakeups);
@@ -395,6 +427,14 @@ impl SessionTable {
             }
         }
         (queue.start..low, low..queue.end)
+    }
+
+    fn list_locks(&self, prefix: &str, after: &str) -> Vec<LockSummary> {
+        let summary = |name| {
+            let (holders, waiters) = self.holders_and_waiters(&name);
+            LockSummary { name, holder_count: holders.len() as u64, waiter_count: waiters.len() as u64 }
+        };
+        self.records.lock_names(prefix, after, limits::SESSION_PAGE_ITEMS_MAX).into_iter().map(summary).collect()
     }
 
     fn describe_lock(&self, lock: &LockName) -> LockInfo {

@@ -8,7 +8,7 @@
 //!   5 | token          -> repeats                                since 0.4: more requests for that claim
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -120,6 +120,51 @@ impl SessionRecords {
 
     pub(super) fn claims_at(&self, positions: Range<usize>) -> impl Iterator<Item = LockClaim> {
         self.decode_range(positions).map(|(_, _, claim): (u8, LockName, _)| claim)
+    }
+
+    /// Returns the first `count` locks that have this prefix and follow `after`, by name. Records are ordered by the
+    /// length of the name first, so each length is searched by itself.
+    pub(super) fn lock_names(&self, prefix: &str, after: &str, count: usize) -> BTreeSet<LockName> {
+        let name_at =
+            |at: usize| self.decode_range(at..at + 1).map(|(_, name, _): (u8, LockName, LockClaim)| name).next();
+        let (mut names, mut start, end) =
+            (BTreeSet::new(), self.index_of(CLAIM_OF_LOCK), self.index_of(KEY_OF_SESSION));
+        while let Some(first) = (start < end).then(|| name_at(start)).flatten() {
+            let length = u16::try_from(first.as_str().len()).expect("the name of a lock is short");
+            let from = prefix.max(after).as_bytes();
+            let from = [&(CLAIM_OF_LOCK, length).to_bytes()[..], &from[..from.len().min(length.into())]].concat();
+            let mut at = self.items.search(&from).0;
+            start = self.index_of((CLAIM_OF_LOCK, length + 1));
+            while let Some(name) = (at < start).then(|| name_at(at)).flatten() {
+                at = self.queue_of(&name).end;
+                if name.as_str() <= after {
+                    continue;
+                }
+                if !name.as_str().starts_with(prefix) || count <= names.len() && names.last() < Some(&name) {
+                    break;
+                }
+                names.insert(name);
+                if count < names.len() {
+                    names.pop_last();
+                }
+            }
+        }
+        names
+    }
+
+    pub(super) fn session_count(&self) -> usize {
+        self.index_of(CLAIM_OF_SESSION)
+    }
+
+    /// Returns how many claims there are on all locks, and how many of them are granted.
+    pub(super) fn claim_counts(&self) -> (usize, usize) {
+        let positions = self.index_of(CLAIM_OF_LOCK)..self.index_of(KEY_OF_SESSION);
+        // There may be very many, so they are not decoded.
+        let is_granted = |record: &[u8]| {
+            let name_bytes = usize::from(u16::from_be_bytes([record[1], record[2]]));
+            record[size_of::<u8>() + size_of::<u16>() + name_bytes + size_of::<u64>()] != 0
+        };
+        (positions.len(), self.items.range(positions).filter(|record| is_granted(record.bytes())).count())
     }
 
     pub(super) fn put_claim(&mut self, lock: &LockName, claim: &LockClaim) {

@@ -18,7 +18,7 @@ use crate::script::join_words;
 /// How often the words of a command are drawn until its parser takes them.
 const TRIES_MAX: usize = 1_000;
 /// The connection commands that the model follows, and that this file draws. Bystanders draw the others.
-pub(super) const MODELLED: [&str; 20] = [
+pub(super) const MODELLED: [&str; 22] = [
     "DBSIZE",
     "DISCARD",
     "EPHEMERAL",
@@ -30,6 +30,8 @@ pub(super) const MODELLED: [&str; 20] = [
     "KEYS",
     "LOCK",
     "LOCKINFO",
+    "LOCKLIST",
+    "LOCKVALUE",
     "MULTI",
     "RANDOMKEY",
     "SCAN",
@@ -183,6 +185,10 @@ impl Draw {
                 keyed,
             ]),
             10 => join_chosen([(true, format!("UNLOCK {lock} {session}")), keyed]),
+            11 if self.uses("lock values", 50) => {
+                format!("LOCKVALUE {lock} $holder({lock}) $fence({lock}) {}", self.pick(&["a", "b"]))
+            }
+            12 if self.uses("lock lists", 40) => "LOCKLIST".to_owned(),
             11 | 12 => join_chosen([
                 (true, format!("LOCKINFO {lock}")),
                 (self.chance(30), format!("AFTER $fence({lock}) WAIT 100")),

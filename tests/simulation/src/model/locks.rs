@@ -95,6 +95,24 @@ impl LockTable {
         Value::List(self.queues.get(lock).into_iter().flatten().map(describe).collect())
     }
 
+    /// Returns each lock's name, and its numbers of holders and of waiters.
+    pub(super) fn list_locks(&self) -> Value {
+        let describe = |(lock, queue): (&String, &Vec<QueuedClaim>)| {
+            let count = |is_granted| Value::Int(queue.iter().map(|it| i64::from(it.is_granted == is_granted)).sum());
+            Value::List(vec![Value::text(lock), count(true), count(false)])
+        };
+        Value::List(self.queues.iter().map(describe).collect())
+    }
+
+    pub(super) fn set_value(&mut self, lock: &str, session: u64, token: u64, value: &str) -> Value {
+        let holds = self.holds(lock, token);
+        let Some(claim) = self.claim(token).filter(|claim| holds && claim.session == session) else {
+            return Value::error(NOT_HELD);
+        };
+        value.clone_into(&mut claim.mode.value);
+        Value::text("OK")
+    }
+
     pub(super) fn join(&mut self, lock: &str, session: u64, mode: &LockMode, may_wait: bool) -> Joined {
         let queue = self.queues.entry(lock.to_owned()).or_default();
         if let Some(claim) = queue.iter().find(|claim| claim.session == session) {

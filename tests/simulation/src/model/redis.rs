@@ -142,7 +142,9 @@ impl Translator<'_> {
         }
         let fate = self.fate(reply);
         match (words.text(0), &fate) {
-            ("SESSION" | "LOCK" | "UNLOCK" | "LOCKINFO", _) => self.add_session_command(words, fate),
+            ("SESSION" | "LOCK" | "UNLOCK" | "LOCKINFO" | "LOCKLIST" | "LOCKVALUE", _) => {
+                self.add_session_command(words, fate)
+            }
             ("SETSEQ", _) => {
                 let value = types::Value::try_from(words.0[2].clone()).expect("it is short");
                 let (idempotency_key, real_session) = (words.option("IDEMPOTENT"), words.option_number("EPHEMERAL"));
@@ -229,6 +231,13 @@ impl Translator<'_> {
                 let claims = |info: Value| Value::List([info.items()[1].items(), info.items()[3].items()].concat());
                 let values = |claim: &Value| Value::List(claim.items().iter().skip(1).step_by(2).cloned().collect());
                 (SessionAction::Describe(lock), fate.map_success(|info| list(&claims(info), values)))
+            }
+            ("LOCKVALUE", _) => {
+                (SessionAction::SetValue { lock, real_token: words.number(3), value: words.text(4).to_owned() }, fate)
+            }
+            ("LOCKLIST", _) => {
+                let values = |lock: &Value| Value::List(lock.items().iter().skip(1).step_by(2).cloned().collect());
+                (SessionAction::ListLocks, fate.map_success(|all| list(&all, values)))
             }
             (_, "OPEN") => (SessionAction::Open { may_expire: session.cast_unsigned() < SHORT_TTL_MS_MAX }, fate),
             (_, "LIST") => (SessionAction::List, fate.map_success(|all| list(&all, |it| it.items()[1].clone()))),

@@ -80,6 +80,12 @@ pub(super) enum SessionAction {
     },
     List,
     Describe(String),
+    ListLocks,
+    SetValue {
+        lock: String,
+        real_token: i64,
+        value: String,
+    },
     KeepAlive,
     Inspect,
     Close,
@@ -443,6 +449,11 @@ impl<'a> Store<'a> {
             }
             SessionAction::List => self.locks.list(is_restricted),
             SessionAction::Describe(lock) => self.locks.describe(lock),
+            SessionAction::ListLocks => self.locks.list_locks(),
+            SessionAction::SetValue { lock, real_token, value } => {
+                checked?;
+                self.locks.set_value(lock, session, self.id_of(*real_token), value)
+            }
             SessionAction::KeepAlive => checked.map(|()| Value::text("OK"))?,
             SessionAction::Inspect => checked.map(|()| self.locks.locks_of(session))?,
             SessionAction::Close => {

@@ -300,7 +300,11 @@ fn is_read(action: &Action) -> bool {
         Action::Session { action, .. } => {
             matches!(
                 action,
-                SessionAction::List | SessionAction::Describe(_) | SessionAction::KeepAlive | SessionAction::Inspect
+                SessionAction::List
+                    | SessionAction::ListLocks
+                    | SessionAction::Describe(_)
+                    | SessionAction::KeepAlive
+                    | SessionAction::Inspect
             )
         }
         Action::Dump { .. } => true,

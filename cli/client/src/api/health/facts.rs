@@ -137,8 +137,9 @@ impl HealthFacts {
     pub fn is_on_loopback(&self) -> bool {
         let mut advertised = self.status.nodes.iter().flat_map(|node| node.http.iter().chain([&node.peer]));
         let settings = self.diagnosed().map(|(_, it)| &it.settings);
-        let listening =
-            settings.flat_map(|it| ["http", "peer", "redis", "redis_cluster", "memcached"].map(|name| it.get(name)));
+        let listening = settings.flat_map(|it| {
+            ["http", "peer", "redis", "redis_cluster", "memcached", "sentinel"].map(|name| it.get(name))
+        });
         advertised.all(|it| is_loopback(it)) && listening.flatten().all(|it| it.is_empty() || is_loopback(it))
     }
 }

@@ -105,6 +105,10 @@ fn begin_dump(connection: &mut MemcachedSourceConnection, scope: &str) -> io::Re
     let began = Instant::now();
     loop {
         let line = connection.ask(format!("lru_crawler metadump {scope}\r\n").as_bytes())?;
+        // Since 1.6.43, memcached confirms the request before it lists the keys.
+        if line == b"OK" {
+            return connection.read_line();
+        }
         if !is_busy_reply(&line) || REPLY_TIMEOUT < began.elapsed() {
             return Ok(line);
         }

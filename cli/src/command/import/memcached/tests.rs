@@ -72,6 +72,16 @@ fn memcached_import_waits_for_the_crawler_and_has_a_line_for_each_key() {
 }
 
 #[test]
+fn memcached_import_reads_a_key_list_that_begins_with_ok() {
+    for (dump, keys) in [("OK\r\nkey=a exp=-1 la=1\nEND\r\n", 1), ("OK\r\nEND\r\n", 0)] {
+        let item = ("get a", "VALUE a 0 1\r\nx\r\nEND\r\n");
+        let replies = [("version", "VERSION 1.6.43\r\n"), ("mn", "ERROR\r\n"), STATS, (DUMP, dump), item];
+        let (lines, _) = read_server(&replies[..4 + keys]).expect("it is read");
+        assert_eq!(lines, vec![Some(Line::of(b"a", b"x")); keys]);
+    }
+}
+
+#[test]
 fn memcached_import_reads_a_server_without_meta_commands() {
     let (lines, _) = read_server(&[
         ("version", "VERSION 1.5.22\r\n"),

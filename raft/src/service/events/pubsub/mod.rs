@@ -18,10 +18,11 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 
+use self::census::CensusExchange;
 use self::notifications::KeyspaceNotifications;
 use self::registry::SubscriptionRegistry;
 use self::relay::PubSubRelay;
@@ -31,14 +32,16 @@ use crate::node::api::ForwardingMode;
 use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
 
+pub(crate) mod census;
 pub mod notifications;
 pub(crate) mod parts;
 mod registry;
 mod relay;
 pub(crate) mod survey;
 
-pub use registry::{Delivery, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionKind, SubscriptionLimitError};
+pub use registry::{Delivery, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionLimitError};
 pub use relay::PendingPublishReply;
+pub use steadfast_state::subscriptions::SubscriptionKind;
 
 /// The subscribers of a node, and the messages queued for them and for other nodes.
 pub(crate) struct PubSubBroker {
@@ -47,6 +50,7 @@ pub(crate) struct PubSubBroker {
     feed: Arc<ChangeFeed>,
     registry: Arc<SubscriptionRegistry>,
     relay: PubSubRelay,
+    census: CensusExchange,
     notifications: KeyspaceNotifications,
     /// Held during a delivery, so that all local subscribers get messages in the same order.
     order: Mutex<()>,
@@ -121,13 +125,14 @@ impl EventsHandle<'_> {
 
 impl PubSubBroker {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, feed: Arc<ChangeFeed>) -> Self {
-        let (registry, relay, notifications, order) = Default::default();
-        Self { ctx, replicas, feed, registry, relay, notifications, order }
+        let registry = Arc::new(SubscriptionRegistry::new(Arc::clone(replicas.script_runner.host())));
+        let (relay, census, notifications, order) = Default::default();
+        Self { ctx, replicas, feed, registry, relay, census, notifications, order }
     }
 
-    /// Relays messages and publishes keyspace notifications, until the node stops.
+    /// Relays messages and counts of subscribers, and publishes keyspace notifications, until the node stops.
     pub(crate) async fn run(&self) {
-        join(relay::run_relay(self), notifications::run_keyspace_notifier(self)).await;
+        join3(relay::run_relay(self), census::run_census(self), notifications::run_keyspace_notifier(self)).await;
     }
 
     async fn publish(

@@ -8,40 +8,18 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
-use steadfast_state::commands::glob::{glob_matches, literal_prefix};
+use steadfast_state::commands::glob::glob_matches;
+use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::access::UserRights;
-use steadfast_state::permissions::{AccessDenied, CommandPermission};
+use steadfast_state::permissions::AccessDenied;
+use steadfast_state::subscriptions::{SubscriberNode, SubscriptionKind};
 use tokio::sync::Notify;
 
+use super::census::SubscriptionChanges;
 use super::{ChannelNameTooLong, QueuedBytesCounter};
 
 /// Bytes that a subscription takes besides its name.
 const SUBSCRIPTION_BYTES: usize = 256;
-
-/// What the name in a subscription stands for: the kinds of `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub enum SubscriptionKind {
-    Channel = 0,
-    /// All plain channels whose names match a pattern.
-    Pattern = 1,
-    /// A shard channel. It differs from the plain channel of the same name, and patterns do not match it.
-    ShardChannel = 2,
-}
-
-impl SubscriptionKind {
-    /// Checks that `rights` allow subscribing to a name of this kind.
-    fn authorize(self, rights: &UserRights, name: &[u8]) -> Result<(), AccessDenied> {
-        let (command, name) = match self {
-            Self::Channel => ("SUBSCRIBE", name),
-            Self::Pattern => ("PSUBSCRIBE", literal_prefix(name)),
-            Self::ShardChannel => ("SSUBSCRIBE", name),
-        };
-        rights.check_access(&CommandPermission { name: command, ..CommandPermission::SUBSCRIBE }, [name])
-    }
-
-    pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
-}
 
 /// Why a subscription was refused. Existing subscriptions are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,6 +56,9 @@ pub(super) struct SubscriptionRegistry {
     subscriptions: Mutex<SubscriptionTable>,
     queued_bytes: QueuedBytesCounter,
     pub(super) budget: OnceLock<PubSubMemoryBudget>,
+    /// Has the census in which this node's scripts count subscribers.
+    pub(super) host: Arc<ScriptHost>,
+    pub(super) changes: SubscriptionChanges,
 }
 
 /// The backlogs of some subscribers, by the subscribers' numbers.
@@ -110,6 +91,27 @@ pub struct Subscriber {
 }
 
 impl SubscriptionRegistry {
+    pub(super) fn new(host: Arc<ScriptHost>) -> Self {
+        Self { host, ..Self::default() }
+    }
+
+    /// Records a name's number of subscribers for the scripts of all nodes.
+    fn recount(&self, table: &SubscriptionTable, kind: SubscriptionKind, name: &Bytes) {
+        let count = table.names[kind as usize].get(name).map_or(0, BTreeMap::len);
+        self.host.subscribers.set(SubscriberNode::Local, kind, name.clone(), count.try_into().unwrap_or(u32::MAX));
+        self.changes.note(kind, name.clone());
+    }
+
+    pub(super) fn has_subscriptions(&self) -> bool {
+        0 < self.subscriptions.lock().bytes
+    }
+
+    pub(super) fn all_names(&self) -> BTreeSet<(SubscriptionKind, Bytes)> {
+        let table = self.subscriptions.lock();
+        let of_kind = |kind: SubscriptionKind| table.names[kind as usize].keys().map(move |name| (kind, name.clone()));
+        SubscriptionKind::ALL.into_iter().flat_map(of_kind).collect()
+    }
+
     fn budget(&self) -> PubSubMemoryBudget {
         self.budget.get().copied().unwrap_or_default()
     }
@@ -254,15 +256,17 @@ impl Subscriber {
         listening.insert(self.backlog.number, Arc::clone(&self.backlog));
         let bytes = SUBSCRIPTION_BYTES + name.len();
         listeners.bytes += bytes;
+        self.registry.recount(&listeners, interest, &name);
         drop(listeners);
         self.bytes += bytes;
         self.names[interest as usize].insert(name);
     }
 
     pub fn unsubscribe(&mut self, interest: SubscriptionKind, name: &[u8]) {
-        if self.names[interest as usize].remove(name) {
-            self.bytes -=
-                self.registry.subscriptions.lock().remove_returning_freed_bytes(interest, name, self.backlog.number);
+        if let Some(name) = self.names[interest as usize].take(name) {
+            let mut listeners = self.registry.subscriptions.lock();
+            self.bytes -= listeners.remove_returning_freed_bytes(interest, &name, self.backlog.number);
+            self.registry.recount(&listeners, interest, &name);
         }
     }
 
@@ -300,6 +304,7 @@ impl Drop for Subscriber {
         for interest in SubscriptionKind::ALL {
             for name in &self.names[interest as usize] {
                 listeners.remove_returning_freed_bytes(interest, name, self.backlog.number);
+                self.registry.recount(&listeners, interest, name);
             }
         }
         listeners.all.remove(&self.backlog.number);

@@ -36,7 +36,6 @@ pub(crate) enum PubSubQuery {
 }
 
 layout!(enum PubSubQuery, "query about subscriptions" { 0 => Names { interest, pattern }, 1 => Counts { interest, names } });
-layout!(enum SubscriptionKind as u8, "kind of subscription", Self::ALL);
 
 impl EventsHandle<'_> {
     /// Returns the subscribed names that match a pattern, up to about 4 MiB per node. Other nodes

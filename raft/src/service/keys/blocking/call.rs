@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::ReleaseVersion;
 use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
@@ -30,6 +32,9 @@ use crate::service::waiter::is_transient;
 
 /// Pause before a rejected pop is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// The local replica's state is a free hint.
+const HINT: ReadConsistency = ReadConsistency::Stale { max_staleness: None, min_applied: None };
 
 /// A call such as `BLPOP`, which waits for an item. The protocol drives the call, and watches the client meanwhile.
 #[derive(Debug)]
@@ -74,7 +79,21 @@ impl BlockingCall {
     pub async fn try_without_blocking(&mut self) -> Result<Option<RedisReply>, RequestError> {
         self.resolve_xread_dollar_ids().await?;
         self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
+        if self.has_new_consumer().await {
+            // Only the logged read creates the consumer.
+            let taken = self.try_pop(self.call.clone()).await?;
+            self.saw_nothing = taken.is_none();
+            return Ok(taken);
+        }
         self.try_pop_immediately().await
+    }
+
+    async fn has_new_consumer(&mut self) -> bool {
+        if self.node.cluster_release() < ReleaseVersion::V0_4 {
+            return false;
+        }
+        let missing = self.find_reply(self.call.consumer_probes(), HINT, |reply| *reply == RedisReply::Integer(0));
+        missing.await.is_ok_and(|(missing, _)| missing.is_some())
     }
 
     /// Joins the queue of each of the call's keys.
@@ -129,8 +148,9 @@ impl BlockingCall {
         let mut places = places.into_iter();
         // Large replies come a few at a time.
         while !calls.is_empty() {
+            let mut some = calls[..calls.len().min(limits::BATCH_CALLS_MAX)].to_vec();
             let response =
-                self.queues.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
+                self.queues.node.keys().run_calls(&mut some, ReadConsistency::Linearizable, deadline).await?;
             let infos = response.body;
             calls.drain(..infos.len());
             for (info, place) in infos.into_iter().zip(&mut places) {
@@ -150,12 +170,9 @@ impl BlockingCall {
 
     /// Pops if there is an item and no earlier waiter.
     async fn try_pop_immediately(&mut self) -> Result<Option<RedisReply>, RequestError> {
-        // The local replica's state is a free hint.
-        let hint = ReadConsistency::Stale { max_staleness: None, min_applied: None };
-        let mut found = self.find_ready_key(hint).await.unwrap_or(None);
+        let mut found = self.find_ready_key(HINT).await.unwrap_or(None);
         if found.is_none() {
             found = self.find_ready_key(ReadConsistency::Linearizable).await?;
-            self.saw_nothing = found.is_none();
         }
         let Some((awaited, is_right)) = found else { return Ok(None) };
         if is_right && self.queues.is_awaited(&awaited) {
@@ -179,15 +196,36 @@ impl BlockingCall {
         &mut self,
         consistency: ReadConsistency,
     ) -> Result<Option<(AwaitedKey, bool)>, RequestError> {
-        let started = Instant::now();
-        let mut calls = self.wait.keys.iter().map(|it| it.probe.clone()).collect();
-        let deadline = started + self.queues.timeout;
-        let answered = self.queues.node.keys().run_calls(&mut calls, consistency, deadline).await;
-        self.execution_time += started.elapsed();
-        let outputs = answered?.body;
-        let mut found = self.wait.keys.iter().zip(outputs);
-        let found = found.find(|(_, it)| !matches!(it, RedisReply::Integer(0) | RedisReply::Nil));
-        Ok(found.map(|(awaited, it)| (awaited.clone(), !matches!(it, RedisReply::Failed(_)))))
+        let probes = self.wait.keys.iter().map(|it| it.probe.clone()).collect();
+        let is_ready = |reply: &RedisReply| !matches!(reply, RedisReply::Integer(0) | RedisReply::Nil);
+        let (found, reads) = self.find_reply(probes, consistency, is_ready).await?;
+        // Several reads see no single instant.
+        self.saw_nothing = found.is_none() && reads == 1 && consistency == ReadConsistency::Linearizable;
+        Ok(found.map(|(at, reply)| (self.wait.keys[at].clone(), !matches!(reply, RedisReply::Failed(_)))))
+    }
+
+    /// Runs probes until one has a wanted reply. Returns that reply with its index, and the number of reads.
+    async fn find_reply(
+        &mut self,
+        probes: Vec<RedisCall>,
+        consistency: ReadConsistency,
+        is_wanted: impl Fn(&RedisReply) -> bool,
+    ) -> Result<(Option<(usize, RedisReply)>, usize), RequestError> {
+        let (mut done, mut reads, deadline) = (0, 0, Instant::now() + self.queues.timeout);
+        while done < probes.len() {
+            let (mut some, started) =
+                (probes[done..].iter().take(limits::BATCH_CALLS_MAX).cloned().collect(), Instant::now());
+            let answered = self.queues.node.keys().run_calls(&mut some, consistency, deadline).await;
+            self.execution_time += started.elapsed();
+            reads += 1;
+            for reply in answered?.body {
+                if is_wanted(&reply) {
+                    return Ok((Some((done, reply)), reads));
+                }
+                done += 1;
+            }
+        }
+        Ok((None, reads))
     }
 
     /// Runs a pop, and returns its reply. `None`: there was no item.

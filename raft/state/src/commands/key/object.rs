@@ -2,6 +2,7 @@
 
 use crate::commands::args::{SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
+use crate::commands::set::INTSET_MEMBERS_MAX;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::keyspace::accounted_bytes;
@@ -15,7 +16,6 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 /// Most items of a collection that Redis packs, and most bytes of each.
 const PACKED_ITEMS_MAX: usize = 128;
 const PACKED_BYTES_MAX: usize = 64;
-const INTSET_MEMBERS_MAX: usize = 512;
 
 pub(crate) const OBJECT: CommandSpec = CommandSpec {
     name: "OBJECT",

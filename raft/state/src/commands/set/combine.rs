@@ -7,9 +7,10 @@ use steadfast_codec::types::Key;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, WriteCommandResult};
-use crate::context::{ItemVisitBudget, ReplyBudget};
+use crate::context::ItemVisitBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
+use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
 use crate::values::collection::KeyContent;
 use crate::values::map::FieldPair;
@@ -105,14 +106,15 @@ fn parse_combine(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> ReadCo
     let keys = args.remaining_keys()?;
     args.read(|view| {
         let sets = find_sets(&keys, |key| view.get_typed::<Set>(key))?;
-        members_reply(combine(&sets, view.visit_budget())?, view.reply_budget())
+        members_reply(combine(&sets, view.visit_budget())?, view)
     })
 }
 
-fn members_reply(members: Vec<SequenceItemRef<'_>>, mut room: ReplyBudget) -> Result<RedisReply, Failure> {
+fn members_reply(members: Vec<SequenceItemRef<'_>>, view: &KeyspaceReadView<'_>) -> Result<RedisReply, Failure> {
+    let mut room = view.reply_budget();
     let instead = "store them with SUNIONSTORE and its like, and read that in parts with SSCAN";
     let members = members.into_iter().map(|member| room.charge_reply(RedisReply::Bytes(member.to_bytes()), instead));
-    Ok(RedisReply::Set(members.collect::<Result<_, _>>()?))
+    Ok(RedisReply::Set(super::in_redis_order(members.collect::<Result<_, _>>()?, view.release())))
 }
 
 fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> WriteCommandResult {

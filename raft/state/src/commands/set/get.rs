@@ -1,5 +1,6 @@
 //! Reading sets.
 
+use super::in_redis_order;
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, scan};
 use crate::entry::call::RedisReply;
@@ -75,7 +76,7 @@ pub(crate) const SMEMBERS: CommandSpec = CommandSpec {
                 .iter()
                 .flat_map(|set| set.iter())
                 .map(|pair| room.charge_reply(RedisReply::Bytes(pair.name.to_bytes()), "read it in parts with SSCAN"));
-            Ok(RedisReply::Set(members.collect::<Result<_, Failure>>()?))
+            Ok(RedisReply::Set(in_redis_order(members.collect::<Result<_, Failure>>()?, view.release())))
         })
     }),
 };

@@ -108,6 +108,22 @@ pub(crate) const XUNREAD: CommandSpec = CommandSpec {
     }),
 };
 
+pub(crate) const XHASCONSUMER: CommandSpec = CommandSpec {
+    name: "XHASCONSUMER",
+    synopsis: "key group consumer",
+    summary: "Returns whether a stream's group has a consumer.",
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
+        let (group, consumer) = (parse_group_or_consumer_name(args)?, parse_group_or_consumer_name(args)?);
+        args.read(|view| {
+            let stream = view.get_typed::<Stream>(&key)?;
+            let found = stream.and_then(|stream| stream.consumer(stream.group(&group)?, &consumer));
+            Ok(RedisReply::Integer(found.is_some().into()))
+        })
+    }),
+    ..XUNREAD
+};
+
 /// Most entries per stream that one `XREADGROUP` delivers: their records as pending entries stay below the value size
 /// limit.
 const DELIVERED_MAX: usize = 10_000;
@@ -310,6 +326,8 @@ impl ConsumerGroupReader {
         let group = self.find_group(stream, key)?;
         let is_new = stream.is_some_and(|stream| stream.consumer(group, &self.consumer).is_none());
         let is_announced = is_new && ReleaseVersion::V0_3 <= edit.release();
+        // Before 0.4, a read that finds nothing creates no consumer.
+        let is_created = is_new && ReleaseVersion::V0_4 <= edit.release();
         edit.set_event_name(if is_announced { "XGROUP-CREATECONSUMER" } else { "XREADGROUP" });
         edit.update_collection(key, |stream: &mut Stream| match after {
             XreadStart::Id(id) => {
@@ -318,7 +336,11 @@ impl ConsumerGroupReader {
                 Ok(Some(entries))
             }
             XreadStart::Undelivered | XreadStart::Last | XreadStart::BeforeLast => {
-                self.read_new(stream, group, page, now)
+                let entries = self.read_new(stream, group, page, now)?;
+                if is_created && entries.is_none() {
+                    stream.touch_consumer(group, &self.consumer, now);
+                }
+                Ok(entries)
             }
         })
     }

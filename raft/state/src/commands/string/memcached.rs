@@ -11,7 +11,7 @@
 //! ```
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, Value, ValueMetadata};
 use steadfast_codec::{ByteSource, Encode, limits};
 
 use super::put_keeping_flags;
@@ -50,15 +50,16 @@ pub const MC_GET: CommandSpec = CommandSpec {
 
 pub const MC_GAT: CommandSpec = CommandSpec {
     name: "MC.GAT",
-    synopsis: "key [EX seconds|EXAT unix-time-seconds|PERSIST]",
-    summary: "Sets an item's TTL without changing its CAS value, and returns the item.",
+    synopsis: "key [OLDTTL] [EX seconds|EXAT unix-time-seconds|PERSIST]",
+    summary: "Sets an item's TTL without changing its CAS value, and returns the item, with OLDTTL as it was before.",
     cost: CommandCost::STRINGS.value_reply(),
-    handler: CommandHandler::Write(|args| parse_write(args, &[], touch)),
+    handler: CommandHandler::Write(|args| parse_write(args, &["OLDTTL"], touch)),
     ..MC_GET
 };
 
 pub const MC_TOUCH: CommandSpec = CommandSpec {
     name: "MC.TOUCH",
+    synopsis: "key [EX seconds|EXAT unix-time-seconds|PERSIST]",
     summary: "Does the same as MC.GAT, but leaves out the value.",
     cost: CommandCost::STRINGS.short_reply(),
     handler: CommandHandler::Write(|args| {
@@ -167,6 +168,7 @@ struct Options {
     marks_stale: bool,
     creates: bool,
     renews: bool,
+    returns_old_ttl: bool,
     decrements: bool,
     delta: u64,
     initial: u64,
@@ -193,6 +195,10 @@ impl Options {
                 "STALE" => options.marks_stale = true,
                 "CREATE" => options.creates = true,
                 "RENEW" => options.renews = true,
+                "OLDTTL" => {
+                    args.raise_required_release(ReleaseVersion::V0_4);
+                    options.returns_old_ttl = true;
+                }
                 "DOWN" => options.decrements = true,
                 "FLAGS" => options.flags = next_unsigned(args)?.try_into().or(Err(NOT_AN_INTEGER))?,
                 "CAS" => options.cas = Some(Revision(next_unsigned(args)?)),
@@ -235,7 +241,7 @@ fn touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Resu
     let (before, now) = (string.deadline(), edit.now());
     let deadline = options.deadline(now, before);
     let item = Item {
-        ttl_s: ttl_s(deadline, now),
+        ttl_s: ttl_s(if options.returns_old_ttl { before } else { deadline }, now),
         value: Some(string.value().into_bytes()),
         ..Item::without_value(string, now)
     };

@@ -5,7 +5,7 @@ use steadfast_codec::types::ReleaseVersion;
 use super::score_to_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
-use crate::commands::number::format_float;
+use crate::commands::number::{float_for_client, format_float};
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, scan};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
@@ -102,8 +102,10 @@ pub(crate) const ZSCAN: CommandSpec = CommandSpec {
             // A scan's scores are strings, in RESP3 too.
             Some(if release < ReleaseVersion::V0_3 {
                 RedisReply::Number(score)
-            } else {
+            } else if release < ReleaseVersion::V0_4 {
                 RedisReply::Bytes(score.into())
+            } else {
+                RedisReply::Bytes(float_for_client(&score).into_owned().into())
             })
         })
     }),

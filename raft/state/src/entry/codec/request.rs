@@ -52,7 +52,9 @@ const HAS_VALUE_LIMIT: usize = 1 << 13;
 const MAY_CROSS_SHARDS: usize = 1 << 12;
 /// Set in the number of watched keys of a batch whose scripts report their reads.
 const REPORTS_READS: usize = 1 << 11;
-const _: () = assert!(limits::TRANSACTION_ITEMS_MAX < REPORTS_READS);
+/// In the place of the number of watched keys of a batch: that number follows in 16 bits of its own. Since 0.4.
+const MANY_WATCHED: usize = REPORTS_READS - 1;
+const _: () = assert!(limits::TRANSACTION_ITEMS_MAX < MANY_WATCHED);
 
 layout!(struct Condition { predicate, key });
 layout!(enum Predicate, "check" {
@@ -237,9 +239,11 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
     let reports_reads = if options.reports_reads { REPORTS_READS } else { 0 };
     let watches = || request.conditions.iter().filter_map(watched_revisions);
     BATCH.put(out);
-    out.put_len16(
-        request.conditions.len() | has_rights | has_release | has_value_limit | may_cross_shards | reports_reads,
-    );
+    let watched = request.conditions.len().min(MANY_WATCHED);
+    out.put_len16(watched | has_rights | has_release | has_value_limit | may_cross_shards | reports_reads);
+    if watched == MANY_WATCHED {
+        out.put_len16(request.conditions.len());
+    }
     for (condition, (revision, _)) in request.conditions.iter().zip(watches()) {
         (&condition.key, revision).put(out);
     }
@@ -260,7 +264,12 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
 
 fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
     let count = usize::from(input.read::<u16>()?);
-    let watched: Vec<_> = input.read_items(count % REPORTS_READS)?;
+    let watched =
+        if count % REPORTS_READS == MANY_WATCHED { input.read::<u16>()?.into() } else { count % REPORTS_READS };
+    if watched < count % REPORTS_READS {
+        return Err(DecodeError::OutOfBounds { what: "number of watched keys" });
+    }
+    let watched: Vec<_> = input.read_items(watched)?;
     let (output_bytes_max, visits_max, seed) = input.read()?;
     let mut options = BatchExecutionContext { output_bytes_max, visits_max, seed, ..Default::default() };
     let calls = LongListCodec.decode_len(input)?;

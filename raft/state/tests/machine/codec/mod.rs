@@ -10,7 +10,7 @@ use steadfast_codec::types::{
     TtlMs, Value,
 };
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
-use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::call::{RedisReply, ScriptKeyChange, ScriptKeyUse};
 use steadfast_state::entry::codec::*;
 use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
@@ -587,8 +587,14 @@ fn reads_of_a_script_are_asked_for_and_reported_with_golden_bytes() {
     let request = LogCommand::Write(WriteRequest::batch(Vec::new(), [], options));
     assert_eq!(request.to_bytes()[..3], unhex("07 0800"));
     assert_eq!(LogCommand::from_bytes(request.to_bytes()), Ok(request));
-    let (reply, bytes) =
-        (RedisReply::WithReads(RedisReply::Done.into(), vec!["k".into()]), "12 01 00000001 00000001 6b");
+    let (reply, bytes) = {
+        let changes = vec![ScriptKeyChange { key: "k".into(), was_read_before: true }];
+        let used = ScriptKeyUse { reads: vec!["k".into()], changes };
+        (
+            RedisReply::WithReads(RedisReply::Done.into(), used.into()),
+            "12 01 00000001 00000001 6b 00000001 00000001 6b 01",
+        )
+    };
     assert_eq!((reply.to_bytes(), RedisReply::from_bytes(unhex(bytes))), (unhex(bytes), Ok(reply)));
     assert!(RedisReply::from_bytes(unhex(&format!("12 {bytes} 00000000"))).is_err(), "it does not nest");
 }

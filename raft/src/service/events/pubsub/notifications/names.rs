@@ -55,7 +55,9 @@ fn notification_for_command(operation: &str, new_deadline: bool) -> Option<Event
         "HPEXPIRE" | "HEXPIREAT" | "HPEXPIREAT" | "HGETEX" => (b'h', "hexpire"),
         "ZINCRBY" => (b'z', "zincr"),
         "GEOADD" => (b'z', "zadd"),
-        "XREADGROUP" | "XUNREAD" | "XACK" | "XNACK" | "XCFGSET" | "XCLAIM" | "XAUTOCLAIM" => return None,
+        "XREADGROUP" | "XUNREAD" | "XHASCONSUMER" | "XACK" | "XNACK" | "XCFGSET" | "XCLAIM" | "XAUTOCLAIM" => {
+            return None;
+        }
         _ => return Some((event_class_of_command(operation), operation.to_ascii_lowercase().into())),
     };
     Some((class, name.into()))

@@ -1,0 +1,81 @@
+//! What a script learns from the node that runs it: `PUBSUB`, `WAIT`, `COMMAND`, and the count of `PUBLISH`. Only a
+//! script's effects are logged, so the answers may differ between nodes.
+
+use std::fmt;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+
+use super::args::{NOT_AN_INTEGER, parse_integer};
+use crate::entry::access::UserRights;
+use crate::entry::call::RedisReply;
+use crate::failure::Failure;
+use crate::subscriptions::SubscriberCensus;
+use crate::subscriptions::SubscriptionKind::{Channel, Pattern, ShardChannel};
+
+/// Answers `COMMAND` with these arguments.
+pub type DescribeCommandsFn = fn(&[Bytes]) -> Result<RedisReply, Failure>;
+
+pub struct ScriptHost {
+    pub subscribers: SubscriberCensus,
+    /// Set by the Redis port, which has the table of commands.
+    pub describe_commands: OnceLock<DescribeCommandsFn>,
+    acknowledging_replicas: Box<dyn Fn() -> usize + Send + Sync>,
+}
+
+impl ScriptHost {
+    /// `acknowledging_replicas` returns how many replicas besides the leader have each acknowledged write.
+    pub fn new(acknowledging_replicas: impl Fn() -> usize + Send + Sync + 'static) -> Self {
+        let (subscribers, describe_commands) = Default::default();
+        Self { subscribers, describe_commands, acknowledging_replicas: Box::new(acknowledging_replicas) }
+    }
+
+    /// Answers `WAIT` at once. Its last argument is a timeout, and the others are counts.
+    pub fn wait(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {
+        let (timeout, counts) = args.split_last().ok_or(NOT_AN_INTEGER)?;
+        counts.iter().try_for_each(|count| parse_integer(count).map(drop).ok_or(NOT_AN_INTEGER))?;
+        if parse_integer(timeout).ok_or("timeout is not an integer or out of range")? < 0 {
+            return Err("timeout is negative".into());
+        }
+        Ok(RedisReply::from_count((self.acknowledging_replicas)()))
+    }
+
+    pub(super) fn command(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {
+        self.describe_commands.get().ok_or("this node has no table of commands yet")?(args)
+    }
+
+    /// Answers `PUBSUB` as if only the channels that `rights` allow existed. `None`: the arguments are invalid.
+    pub(super) fn pubsub(&self, args: &[Bytes], rights: Option<&UserRights>) -> Option<RedisReply> {
+        let (subcommand, args) = args.split_first()?;
+        let is_visible = |name: &Bytes| rights.is_none_or(|it| it.may_receive(name, b""));
+        let names = |kind| {
+            let pattern = args.first().map_or(&b"*"[..], |it| it);
+            self.subscribers.names(kind, pattern).into_iter().filter(is_visible)
+        };
+        let counts = |kind| {
+            let count = move |name: &Bytes| if is_visible(name) { self.subscribers.subscribers(kind, name) } else { 0 };
+            args.iter().flat_map(move |name| [RedisReply::Bytes(name.clone()), RedisReply::from_count(count(name))])
+        };
+        Some(match (subcommand.to_ascii_uppercase().as_slice(), args.len()) {
+            (b"CHANNELS", 0..=1) => RedisReply::List(names(Channel).map(RedisReply::Bytes).collect()),
+            (b"SHARDCHANNELS", 0..=1) => RedisReply::List(names(ShardChannel).map(RedisReply::Bytes).collect()),
+            (b"NUMPAT", 0) => RedisReply::from_count(names(Pattern).count()),
+            (b"NUMSUB", _) => RedisReply::List(counts(Channel).collect()),
+            (b"SHARDNUMSUB", _) => RedisReply::List(counts(ShardChannel).collect()),
+            _ => return None,
+        })
+    }
+}
+
+/// Returns the host of a node that is alone, and has no subscribers.
+impl Default for ScriptHost {
+    fn default() -> Self {
+        Self::new(|| 0)
+    }
+}
+
+impl fmt::Debug for ScriptHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ScriptHost")
+    }
+}
