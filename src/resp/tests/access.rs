@@ -60,6 +60,8 @@ fn command_variants(permission: CommandPermission) -> Vec<(String, &'static str,
         "HELLO" => "2 AUTH reader reader",
         "RESET" | "DBSIZE" | "RANDOMKEY" => "",
         "SCAN" => "0 MATCH app:*",
+        "LOCKLIST" => "PREFIX app:",
+        "LOCKVALUE" => "app:k 1 1 v",
         "LOCK" | "UNLOCK" | "SETSEQ" => "app:k 1",
         _ => "app:k",
     };

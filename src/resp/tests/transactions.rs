@@ -7,7 +7,7 @@ use super::*;
 fn exec_does_not_run_after_a_failed_watch() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
-        let many: Vec<_> = (0..=1_000).map(|n| format!("k{n}")).collect();
+        let many: Vec<_> = (0..=steadfast_codec::limits::WATCHED_KEYS_MAX).map(|n| format!("k{n}")).collect();
         for keys in [vec!["k".repeat(300_000)], vec!["k".repeat(2 << 20)], many] {
             let watch = encode_command(&[vec!["WATCH".to_owned()], keys].concat());
             assert!(client.run_encoded(&watch).await.starts_with("-ERR"));
