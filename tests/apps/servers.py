@@ -81,8 +81,6 @@ class Cluster:
                  more_ports: Sequence[str] = ()):
         self.settings = {"STEADFAST_VALUE_BYTES_MAX": "1MiB"} if "memcached" in more_ports else {}
         self.port_names = ["http", "peer", "redis", *more_ports]
-        if "sentinel" in more_ports and b"--sentinel <" not in subprocess.check_output([binary, "start", "--help"]):
-            self.port_names.remove("sentinel")
         self.binary, self.folder, self.base_port, self.shards = binary, folder, base_port, shards
         self.ids = range(1, nodes + 1)
         self.processes: dict[int, subprocess.Popen] = {}
@@ -91,7 +89,6 @@ class Cluster:
         return {name: self.base_port + 10 * i + node for i, name in enumerate(self.port_names)}
 
     def all_ports(self, name: str) -> list[int]:
-        name = "redis" if name == "sentinel" and name not in self.port_names else name
         return [self.ports(node)[name] for node in self.ids]
 
     def advertised_peer_port(self, node: int) -> int:
