@@ -29,8 +29,10 @@ ignored() {
     cargo nextest run --locked --run-ignored only --filterset "$1"
 }
 
+# Building the programs in Java and Go runs their linters: javac's warnings, gofmt and go vet.
 run_applications() {
-    tests/apps/run "$steadfast" celery bullmq redis-py-cache node-redis-cache --reference none
+    PATH=$tools/go/bin:$PATH tests/apps/run "$steadfast" --reference none celery bullmq redis-py-cache node-redis-cache \
+        spring-boot redisson jcache-tck go-redis rueidis asynq gomemcache spymemcached xmemcached
 }
 
 run_benchmark_scripts() {

@@ -13,7 +13,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.Callable;
 
-/** What the Java programs share. ../catalog.py and ../faults.py say what a program must do. */
+/** What the Java programs share. ../catalog.py and ../queues.py say what a program must do. */
 public final class Checks {
     public static final String HOST = "127.0.0.1";
     public static final Duration WAIT = Duration.ofSeconds(20);

@@ -1,4 +1,4 @@
-// What the JavaScript programs share. ../catalog.py and ../faults.py say what a program must do.
+// What the JavaScript programs share. ../catalog.py and ../queues.py say what a program must do.
 const assert = require("node:assert/strict");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { isDeepStrictEqual } = require("node:util");

@@ -1,4 +1,4 @@
-"""What the Python programs share. ../catalog.py and ../faults.py say what a program must do."""
+"""What the Python programs share. ../catalog.py and ../queues.py say what a program must do."""
 
 import os
 import sys

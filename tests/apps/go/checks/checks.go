@@ -1,4 +1,4 @@
-// Package checks has what the Go programs share. ../../catalog.py and ../../faults.py say what a program must do.
+// Package checks has what the Go programs share. ../../catalog.py and ../../queues.py say what a program must do.
 //
 // A check fails by panicking.
 package checks
