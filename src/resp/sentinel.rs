@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clients::RedisClientRegistry;
 use super::cluster::split_host_port;
-use super::command::is_keyword;
 
 /// The commands of the Sentinel port, which are those of Redis Sentinel.
 const COMMANDS: &[&str] = &[
@@ -87,7 +86,7 @@ pub(super) struct SentinelView {
 /// Refuses a command that Redis Sentinel does not have.
 pub(super) fn check_sentinel_command(name: &[u8]) -> Result<(), Failure> {
     // A page in a browser is disconnected by these two.
-    if COMMANDS.iter().chain(&["POST", "HOST:"]).any(|it| is_keyword(name, it)) {
+    if COMMANDS.iter().chain(&["POST", "HOST:"]).any(|it| name.eq_ignore_ascii_case(it.as_bytes())) {
         return Ok(());
     }
     let name = truncate_for_error(name);

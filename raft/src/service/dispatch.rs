@@ -17,7 +17,7 @@ use super::events::watch::remote::SHARD_EVENTS;
 use super::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use super::keys::views::VIEW;
 use super::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS, InspectionTopic};
-use super::status::key_counts::{KEY_COUNTS, count_keys};
+use super::status::key_counts::{KEY_COUNTS, KeyCounts, count_keys};
 use super::status::probe::PROBE_HISTORY;
 use crate::cluster::membership::reshards::survey::SHARD_SURVEY;
 use crate::cluster::membership::upgrade::{PIN_RELEASE, check_release};
@@ -90,7 +90,6 @@ fn refuse(reason: Reason, text: &str) -> PeerResponse {
 
 impl NodeInner {
     /// Serves a peer's frame. Each kind boxes its own future: a common future would be as large as the largest.
-    #[expect(clippy::too_many_lines, reason = "it has an arm for each kind of request")]
     fn handle_peer_frame(self: Arc<Self>, incoming: IncomingPeerRequest) -> PeerResponse {
         let IncomingPeerRequest { from, kind, group, body, offloader } = incoming;
         let (replica, bytes) = (|| self.replica_or_refuse(group), body.len() as u64);
@@ -133,10 +132,9 @@ impl NodeInner {
             Kind::Publish => PUBLISH.serve(body, move |frame| ready(self.channels.handle_publish(from, frame))),
             Kind::PubSubQuery => PUBSUB_QUERY.serve(body, move |it| ready(Ok(self.channels.handle_pubsub_query(it)))),
             Kind::SubscriberCounts => {
-                SUBSCRIBER_COUNTS.serve(body, move |update| ready(Ok(self.channels.handle_census_update(from, update))))
+                SUBSCRIBER_COUNTS.serve(body, move |it| ready(Ok(self.channels.recount(from, it))))
             }
-            Kind::KeyCounts => KEY_COUNTS
-                .serve(body, move |()| ready(self.replica_or_refuse(group).map(|shard| Repeated(count_keys(&shard))))),
+            Kind::KeyCounts => KEY_COUNTS.serve(body, move |()| ready(self.count_keys(group))),
             Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |setting| {
                 self.channels.handle_notify_flags(setting).await;
                 Ok(())
@@ -157,13 +155,15 @@ impl NodeInner {
                 VIEW.serve(body, async move |request| self.views.serve_request(group, request).await.map(RawBody))
             }
             Kind::ProbeHistory => PROBE_HISTORY.serve(body, move |last| ready(Ok(self.probe.report_since(last)))),
-            Kind::InspectHttp => {
-                INSPECT_HTTP.serve(body, move |question| self.handle_inspection(InspectionTopic::Http, question))
-            }
+            Kind::InspectHttp => INSPECT_HTTP.serve(body, move |it| self.handle_inspection(InspectionTopic::Http, it)),
             Kind::InspectRedisClients => INSPECT_REDIS_CLIENTS
                 .serve(body, move |question| self.handle_inspection(InspectionTopic::RedisClients, question)),
             Kind::StatusExchange | Kind::AddressGossip => refuse(Reason::UnknownKind, "the transport serves this kind"),
         }
+    }
+
+    fn count_keys(&self, group: GroupId) -> Result<Repeated<KeyCounts>, PeerRequestRefusal> {
+        self.replica_or_refuse(group).map(|shard| Repeated(count_keys(&shard)))
     }
 
     fn kill_slow_scripts(&self) -> bool {

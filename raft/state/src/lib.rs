@@ -23,7 +23,6 @@ pub mod limit;
 pub mod machine;
 pub mod permissions;
 pub mod sessions;
-pub mod subscriptions;
 pub mod values;
 
 /// Returns the seed of a test: `STEADFAST_TEST_SEED`, or a fixed default.

@@ -48,6 +48,7 @@ pub mod script_host;
 pub mod set;
 pub mod stream;
 pub mod string;
+pub mod subscriptions;
 pub mod wait;
 pub mod zset;
 

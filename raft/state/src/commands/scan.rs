@@ -10,7 +10,7 @@ use super::ReadCommandResult;
 use super::args::{RedisArgParser, SYNTAX_ERROR, parse_cursor};
 use super::glob::glob_matches;
 use super::hash::HashReadView;
-use super::set::in_redis_order;
+use super::set::order::in_redis_order;
 use crate::context::ItemVisitBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;

@@ -28,7 +28,8 @@ use super::cross_shard::keyspace::CrossShardKeyspace;
 use super::key::cursors::ShardScanCursors;
 use super::key::delete::DELPREFIX;
 use super::key::keyspace::{self, AllKeys, KeyspaceCommand, KeyspaceRequest};
-use super::script_host::ScriptHost;
+use super::script_host::{FORBIDDEN_COMMANDS, NON_DATA_COMMANDS, ScriptHost};
+use super::subscriptions::SubscriptionKind;
 use super::{CommandHandler, CommandSpec, KeySpec, check_reply_size, run_call, run_read_call};
 use crate::context::CommandContext;
 use crate::entry::access::UserRights;
@@ -42,7 +43,6 @@ use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView};
 use crate::limit::{NEEDS_FULL_RUN, NEEDS_LOCKED_KEYS, NEEDS_OTHER_SHARDS};
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
-use crate::subscriptions::SubscriptionKind;
 
 const EVAL_SYNOPSIS: &str = "script numkeys [key ...] [arg ...]";
 const EVALSHA_SYNOPSIS: &str = "sha1 numkeys [key ...] [arg ...]";
@@ -774,30 +774,3 @@ impl ScriptScratchKeyspace {
 pub type ScriptRunnerFn<'a> = dyn FnMut(&ScriptInvocation<'_>, ScriptScratchKeyspace) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace)
     + Send
     + 'a;
-
-/// Connection commands that scripts can use.
-const NON_DATA_COMMANDS: &[&[u8]] =
-    &[b"COMMAND", b"ECHO", b"PING", b"PUBLISH", b"PUBSUB", b"SELECT", b"SPUBLISH", b"TIME", b"WAIT"];
-
-/// Connection and node commands, which scripts cannot use.
-const FORBIDDEN_COMMANDS: &[&[u8]] = &[
-    b"ACL",
-    b"AUTH",
-    b"CLIENT",
-    b"CLUSTER",
-    b"CONFIG",
-    b"DISCARD",
-    b"EXEC",
-    b"FUNCTION",
-    b"HELLO",
-    b"MULTI",
-    b"PSUBSCRIBE",
-    b"QUIT",
-    b"RESET",
-    b"ROLE",
-    b"SCRIPT",
-    b"SSUBSCRIBE",
-    b"SUBSCRIBE",
-    b"UNWATCH",
-    b"WATCH",
-];

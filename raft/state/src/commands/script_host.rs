@@ -7,11 +7,38 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use super::args::{NOT_AN_INTEGER, parse_integer};
+use super::subscriptions::SubscriberCensus;
+use super::subscriptions::SubscriptionKind::{Channel, Pattern, ShardChannel};
 use crate::entry::access::UserRights;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
-use crate::subscriptions::SubscriberCensus;
-use crate::subscriptions::SubscriptionKind::{Channel, Pattern, ShardChannel};
+
+/// Connection commands that scripts can use.
+pub(super) const NON_DATA_COMMANDS: &[&[u8]] =
+    &[b"COMMAND", b"ECHO", b"PING", b"PUBLISH", b"PUBSUB", b"SELECT", b"SPUBLISH", b"TIME", b"WAIT"];
+
+/// Connection and node commands, which scripts cannot use.
+pub(super) const FORBIDDEN_COMMANDS: &[&[u8]] = &[
+    b"ACL",
+    b"AUTH",
+    b"CLIENT",
+    b"CLUSTER",
+    b"CONFIG",
+    b"DISCARD",
+    b"EXEC",
+    b"FUNCTION",
+    b"HELLO",
+    b"MULTI",
+    b"PSUBSCRIBE",
+    b"QUIT",
+    b"RESET",
+    b"ROLE",
+    b"SCRIPT",
+    b"SSUBSCRIBE",
+    b"SUBSCRIBE",
+    b"UNWATCH",
+    b"WATCH",
+];
 
 /// Answers `COMMAND` with these arguments.
 pub type DescribeCommandsFn = fn(&[Bytes]) -> Result<RedisReply, Failure>;

@@ -12,7 +12,7 @@ use crate::script::{CLUSTER, SETTINGS, Script};
 
 const SEEDS_MAX: u64 = 1_500;
 /// What is never drawn, by its beginning.
-const EXEMPT: [&str; 20] = [
+const EXEMPT: [&str; 21] = [
     // The audit sends these when it restores a backup.
     "route POST /v1/restore/check",
     "route POST /v1/restore/finish",
@@ -34,6 +34,7 @@ const EXEMPT: [&str; 20] = [
     "setting redis.",
     "setting redis_cluster",
     "setting seeds",
+    "setting sentinel.",
     "setting token_file",
     // It is drawn as `zones`.
     "setting zone",

@@ -289,7 +289,18 @@ impl Draw {
                     keyed,
                 ]),
             ),
-            12 | 13 => on_lock("GET", &join_chosen([(self.chance(30), format!("after=$fence({lock}) wait=100ms"))])),
+            12 if self.uses("lock values", 50) => {
+                let options = join_chosen([(true, format!("session=$holder({lock}) fence=$fence({lock})")), keyed]);
+                request(&format!("PUT /v1/locks/{lock}"), &options, "b")
+            }
+            13 if self.uses("lock lists", 40) => "GET /v1/locks?prefix=k".to_owned(),
+            12 | 13 => on_lock(
+                "GET",
+                &join_chosen([
+                    (self.chance(30), format!("after=$fence({lock}) wait=100ms")),
+                    (self.uses("lock values", 30), "after_value=a".to_owned()),
+                ]),
+            ),
             14 | 15 => format!("POST /v1/sessions?ttl={}ms", self.session_ttl_ms()),
             16 | 17 => format!("{} /v1/sessions/{session}", self.pick(&["DELETE", "DELETE", "GET"])),
             18 => format!("POST /v1/sessions/{session}/keep-alive"),

@@ -186,12 +186,16 @@ impl Draw {
             ]),
             10 => join_chosen([(true, format!("UNLOCK {lock} {session}")), keyed]),
             11 if self.uses("lock values", 50) => {
-                format!("LOCKVALUE {lock} $holder({lock}) $fence({lock}) {}", self.pick(&["a", "b"]))
+                let value = self.pick(&["a", "b"]);
+                join_chosen([(true, format!("LOCKVALUE {lock} $holder({lock}) $fence({lock}) {value}")), keyed])
             }
-            12 if self.uses("lock lists", 40) => "LOCKLIST".to_owned(),
+            12 if self.uses("lock lists", 40) => {
+                format!("LOCKLIST {}", self.pick(&["PREFIX k", "PREFIX kj", "AFTER kgate"]))
+            }
             11 | 12 => join_chosen([
                 (true, format!("LOCKINFO {lock}")),
                 (self.chance(30), format!("AFTER $fence({lock}) WAIT 100")),
+                (self.uses("lock values", 30), "VALUE a".to_owned()),
             ]),
             13 | 14 => format!("SESSION OPEN {}", self.session_ttl_ms()),
             15 | 16 => format!("SESSION {} {session}", self.pick(&["CLOSE", "CLOSE", "KEEPALIVE", "INFO"])),

@@ -378,6 +378,21 @@ impl Translator<'_> {
             ("DELETE", _) => {
                 (SessionAction::Release { lock, real_token: request.text("fence").as_int(), idempotency_key }, ok)
             }
+            ("PUT", _) => {
+                let (real_token, value) =
+                    (request.text("fence").as_int().unwrap_or(0), String::from_utf8_lossy(&request.body).into());
+                (SessionAction::SetValue { lock, real_token, value, idempotency_key }, ok)
+            }
+            ("GET", (_, "")) => {
+                let row = |it: &Value| {
+                    Value::List(["name", "holder_count", "waiter_count"].map(|name| it.get(name).clone()).into())
+                };
+                let action = SessionAction::ListLocks {
+                    prefix: request.text("prefix").as_str().to_owned(),
+                    after: String::new(),
+                };
+                (action, Value::List(body.get("locks").items().iter().map(row).collect()))
+            }
             ("GET", _) => {
                 let claim = |it: &Value| {
                     Value::List(["session", "fence", "permits", "value"].map(|name| it.get(name).clone()).into())

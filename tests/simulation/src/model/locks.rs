@@ -96,12 +96,13 @@ impl LockTable {
     }
 
     /// Returns each lock's name, and its numbers of holders and of waiters.
-    pub(super) fn list_locks(&self) -> Value {
+    pub(super) fn list_locks(&self, prefix: &str, after: &str) -> Value {
         let describe = |(lock, queue): (&String, &Vec<QueuedClaim>)| {
             let count = |is_granted| Value::Int(queue.iter().map(|it| i64::from(it.is_granted == is_granted)).sum());
             Value::List(vec![Value::text(lock), count(true), count(false)])
         };
-        Value::List(self.queues.iter().map(describe).collect())
+        let listed = self.queues.iter().filter(|(lock, _)| lock.starts_with(prefix) && after < lock.as_str());
+        Value::List(listed.map(describe).collect())
     }
 
     pub(super) fn set_value(&mut self, lock: &str, session: u64, token: u64, value: &str) -> Value {

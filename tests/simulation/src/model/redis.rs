@@ -233,11 +233,13 @@ impl Translator<'_> {
                 (SessionAction::Describe(lock), fate.map_success(|info| list(&claims(info), values)))
             }
             ("LOCKVALUE", _) => {
-                (SessionAction::SetValue { lock, real_token: words.number(3), value: words.text(4).to_owned() }, fate)
+                let (real_token, value) = (words.number(3), words.text(4).to_owned());
+                (SessionAction::SetValue { lock, real_token, value, idempotency_key }, fate)
             }
             ("LOCKLIST", _) => {
                 let values = |lock: &Value| Value::List(lock.items().iter().skip(1).step_by(2).cloned().collect());
-                (SessionAction::ListLocks, fate.map_success(|all| list(&all, values)))
+                let [prefix, after] = ["PREFIX", "AFTER"].map(|name| words.option(name).unwrap_or_default());
+                (SessionAction::ListLocks { prefix, after }, fate.map_success(|all| list(&all, values)))
             }
             (_, "OPEN") => (SessionAction::Open { may_expire: session.cast_unsigned() < SHORT_TTL_MS_MAX }, fate),
             (_, "LIST") => (SessionAction::List, fate.map_success(|all| list(&all, |it| it.items()[1].clone()))),

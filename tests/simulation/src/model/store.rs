@@ -80,11 +80,15 @@ pub(super) enum SessionAction {
     },
     List,
     Describe(String),
-    ListLocks,
+    ListLocks {
+        prefix: String,
+        after: String,
+    },
     SetValue {
         lock: String,
         real_token: i64,
         value: String,
+        idempotency_key: Option<String>,
     },
     KeepAlive,
     Inspect,
@@ -449,10 +453,10 @@ impl<'a> Store<'a> {
             }
             SessionAction::List => self.locks.list(is_restricted),
             SessionAction::Describe(lock) => self.locks.describe(lock),
-            SessionAction::ListLocks => self.locks.list_locks(),
-            SessionAction::SetValue { lock, real_token, value } => {
-                checked?;
-                self.locks.set_value(lock, session, self.id_of(*real_token), value)
+            SessionAction::ListLocks { prefix, after } => self.locks.list_locks(prefix, after),
+            SessionAction::SetValue { lock, real_token, value, idempotency_key } => {
+                let token = self.id_of(*real_token);
+                self.run_once(idempotency_key.as_ref(), checked, |locks| locks.set_value(lock, session, token, value))?
             }
             SessionAction::KeepAlive => checked.map(|()| Value::text("OK"))?,
             SessionAction::Inspect => checked.map(|()| self.locks.locks_of(session))?,
@@ -483,21 +487,33 @@ impl<'a> Store<'a> {
                 self.locks.conclude(joined, session, *keeps_place, reply)
             }
             SessionAction::Release { lock, real_token, idempotency_key } => {
-                if let Some((_, reply)) = idempotency_key.as_ref().and_then(|key| self.records.get(key)) {
-                    return Ok(Value::clone(reply));
-                }
-                checked?;
-                let reply = self.locks.release(lock, session, real_token.map(|real| self.id_of(real)));
-                let record = (reply.is_error().into(), Arc::new(reply.clone()));
-                self.records.extend(idempotency_key.clone().map(|key| (key, record)));
-                reply
+                let token = real_token.map(|real| self.id_of(real));
+                self.run_once(idempotency_key.as_ref(), checked, |locks| locks.release(lock, session, token))?
             }
         })
+    }
+
+    /// Changes the locks for a session that has passed its check, unless the idempotency key has a recorded reply.
+    fn run_once(
+        &mut self,
+        idempotency_key: Option<&String>,
+        checked: Result<(), Value>,
+        change: impl FnOnce(&mut LockTable) -> Value,
+    ) -> Result<Value, Value> {
+        if let Some((_, reply)) = idempotency_key.and_then(|key| self.records.get(key)) {
+            return Ok(Value::clone(reply));
+        }
+        checked?;
+        let reply = change(&mut self.locks);
+        let record = (reply.is_error().into(), Arc::new(reply.clone()));
+        self.records.extend(idempotency_key.map(|key| (key.clone(), record)));
+        Ok(reply)
     }
 
     /// Returns the store without the record of the action's idempotency key.
     fn forget(mut self, action: &SessionAction) -> Self {
         if let SessionAction::Join { idempotency_key: Some(key), .. }
+        | SessionAction::SetValue { idempotency_key: Some(key), .. }
         | SessionAction::Release { idempotency_key: Some(key), .. } = action
         {
             self.joined.remove(key);

@@ -301,7 +301,7 @@ fn is_read(action: &Action) -> bool {
             matches!(
                 action,
                 SessionAction::List
-                    | SessionAction::ListLocks
+                    | SessionAction::ListLocks { .. }
                     | SessionAction::Describe(_)
                     | SessionAction::KeepAlive
                     | SessionAction::Inspect

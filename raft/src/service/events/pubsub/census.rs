@@ -1,4 +1,4 @@
-//! Keeps the [census of subscribers](steadfast_state::subscriptions) on every node up to date (decision 48).
+//! Keeps the [census of subscribers](steadfast_state::commands::subscriptions) on every node up to date (decision 48).
 //!
 //! A node sends each peer the counts that have changed, one numbered update at a time. An update with the number 0
 //! replaces all earlier ones. A peer refuses any other that does not follow its last, and the node then begins again.
@@ -17,12 +17,13 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::layout;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
-use steadfast_state::subscriptions::{SubscriberNode, SubscriptionKind};
-use tokio::sync::{Notify, watch};
+use steadfast_state::commands::subscriptions::{SubscriberNode, SubscriptionKind};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::PubSubBroker;
 use crate::service::events::EventsHandle;
+use crate::sys::runtime::watch::LatestValueSender;
 use crate::transport::call::{PeerCall, PeerCallError, Repeated};
 use crate::transport::frame::PeerRequestKind;
 
@@ -61,12 +62,18 @@ pub(super) struct SubscriptionChanges {
     wakeup: Notify,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct CensusExchange {
     /// The number and the time of each peer's last update.
     received: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
     /// How many of this node's changes are known to all peers that answer.
-    announced: watch::Sender<u64>,
+    announced: LatestValueSender<u64>,
+}
+
+impl Default for CensusExchange {
+    fn default() -> Self {
+        Self { received: Mutex::default(), announced: LatestValueSender::new(0) }
+    }
 }
 
 /// What one peer has yet to learn.
@@ -183,7 +190,7 @@ impl Outbox {
 
 impl PubSubBroker {
     /// Applies a peer's update, unless an earlier one is missing.
-    pub(crate) fn handle_census_update(&self, from: NodeId, update: CensusUpdate) -> bool {
+    pub(crate) fn recount(&self, from: NodeId, update: CensusUpdate) -> bool {
         let (census, mut received) = (&self.registry.host.subscribers, self.census.received.lock());
         if update.number == 0 {
             census.forget(SubscriberNode::Peer(from));

@@ -41,7 +41,7 @@ pub(crate) mod survey;
 
 pub use registry::{Delivery, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionLimitError};
 pub use relay::PendingPublishReply;
-pub use steadfast_state::subscriptions::SubscriptionKind;
+pub use steadfast_state::commands::subscriptions::SubscriptionKind;
 
 /// The subscribers of a node, and the messages queued for them and for other nodes.
 pub(crate) struct PubSubBroker {

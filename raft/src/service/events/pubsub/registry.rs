@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::script_host::ScriptHost;
+use steadfast_state::commands::subscriptions::{SubscriberNode, SubscriptionKind};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::permissions::AccessDenied;
-use steadfast_state::subscriptions::{SubscriberNode, SubscriptionKind};
 use tokio::sync::Notify;
 
 use super::census::SubscriptionChanges;

@@ -2,7 +2,7 @@
 
 use crate::commands::args::{SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
-use crate::commands::set::INTSET_MEMBERS_MAX;
+use crate::commands::set::order::INTSET_MEMBERS_MAX;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::keyspace::accounted_bytes;

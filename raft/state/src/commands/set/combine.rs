@@ -114,7 +114,7 @@ fn members_reply(members: Vec<SequenceItemRef<'_>>, view: &KeyspaceReadView<'_>)
     let mut room = view.reply_budget();
     let instead = "store them with SUNIONSTORE and its like, and read that in parts with SSCAN";
     let members = members.into_iter().map(|member| room.charge_reply(RedisReply::Bytes(member.to_bytes()), instead));
-    Ok(RedisReply::Set(super::in_redis_order(members.collect::<Result<_, _>>()?, view.release())))
+    Ok(RedisReply::Set(super::order::in_redis_order(members.collect::<Result<_, _>>()?, view.release())))
 }
 
 fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> WriteCommandResult {

@@ -1,6 +1,6 @@
 //! Reading sets.
 
-use super::in_redis_order;
+use super::order::in_redis_order;
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, scan};
 use crate::entry::call::RedisReply;

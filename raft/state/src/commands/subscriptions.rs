@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use steadfast_codec::layout;
 use steadfast_codec::types::NodeId;
 
-use crate::commands::glob::{glob_matches, literal_prefix};
+use super::glob::{glob_matches, literal_prefix};
 use crate::entry::access::UserRights;
 use crate::permissions::{AccessDenied, CommandPermission};
 
