@@ -10,7 +10,7 @@ use steadfast_codec::types::GroupId;
 use super::NodeInner;
 use super::commands::scripts::{SCRIPT_CACHE, SCRIPT_KILL};
 use super::events::pubsub::census::SUBSCRIBER_COUNTS;
-use super::events::pubsub::notifications::NOTIFY_FLAGS;
+use super::events::pubsub::notifications::{NOTIFY_FLAGS, NotifySetting};
 use super::events::pubsub::parts::PUBLISH;
 use super::events::pubsub::survey::PUBSUB_QUERY;
 use super::events::watch::remote::SHARD_EVENTS;
@@ -135,10 +135,7 @@ impl NodeInner {
                 SUBSCRIBER_COUNTS.serve(body, move |it| ready(Ok(self.channels.recount(from, it))))
             }
             Kind::KeyCounts => KEY_COUNTS.serve(body, move |()| ready(self.count_keys(group))),
-            Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |setting| {
-                self.channels.handle_notify_flags(setting).await;
-                Ok(())
-            }),
+            Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |it| self.set_notify_flags(it).await),
             Kind::ShardEvents => {
                 SHARD_EVENTS.serve(body, async move |it| self.feed.handle_shard_events(group, it).await)
             }
@@ -160,6 +157,11 @@ impl NodeInner {
                 .serve(body, move |question| self.handle_inspection(InspectionTopic::RedisClients, question)),
             Kind::StatusExchange | Kind::AddressGossip => refuse(Reason::UnknownKind, "the transport serves this kind"),
         }
+    }
+
+    async fn set_notify_flags(&self, setting: NotifySetting) -> Result<(), PeerRequestRefusal> {
+        self.channels.handle_notify_flags(setting).await;
+        Ok(())
     }
 
     fn count_keys(&self, group: GroupId) -> Result<Repeated<KeyCounts>, PeerRequestRefusal> {

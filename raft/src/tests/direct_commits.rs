@@ -71,6 +71,25 @@ fn a_write_to_two_shards_takes_three_entries_and_none_of_shard_0() {
 }
 
 #[test]
+fn contended_keys_go_to_the_coordinator_at_once_until_they_have_cooled_down() {
+    with_five_nodes(1, async |hosts, _, [a, b, ..]| {
+        let write = async || assert_eq!(call(&hosts[0], &["MSET", a, "1", b, "2"]).await, Ok(RedisReply::Done));
+        let client = async |_| {
+            for _ in 0..20 {
+                write().await;
+            }
+        };
+        join_all((0..8).map(client)).await;
+        let fallbacks = hosts[0].node.inner.router.coordinator.stats.direct_fallbacks.get();
+        assert!((1..=8).contains(&fallbacks), "each client gives up once at most, not {fallbacks} times in all");
+        sleep(Duration::from_secs(5)).await;
+        let before = direct_commits(hosts);
+        write().await;
+        assert_eq!(direct_commits(hosts), before + 1);
+    });
+}
+
+#[test]
 fn a_share_that_disagrees_leaves_all_shards_unchanged() {
     with_five_nodes(1, async |hosts, _, [a, b, c, ..]| {
         call(&hosts[0], &["SET", a, "text"]).await.expect("it is stored");

@@ -53,6 +53,8 @@ const RETRY_TIME: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_US: u64 = 2_000;
 /// For how long the requests of a shard that has failed go to the coordinator, which locks nothing while they wait.
 const AVOIDANCE_TIME: Duration = Duration::from_secs(5);
+/// For how long the requests of contended slots go to the coordinator at once. Each attempt would lock the slots in vain.
+const CONTENTION_TIME: Duration = Duration::from_secs(5);
 /// The most finished commits of which one decision tells its home. A home finds out about the others by itself.
 const FINISHED_MAX: usize = 256;
 
@@ -63,6 +65,8 @@ pub(in crate::routing) struct DirectCommitter {
     /// By home: the sequences of the commits that are finished, and of which the home has not been told.
     finished: Mutex<BTreeMap<ShardId, Vec<u64>>>,
     avoided_until: Mutex<BTreeMap<ShardId, Instant>>,
+    /// The slots of the requests that gave up after a conflict.
+    contended_until: Mutex<BTreeMap<Slot, Instant>>,
 }
 
 /// Why an attempt at a direct commit has changed nothing. Of several reasons, the first in this list counts.
@@ -115,6 +119,10 @@ impl RequestRouter {
             sleep(Duration::from_micros(pause_us)).await;
         }
         self.coordinator.stats.direct_fallbacks.inc();
+        if 0 < conflicts {
+            let until = Instant::now() + CONTENTION_TIME;
+            self.direct.contended_until.lock().extend(request.keys().map(|key| (Slot::for_key_bytes(key), until)));
+        }
         None
     }
 
@@ -127,6 +135,10 @@ impl RequestRouter {
         }
         let owner_of = |key: &[u8]| table.shard_for_slot(Slot::for_key_bytes(key)).expect("the map has shards");
         let shares = Shares::of(request, owner_of)?;
+        let (contended, now) = (self.direct.contended_until.lock(), Instant::now());
+        if request.keys().any(|key| contended.get(&Slot::for_key_bytes(key)).is_some_and(|until| now < *until)) {
+            return None;
+        }
         let mut avoided = self.direct.avoided_until.lock();
         avoided.retain(|_, until| Instant::now() < *until);
         (!shares.by_shard.keys().any(|shard| avoided.contains_key(shard))).then_some(shares)
