@@ -29,10 +29,11 @@ ignored() {
     cargo nextest run --locked --run-ignored only --filterset "$1"
 }
 
-# Building the programs in Java and Go runs their linters: javac's warnings, gofmt and go vet.
+# Building the programs in Java and Go runs their linters: javac's warnings, gofmt and go vet. rueidis is left
+# out, because its locks allow a write 20 ms, which takes an optimised build.
 run_applications() {
     PATH=$tools/go/bin:$PATH tests/apps/run "$steadfast" --reference none celery bullmq redis-py-cache node-redis-cache \
-        spring-boot redisson jcache-tck go-redis rueidis asynq gomemcache spymemcached xmemcached
+        spring-boot redisson jcache-tck go-redis asynq gomemcache spymemcached xmemcached
 }
 
 run_benchmark_scripts() {
