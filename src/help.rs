@@ -6,13 +6,11 @@ use steadfast_cli::command::tool::hide_global_options;
 use crate::suggestions;
 
 /// clap lists all commands under one heading, so the help's template lists them instead.
-const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
-    ("Data", &["get", "put", "del", "incr", "mget", "list", "watch", "txn", "batch", "do", "export", "import"]),
+const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
+    ("Data", &["get", "put", "del", "incr", "mget", "list", "watch", "txn", "batch", "do"]),
     ("Coordination", &["lock", "elect", "register", "session"]),
-    (
-        "Cluster",
-        &["cluster", "doctor", "node", "shard", "placement", "namespace", "cache", "keys", "backup", "restore"],
-    ),
+    ("Cluster", &["cluster", "doctor", "node", "shard", "placement", "namespace", "cache", "keys"]),
+    ("Copies", &["backup", "stream", "restore", "export", "import", "follow"]),
     ("Access", &["user", "role", "token", "certs"]),
     ("Server", &["start", "dev"]),
     ("Tools", &["bench", "jepsen", "completions", "version", "help"]),

@@ -4,7 +4,8 @@
 //!   steadfast start ...     config -> server -> http, resp -> steadfast_raft::node
 //!   steadfast dev ...       dev -> processes of `steadfast start`
 //!   steadfast jepsen ...    tools -> the program steadfast-jepsen, in place of this one
-//!   steadfast backup ...    backup, as for restore and cluster recover
+//!   steadfast backup ...    backup, as for restore, stream and cluster recover
+//!   steadfast follow ...    follow, as for a stream to a standby and cluster promote
 //!   steadfast completions   clap_complete
 //!   steadfast anything else steadfast_cli
 //! ```
@@ -15,6 +16,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches};
 use steadfast_cli::command::cluster::ClusterSubcommand;
+use steadfast_cli::command::export::ExportFormat;
 use steadfast_cli::command::{self as client, tool};
 use steadfast_cli::exit::{self, Exit};
 
@@ -26,6 +28,7 @@ mod config;
 mod dev;
 mod diagnostics;
 mod directory;
+mod follow;
 mod help;
 mod http;
 mod items;
@@ -110,7 +113,13 @@ enum TopLevelCommand {
     /// Save the whole cluster as of one instant
     #[command(long_about = backup::create::HELP)]
     Backup(backup::create::BackupFlags),
-    /// Fill an empty cluster from a backup, or check one
+    /// Copy every change to a directory, to S3 or to a standby cluster
+    #[command(long_about = backup::stream::HELP)]
+    Stream(backup::stream::StreamFlags),
+    /// Copy a live Redis or Valkey, and take over from it
+    #[command(long_about = follow::redis::HELP)]
+    Follow(follow::redis::FollowFlags),
+    /// Restore a backup or a point in time, whole or in part
     #[command(long_about = backup::restore::HELP)]
     Restore(backup::restore::RestoreFlags),
     /// Write the man pages into a directory
@@ -183,7 +192,22 @@ pub fn main() -> ExitCode {
     if cfg!(unoptimised) && (node || matches!(args.command, TopLevelCommand::Dev(_))) {
         tracing::warn!("{DEBUG_BUILD_WARNING}");
     }
+    run_command(args)
+}
+
+fn run_command(args: MainCliArgs) -> ExitCode {
     let ended = match args.command {
+        TopLevelCommand::Client(client::CliCommand::Export(export)) if export.format == ExportFormat::Rdb => {
+            return client::run_and_report(backup::rdb::export_rdb(&export, &args.client), &args.client);
+        }
+        TopLevelCommand::Client(client::CliCommand::Cluster(ClusterSubcommand::Promote { force })) => {
+            return client::run_and_report(follow::promote::promote(&args.client, force), &args.client);
+        }
+        TopLevelCommand::Stream(flags) if flags.is_to_standby() => {
+            return client::run_and_report(follow::standby::stream_to_standby(&flags, &args.client), &args.client);
+        }
+        TopLevelCommand::Stream(flags) => return client::run_and_report(flags.run(&args.client), &args.client),
+        TopLevelCommand::Follow(flags) => return client::run_and_report(flags.run(&args.client), &args.client),
         TopLevelCommand::Client(client::CliCommand::Export(export)) if !export.data.is_empty() => {
             return client::report_result(backup::export::export_offline(&export, args.client.db), &args.client);
         }

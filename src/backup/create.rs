@@ -1,6 +1,5 @@
 //! `steadfast backup`
 
-use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
@@ -17,10 +16,11 @@ use steadfast_codec::types::{LogTime, ReleaseVersion, ShardId};
 use steadfast_raft::backup::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, compress};
 use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_state::machine::ShardStateMachine;
-use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::archive::{Archive, IncomingFile, parse_retention};
 use super::file::BackupReader;
+use super::pending::PendingFile;
 use super::stopped::StoppedCluster;
 
 pub(crate) const HELP: &str = "\
@@ -29,6 +29,7 @@ Saves keys, users, functions and cluster-wide settings as of one instant, while 
 Examples:
   steadfast backup -f today.backup
   steadfast backup > today.backup
+  steadfast backup --to s3://backups/cache --key backup.key --keep 30d
   steadfast backup --data ./n1 --data ./n2 -f today.backup     from stopped nodes
 
 You must be an administrator. The file is compressed and checksummed, only its owner can read it, and it
@@ -45,6 +46,18 @@ pub(crate) struct BackupFlags {
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
 
+    /// Write a file that is named by its instant into this directory, or to s3://BUCKET/FOLDER
+    #[arg(long, value_name = "PLACE", conflicts_with = "file")]
+    to: Option<PathBuf>,
+
+    /// Encrypt it with the key of age in this file, which may be the public one
+    #[arg(long, value_name = "FILE", requires = "to")]
+    key: Option<PathBuf>,
+
+    /// Then remove the files there that no instant of this past needs, such as 30d
+    #[arg(long, value_name = "DURATION", requires = "to", value_parser = parse_retention)]
+    keep: Option<u64>,
+
     /// Read the data directory of a stopped node; repeat for other nodes of the cluster
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
@@ -55,10 +68,15 @@ pub(crate) struct BackupFlags {
 }
 
 /// Checks a backup on its way out.
-struct BackupWriter<'a> {
-    /// The temporary file, which dropping removes, and its final name. `None`: standard output.
-    file: Option<(NamedTempFile, &'a Path)>,
+struct BackupWriter {
+    target: BackupTarget,
     reader: BackupReader,
+}
+
+enum BackupTarget {
+    Stdout,
+    File(PendingFile),
+    Archive(Archive, IncomingFile),
 }
 
 impl BackupFlags {
@@ -66,16 +84,26 @@ impl BackupFlags {
         if globals.db.is_some() {
             return Err(CliError::usage("a backup has all databases", "leave out --db, or use `steadfast export`"));
         }
-        let file = self.file.as_deref().filter(|path| *path != Path::new("-"));
-        let writer = BackupWriter::create(file)?;
+        let writer = BackupWriter::create(&self)?;
         let (backup, sources) = if self.data.is_empty() {
             (back_up_cluster(&globals.build_client()?, writer, globals.quiet).await?, None)
         } else {
             let (backup, sources) = back_up_directories(&StoppedCluster::open(&self.data, self.uncommitted)?, writer)?;
             (backup, Some(sources))
         };
+        if let (Some(place), Some(keep_ms)) = (&self.to, self.keep.filter(|_| !backup.has_unfinished_restore)) {
+            Archive::new(place, None).trim(backup.taken_at_ms.saturating_sub(keep_ms)).map_err(|error| {
+                CliError::Failed {
+                    what: format!("old backups cannot be removed: {error}"),
+                    state: "the new backup is stored, and whole".to_owned(),
+                    advice: format!("allow this user to list and delete in {}, or leave out --keep", place.display()),
+                    exit: Exit::Unexpected,
+                }
+            })?;
+        }
+        let has_file = backup.file.is_some();
         let output = BackupOutput::Taken { backup, sources };
-        if file.is_some() {
+        if has_file {
             return Ok(CliCommandResult::Backup(output));
         }
         if !globals.quiet {
@@ -87,7 +115,7 @@ impl BackupFlags {
 
 async fn back_up_cluster(
     client: &Client,
-    mut writer: BackupWriter<'_>,
+    mut writer: BackupWriter,
     quiet: bool,
 ) -> Result<BackupDescription, CliError> {
     let failed = writer.failure();
@@ -126,7 +154,7 @@ async fn back_up_cluster(
 
 fn back_up_directories(
     cluster: &StoppedCluster,
-    mut writer: BackupWriter<'_>,
+    mut writer: BackupWriter,
 ) -> Result<(BackupDescription, OfflineExportSummary), CliError> {
     let (meta, failed) = (cluster.require_meta()?, writer.failure());
     let header = BackupHeader {
@@ -168,38 +196,35 @@ fn back_up_directories(
     Ok((writer.finish().map_err(unwritten)?, sources))
 }
 
-fn shard_blocks(shard: ShardId, state: &ShardStateMachine) -> impl Iterator<Item = BackupBlock> {
+pub(super) fn shard_blocks(shard: ShardId, state: &ShardStateMachine) -> impl Iterator<Item = BackupBlock> {
     std::iter::once(BackupBlock::Shard(BackedUpShard::of(shard, state)))
         .chain(compress(state).map(BackupBlock::Content))
 }
 
-impl<'a> BackupWriter<'a> {
-    fn create(path: Option<&'a Path>) -> Result<Self, CliError> {
-        let reader = BackupReader::new(false);
-        let Some(path) = path else {
-            let refusal =
-                || CliError::usage("a backup is not text for a terminal", "add -f FILE, or redirect the output");
-            return if io::stdout().is_terminal() { Err(refusal()) } else { Ok(Self { file: None, reader }) };
+impl BackupWriter {
+    fn create(flags: &BackupFlags) -> Result<Self, CliError> {
+        let target = if let Some(place) = &flags.to {
+            let archive = Archive::new(place, flags.key.as_deref());
+            let incoming = archive.prepare().and_then(|()| archive.begin_file()).map_err(|error| {
+                CliError::usage(format!("{} cannot take a backup: {error}", place.display()), "check --to and --key")
+            })?;
+            BackupTarget::Archive(archive, incoming)
+        } else if let Some(path) = flags.file.as_deref().filter(|path| *path != Path::new("-")) {
+            BackupTarget::File(PendingFile::for_argument(path)?)
+        } else if io::stdout().is_terminal() {
+            return Err(CliError::usage("a backup is not text for a terminal", "add -f FILE, or redirect the output"));
+        } else {
+            BackupTarget::Stdout
         };
-        if path.symlink_metadata().is_ok() {
-            return Err(CliError::usage(
-                format!("{} exists already", path.display()),
-                "choose another file, or remove this one",
-            ));
-        }
-        let file = tempfile::Builder::new().prefix(".steadfast-").suffix(".partial").tempfile_in(directory_of(path));
-        let file = file.map_err(|error| {
-            CliError::usage(
-                format!("{} cannot be created: {}", path.display(), error.kind()),
-                "choose a writable directory",
-            )
-        })?;
-        Ok(Self { file: Some((file, path)), reader })
+        Ok(Self { target, reader: BackupReader::new(false) })
     }
 
     fn failure(&self) -> impl Fn(&dyn std::fmt::Display, Exit) -> CliError + use<> {
-        let state =
-            if self.file.is_some() { "no file was created" } else { "the output is truncated, and cannot be restored" };
+        let state = if !matches!(self.target, BackupTarget::Stdout) {
+            "no file was created"
+        } else {
+            "the output is truncated, and cannot be restored"
+        };
         move |why, exit| CliError::Failed {
             what: format!("the backup failed: {why}"),
             state: format!("{state}; the cluster is unchanged"),
@@ -215,22 +240,22 @@ impl<'a> BackupWriter<'a> {
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.reader.feed(bytes)?;
-        match &mut self.file {
-            Some((file, _)) => file.as_file_mut().write_all(bytes),
-            None => io::stdout().write_all(bytes),
+        match &mut self.target {
+            BackupTarget::Stdout => io::stdout().write_all(bytes),
+            BackupTarget::File(pending) => pending.file().write_all(bytes),
+            BackupTarget::Archive(_, incoming) => incoming.file().write_all(bytes),
         }
     }
 
     fn finish(self) -> io::Result<BackupDescription> {
         let checked = self.reader.finish()?;
-        let Some((file, path)) = self.file else { return io::stdout().flush().map(|()| checked.describe(None)) };
-        file.as_file().sync_all()?;
-        file.persist_noclobber(path).map_err(|refused| refused.error)?;
-        File::open(directory_of(path))?.sync_all()?;
-        Ok(checked.describe(Some(path)))
+        let path = match self.target {
+            BackupTarget::Stdout => io::stdout().flush().map(|()| None)?,
+            BackupTarget::File(pending) => Some(pending.publish(None)?),
+            BackupTarget::Archive(archive, incoming) => {
+                Some(archive.place().join(archive.store(incoming, &checked.summary)?.to_string()))
+            }
+        };
+        Ok(checked.describe(path.as_deref()))
     }
-}
-
-fn directory_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
 }

@@ -4,17 +4,19 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::Path;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use steadfast_cli::output::backup::BackupDescription;
+use steadfast_codec::Decode;
 use steadfast_codec::types::{Database, LogTime, Revision, ShardId};
 use steadfast_raft::backup::{BackupBlock, BackupDecoder, BackupFileError, BackupSummary, decompress};
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
 const READ_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct BackupReader {
+pub(crate) struct BackupReader {
     decoder: BackupDecoder,
     /// Whether the keys of data shards are loaded. Otherwise only those shards' checksums are checked.
     loads_data_shards: bool,
@@ -22,89 +24,150 @@ pub(super) struct BackupReader {
     meta: ShardStateMachine,
     /// The revisions, databases and names of the keys that sessions own. Those of release 0.3 do not name their owner.
     ephemeral: BTreeSet<(Revision, Database, Bytes)>,
+    session_count: u64,
+    has_settings: bool,
+    /// The beginning of a call of an increment.
+    changes: BytesMut,
+}
+
+#[derive(Debug)]
+pub(crate) enum BackupPart {
+    Keys(BackedUpKeys),
+    /// The next calls of an increment.
+    Changes(Vec<RedisCall>),
 }
 
 /// The next keys of a backup that a restore stores.
 #[derive(Debug)]
-pub(super) struct BackedUpKeys {
-    pub(super) keys: Vec<StoredKeyValue>,
+pub(crate) struct BackedUpKeys {
+    pub(crate) keys: Vec<StoredKeyValue>,
+    /// The keys among them that belong to sessions, and are not restored.
+    pub(crate) ephemeral: Vec<StoredKeyValue>,
     /// The time of the keys' shard.
-    pub(super) now: LogTime,
+    pub(crate) now: LogTime,
 }
 
 #[derive(Debug)]
-pub(super) struct CheckedBackup {
-    pub(super) summary: BackupSummary,
-    pub(super) meta: ShardStateMachine,
+pub(crate) struct CheckedBackup {
+    pub(crate) summary: BackupSummary,
+    pub(crate) meta: ShardStateMachine,
+    /// False for an increment that leaves the settings as they were. `meta` is empty then.
+    pub(crate) has_settings: bool,
 }
 
 impl BackupReader {
-    pub(super) fn new(loads_data_shards: bool) -> Self {
+    pub(crate) fn new(loads_data_shards: bool) -> Self {
         Self { loads_data_shards, ..Self::default() }
     }
 
-    pub(super) fn seen(&self) -> &BackupSummary {
+    pub(crate) fn seen(&self) -> &BackupSummary {
         self.decoder.seen()
     }
 
     /// Returns the state of shard 0, which has the cluster map and precedes all keys in a backup.
-    pub(super) fn meta(&self) -> &ShardStateMachine {
+    pub(crate) fn meta(&self) -> &ShardStateMachine {
         &self.meta
     }
 
     /// Checks the next bytes of the backup.
-    pub(super) fn feed(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.decoder.feed(bytes);
-        while self.decode_keys()?.is_some() {}
+    pub(crate) fn feed(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.push(bytes);
+        while self.next_part()?.is_some() {}
         Ok(())
     }
 
-    /// Reads the backup's next keys. `None`: `input` has ended.
-    pub(super) fn read_keys(&mut self, input: &mut impl Read) -> io::Result<Option<BackedUpKeys>> {
+    /// Adds bytes for [`Self::next_part`] to decode.
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
+        self.decoder.feed(bytes);
+    }
+
+    /// Reads the next keys of a whole backup. `None`: `input` has ended.
+    pub(crate) fn read_keys(&mut self, input: &mut impl Read) -> io::Result<Option<BackedUpKeys>> {
+        match self.read_part(input)? {
+            _ if self.seen().is_increment() => Err(invalid(BackupFileError::Increment)),
+            Some(BackupPart::Keys(keys)) => Ok(Some(keys)),
+            Some(BackupPart::Changes(_)) | None => Ok(None),
+        }
+    }
+
+    /// Reads the next keys or changes. `None`: `input` has ended.
+    pub(crate) fn read_part(&mut self, input: &mut impl Read) -> io::Result<Option<BackupPart>> {
         let mut bytes = Vec::new();
         loop {
-            if let Some(keys) = self.decode_keys()? {
-                return Ok(Some(keys));
+            if let Some(part) = self.next_part()? {
+                return Ok(Some(part));
             }
             bytes.clear();
             if input.take(READ_BYTES as u64).read_to_end(&mut bytes)? == 0 {
                 return Ok(None);
             }
-            self.decoder.feed(&bytes);
+            self.push(&bytes);
         }
     }
 
-    pub(super) fn finish(self) -> io::Result<CheckedBackup> {
-        Ok(CheckedBackup { summary: self.decoder.finish().map_err(invalid)?, meta: self.meta })
+    /// Returns how many sessions the cluster had, once their shard has been read.
+    pub(crate) fn session_count(&self) -> u64 {
+        self.session_count
     }
 
-    /// Decodes the next keys from the bytes fed so far. `None`: the reader needs more bytes.
-    fn decode_keys(&mut self) -> io::Result<Option<BackedUpKeys>> {
+    pub(crate) fn finish(self) -> io::Result<CheckedBackup> {
+        Ok(CheckedBackup {
+            summary: self.decoder.finish().map_err(invalid)?,
+            meta: self.meta,
+            has_settings: self.has_settings,
+        })
+    }
+
+    /// Decodes the next keys or changes from the bytes so far. `None`: the reader needs more bytes.
+    pub(crate) fn next_part(&mut self) -> io::Result<Option<BackupPart>> {
         loop {
             let offset = self.seen().file_bytes;
             let damaged = || invalid(BackupFileError::Damaged { offset });
             let next = match self.decoder.next_block().map_err(invalid)? {
                 None => return Ok(None),
                 Some(BackupBlock::Content(compressed)) => {
-                    let Some((_, loader)) = &mut self.loading else { continue };
+                    let Some((shard, loader)) = &mut self.loading else { continue };
                     decompress(&compressed).and_then(|content| loader.feed(&content).ok()).ok_or_else(damaged)?;
+                    self.has_settings |= *shard == ShardId::META;
                     let Some(state) = loader.take_keys() else { continue };
-                    return Ok(Some(self.restored_keys(&state)));
+                    return Ok(Some(BackupPart::Keys(self.restored_keys(&state))));
                 }
-                Some(BackupBlock::Shard(next)) => {
-                    Some(next.shard).filter(|it| *it == ShardId::META || self.loads_data_shards)
+                Some(BackupBlock::Changes(_)) if !self.loads_data_shards => continue,
+                Some(BackupBlock::Changes(compressed)) => {
+                    self.changes.extend_from_slice(&decompress(&compressed).ok_or_else(damaged)?);
+                    return Ok(Some(BackupPart::Changes(self.take_whole_calls().ok_or_else(damaged)?)));
                 }
-                Some(BackupBlock::Header(_) | BackupBlock::MemoryLimits(_) | BackupBlock::End) => None,
+                Some(_) if !self.changes.is_empty() => return Err(damaged()),
+                Some(BackupBlock::Shard(next)) => Some(next.shard)
+                    .filter(|it| *it == ShardId::META || self.loads_data_shards && !self.seen().is_increment()),
+                Some(
+                    BackupBlock::Header(_) | BackupBlock::MemoryLimits(_) | BackupBlock::Mark(_) | BackupBlock::End,
+                ) => None,
             };
             let next = next.map(|shard| (shard, SnapshotStateLoader::default()));
-            if let Some((shard, loader)) = std::mem::replace(&mut self.loading, next) {
+            let is_unchanged = self.seen().is_increment() && !self.has_settings;
+            if let Some((shard, loader)) = std::mem::replace(&mut self.loading, next).filter(|_| !is_unchanged) {
                 let without_keys = loader.finish().map_err(|_incomplete| damaged())?;
                 self.note_ephemeral_keys(&without_keys);
+                self.session_count += without_keys.sessions().session_count();
                 if shard == ShardId::META {
                     self.meta = without_keys;
                 }
             }
         }
+    }
+
+    /// Takes the calls that have arrived whole. `None`: one is malformed.
+    fn take_whole_calls(&mut self) -> Option<Vec<RedisCall>> {
+        let mut calls = Vec::new();
+        while let Some((len, rest)) = self.changes.split_first_chunk()
+            && let len = u32::from_be_bytes(*len) as usize
+            && len <= rest.len()
+        {
+            self.changes.advance(size_of::<u32>());
+            calls.push(RedisCall::from_bytes(self.changes.split_to(len).freeze()).ok()?);
+        }
+        Some(calls)
     }
 
     /// Notes the keys that sessions own. One shard has all sessions, and it precedes the other data shards.
@@ -118,20 +181,22 @@ impl BackupReader {
 
     fn restored_keys(&mut self, state: &ShardStateMachine) -> BackedUpKeys {
         self.note_ephemeral_keys(state);
-        let is_lasting = |stored: &&StoredKeyValue| {
+        let is_lasting = |stored: &StoredKeyValue| {
             self.ephemeral.is_empty()
                 || !self.ephemeral.contains(&(stored.revision(), stored.db(), Bytes::copy_from_slice(stored.key())))
         };
         let keys = Database::all().flat_map(|db| state.scan(db, b"", b"")).filter_map(|(_, stored)| stored);
-        BackedUpKeys {
-            keys: keys.filter(|it| it.owner().is_none()).filter(is_lasting).cloned().collect(),
-            now: state.now(),
-        }
+        let (keys, ephemeral) = keys.cloned().partition(|it| it.owner().is_none() && is_lasting(it));
+        BackedUpKeys { keys, ephemeral, now: state.now() }
     }
 }
 
 impl CheckedBackup {
-    pub(super) fn describe(&self, file: Option<&Path>) -> BackupDescription {
+    pub(crate) fn highest_revision(&self) -> Revision {
+        self.summary.shards.iter().map(|shard| shard.revision).max().unwrap_or_default()
+    }
+
+    pub(crate) fn describe(&self, file: Option<&Path>) -> BackupDescription {
         let (BackupSummary { header, shards, file_bytes, .. }, map) = (&self.summary, self.meta.cluster_map());
         BackupDescription {
             file: file.map(Path::to_owned),

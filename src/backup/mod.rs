@@ -1,12 +1,16 @@
 //! The commands that read whole shards, from a backup or from stopped nodes. They are here and not in `cli`, because
 //! they need the state machine. At most one shard is in memory at a time.
 
+mod archive;
 pub(crate) mod create;
 pub(crate) mod export;
-mod file;
+pub(crate) mod file;
 mod lost_nodes;
+mod pending;
+pub(crate) mod rdb;
 pub(crate) mod recover;
 pub(crate) mod restore;
 mod stopped;
+pub(crate) mod stream;
 #[cfg(test)]
 mod tests;

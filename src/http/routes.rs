@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use steadfast_client::api::activity::{ActivityView, ClientsView, SlowlogView};
 use steadfast_client::api::backup::{
-    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreTarget,
+    AbandonedRestore, BeginRestoreRequest, ChangesRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreTarget,
     StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::bulk::ImportAnswer;
@@ -391,6 +391,18 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Records that a backup was stored, for metrics.")
         .body(json_body::<StoredBackup>())
         .with_backup_step_docs(),
+    declare_route("POST", "/v1/backup/changes", "backupChanges", call!(backup::stream_changes))
+        .summary("Streams what has changed in the whole cluster since a mark, and sets the next mark.")
+        .body(json_body::<ChangesRequest>())
+        .with_backup_step_docs()
+        .responses(&[(200, "A file of `steadfast stream`.", BodyKind::Bytes)]),
+    declare_route("POST", "/v1/follow", "follow", call!(backup::serve_follower))
+        .summary(
+            "Takes a step of `steadfast follow`, or of the stream to a standby. Only those programs know its body.",
+        )
+        .body(BodyKind::Bytes)
+        .with_backup_step_docs()
+        .responses(&[(200, "The step's reply.", BodyKind::Bytes)]),
     declare_route("POST", "/v1/restore/check", "checkRestore", call!(backup::check_restore))
         .summary("Checks whether the restore of a backup could start, and changes nothing.")
         .body(json_body::<CheckRestoreRequest>())

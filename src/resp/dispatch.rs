@@ -31,6 +31,7 @@ use super::pause::is_write_operation;
 use super::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline};
 use super::pop;
 use super::publish::{PendingPublish, is_publish};
+use super::rdb::send_rdb_file;
 use super::reply::is_definitely_not_applied;
 use super::sentinel::check_sentinel_command;
 use super::session::RedisSession;
@@ -361,6 +362,9 @@ impl RedisSession {
                 let open = Box::pin(self.login.node.keys().stream_keys(self.db, args[1].clone(), deadline));
                 Box::pin(send_streamed(open, self.protocol, 0, wire)).await?;
                 RedisReply::Done
+            } else if runs_now.is_some_and(|it| it.name == "SYNC") && reply == RedisReply::Done {
+                Box::pin(send_rdb_file(&self.port.node, self.protocol, wire)).await?;
+                reply
             } else {
                 self.write_reply(&reply, wire);
                 reply

@@ -85,6 +85,7 @@ mod port;
 mod publish;
 mod question;
 mod rates;
+mod rdb;
 mod recycle;
 mod reply;
 mod round;

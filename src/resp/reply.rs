@@ -327,7 +327,8 @@ pub(super) fn request_error_reply(error: &RequestError) -> Failure {
         RequestRefusal::Idempotency(error) => return Failure::parse(&format!("KEYREUSED {error}")),
         RequestRefusal::TooLarge { .. } => FailureKind::Limit,
         RequestRefusal::Forbidden { .. } => FailureKind::NoPermission,
-        RequestRefusal::Bootstrapping { .. } | RequestRefusal::Restore(_) => FailureKind::Loading,
+        RequestRefusal::Restore(refusal) => return (*refusal).into(),
+        RequestRefusal::Bootstrapping { .. } => FailureKind::Loading,
         RequestRefusal::NoCluster | RequestRefusal::NoLeader { .. } | RequestRefusal::Halted { .. } => {
             FailureKind::ClusterDown
         }

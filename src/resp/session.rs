@@ -21,6 +21,7 @@ use crate::access::ClientLogin;
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub(super) struct RedisSession {
     pub(super) port: Arc<RedisPortState>,
     pub(super) client: Arc<RedisClientInfo>,
@@ -40,6 +41,8 @@ pub(super) struct RedisSession {
     pub(super) monitor: Option<Monitor>,
     /// Whether the client has connected to the Sentinel port.
     pub(super) is_sentinel: bool,
+    /// Whether the client has said that it takes an RDB file, and no changes after it.
+    pub(super) wants_rdb_only: bool,
     pub(super) has_quit: bool,
 }
 
@@ -64,6 +67,7 @@ impl RedisSession {
             subscriptions,
             tracking: ConnectionTracking::default(),
             monitor: None,
+            wants_rdb_only: false,
             has_quit: false,
         }
     }

@@ -285,7 +285,7 @@ impl MultiState {
                 queue.memory_bytes += args_memory_bytes(args);
             }
             flush @ Some(KeyspaceCommand::FlushAll) => queue.flush = flush,
-            flush @ Some(KeyspaceCommand::FlushDb) => queue.flush = queue.flush.or(flush),
+            flush @ Some(KeyspaceCommand::FlushDb | KeyspaceCommand::SwapDb) => queue.flush = queue.flush.or(flush),
             Some(_) | None => {}
         }
         match call {

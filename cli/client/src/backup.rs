@@ -10,9 +10,9 @@ use super::bulk::Export;
 use super::endpoint::parse_endpoint;
 use super::{ApiRequest, Client, ClientError};
 use crate::api::backup::{
-    ABANDON_RESTORE_PATH, AbandonedRestore, BACKUP_PATH, BEGIN_RESTORE_PATH, BeginRestoreRequest, CHECK_RESTORE_PATH,
-    CheckRestoreRequest, FINISH_RESTORE_PATH, FinishRestoreRequest, RestoreTarget, START_RESTORE_PATH, STORED_PATH,
-    StartRestoreRequest, StartedRestore, StoredBackup,
+    ABANDON_RESTORE_PATH, AbandonedRestore, BACKUP_PATH, BEGIN_RESTORE_PATH, BeginRestoreRequest, CHANGES_PATH,
+    CHECK_RESTORE_PATH, ChangesRequest, CheckRestoreRequest, FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest,
+    RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use crate::api::bulk::{IMPORT_PATH, ImportAnswer};
 use crate::api::routing::{Node, Routing};
@@ -27,6 +27,25 @@ impl Client {
         let call = &ApiRequest::new(Method::GET, BACKUP_PATH.to_owned());
         let begin = |endpoint: String| async move { self.open_response_stream(&endpoint, call).await };
         self.with_failover(None, self.deadline(call), begin).await
+    }
+
+    /// Starts the next file of a change stream.
+    #[doc(hidden)]
+    pub async fn backup_changes(&self, request: ChangesRequest) -> Result<Export, ClientError> {
+        let call = &ApiRequest::post_json(CHANGES_PATH.to_owned(), &request).read_only();
+        let begin = |endpoint: String| async move { self.open_response_stream(&endpoint, call).await };
+        self.with_failover(None, self.deadline(call), begin).await
+    }
+
+    /// Sends an encoded step of a follower, which may be repeated, and returns the encoded reply.
+    #[doc(hidden)]
+    pub async fn follow(&self, step: Bytes, timeout: Duration) -> Result<Bytes, ClientError> {
+        let call = ApiRequest {
+            body: step,
+            shown_body: Some("STEP".into()),
+            ..ApiRequest::new(Method::POST, FOLLOW_PATH.to_owned())
+        };
+        Ok(self.send(call.read_only().with_default_timeout(timeout)).await?.body)
     }
 
     /// Tells the cluster that a backup is safely stored, for its metrics.

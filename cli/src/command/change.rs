@@ -183,7 +183,7 @@ fn confirm_plan(change: &Change, plan: &Plan) -> Result<(), CliError> {
 }
 
 /// Anything but yes is no.
-fn prompt_yes_no(question: &str, responses: &mut impl BufRead) -> bool {
+pub fn prompt_yes_no(question: &str, responses: &mut impl BufRead) -> bool {
     drop(write!(stderr(), "{question} [y/N] "));
     let mut response = String::new();
     let read = responses.read_line(&mut response);

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, SeekFrom, Write};
+use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,7 @@ Examples:
   steadfast export -f all.ndjson --resume      resume an interrupted export
   steadfast export -f all.ndjson.gz            compressed
   steadfast export > all.ndjson
+  steadfast export --format rdb -f dump.rdb    one instant, for Redis or Valkey
   steadfast export --data ./n1 --data ./n2 -f all.ndjson     from stopped nodes
   steadfast export -f all.ndjson --consistency stale         works without a quorum
 
@@ -38,7 +40,10 @@ no users or settings: for that, see `steadfast backup`. A complete file ends wit
 With --data, reads the directories of a cluster's stopped nodes without modifying them.
 For each shard it exports the most up-to-date replica, up to the last
 entry that replica knew was committed, and reports its age. Exits with 10 if the directories lack
-any shard.";
+any shard.
+
+An RDB file takes an administrator. Redis 7 and later load it, and so does Valkey. What has no form
+there, such as Bloom filters and users, is named, and the exit code is then 10.";
 
 const KEY_PROGRESS_TEMPLATE: &str = "  {human_pos} keys  {per_sec}  {elapsed}";
 
@@ -67,6 +72,42 @@ pub struct ExportCliArgs {
 
     #[command(flatten)]
     reading: ConsistencyFlags,
+
+    /// What to write: JSON lines, or an RDB file of one instant
+    #[arg(long, value_name = "FORMAT", default_value = "ndjson", requires_if("rdb", "file"), conflicts_with_all = ["resume", "data"])]
+    pub format: ExportFormat,
+
+    /// The server that is to load the RDB file, if hashes have expiring fields
+    #[arg(long = "for", value_name = "SERVER", requires = "format")]
+    pub server: Option<RdbServer>,
+
+    /// Put only these slots into the RDB file, such as 0-5460, for a master of Redis Cluster
+    #[arg(long, value_name = "FIRST-LAST", requires = "format", value_parser = parse_slots)]
+    pub slots: Option<RangeInclusive<u16>>,
+}
+
+/// What an export is written as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum ExportFormat {
+    /// For `steadfast import`
+    Ndjson,
+    /// For Redis and Valkey
+    Rdb,
+}
+
+/// The servers whose RDB formats differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum RdbServer {
+    /// 7.4 or later
+    Redis,
+    /// 9 or later
+    Valkey,
+}
+
+fn parse_slots(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
+    let ends = text.split_once('-').and_then(|(first, last)| Some(first.parse().ok()?..=last.parse().ok()?));
+    ends.filter(|it| !it.is_empty() && *it.end() < crate::api::slot::COUNT)
+        .ok_or("name two slots from 0 to 16383, such as 0-5460")
 }
 
 /// Writes the chunks of an export as they arrive, and tracks the last complete line.
@@ -109,6 +150,9 @@ impl ExportCliArgs {
     }
 
     pub(super) async fn run(self, client: &Client, db: Option<u8>, quiet: bool) -> Result<CliCommandResult, CliError> {
+        if self.server.is_some() || self.slots.is_some() {
+            return Err(CliError::usage("--for and --slots concern only an RDB file", "add --format rdb"));
+        }
         let consistency = self.reading.to_consistency(None)?;
         let prefix = self.prefix.into_vec();
         let begun = match &self.file {

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 pub use self::error::CliError;
 pub use self::globals::GlobalCliOptions;
+pub use self::import::redis::connection as redis_source;
 pub use self::import::source::decompress_if_gzip;
 use self::stderr::print_stderr;
 use crate::exit::Exit;

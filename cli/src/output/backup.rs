@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use super::offline_export::{OfflineExportSummary, UnexportedShard};
+use super::skipped::SkippedImportKeys;
 use super::style::TerminalStyle;
 use crate::api::units::{format_size, format_utc};
 
@@ -36,6 +37,27 @@ pub enum BackupOutput {
     Abandoned {
         had_restore: bool,
     },
+    /// A part of a backup, restored into a cluster that serves.
+    PartRestored {
+        taken_at_ms: u64,
+        stored: u64,
+        deleted: u64,
+    },
+    /// An RDB file.
+    Exported {
+        file: PathBuf,
+        keys: u64,
+        taken_at_ms: u64,
+        left_out: SkippedImportKeys,
+    },
+    /// A cluster that no longer follows `source`. `paused_ms`: for how long a cut-over has kept writers waiting.
+    Opened {
+        source: String,
+        as_of_ms: Option<u64>,
+        paused_ms: Option<u64>,
+    },
+    /// A follower whose cluster another command has opened.
+    Relieved,
     RecoveryPlan {
         cluster: String,
         sources: OfflineExportSummary,
@@ -105,6 +127,14 @@ impl BackupOutput {
                     memory_lines(nodes, notes)
                 )
             }
+            Self::PartRestored { taken_at_ms, stored, deleted } => {
+                format!("restored {stored} keys as of {} UTC, and deleted {deleted}", format_utc(*taken_at_ms))
+            }
+            Self::Exported { file, keys, taken_at_ms, .. } => {
+                format!("exported {keys} keys to {}, as of {} UTC", file.display(), format_utc(*taken_at_ms))
+            }
+            Self::Opened { source, as_of_ms, paused_ms } => describe_opening(source, *as_of_ms, *paused_ms),
+            Self::Relieved => "the cluster has been opened to writes, so the following has ended".to_owned(),
             Self::Abandoned { had_restore: false } => "the cluster has no unfinished restore".to_owned(),
             Self::Abandoned { had_restore: true } => "the restore is abandoned, and the cluster takes writes\n  \
                  state  it keeps what had arrived: keys and users may be missing, and collections incomplete\n  \
@@ -150,11 +180,32 @@ impl BackupOutput {
     pub(super) fn to_raw(&self) -> String {
         match self {
             Self::Taken { backup, .. } | Self::Checked { backup, .. } => backup.keys.to_string(),
-            Self::Restored { stored, .. } => stored.to_string(),
+            Self::Restored { stored, .. } | Self::PartRestored { stored, .. } | Self::Exported { keys: stored, .. } => {
+                stored.to_string()
+            }
             Self::RecoveryPlan { cluster, .. } => cluster.clone(),
-            Self::Recovered { .. } | Self::Abandoned { .. } => String::new(),
+            Self::Recovered { .. } | Self::Abandoned { .. } | Self::Opened { .. } | Self::Relieved => String::new(),
         }
     }
+}
+
+fn describe_opening(source: &str, as_of_ms: Option<u64>, paused_ms: Option<u64>) -> String {
+    let (state, next) = match (paused_ms, as_of_ms) {
+        (Some(ms), _) => (
+            format!(
+                "it has all of the source's data; writers were paused for {ms} ms, and the source now refuses them"
+            ),
+            "point all clients at this cluster",
+        ),
+        (None, Some(ms)) => (
+            format!("it has the source's data as of {} UTC, and nothing that was written there later", format_utc(ms)),
+            "keep clients away from the source, which still takes writes if it runs, and point them at this cluster",
+        ),
+        (None, None) => {
+            ("it may have only a part of the source's data".to_owned(), "check the data before clients use it")
+        }
+    };
+    format!("the cluster no longer follows {source}, and takes writes\n  state  {state}\n  next   {next}")
 }
 
 fn memory_lines(nodes: &[RestoredShare], notes: &[String]) -> String {

@@ -29,7 +29,7 @@ mod json;
 pub(crate) mod membership;
 pub mod offline_export;
 pub(crate) mod sessions;
-pub(crate) mod skipped;
+pub mod skipped;
 pub mod style;
 mod table;
 mod topology;
@@ -79,6 +79,7 @@ impl CliCommandResult {
             Self::Topology(report) if report.cluster.is_none() => Exit::Unavailable,
             Self::Waited { goal, report, .. } if !report.meets_goal(*goal) => Exit::WaitDeadline,
             Self::Doctor(report) => report.exit_code(),
+            Self::Backup(backup::BackupOutput::Exported { left_out, .. }) if !left_out.is_empty() => Exit::Unhealthy,
             Self::Keys(data) => data.exit_code(),
             Self::OfflineExport(stopped) => stopped.exit_code(),
             Self::Membership(membership) => membership.exit_code(),
@@ -100,6 +101,7 @@ impl CliCommandResult {
             Self::Bootstrapped { answer, count } if answer.founded => {
                 Some(format!("bootstrapped a cluster of {count} nodes; check it with `steadfast cluster status`"))
             }
+            Self::Backup(backup::BackupOutput::Exported { left_out, .. }) => left_out.stderr_message(),
             Self::Bootstrapped { .. } => Some("the cluster already exists; nothing changed".to_owned()),
             Self::Waited { goal, waited, report } if !report.meets_goal(*goal) => {
                 let missing = report.unmet_conditions(*goal).join("; ");

@@ -1,4 +1,4 @@
-//! The keys that an import left out.
+//! The keys that an import, or an export for Redis, left out.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,12 +31,12 @@ struct KeysSkippedForReason {
 }
 
 impl SkippedImportKeys {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Counts a key. `why` follows "keys" in the message.
-    pub(crate) fn add(&mut self, why: &str, key: &[u8]) {
+    pub fn add(&mut self, why: &str, key: &[u8]) {
         let reason = self.reason_entry(why);
         reason.keys += 1;
         if reason.names.len() < NAMES_MAX {
@@ -47,13 +47,13 @@ impl SkippedImportKeys {
     }
 
     /// Counts something that is not a whole key. `what` follows "left out" in the message.
-    pub(crate) fn add_other(&mut self, what: &str, name: &[u8]) {
+    pub fn add_other(&mut self, what: &str, name: &[u8]) {
         self.add(what, name);
         let reason = self.reason_entry(what);
         reason.not_keys = reason.why == what;
     }
 
-    pub(crate) fn add_unnamed(&mut self, why: &str, keys: u64) {
+    pub fn add_unnamed(&mut self, why: &str, keys: u64) {
         self.reason_entry(why).keys += keys;
     }
 
@@ -72,7 +72,7 @@ impl SkippedImportKeys {
     }
 
     /// Says what was left out, a line for each reason.
-    pub(crate) fn stderr_message(&self) -> Option<String> {
+    pub fn stderr_message(&self) -> Option<String> {
         let said = |KeysSkippedForReason { why, keys, names, not_keys }: &KeysSkippedForReason| {
             let noun = if *keys == 1 { "key" } else { "keys" };
             let said = names[..names.len().min(NAMES_SHOWN)].join(", ");

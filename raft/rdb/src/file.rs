@@ -26,12 +26,12 @@ pub(crate) const RDB_OPCODE_FUNCTION2: u8 = 0xf5;
 const RDB_OPCODE_MODULE_AUX: u8 = 0xf7;
 const RDB_OPCODE_IDLE: u8 = 0xf8;
 const RDB_OPCODE_FREQ: u8 = 0xf9;
-const RDB_OPCODE_AUX: u8 = 0xfa;
+pub(crate) const RDB_OPCODE_AUX: u8 = 0xfa;
 const RDB_OPCODE_RESIZEDB: u8 = 0xfb;
-const RDB_OPCODE_EXPIRETIME_MS: u8 = 0xfc;
+pub(crate) const RDB_OPCODE_EXPIRETIME_MS: u8 = 0xfc;
 const RDB_OPCODE_EXPIRETIME: u8 = 0xfd;
-const RDB_OPCODE_SELECTDB: u8 = 0xfe;
-const RDB_OPCODE_EOF: u8 = 0xff;
+pub(crate) const RDB_OPCODE_SELECTDB: u8 = 0xfe;
+pub(crate) const RDB_OPCODE_EOF: u8 = 0xff;
 /// The first RDB version whose files end with a checksum.
 const CHECKSUM_VERSION_MIN: u32 = 5;
 const SLOT_COUNT: u64 = 16_384;

@@ -1,11 +1,11 @@
-//! Redis's RDB format, for `DUMP`, `RESTORE` and `steadfast import`.
+//! Redis's RDB format, for `DUMP` and `RESTORE`, and for moving to and from Redis.
 //!
 //! ```text
 //!   file, payload        what surrounds values: an RDB file, the result of DUMP
 //!   functions            the result of FUNCTION DUMP
 //!   collection, stream   a value -> its items
 //!   decoder, compact     lengths, strings and LZF; listpack, ziplist and intset
-//!   encode               the few encodings that DUMP writes
+//!   encode, writer       the few encodings that are written; what surrounds them in a file
 //! ```
 //!
 //! Collections are handed over item by item, and strings are cut at [`RdbStringLimits`], so reading takes bounded memory
@@ -24,9 +24,11 @@ mod item;
 mod payload;
 mod stream;
 pub mod types;
+mod writer;
 
 pub use collection::{CollectionKind, RdbCollectionEncoding};
 pub use decoder::{RdbDecoder, RdbStringLimits, StringHead, malformed_collection_error};
 pub use file::{RdbFileReader, RdbKeyValueEntry, RdbRecord, RdbValueStart, SIGNATURE_BYTES, is_rdb};
 pub use item::{RdbCollectionItem, RdbPendingEntry, RdbScore, RdbStreamId, RdbStreamMetadata};
 pub use payload::DumpPayload;
+pub use writer::RdbFileWriter;

@@ -3,27 +3,40 @@
 use bytes::Bytes;
 use steadfast_state::machine::ShardStateMachine;
 
-use super::compress;
+use super::{compress, compress_changes};
 use crate::sys::disk::DiskIoThreadMode;
 use crate::sys::job::{Job, JobEvent};
+
+/// What a backup has of a shard.
+#[derive(Debug)]
+pub(crate) enum ShardPages {
+    Whole(ShardStateMachine),
+    /// The changes since the states of an earlier mark.
+    Since(ShardStateMachine, Vec<ShardStateMachine>),
+    Unchanged,
+}
 
 /// Turns the state of a shard into the compressed pages of a backup.
 #[derive(Debug)]
 pub(crate) struct ShardCompressor {
     /// The shard's state, until the first page is read, so that shards that wait take no thread.
-    unread: Option<(ShardStateMachine, DiskIoThreadMode)>,
+    unread: Option<(ShardPages, DiskIoThreadMode)>,
     job: Option<Job<Bytes, (), ()>>,
 }
 
 impl ShardCompressor {
-    pub(crate) fn new(state: ShardStateMachine, mode: DiskIoThreadMode) -> Self {
-        Self { unread: Some((state, mode)), job: None }
+    pub(crate) fn new(pages: ShardPages, mode: DiskIoThreadMode) -> Self {
+        Self { unread: Some((pages, mode)), job: None }
     }
 
     /// Returns the next page. An empty page is the end. `None`: the end was returned before.
     pub(crate) async fn next_page(&mut self) -> Option<Bytes> {
-        if let Some((state, mode)) = self.unread.take() {
-            self.job = Some(Job::start(mode, move |caller| _ = compress(&state).try_for_each(|it| caller.ask(it))));
+        if let Some((pages, mode)) = self.unread.take() {
+            self.job = Some(Job::start(mode, move |caller| match pages {
+                ShardPages::Whole(state) => _ = compress(&state).try_for_each(|it| caller.ask(it)),
+                ShardPages::Since(state, earlier) => compress_changes(&state, &earlier, |it| _ = caller.ask(it)),
+                ShardPages::Unchanged => {}
+            }));
         }
         let job = self.job.as_mut()?;
         let page = match job.next_event().await? {

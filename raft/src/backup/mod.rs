@@ -9,7 +9,12 @@
 //!   3 content   length u32 | uncompressed length u32, little-endian | an LZ4 block
 //!   4 end
 //!   5 limits    count u16 | (node u32 | memory_max u64) ...      after the header, if the nodes ran; since 0.4
+//!   6 mark      id u64 | option base u64                         before the shards, in a change stream; since 0.4
+//!   7 changes   as content, but of (length u32 | call) ...       in place of content if the mark has a base
 //! ```
+//!
+//! A file whose mark has a base is an *increment*: it has only what has [changed](steadfast_state::machine::changes)
+//! since the file with that mark. Its shard 0 has content only if the settings have changed.
 //!
 //! A checksum is the xxh3-64 of a block's tag and fields, seeded with the one before. So the last covers the whole file,
 //! and identifies it. Shard 0 comes first, then the shard with the sessions, which names the ephemeral keys of the others.
@@ -44,6 +49,17 @@ pub enum BackupBlock {
     End,
     /// The `memory_max` of each node that had that setting.
     MemoryLimits(Vec<(NodeId, u64)>),
+    Mark(FileMark),
+    /// The next compressed part of the calls that change the last shard.
+    Changes(Bytes),
+}
+
+/// The place of a file in a change stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileMark {
+    pub id: u64,
+    /// The mark of the file that this one continues. `None`: the file is a whole backup.
+    pub base: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +81,8 @@ pub struct BackedUpShard {
     pub revision: Revision,
 }
 
-layout!(enum BackupBlock, "block of a backup" { 1 => Header(header), 2 => Shard(shard), 3 => Content(bytes), 4 => End, 5 => MemoryLimits(limits) });
+layout!(enum BackupBlock, "block of a backup" { 1 => Header(header), 2 => Shard(shard), 3 => Content(bytes), 4 => End, 5 => MemoryLimits(limits), 6 => Mark(mark), 7 => Changes(bytes) });
+layout!(struct FileMark { id, base });
 layout!(struct BackupHeader { cluster, release, taken_at, shards });
 layout!(struct BackedUpShard { shard, keys, bytes, revision });
 
@@ -81,6 +98,8 @@ pub enum BackupFileError {
     NotABackup,
     #[error("it was written by a later release ({0}), and this is {latest}", latest = ReleaseVersion::LATEST)]
     TooNew(String),
+    #[error("it has only the changes since an earlier file of its stream")]
+    Increment,
     #[error("it is damaged after byte {offset}")]
     Damaged { offset: u64 },
     #[error("it is truncated after byte {offset}")]
@@ -101,8 +120,27 @@ pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
         content.clear();
         chunks.by_ref().take(CHUNKS_PER_BLOCK).for_each(|chunk| content.extend_from_slice(&chunk));
-        (!content.is_empty()).then(|| lz4_flex::block::compress_prepend_size(&content).into())
+        (!content.is_empty()).then(|| compress_block(&content))
     })
+}
+
+/// Passes on the bytes of the [`BackupBlock::Changes`] by which a shard's state differs from the `earlier` ones.
+pub fn compress_changes(state: &ShardStateMachine, earlier: &[ShardStateMachine], mut emit: impl FnMut(Bytes)) {
+    let mut content = BytesMut::new();
+    state.changes_since(earlier, &mut |call| {
+        content.put_len32(call.encoded_len());
+        call.put(&mut content);
+        while CONTENT_BYTES_MAX <= content.len() {
+            emit(compress_block(&content.split_to(CONTENT_BYTES_MAX)));
+        }
+    });
+    if !content.is_empty() {
+        emit(compress_block(&content));
+    }
+}
+
+fn compress_block(content: &[u8]) -> Bytes {
+    lz4_flex::block::compress_prepend_size(content).into()
 }
 
 /// Decompresses one block's content. `None`: `compressed` is not what [`compress`] returns.
@@ -147,9 +185,16 @@ pub struct BackupSummary {
     pub header: BackupHeader,
     /// The `memory_max` of each node that had that setting. `None`: the backup file does not say.
     pub memory_limits: Option<Vec<(NodeId, u64)>>,
+    pub mark: Option<FileMark>,
     pub shards: Vec<BackedUpShard>,
     pub file_bytes: u64,
     pub checksum: u64,
+}
+
+impl BackupSummary {
+    pub fn is_increment(&self) -> bool {
+        self.mark.is_some_and(|mark| mark.base.is_some())
+    }
 }
 
 impl BackupDecoder {
@@ -189,7 +234,8 @@ impl BackupDecoder {
             BackupBlock::Header(header) => self.seen.header = *header,
             BackupBlock::Shard(shard) => self.seen.shards.push(*shard),
             BackupBlock::MemoryLimits(limits) => self.seen.memory_limits = Some(limits.clone()),
-            BackupBlock::Content(_) => {}
+            BackupBlock::Mark(mark) => self.seen.mark = Some(*mark),
+            BackupBlock::Content(_) | BackupBlock::Changes(_) => {}
             BackupBlock::End => self.has_ended = true,
         }
         Ok(Some(block))
@@ -226,8 +272,9 @@ impl BackupDecoder {
         match block {
             BackupBlock::Header(header) => expected == 0 && (1..=limits::SHARDS_MAX + 1).contains(&header.shards),
             BackupBlock::Shard(shard) => found < expected && (shard.shard == ShardId::META) == (found == 0),
-            BackupBlock::MemoryLimits(_) => 0 < expected && found == 0,
-            BackupBlock::Content(_) => 0 < found,
+            BackupBlock::MemoryLimits(_) | BackupBlock::Mark(_) => 0 < expected && found == 0,
+            BackupBlock::Content(_) => found == 1 || 1 < found && !self.seen.is_increment(),
+            BackupBlock::Changes(_) => 1 < found && self.seen.is_increment(),
             BackupBlock::End => 0 < found && found == expected,
         }
     }

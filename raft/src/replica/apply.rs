@@ -90,7 +90,7 @@ impl StateMachineAdapter {
             *steps += entry_steps;
             let part_bytes = entry.map_or(0, |entry| retained_by_part(&content.state, entry));
             let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
-            self.replica.hashes.keep_if_asked(&committed, &content);
+            self.replica.keep_state_if_asked(&committed, &content);
             self.replica.record_outcomes(&committed, &replies);
             self.replica.wake_watchers_and_update_usage(&committed, &content, changes);
             if let Some(responder) = responder {
@@ -125,7 +125,7 @@ impl StateMachineAdapter {
         let apply = move || {
             let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
             let before = std::mem::replace(&mut *replica.write_content(), content.clone());
-            replica.hashes.keep_if_asked(&committed, &content);
+            replica.keep_state_if_asked(&committed, &content);
             replica.record_outcomes(&committed, &replies);
             replica.wake_watchers_and_update_usage(&committed, &content, changes);
             Ok::<_, io::Error>((ApplyProgress::from_content(&content), replies, before))

@@ -118,6 +118,14 @@ pub(crate) trait ReadQuery: Send + Sync {
         true
     }
 
+    /// Whether the read at `index` ends its keys' idle time.
+    fn is_use(&self, _index: usize) -> bool {
+        true
+    }
+
+    /// Adds to an answer what only the leader knows.
+    fn complete_as_leader(&self, _shard: &Shard, _body: &mut Self::Body) {}
+
     /// Shortens the TTL that an answer reports by the time elapsed, if the answer is known to be a TTL.
     fn reduce_ttl(_body: &mut Self::Body, _elapsed: Duration) {}
 }
@@ -205,6 +213,20 @@ impl ReadQuery for Vec<RedisCall> {
         self[index].name() != KEYVERSION.name && !self[index].is_probe()
     }
 
+    fn is_use(&self, index: usize) -> bool {
+        self.is_counted(index) && !self[index].leaves_key_idle()
+    }
+
+    fn complete_as_leader(&self, shard: &Shard, outputs: &mut Self::Body) {
+        for (call, output) in self.iter().zip(outputs) {
+            if let (Some(key), RedisReply::Integer(seconds)) = (call.idle_time_key(), output) {
+                let now = shard.time().estimate().unwrap_or_default();
+                *seconds =
+                    (shard.inner.replica.idle_times.idle_ms(key, now, shard.leadership().term) / 1_000).cast_signed();
+            }
+        }
+    }
+
     fn hit_flags(outputs: &Self::Body) -> impl Iterator<Item = bool> {
         outputs.iter().map(|output| *output != RedisReply::Nil)
     }
@@ -261,7 +283,8 @@ impl Shard {
         loop {
             let stamp = stamp.take();
             match self.look_up_unlocked(query, move |_| stamp.or_else(|| self.next_stamp()), deadline).await? {
-                Ok((header, body)) => {
+                Ok((header, mut body)) => {
+                    query.complete_as_leader(self, &mut body);
                     self.record_hits_for_eviction(query, &body);
                     return Ok((header, body));
                 }
@@ -368,6 +391,12 @@ impl Shard {
         self.inner.counts.record_lookups(reads, misses);
         self.hot_keys().record(Q::hit_flags(body).count(), |index| query.keys(index));
         self.record_namespace_reads(query, body);
+        if self.inner.replica.idle_times.is_asked() {
+            let used = (0..Q::hit_flags(body).count()).filter(|index| query.is_use(*index));
+            let (now, count) =
+                (self.time().estimate().unwrap_or_default(), self.read_applied_state().state.key_count());
+            self.inner.replica.idle_times.record(used.flat_map(|index| query.keys(index)), now, count);
+        }
     }
 
     pub(crate) fn hot_keys(&self) -> &HotKeys {

@@ -16,8 +16,10 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, LogTime, Revision, ShardId};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
+use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::TimestampedLogCommands;
 use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::keyspace::{AppliedKeyChanges, access_stats};
 use steadfast_state::machine::ShardStateMachine;
@@ -28,8 +30,10 @@ use super::counts;
 use super::hashes::StateHashes;
 use super::history::{ShardEventHistory, WatchEventCursor};
 use super::hot_keys::HotKeys;
+use super::idle_times::IdleTimes;
 use super::load::WrittenSlots;
 use super::log::RaftLogStore;
+use super::marks::MarkedStates;
 use super::outcomes::WriteOutcomes;
 use super::recency::KeyRecencyTable;
 use super::snapshots::ShardSnapshots;
@@ -64,6 +68,7 @@ pub(crate) struct SharedReplicaState {
     /// For `SCAN` in scripts.
     pub(super) cursors: Arc<ShardScanCursors>,
     recency: Mutex<KeyRecencyTable>,
+    pub(super) idle_times: IdleTimes,
     pub(super) hot_keys: HotKeys,
     pub(super) written_slots: WrittenSlots,
     pub(super) outcomes: Arc<Mutex<WriteOutcomes>>,
@@ -76,6 +81,7 @@ pub(crate) struct SharedReplicaState {
     /// Whether the replica was told to stop.
     pub(super) is_stopped: AtomicBool,
     pub(super) hashes: StateHashes,
+    marks: MarkedStates,
     /// The thread that frees discarded states.
     thread: DiskIoThreadMode,
     /// The node's waiters for key changes.
@@ -127,6 +133,8 @@ impl SharedReplicaState {
             script_runner: ScriptRunner::default(),
             cursors: Arc::default(),
             recency: Mutex::default(),
+            idle_times: IdleTimes::default(),
+            marks: MarkedStates::default(),
             hot_keys: HotKeys::default(),
             written_slots: WrittenSlots::default(),
             outcomes: Arc::new(Mutex::new(outcomes)),
@@ -149,6 +157,28 @@ impl SharedReplicaState {
     pub(super) fn with_waits(mut self, waits: KeyWaitQueues) -> Self {
         self.waits = waits;
         self
+    }
+
+    pub(super) fn with_marks(mut self, marks: MarkedStates) -> Self {
+        self.marks = marks;
+        self
+    }
+
+    /// Keeps the state after an entry that asks for a comparison of the replicas, or is the mark of a change stream.
+    pub(super) fn keep_state_if_asked(&self, committed: &CommittedEntry, content: &AppliedReplicaState) {
+        self.hashes.keep_if_asked(committed, content);
+        if let Some([LogCommand::Meta(MetaCommand::Mark(mark))]) = committed.command_batch().map(|it| &it.commands[..])
+            && content.state.seal().is_none()
+            && !content.state.has_locks()
+        {
+            let resident_bytes = self.headroom.resident_bytes();
+            self.thread.drop_in_background(self.marks.keep(
+                self.group.shard,
+                *mark,
+                content.state.clone(),
+                resident_bytes,
+            ));
+        }
     }
 
     pub(super) fn with_headroom(mut self, headroom: MemoryHeadroom) -> Self {
@@ -265,6 +295,10 @@ impl SharedReplicaState {
             self.written_slots.record(committed.position().index, &entry.commands);
         }
         let state = &content.state;
+        if self.idle_times.is_asked() {
+            self.idle_times.record(changes.keys.iter().map(|key| key.as_bytes()), state.now(), state.key_count());
+            changes.is_incomplete.then(|| self.idle_times.record_all(state.now()));
+        }
         if state.seal().is_some() {
             self.history.seal();
         }
@@ -324,7 +358,7 @@ impl Drop for SharedReplicaState {
 impl ApplyProgress {
     pub(super) fn from_content(content: &AppliedReplicaState) -> Self {
         let (state, is_sealed) = (&content.state, content.state.seal().is_some());
-        let deadlines = state.next_deadline().into_iter().chain(state.idempotency().next_deadline());
+        let deadlines = state.next_expiry_entry().into_iter().chain(state.idempotency().next_deadline());
         Self {
             position: content.position,
             applied: state.revision(),

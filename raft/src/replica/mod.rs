@@ -42,11 +42,13 @@ pub mod election;
 mod hashes;
 pub mod history;
 mod hot_keys;
+mod idle_times;
 pub(crate) mod load;
 pub mod log;
 pub mod log_time;
 pub mod lookup;
 pub mod machine;
+pub(crate) mod marks;
 pub mod membership;
 pub mod namespaces;
 pub mod network;
@@ -151,6 +153,7 @@ pub(crate) struct ShardOpenParams {
     pub headroom: MemoryHeadroom,
     pub cursors: ShardScanCursors,
     pub waits: KeyWaitQueues,
+    pub marks: marks::MarkedStates,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
     pub load: Arc<load::ReplicaLoad>,
@@ -229,6 +232,7 @@ impl Shard {
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
         let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history).with_waits(parts.waits);
+        let replica = replica.with_marks(parts.marks);
         let replica = Arc::new(replica.with_scripts(parts.script_runner, parts.cursors).with_headroom(parts.headroom));
         let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),

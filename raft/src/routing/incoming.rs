@@ -47,7 +47,7 @@ pub(super) enum ForwardedRequest {
     Outcome(OutcomeQuery),
     Leader(LeaderQuery),
     Participant(ParticipantRequest),
-    Cut,
+    Cut(BackupCutRequest),
     DirectStep(DirectStepRequest),
 }
 
@@ -82,7 +82,7 @@ impl ForwardedRequest {
             request_tag::LEADER => Self::Leader(input.read()?),
             request_tag::PARTICIPANT => Self::Participant(input.read()?),
             request_tag::DIRECT_STEP => Self::DirectStep(input.read()?),
-            request_tag::CUT => Self::Cut,
+            request_tag::CUT => Self::Cut(input.read()?),
             request_tag::REQUEST_MAP_VERSION => Self::MapVersion,
             tag @ (request_tag::REQUEST_SCAN | request_tag::REQUEST_STALE_SCAN) => {
                 let (shard, is_stale) = (input.read()?, tag == request_tag::REQUEST_STALE_SCAN);
@@ -106,7 +106,7 @@ impl ForwardedRequest {
             | Self::Participant(ParticipantRequest { shard, .. })
             | Self::DirectStep(DirectStepRequest { shard, .. })
             | Self::Scan(ShardKeyScanRequest { shard, .. }) => Some(*shard),
-            Self::MapVersion | Self::Cut => Some(ShardId::META),
+            Self::MapVersion | Self::Cut(_) => Some(ShardId::META),
         }
     }
 }
@@ -145,7 +145,7 @@ impl RequestRouter {
             | ForwardedRequest::DirectStep(_) => self.replicas.threads.thread_of(group.shard),
             ForwardedRequest::Change(_)
             | ForwardedRequest::MapVersion
-            | ForwardedRequest::Cut
+            | ForwardedRequest::Cut(_)
             | ForwardedRequest::Outcome(_)
             | ForwardedRequest::Leader(_)
             | ForwardedRequest::Participant(_) => 0,
@@ -172,7 +172,7 @@ impl RequestRouter {
             ForwardedRequest::Participant(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
             ForwardedRequest::DirectStep(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, terms).await,
-            ForwardedRequest::Cut => Box::pin(self.serve_and_encode(group, &BackupCutRequest, terms)).await,
+            ForwardedRequest::Cut(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
         }
     }
 

@@ -196,9 +196,9 @@ fn calls_about_leaders_outcomes_and_commits_have_stable_bytes() {
     assert_eq!(check_response_round_trip(&step, &Ok(ParticipantReply::Accepted)), hex("01 13 03"));
 
     let held = HoldGrant { token: 8, position, revision: Revision(9), time: LogTime(10) };
-    assert_eq!(after_header(encode_request(&BackupCutRequest, LEFT)), hex("14"));
+    assert_eq!(after_header(encode_request(&BackupCutRequest::Backup, LEFT)), hex("14"));
     assert_eq!(
-        check_response_round_trip(&BackupCutRequest, &Ok(vec![(ShardId(3), held)])),
+        check_response_round_trip(&BackupCutRequest::Backup, &Ok(vec![(ShardId(3), held)])),
         hex("01 14 0001 00000003 0000000000000008 P 0000000000000009 000000000000000a")
     );
 }

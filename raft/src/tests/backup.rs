@@ -11,10 +11,12 @@ use super::sessions::{deadline, run};
 use super::*;
 use crate::backup::{BackupBlock, BackupDecoder, decompress};
 use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
+use crate::service::admin::backup::BackupKind;
 
 /// Returns the numbers that the keys hold in a backup. `None`: it has failed.
 async fn back_up(host: &SimHost, keys: &[&str]) -> Option<Vec<u64>> {
-    let (mut stream, mut decoder) = (host.node.admin().begin_backup(deadline()).await.ok()?, BackupDecoder::default());
+    let (mut stream, mut decoder) =
+        (host.node.admin().begin_backup(BackupKind::Plain, deadline()).await.ok()?, BackupDecoder::default());
     let mut loaders = Vec::<SnapshotStateLoader>::new();
     while let Some(chunk) = stream.next_chunk().await.ok()? {
         decoder.feed(&chunk);

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use super::sessions::run;
 use super::*;
 use crate::replica::Shard;
+use crate::service::admin::backup::BackupKind;
 
 const LIMIT_BYTES: u64 = 16 << 20;
 /// Leaves 64 KiB before the reserve.
@@ -66,7 +67,12 @@ fn backup_ends_if_the_process_has_grown_to_its_limit_since_it_began() {
         sleep(Duration::from_secs(3)).await;
         for (resident_before, is_whole) in [(LIMIT_BYTES / 2, false), (LIMIT_BYTES, true)] {
             RESIDENT_BYTES.set(resident_before);
-            let mut backup = hosts[0].node.admin().begin_backup(Instant::now() + PATIENCE).await.expect("all are up");
+            let mut backup = hosts[0]
+                .node
+                .admin()
+                .begin_backup(BackupKind::Plain, Instant::now() + PATIENCE)
+                .await
+                .expect("all are up");
             RESIDENT_BYTES.set(LIMIT_BYTES);
             sleep(Duration::from_secs(1)).await;
             let end = loop {

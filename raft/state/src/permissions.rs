@@ -100,7 +100,7 @@ pub enum AccessDenied {
 pub const SWITCH_MASTER_CHANNEL: &[u8] = b"+switch-master";
 
 /// Commands of the ACL category `@dangerous` besides those of administrators: they take long, or destroy much.
-const DANGEROUS: [&str; 6] = ["FLUSHALL", "FLUSHDB", "KEYS", "RESTORE", "SORT", "SORT_RO"];
+const DANGEROUS: [&str; 7] = ["FLUSHALL", "FLUSHDB", "KEYS", "RESTORE", "SORT", "SORT_RO", "SWAPDB"];
 
 impl CommandPermission {
     /// Reading a value, also over HTTP.

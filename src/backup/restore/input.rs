@@ -8,7 +8,7 @@ use std::path::Path;
 use steadfast_cli::command::decompress_if_gzip;
 
 #[derive(Debug)]
-pub(super) struct BackupInput(File);
+pub(super) struct BackupInput(pub(super) File);
 
 /// A backup file that can be read again. It stays open, so that its name may be removed or reused between the reads.
 #[derive(Debug)]

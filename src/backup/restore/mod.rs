@@ -1,6 +1,7 @@
 //! `steadfast restore`: reads a backup twice. The first pass makes every key's lines and checks them as an import does;
 //! the second sends them. `--check` is the same without the second.
 
+use std::ffi::OsString;
 use std::io::{self, Read};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -20,22 +21,30 @@ use steadfast_raft::service::admin::restore::ClusterSettings;
 use steadfast_raft::sys::clock::{Clock, SystemClock};
 
 use self::input::BackupInput;
+use self::part::Part;
 use self::room::Footprint;
 use self::transfer::Transfer;
 use super::file::{BackupReader, CheckedBackup};
 use crate::http::check_import_line;
 use crate::items;
 
+mod archived;
+pub(super) mod compose;
 mod input;
+mod part;
 pub(super) mod room;
 mod shards;
 pub(super) mod transfer;
 
 pub(crate) const HELP: &str = "\
-Fills an empty cluster, of any number of nodes and shards, from a backup.
+Fills an empty cluster, of any number of nodes and shards, from a backup or a stream. With --database or
+--prefix, it restores that part into a cluster that serves, after showing what it would replace.
 
 Examples:
   steadfast restore today.backup
+  steadfast restore /backups/cache --at 2026-12-31T14:05:00Z
+  steadfast restore /backups/cache --at '10m ago' --database 3      undoes a FLUSHDB
+  steadfast restore s3://backups/cache --key backup.key             the latest instant there
   steadfast restore -                          reads a pipe; like a file, it may be gzipped
   steadfast restore --check today.backup       runs all checks, with or without a cluster
   steadfast restore --abandon                  opens a cluster whose restore was interrupted
@@ -45,15 +54,42 @@ cluster is not ready, and refuses clients' writes, until the restore has ended o
 interrupted, repeat it: the earlier one can then write nothing more.
 
 Users log in as before; revisions and fencing tokens are above any of the old cluster. Sessions, their
-locks and their ephemeral keys are not restored. A pipe is copied to TMPDIR.";
+locks and their ephemeral keys are not restored. A pipe, a stream, and what is encrypted or in S3 are copied
+to TMPDIR.";
 
 const PROGRESS_TEMPLATE: &str = "  {bar:20} {human_pos}/{human_len} keys  {per_sec}  {eta} left";
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("part").multiple(true))]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(crate) struct RestoreFlags {
-    /// A file from `steadfast backup`, or - for standard input
+    /// A backup's file, a directory or s3://BUCKET/FOLDER with backups or a stream, or - for standard input
     #[arg(required_unless_present = "abandon")]
     file: Option<PathBuf>,
+
+    /// Restore the last mark or backup at or before this time, such as 2026-12-31T14:05:00Z or '10m ago'
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = archived::parse_time)]
+    at: Option<u64>,
+
+    /// Decrypt with the secret key of age in this file
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+
+    /// Restore only this database, into a cluster that serves
+    #[arg(long, value_name = "N", group = "part", value_parser = clap::value_parser!(u8).range(..16))]
+    database: Option<u8>,
+
+    /// Restore only the keys that begin with this, into a cluster that serves
+    #[arg(long, value_name = "PREFIX", group = "part")]
+    prefix: Option<OsString>,
+
+    /// Only add the part's keys that are missing: replace and delete none
+    #[arg(long, requires = "part")]
+    if_absent: bool,
+
+    /// Restore the part without asking
+    #[arg(short, long, requires = "part")]
+    yes: bool,
 
     /// Only check and describe it
     #[arg(long)]
@@ -64,7 +100,7 @@ pub(crate) struct RestoreFlags {
     allow_eviction: bool,
 
     /// Give up an unfinished restore: the cluster serves, with the keys that have arrived
-    #[arg(long, conflicts_with_all = ["file", "check", "allow_eviction"])]
+    #[arg(long, conflicts_with_all = ["file", "check", "allow_eviction", "at", "key", "part"])]
     abandon: bool,
 }
 
@@ -102,9 +138,15 @@ impl RestoreRequests {
 impl RestoreFlags {
     pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         if globals.db.is_some() || globals.fence.is_some() {
-            return Err(CliError::usage("a restore takes neither --db nor a fence", "leave it out"));
+            return Err(CliError::usage(
+                "a restore takes neither --db nor a fence",
+                "leave it out; --database N restores one database",
+            ));
         }
         let output = match &self.file {
+            Some(file) if self.database.is_some() || self.prefix.is_some() => {
+                return self.restore_part(file, globals).await;
+            }
             Some(file) if self.check => self.check(file, globals).await?,
             Some(file) => self.restore(file, globals).await?,
             None => BackupOutput::Abandoned { had_restore: globals.build_client()?.abandon_restore().await?.abandoned },
@@ -112,10 +154,34 @@ impl RestoreFlags {
         Ok(CliCommandResult::Backup(output))
     }
 
+    fn open(&self, place: &Path) -> Result<BackupInput, CliError> {
+        let archived = archived::open(place, self.at, self.key.as_deref())?.map(BackupInput);
+        archived.map_or_else(|| BackupInput::open(place), Ok).map_err(|error| unreadable(place, &error))
+    }
+
+    async fn restore_part(&self, file: &Path, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        let prefix = self.prefix.clone().unwrap_or_default().into_encoded_bytes();
+        let (client, part) = (globals.build_client()?, Part { db: self.database, prefix, if_absent: self.if_absent });
+        let input = self.open(file)?.make_repeatable().map_err(|error| unreadable(file, &error))?;
+        let plan = part
+            .plan(&input, part.list_cluster(&client).await?, wall_time())
+            .map_err(|error| unreadable(file, &error))?;
+        if !(self.yes && globals.quiet) {
+            part.show(&plan);
+        }
+        if self.check {
+            return Ok(CliCommandResult::Streamed);
+        }
+        if !self.yes {
+            part::ask_to_go_on()?;
+        }
+        part.restore(&client, &input, plan).await.map(CliCommandResult::Backup)
+    }
+
     /// Checks a backup file without restoring it. The cluster at hand may be the one that was backed up, or none, so
     /// neither is an error.
     async fn check(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
-        let surveyed = BackupInput::open(file).and_then(|input| survey(&mut input.read_once()?, wall_time()));
+        let surveyed = self.open(file)?.read_once().and_then(|mut bytes| survey(&mut bytes, wall_time()));
         let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
         let ask = async || {
             let client = globals.build_client()?;
@@ -138,8 +204,7 @@ impl RestoreFlags {
 
     async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
         let client = globals.build_client()?;
-        let input =
-            BackupInput::open(file).and_then(BackupInput::make_repeatable).map_err(|it| unreadable(file, &it))?;
+        let input = self.open(file)?.make_repeatable().map_err(|it| unreadable(file, &it))?;
         let surveyed = input.read_from_start().and_then(|mut bytes| survey(&mut bytes, wall_time()));
         let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
         let mut target = client.check_restore(&surveyed.request).await.map_err(not_started)?;
@@ -203,9 +268,10 @@ fn wall_time() -> LogTime {
 fn unreadable(file: &Path, error: &io::Error) -> CliError {
     let advice = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(BackupFileError::NotABackup) => {
-            "for an export, or a file of Redis, use `steadfast import`; unpack anything but gzip, as in \
+            "an encrypted backup needs a name that ends with .age, and --key; for an export, or a file of Redis, use `steadfast import`; unpack anything but gzip, as in \
              `zstd -dc FILE | steadfast restore -`"
         }
+        Some(BackupFileError::Increment) => "name the stream's directory, and the time with --at",
         Some(BackupFileError::TooNew(_)) => "restore it with that release",
         None if error.kind() == io::ErrorKind::Unsupported => "keep the file, and report this",
         // These are the errors of gzip.

@@ -123,7 +123,7 @@ impl<'a> Transfer<'a> {
 }
 
 pub(in crate::backup) fn start_request(backup: &CheckedBackup, holder: NonZeroU64) -> StartRestoreRequest {
-    let revision = backup.summary.shards.iter().map(|shard| shard.revision.0).max().unwrap_or_default();
+    let revision = backup.highest_revision().0;
     StartRestoreRequest { backup: backup.summary.checksum, revision, holder, is_renewal: false }
 }
 
@@ -165,7 +165,7 @@ fn may_succeed_in_new_attempt(error: &ClientError) -> bool {
     error.is_transient() || error.has_code(code::IMPORT_STOPPED) || error.has_code(code::RESTORE_SUPERSEDED)
 }
 
-async fn repeat_through_failovers<T, F: Future<Output = Result<T, ClientError>>>(
+pub(super) async fn repeat_through_failovers<T, F: Future<Output = Result<T, ClientError>>>(
     request: impl Fn() -> F,
 ) -> Result<T, ClientError> {
     let mut retries = Retries::default();

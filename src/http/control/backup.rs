@@ -1,4 +1,4 @@
-//! Backups and restores.
+//! Backups, restores, change streams and followers.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -7,20 +7,24 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use steadfast_client::api::backup::{
-    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreNeeds, RestoreTarget,
-    StartRestoreRequest, StartedRestore, StoredBackup,
+    AbandonedRestore, BeginRestoreRequest, ChangesRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreNeeds,
+    RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::key::from_key64;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{LogTime, Revision};
-use steadfast_codec::{Decode, limits};
+use steadfast_codec::{Decode, Encode, limits};
 use steadfast_raft::node::NodeTuning;
-use steadfast_raft::service::admin::backup::BackupStream;
+use steadfast_raft::service::admin::backup::{BackupKind, BackupStream};
+use steadfast_raft::service::admin::follow::FollowRequest;
 use steadfast_raft::service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
 use steadfast_state::entry::meta::RestoreFence;
 
+use tokio::time::Instant;
+
 use super::{setting, view};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
+use crate::http::body;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
 
@@ -36,7 +40,38 @@ pub(in crate::http) async fn stream_backup(
     request: Request,
 ) -> HttpHandlerResult {
     let deadline = setting::parse_deadline(app, request.uri())?;
-    let backup = app.node.admin().begin_backup(deadline).await;
+    respond_with_backup(app, BackupKind::Plain, deadline).await
+}
+
+pub(in crate::http) async fn stream_changes(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (ChangesRequest { previous, is_whole }, deadline) =
+        setting::read_json_request(app, request, "use `steadfast stream`").await?;
+    respond_with_backup(app, BackupKind::Marked { previous, is_whole }, deadline).await
+}
+
+pub(in crate::http) async fn serve_follower(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (head, body) = request.into_parts();
+    let deadline = setting::check_head_and_get_deadline(app, &head.uri, &head.headers)?;
+    let bytes_max = app.node.tuning().request_limits.request_bytes_max.max(SETTINGS_BYTES_MAX);
+    body::check_length_and_encoding(&head.headers, bytes_max)?;
+    let step = FollowRequest::from_message(body::read_body(body, bytes_max, deadline).await?).map_err(|error| {
+        let hint = "use `steadfast follow` or `steadfast stream`, of the cluster's release";
+        ErrorCode::BadParameter.with_hint(format!("the body is no step of a follower: {error}"), hint)
+    })?;
+    let reply = Box::pin(app.node.admin().follow(step, deadline)).await.map_err(|error| to_problem(app, &error))?;
+    Ok(([(CONTENT_TYPE, "application/octet-stream")], reply.to_bytes()).into_response())
+}
+
+async fn respond_with_backup(app: &HttpSharedState, kind: BackupKind, deadline: Instant) -> HttpHandlerResult {
+    let backup = Box::pin(app.node.admin().begin_backup(kind, deadline)).await;
     let backup =
         backup.map_err(|error| request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster()))?;
     let chunks = stream::try_unfold(backup, async |mut backup: BackupStream| {

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
+use steadfast_client::api::duration::duration_to_ms;
+use steadfast_client::api::health::FollowedSource;
 use steadfast_client::api::health::{
     Finding, HealthFacts, NodeFacts, NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
 };
@@ -36,6 +38,10 @@ pub(super) fn local_facts(node: &Node, conditions: &ClusterConditions) -> Health
         hosts: conditions.hosts.iter().map(|hosts| hosts.iter().map(|id| id.0).collect()).collect(),
         eviction_policy: policy.map(|policy| policy.to_string()),
         is_restoring: conditions.is_restoring,
+        following: conditions.following.as_ref().map(|it| FollowedSource {
+            name: it.source.clone().unwrap_or_else(|| "another store".to_owned()),
+            lag_ms: it.lag.map(duration_to_ms),
+        }),
         probe_violations: conditions.probe_violation.iter().map(|it| (node.id().0, it.clone())).collect(),
         session_tables: tables(|it| it.session_bytes, USER_SESSIONS_BYTES_MAX),
         idempotency_tables: tables(|it| it.idempotency_bytes, conditions.idempotency_bytes_max),

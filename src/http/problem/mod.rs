@@ -168,6 +168,7 @@ fn refusal_to_problem(refusal: &RequestRefusal, detail: String) -> Box<Problem> 
         RequestRefusal::Session(error) => session_error_code(*error),
         RequestRefusal::Idempotency(error) => idempotency_error_code(*error),
         RequestRefusal::Restore(RestoreRefusal::InProgress) => ErrorCode::Restoring,
+        RequestRefusal::Restore(RestoreRefusal::Following) => ErrorCode::Following,
         RequestRefusal::Restore(RestoreRefusal::Superseded) => ErrorCode::RestoreSuperseded,
         RequestRefusal::OldRelease => ErrorCode::OldRelease,
         RequestRefusal::Overloaded { .. } => ErrorCode::Overloaded,

@@ -9,6 +9,7 @@ use steadfast_raft::service::keys::cursors::ScanCursorError;
 use steadfast_raft::service::keys::sequences::ListedSequentialKeys;
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
 use steadfast_state::commands::key::keyspace::{KeyScanArgs, check_flush_args};
+use steadfast_state::commands::key::rename::parse_swapped;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
@@ -38,6 +39,16 @@ pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerR
 pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     check_flush_args(it.args)?;
     flush_keys(&it.session.port, db).await.map(|()| RedisReply::Done)
+}
+
+pub(super) async fn swap_databases(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let (port, dbs) = (&it.session.port, parse_swapped([&it.args[0], &it.args[1]])?);
+    if !port.node.commands().allows_cross_slot() {
+        return Err("SWAPDB is not allowed in cluster mode".into());
+    }
+    let swapped = it.session.login.node.keys().swap_databases(dbs, Instant::now() + limits::TIMEOUT_MAX).await;
+    let reply = swapped.map_err(|error| port.request_error_to_redis_error(&error, None, true))?;
+    reply.failure().cloned().map_or(Ok(RedisReply::Done), Err)
 }
 
 /// Empties one database, or else all. It does not check permissions.

@@ -147,6 +147,8 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("", "Enables local, possibly stale reads on this connection."),
     declare_command("READWRITE", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(client::handle_readwrite_command))
         .doc("", "Undoes READONLY."),
+    declare_command("REPLCONF", 2..=UNLIMITED_ARGS, ADMIN, &[], Immediate(server::configure_transfer))
+        .doc("option value [option value ...]", "Prepares SYNC, as `redis-cli --rdb` does."),
     declare_command("RESET", 0..=0, NO_AUTH, &[ImmediateInMulti, AllowedWhileSubscribed], Immediate(client::reset_connection))
         .doc("", "Resets the connection's state."),
     declare_command("ROLE", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(server::role))
@@ -184,6 +186,10 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("SUNSUBSCRIBE", 0..=UNLIMITED_ARGS, CONNECTION, &[], unsubscribe_handler("sunsubscribe", ShardChannel))
         .key_spec(KeySpec::ALL)
         .doc("[shardchannel ...]", "Unsubscribes from these shard channels, or all."),
+    declare_command("SWAPDB", 2..=2, WRITE, &[Audit("SWAPDB"), FiltersByRights], Async(|it| Box::pin(keyspace::swap_databases(it))))
+        .doc("index1 index2", "Swaps the keys of two databases, at one instant."),
+    declare_command("SYNC", 0..=0, ADMIN, &[Audit("SYNC")], Immediate(server::check_sync))
+        .doc("", "Sends all keys as of one instant as an RDB file, for `redis-cli --rdb`."),
     declare_command("TIME", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(server::time))
         .doc("", "Returns the node's time."),
     declare_command("UNLOCK", 2..=UNLIMITED_ARGS, WRITE, &[Changes, FiltersByRights], Attended(|it| Box::pin(sessions::unlock(it))))

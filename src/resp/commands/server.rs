@@ -1,6 +1,7 @@
 //! Commands about the node and its cluster: `CLUSTER`, `SLOWLOG`, `LATENCY`, `MONITOR`, `WAIT`, `TIME`.
 
 use steadfast_codec::types::Slot;
+use steadfast_state::commands::args::{SYNTAX_ERROR, truncate_for_error};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
@@ -100,4 +101,25 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
 fn parse_slot(text: &[u8]) -> Result<Slot, Failure> {
     let slot = str::from_utf8(text).ok().and_then(|it| it.parse().ok()).and_then(Slot::new);
     slot.ok_or_else(|| "Invalid slot".into())
+}
+
+/// Takes the options that precede `SYNC`.
+pub(super) fn configure_transfer(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let (options, []) = it.args.as_chunks() else { return Err(SYNTAX_ERROR) };
+    for [option, value] in options {
+        match &option.to_ascii_lowercase()[..] {
+            b"capa" => {}
+            b"rdb-only" => it.session.wants_rdb_only = *value == "1",
+            _ => return Err(format!("Unrecognized REPLCONF option: {}", truncate_for_error(option)).into()),
+        }
+    }
+    Ok(RedisReply::Done)
+}
+
+/// Admits a `SYNC`, whose [reply](crate::resp::rdb) the connection then streams.
+pub(super) fn check_sync(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    // A replica would load the file, and then wait in vain for changes.
+    const NO_REPLICAS: &str =
+        "no Redis can replicate this cluster; `redis-cli --rdb FILE`, of 6.2 or later, takes a copy";
+    if it.session.wants_rdb_only { Ok(RedisReply::Done) } else { Err(NO_REPLICAS.into()) }
 }

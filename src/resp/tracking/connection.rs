@@ -158,7 +158,7 @@ impl ConnectionTracking {
         };
         self.has_untracked_reads = defers("TRACKING") && executed.is_some_and(|(calls, _)| !calls.is_empty());
         let Some(on) = &mut self.on else { return };
-        if is("FLUSHALL") || is("FLUSHDB") || is("EXEC") && transaction.queued_flush().is_some() {
+        if is("FLUSHALL") || is("FLUSHDB") || is("SWAPDB") || is("EXEC") && transaction.queued_flush().is_some() {
             on.written.insert(None);
         }
         if let Some((calls, _)) = executed {

@@ -22,6 +22,21 @@ pub const BEGIN_RESTORE_PATH: &str = "/v1/restore/begin";
 /// Ends a restore, once its keys are imported.
 pub const FINISH_RESTORE_PATH: &str = "/v1/restore/finish";
 
+/// Streams the next file of a change stream.
+pub const CHANGES_PATH: &str = "/v1/backup/changes";
+/// Takes the steps of a follower.
+pub const FOLLOW_PATH: &str = "/v1/follow";
+
+/// Asks for the next file of a change stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangesRequest {
+    /// The mark of the last file that was stored.
+    pub previous: Option<u64>,
+    /// Whether the file is to be a whole backup even so.
+    pub is_whole: bool,
+}
+
 /// A backup that was checked and stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -70,6 +70,8 @@ pub mod code {
     pub const NO_SUCH_ROUTE: &str = "no-such-route";
     /// The cluster is not empty, or its settings do not admit a backup.
     pub const RESTORE_REFUSED: &str = "restore-refused";
+    /// A node has no memory for more data.
+    pub const MEMORY_FULL: &str = "memory-full";
     /// A later attempt has taken a restore's place.
     pub const RESTORE_SUPERSEDED: &str = "restore-superseded";
     /// An import has stored some lines, and can be resumed.

@@ -99,6 +99,13 @@ pub enum ClusterSubcommand {
     /// Make a working cluster from the survivors of a lost majority
     #[command(long_about = RECOVER_HELP)]
     Recover(RecoverCliArgs),
+    /// Open a standby to writes, at the last mark that it has whole
+    #[command(long_about = PROMOTE_HELP)]
+    Promote {
+        /// Open it even if it has no whole copy
+        #[arg(long)]
+        force: bool,
+    },
     /// Wait until the cluster is healthy, or every shard has a leader
     #[command(long_about = wait::HELP)]
     Wait(wait::ClusterWaitCliArgs),
@@ -127,7 +134,9 @@ impl ClusterSubcommand {
                 flags.plan_and_execute(Change::Sharding { auto: mode == "auto" }, client, quiet).await
             }
             Self::FinishUpgrade => Ok(CliCommandResult::UpgradeFinished(client.finish_upgrade().await?)),
-            Self::Recover(_) => unreachable!("the program runs it itself, since it reads data directories"),
+            Self::Recover(_) | Self::Promote { .. } => {
+                unreachable!("the program runs it itself, with the state machine")
+            }
             Self::Wait(command) => Ok(command.run(client).await?),
         }
     }
@@ -155,6 +164,16 @@ pub struct RecoverCliArgs {
     #[arg(long)]
     pub allow_eviction: bool,
 }
+
+const PROMOTE_HELP: &str = "\
+Ends the stream to a standby, and opens the standby to writes.
+
+Examples:
+  steadfast cluster promote --endpoint standby1:7301
+
+The standby then has the other cluster's data as of one instant, its last mark, which the output names.
+Later writes are lost, and so are sessions, locks and ephemeral keys. Nothing stops the other cluster from
+taking writes: see to that first. It also opens a cluster that follows a Redis which is gone.";
 
 const RECOVER_HELP: &str = "\
 Makes a working cluster from the survivors of a majority that is lost for good. Writes that reached

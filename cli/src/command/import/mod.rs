@@ -32,7 +32,7 @@ mod evictions;
 mod json_keys;
 mod limits;
 mod memcached;
-mod redis;
+pub(super) mod redis;
 mod socket;
 pub(super) mod source;
 #[cfg(test)]
@@ -81,7 +81,7 @@ pub struct ImportCliArgs {
     #[arg(value_name = "FILE|-", required_unless_present = "from")]
     file: Option<OsString>,
 
-    /// Import from this server: redis://HOST:PORT, optionally with USER:PASSWORD@ and
+    /// Import from this server: redis://HOST:PORT or rediss://, optionally with USER:PASSWORD@ and
     /// /DATABASE (only that one, into database 0), unix:///PATH, or memcached://HOST:PORT, optionally
     /// with USER:PASSWORD@
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "partial"])]

@@ -25,6 +25,14 @@ const IMPORT_REPORT_TIME: Duration = Duration::from_secs(600);
 /// retried.
 const SNAPSHOT_FAILURE_REPORT_TIME: Duration = Duration::from_secs(600);
 
+/// How far a cluster is behind the store that it follows.
+#[derive(Clone, Debug)]
+pub struct FollowingLag {
+    pub source: Option<String>,
+    /// `None`: the cluster has no whole copy.
+    pub lag: Option<Duration>,
+}
+
 /// What one node knows of the cluster's health, for the health rules to judge.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterConditions {
@@ -35,6 +43,7 @@ pub struct ClusterConditions {
     /// The sets of nodes that host a data shard together.
     pub hosts: BTreeSet<Vec<NodeId>>,
     pub is_restoring: bool,
+    pub following: Option<FollowingLag>,
     /// The last violation that this node's probe saw.
     pub probe_violation: Option<String>,
     /// The sizes of the tables of this node's replicas.
@@ -94,6 +103,15 @@ impl Drop for RunningImportGuard {
 }
 
 impl StatusMonitor {
+    pub(crate) fn following(&self) -> Option<FollowingLag> {
+        let table = self.ctx.routing_table();
+        let (map, now_ms) = (table.cluster_map(), self.ctx.io.clock.wall_ms());
+        map.restore_fence().is_following().then(|| FollowingLag {
+            source: map.followed().map(|it| it.source.clone()),
+            lag: map.followed().and_then(|it| it.as_of).map(|at| Duration::from_millis(now_ms.saturating_sub(at.0))),
+        })
+    }
+
     pub(crate) fn begin_import(self: &Arc<Self>) -> RunningImportGuard {
         self.evicted_by_imports();
         self.imports.lock().running += 1;
@@ -155,6 +173,7 @@ impl StatusMonitor {
             unready: peers.chain(self.why_not_ready().map(|why| (me, why))).collect(),
             reports: self.health_of_nodes().into_iter().map(|(node, health)| (node, (health, hazards(node)))).collect(),
             hosts: records.map(|it| it.replicas.iter().copied().map(ReplicaId::node).collect()).collect(),
+            following: self.following(),
             is_restoring: table.cluster_map().has_unfinished_restore(),
             probe_violation,
             tables: self.replicas.serving().iter().map(sizes).collect(),

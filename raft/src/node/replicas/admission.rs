@@ -52,7 +52,7 @@ impl LocalReplicas {
         }
         // A restore has been found to fit before it began, and a full cache may take a little more than the limit.
         let holder = shard.read_applied_state().state.restore_fence().holder;
-        if holder.is_some_and(|holder| holder != RestoreFence::UNNAMED_HOLDER) {
+        if holder.is_some_and(|holder| ![RestoreFence::UNNAMED_HOLDER, RestoreFence::FOLLOWER].contains(&holder)) {
             return Ok(None);
         }
         if shard.read_applied_state().state.estimate_command_steps(command) <= QUICK_TRIAL_STEPS_MAX {

@@ -29,6 +29,7 @@ use super::is_age_within;
 use crate::mutant::Mutant;
 use crate::replica::load::ReplicaLoad;
 use crate::replica::log_time::PeerClockSamples;
+use crate::replica::marks::MarkedStates;
 use crate::replica::network::ReplicaNetwork;
 use crate::replica::read::linearizable::ReadBatch;
 use crate::replica::snapshots::compaction::SnapshotQueue;
@@ -124,6 +125,7 @@ pub(crate) struct LocalReplicas {
     pub(crate) script_runner: ScriptRunner,
     snapshot_queue: SnapshotQueue,
     pub(crate) waits: KeyWaitQueues,
+    pub(crate) marks: MarkedStates,
     pub(crate) threads: ReplicaThreads,
     lineage: Lineage,
     opened: Notify,
@@ -145,6 +147,7 @@ impl LocalReplicas {
             capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max, headroom),
             snapshot_queue: SnapshotQueue::default(),
             waits: KeyWaitQueues::default(),
+            marks: MarkedStates::default(),
             threads: ReplicaThreads::new(ctx.io.threads.clone()),
             lineage: Lineage::default(),
             opened: Notify::new(),
@@ -477,6 +480,7 @@ impl LocalReplicas {
             headroom: MemoryHeadroom(self.ctx.io.memory),
             cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, &[group.shard]),
             waits: self.waits.clone(),
+            marks: self.marks.clone(),
             history_bytes_max: self.watch_history_bytes_max(),
             load,
         };

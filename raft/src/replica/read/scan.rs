@@ -83,7 +83,7 @@ impl CollectionItemPage {
         let mut page =
             Self { field_deadlines: collection.first_field_deadline().map(|_| Vec::new()), ..Self::default() };
         let (words, mut bytes) = (&mut page.elements, 0);
-        for (index, entry) in (start..).zip(collection.entries().range(start..len)) {
+        for (index, entry) in (start..).zip(collection.items_from(start)) {
             if ITEM_PAGE_ELEMENTS <= words.len() || ITEM_PAGE_BYTES <= bytes {
                 page.next = Some(index as u64);
                 break;

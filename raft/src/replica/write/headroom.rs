@@ -63,6 +63,11 @@ impl MemoryHeadroom {
         Some(self.resident_bytes().saturating_sub(memory.limit_bytes / BLAMED_GROWTH_DIVISOR))
     }
 
+    /// Whether so little memory is left that shards with views pause after their entries.
+    pub(crate) fn slows_writes(self) -> bool {
+        self.0.is_some_and(|memory| usable_bytes(memory) < memory.limit_bytes / SLOW_BELOW_DIVISOR)
+    }
+
     /// Whether `bytes` more fit within the process's memory limit.
     pub(crate) fn has_room_for(self, bytes: u64) -> bool {
         self.0.is_none_or(|memory| bytes <= usable_bytes(memory))

@@ -66,7 +66,7 @@ impl Shard {
     }
 
     /// Proposes the next entry after a pause of proposals, without expiring or evicting any key. Returns whether the
-    /// state accepted the entry's step of a commit across shards.
+    /// state accepted the entry's first command: a step of a commit across shards, or a mark.
     pub(crate) async fn propose_held(
         &self,
         hold: Hold,
@@ -86,7 +86,10 @@ impl Shard {
         write.responder(responder).with_leader(leader).await.or(Err(ProposalError::Halted))?;
         let result = tokio::time::timeout_at(deadline, result).await.or(Err(ProposalError::Unconfirmed))?;
         let applied = result.or(Err(ProposalError::Halted))?.map_err(|error| classify_write_error(&error))?;
-        Ok(applied.data[0].result == LogCommandResult::TwoPhase { is_accepted: true })
+        Ok(matches!(
+            applied.data[0].result,
+            LogCommandResult::TwoPhase { is_accepted: true } | LogCommandResult::Meta { .. }
+        ))
     }
 
     /// Returns the memory that a command would add if applied now. It is tried on a copy, off the runtime, and keeps

@@ -1,11 +1,13 @@
 //! A *cut* is the state of all shards at one instant, for a backup. Between two batches the coordinator holds every
-//! shard, and each leader keeps its state and confirms that it still leads.
+//! shard, and each leader keeps its state and confirms that it still leads. For a change stream, each logs a mark
+//! instead, at which all its replicas keep their states.
 
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use steadfast_codec::types::ShardId;
-use steadfast_codec::{ByteSink, Encode};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode};
+use steadfast_state::entry::meta::Mark;
 use tokio::time::Instant;
 
 use super::participant::{ParticipantReply, ParticipantStep};
@@ -28,19 +30,39 @@ pub(crate) type Cut = Vec<(ShardId, HoldGrant)>;
 
 /// Asks the leader of shard 0 to have every shard's leader keep its state of one and the same instant, for a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::routing) struct BackupCutRequest;
+pub(crate) enum BackupCutRequest {
+    Backup,
+    /// The cut is a mark, whose id is the token of shard 0's grant. Since 0.4.
+    Mark {
+        previous: Option<u64>,
+    },
+}
 
 impl Encode for BackupCutRequest {
-    fn put(&self, _out: &mut impl ByteSink) {}
+    fn put(&self, out: &mut impl ByteSink) {
+        if let Self::Mark { previous } = self {
+            previous.put(out);
+        }
+    }
+}
+
+impl Decode for BackupCutRequest {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        Ok(if input.remaining_bytes().is_empty() { Self::Backup } else { Self::Mark { previous: input.read()? } })
+    }
 }
 
 impl RequestRouter {
     /// Has every shard's leader keep its state of one and the same instant. All nodes must run release 0.3 or later.
-    pub(crate) async fn cut_all_shards(&self, deadline: Instant) -> Result<Cut, RequestError> {
-        self.route_and_serve_with_retries(&BackupCutRequest, ForwardingMode::Proxy, deadline).await
+    pub(crate) async fn cut_all_shards(
+        &self,
+        request: BackupCutRequest,
+        deadline: Instant,
+    ) -> Result<Cut, RequestError> {
+        self.route_and_serve_with_retries(&request, ForwardingMode::Proxy, deadline).await
     }
 
-    async fn try_cut(&self, meta: &Shard, options: HoldOptions) -> Option<Cut> {
+    async fn try_cut(&self, meta: &Shard, options: HoldOptions, request: BackupCutRequest) -> Option<Cut> {
         let _turn = self.coordinator.turn.lock().await;
         let shards_now = || shards_in_order(meta.read_applied_state().state.cluster_map());
         let shards = shards_now();
@@ -55,10 +77,12 @@ impl RequestRouter {
         let (is_whole, deadline) =
             (cut.len() == shards.len() && shards == shards_now(), Instant::now() + CONFIRM_TIMEOUT);
         let end = |(shard, HoldGrant { token, .. }): (ShardId, HoldGrant)| {
-            let step = if is_whole {
-                ParticipantStep::KeepForBackup { token }
-            } else {
-                ParticipantStep::Release { token, validates: false }
+            let step = match request {
+                _ if !is_whole => ParticipantStep::Release { token, validates: false },
+                BackupCutRequest::Backup => ParticipantStep::KeepForBackup { token },
+                BackupCutRequest::Mark { previous } => {
+                    ParticipantStep::Mark { token, mark: Mark { id: cut[0].1.token, previous } }
+                }
             };
             self.ask_participant(shard, step, deadline)
         };
@@ -95,7 +119,7 @@ impl ShardRequest for BackupCutRequest {
                 probed => probed.map_err(ServeAttemptError::Failed)?,
             };
             let options = HoldOptions { coordinator: position.term, release, hold_time };
-            if let Some(cut) = Box::pin(router.try_cut(meta, options)).await {
+            if let Some(cut) = Box::pin(router.try_cut(meta, options, *self)).await {
                 return Ok(cut);
             }
         }

@@ -27,7 +27,7 @@
 //! 3. Timeouts only abort. A batch that was aborted runs again from the start.
 
 pub(crate) mod commit;
-pub(super) mod cut;
+pub(crate) mod cut;
 pub(super) mod direct;
 mod executor;
 pub(super) mod participant;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{LeaderTerm, ShardId};
 use steadfast_codec::{Encode, layout};
 use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::meta::{Mark, MetaCommand};
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::machine::MemoryGrowth;
@@ -57,6 +58,8 @@ pub(super) enum ParticipantStep {
     KeepForBackup { token: u64 },
     /// Validates and ends a hold, and keeps its workspace for a read-only request. Since 0.4.
     KeepForReads { token: u64 },
+    /// Ends a hold by logging the mark of a change stream. Since 0.4.
+    Mark { token: u64, mark: Mark },
 }
 
 /// A shard leader's answer to the coordinator's [`ParticipantStep`].
@@ -80,6 +83,7 @@ layout!(enum ParticipantStep, "step of a participant" {
     6 => Probe,
     7 => KeepForBackup { token },
     8 => KeepForReads { token },
+    9 => Mark { token, mark },
 });
 layout!(enum ParticipantReply, "reply of a participant" {
     1 => Held(grant),
@@ -200,6 +204,13 @@ impl ParticipantRequest {
             ParticipantStep::KeepForBackup { token } => {
                 let term = shard.keep_state_and_close_workspace(*token).map(|hold| hold.position.term);
                 still_leads_in(shard, term, deadline).await
+            }
+            ParticipantStep::Mark { token, mark } => {
+                let Some(hold) = shard.close_workspace(*token) else { return Ok(ParticipantReply::Refused) };
+                let command = LogCommand::Meta(MetaCommand::Mark(*mark));
+                let room = router.reserve_log(command.encoded_len(), false)?;
+                shard.propose_held(hold, HeldEntry { commands: vec![command], tags: Vec::new() }, room, deadline).await
+                    == Ok(true)
             }
             ParticipantStep::Log(step) => {
                 let applied = router.propose(shard, LogCommand::TwoPhase(step.clone()), None, deadline).await?;

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use steadfast_codec::types::{LogTime, ReleaseVersion};
+use steadfast_codec::types::{LogTime, ReleaseVersion, ShardId};
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::Instant;
 
 use super::AdminHandle;
-use crate::backup::{BackupBlock, BackupEncoder, BackupHeader};
-use crate::node::api::RequestError;
+use crate::backup::{BackupBlock, BackupEncoder, BackupHeader, FileMark};
+use crate::node::api::{RequestError, RequestRefusal};
+use crate::replica::workspaces::HoldGrant;
+use crate::routing::cross_shard::cut::BackupCutRequest;
 use crate::service::keys::views::{BackupView, PagedReadError};
 
 /// How often a backup's copies of the shards that it is not reading yet are kept alive.
@@ -26,14 +28,36 @@ pub struct BackupStream {
     /// The views of the shards that are not fully read yet. The first is being read.
     views: VecDeque<BackupView>,
     kept_alive_at: Instant,
+    is_increment: bool,
+}
+
+/// What a backup is taken for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupKind {
+    Plain,
+    /// The next file of a change stream, whose last stored mark is `previous`. It is an increment unless it `is_whole`.
+    Marked {
+        previous: Option<u64>,
+        is_whole: bool,
+    },
 }
 
 impl AdminHandle<'_> {
     /// Fixes the instant of a backup. The caller must be an administrator.
-    pub async fn begin_backup(self, deadline: Instant) -> Result<BackupStream, RequestError> {
+    pub async fn begin_backup(self, kind: BackupKind, deadline: Instant) -> Result<BackupStream, RequestError> {
         self.node.check_release_0_3(deadline).await?;
+        let (request, base) = match kind {
+            BackupKind::Plain => (BackupCutRequest::Backup, None),
+            BackupKind::Marked { .. } if self.node.cluster_release() < ReleaseVersion::V0_4 => {
+                return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+            }
+            BackupKind::Marked { previous, is_whole } => {
+                (BackupCutRequest::Mark { previous }, previous.filter(|_| !is_whole))
+            }
+        };
         loop {
-            let cut = self.inner.router.cut_all_shards(deadline).await?;
+            let cut = self.inner.router.cut_all_shards(request, deadline).await?;
+            let mark = (kind != BackupKind::Plain).then(|| FileMark { id: cut[0].1.token, base });
             // Until an upgrade ends, the former release can restore the file.
             let release = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().release();
             let limits =
@@ -44,14 +68,28 @@ impl AdminHandle<'_> {
                 taken_at: cut.iter().map(|(_, grant)| grant.time).max().unwrap_or_default(),
                 shards: u32::try_from(cut.len()).expect("their number is bounded"),
             };
-            match try_join_all(cut.into_iter().map(|(shard, grant)| self.node.keys().open_shard_view(shard, grant)))
-                .await
-            {
+            let open = |(shard, grant): (ShardId, HoldGrant)| async move {
+                match mark {
+                    Some(mark) => self.node.keys().open_mark_view(shard, grant.position.term.leader.node(), mark).await,
+                    None => self.node.keys().open_shard_view(shard, grant).await,
+                }
+            };
+            match try_join_all(cut.into_iter().map(open)).await {
                 Ok(views) => {
                     let first = views.first().map(|view| BackupBlock::Shard(view.summary));
-                    let due = std::iter::once(BackupBlock::Header(header)).chain(limits).chain(first).collect();
+                    let due = std::iter::once(BackupBlock::Header(header))
+                        .chain(limits)
+                        .chain(mark.map(BackupBlock::Mark))
+                        .chain(first)
+                        .collect();
                     let (encoder, kept_alive_at) = (BackupEncoder::default(), Instant::now());
-                    return Ok(BackupStream { encoder, due, views: views.into(), kept_alive_at });
+                    return Ok(BackupStream {
+                        encoder,
+                        due,
+                        views: views.into(),
+                        kept_alive_at,
+                        is_increment: base.is_some(),
+                    });
                 }
                 Err(error) => tracing::info!(%error, "a leader has lost its part of a backup, which begins again"),
             }
@@ -78,6 +116,7 @@ impl BackupStream {
             (Some(block), _) => block,
             (None, None) => return Ok(None),
             (None, Some(view)) => match view.next_page().await? {
+                Some(page) if self.is_increment && view.summary.shard != ShardId::META => BackupBlock::Changes(page),
                 Some(page) => BackupBlock::Content(page),
                 None => {
                     self.views.pop_front();

@@ -16,6 +16,7 @@ use crate::node::leaders::transfer::LeaderTransferError;
 use crate::node::replicas::snapshot::SnapshotRequestError;
 
 pub mod backup;
+pub mod follow;
 pub mod restore;
 
 /// How often a membership change is planned, at most, while the cluster map keeps changing under it.

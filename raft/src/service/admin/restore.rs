@@ -86,6 +86,8 @@ pub enum RestoreError {
     TooLarge { node: NodeId, bytes: u64, bytes_max: u64 },
     #[error("no restore of this backup is in progress")]
     NotBegun,
+    #[error("the cluster follows another store")]
+    Following,
     #[error(transparent)]
     Request(#[from] RequestError),
 }
@@ -122,6 +124,9 @@ impl AdminHandle<'_> {
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
             let (map, before) = (table.cluster_map(), table.cluster_map().restore_fence());
             check_has_fences(map)?;
+            if before.is_following() {
+                return Err(RestoreError::Following);
+            }
             if start.is_renewal && before.holder != Some(start.holder) {
                 return Err(SUPERSEDED.into());
             }
@@ -233,20 +238,24 @@ impl AdminHandle<'_> {
 
     /// Offers `fence`, which says which restore may write, to shard 0, and returns whether it was taken. Either way,
     /// all shards then have the fence of shard 0.
-    async fn replace_fence(self, fence: RestoreFence, deadline: Instant) -> Result<bool, RequestError> {
+    pub(super) async fn replace_fence(self, fence: RestoreFence, deadline: Instant) -> Result<bool, RequestError> {
         let (_, is_taken) = self.inner.router.change_map(MetaCommand::RestoreFence(fence), deadline).await?;
         let current = if is_taken { fence } else { self.inner.ctx.with_cluster_map(ClusterMap::restore_fence) };
         self.send_to_all_data_shards(&MetaCommand::RestoreFence(current), deadline).await?;
         Ok(is_taken)
     }
 
-    async fn send_to_all_data_shards(self, command: &MetaCommand, deadline: Instant) -> Result<(), RequestError> {
+    pub(super) async fn send_to_all_data_shards(
+        self,
+        command: &MetaCommand,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
         let ctx = &self.inner.ctx;
         let send = || send_to_data_shards(self.inner, command, ctx.routing_table().data_shards().into_iter(), deadline);
         ctx.place_again_if_resharded(send).await
     }
 
-    async fn replace_settings(
+    pub(super) async fn replace_settings(
         self,
         settings: &ClusterSettings,
         map: &ClusterMap,
@@ -283,6 +292,9 @@ impl AdminHandle<'_> {
 
     /// Fails if the cluster has anything but a part of this backup.
     async fn check_empty(self, map: &ClusterMap, backup: u64, deadline: Instant) -> Result<(), RestoreError> {
+        if map.restore_fence().is_following() {
+            return Err(RestoreError::Following);
+        }
         if map.restore() == Some(RestoreRecord { backup, is_complete: false }) {
             return Ok(());
         }
@@ -294,12 +306,14 @@ impl AdminHandle<'_> {
         })
     }
 
+    pub(super) async fn count_keys_by_database(self, deadline: Instant) -> Result<Vec<u64>, RequestError> {
+        try_join_all(Database::all().map(|db| self.node.keys().count_keys(db, deadline))).await
+    }
+
     /// Names some of what a restore would overwrite.
     async fn describe_content(self, map: &ClusterMap, deadline: Instant) -> Result<Option<String>, RequestError> {
-        let keys: u64 =
-            try_join_all(Database::all().map(|db| self.node.keys().count_keys(db, deadline))).await?.iter().sum();
         let counts = [
-            (keys, "key"),
+            (self.count_keys_by_database(deadline).await?.iter().sum(), "key"),
             (map.users().users.len() as u64, "user"),
             (map.users().roles.len() as u64, "role"),
             (map.namespaces().list().len() as u64, "namespace"),
@@ -325,7 +339,7 @@ impl AdminHandle<'_> {
     }
 }
 
-fn check_has_fences(map: &ClusterMap) -> Result<(), RequestError> {
+pub(super) fn check_has_fences(map: &ClusterMap) -> Result<(), RequestError> {
     if map.release() < ReleaseVersion::V0_4 {
         Err(RequestError::NotApplied(RequestRefusal::OldRelease))
     } else {

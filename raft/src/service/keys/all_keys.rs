@@ -1,4 +1,4 @@
-//! Requests about all keys of a database or prefix: deleting them, counting them and picking one.
+//! Requests about all keys of a database or prefix: deleting or swapping them, counting them and picking one.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
 use steadfast_state::commands;
 use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
+use steadfast_state::commands::key::rename::SWAPDB;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
@@ -17,6 +18,8 @@ use tokio::time::Instant;
 
 use super::KeysHandle;
 use crate::node::api::{RequestError, RequestRefusal};
+use crate::replica::Shard;
+use crate::replica::write::headroom::MemoryHeadroom;
 use crate::routing::write::KeylessWriteRequest;
 use crate::sys::runtime;
 
@@ -151,6 +154,36 @@ impl KeysHandle<'_> {
             }
         }
         Ok((sum, has_more))
+    }
+
+    /// Gives each of two databases the keys of the other, at one instant.
+    pub async fn swap_databases(self, dbs: [Database; 2], deadline: Instant) -> Result<RedisReply, RequestError> {
+        self.node.check_release_0_3(deadline).await?;
+        dbs.iter().try_for_each(|db| self.authorize_all_keys(*db, &SWAPDB))?;
+        let call = RedisCall::of(&SWAPDB, Database::ZERO, dbs.iter().map(|db| db.to_string().into()).collect());
+        self.node.commands().check_calls_supported([&call].into_iter())?;
+        let bytes_in = |shard: &Shard| {
+            let content = shard.read_applied_state();
+            dbs.iter().map(|db| content.state.keyspace().db_totals(*db).bytes).sum::<u64>()
+        };
+        if !MemoryHeadroom(self.inner.ctx.io.memory)
+            .has_room_for(self.node.local_data_shards().iter().map(bytes_in).sum())
+        {
+            let why = "a swap copies the keys of both databases, and memory_limit leaves no room for that".to_owned();
+            return Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }));
+        }
+        let swap = || async {
+            let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
+            let [shard] = shards[..] else { return Err(RequestError::NotApplied(RequestRefusal::OldRelease)) };
+            Ok(self.run_on_shard(shard, vec![call.clone()], deadline).await?.swap_remove(0))
+        };
+        loop {
+            let epoch = self.inner.ctx.slot_map_epoch();
+            match swap().await {
+                Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
+                swapped => return swapped,
+            }
+        }
     }
 
     /// Counts the keys of a database, those that have expired and are still to be removed included.

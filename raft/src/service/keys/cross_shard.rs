@@ -33,6 +33,7 @@ use tokio::time::Instant;
 use super::KeysHandle;
 use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, ShardResponse};
+use crate::replica::lookup::ReadQuery;
 use crate::replica::read::together;
 use crate::routing::read::ReadRequest;
 use crate::service::commands::placement::owners;
@@ -205,6 +206,7 @@ impl KeysHandle<'_> {
         found.truncate(split.shards.len());
         for ((replica, (_, calls)), response) in replicas.iter().zip(&split.shards).zip(&mut found) {
             response.body.truncate(calls.len());
+            calls.complete_as_leader(replica, &mut response.body);
             replica.count_read_together(calls, &response.body);
         }
         Some(found)

@@ -35,6 +35,7 @@ mod cross_shard;
 pub mod cursors;
 pub(super) mod flush;
 pub mod large_replies;
+mod marks;
 mod scan;
 pub(super) mod script_reads;
 pub mod sequences;
@@ -147,8 +148,8 @@ impl KeysHandle<'_> {
         }
         let (mut response, spans_shards) = loop {
             let epoch = self.inner.ctx.slot_map_epoch();
-            let spans_shards = request.modifiers().needs_coordinator()
-                || self.node.commands().spans_shards(request.keys(), request.calls());
+            let spans_shards =
+                request.needs_coordinator() || self.node.commands().spans_shards(request.keys(), request.calls());
             match self.send_until_final(request, spans_shards, large_reply, deadline).await {
                 Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
                 sent => break (sent?, spans_shards),

@@ -12,11 +12,12 @@
 //!                            | 5 read a reply  view u64 | page u64
 //!                            | 6 open a shard  token u64
 //!                            | 7 read a shard  view u64 | page u64
+//!                            | 8 open a mark   mark | may be whole u8                since 0.4
 //!   answer    to open   option (view u64 | type u8 | option expires in ms u64)
 //!             to read   option next u64 | words: list32 of bytes32 | option list32 of ends u64
 //!             to 4      header | guarantee | view u64 | first page
 //!             to 5      page: list32 of parts
-//!             to 6      view u64 | summary of the shard
+//!             to 6, 8   view u64 | summary of the shard
 //!             to 7      compressed content: bytes32
 //! ```
 
@@ -34,9 +35,9 @@ use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::KeysHandle;
-use crate::backup::BackedUpShard;
-use crate::backup::compressor::ShardCompressor;
+use super::{KeysHandle, marks};
+use crate::backup::compressor::{ShardCompressor, ShardPages};
+use crate::backup::{BackedUpShard, FileMark};
 use crate::node::api::{
     Collection, CollectionItemPage, FreshnessGuarantee, ReadConsistency, ResponseHeader, ShardResponse, ValueType,
 };
@@ -176,6 +177,11 @@ pub(crate) enum ViewRequest {
         view: u64,
         page: u64,
     },
+    /// Opens a shard at the mark of a change stream. Unless it `may_be_whole`, only a node that has the base does.
+    OpenMark {
+        mark: FileMark,
+        may_be_whole: bool,
+    },
 }
 
 /// A whole shard as of a backup's instant, read in compressed pages from its leader.
@@ -217,6 +223,7 @@ layout!(enum ViewRequest, "request for a view" {
     5 => ReadReply { view, page },
     6 => OpenShard { token },
     7 => ReadShard { view, page },
+    8 => OpenMark { mark, may_be_whole },
 });
 layout!(
     struct ReplyPage {
@@ -336,8 +343,32 @@ impl KeysHandle<'_> {
     pub(crate) async fn open_shard_view(self, shard: ShardId, grant: HoldGrant) -> Result<BackupView, PagedReadError> {
         let group = self.inner.ctx.routing_table().shard_record(shard).map(|it| it.group).unwrap_or_default();
         let holder = (grant.position.term.leader.node(), group);
-        let request = ViewRequest::OpenShard { token: grant.token };
-        let opened = self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await;
+        self.open_backup_view(holder, &ViewRequest::OpenShard { token: grant.token }).await
+    }
+
+    /// Opens a shard at a mark that `leader` has logged, if possible at a replica that has the mark's base.
+    pub(crate) async fn open_mark_view(
+        self,
+        shard: ShardId,
+        leader: NodeId,
+        mark: FileMark,
+    ) -> Result<BackupView, PagedReadError> {
+        let (holders, mut error) = (self.view_host_candidates(shard, leader), format!("shard {shard} has ended"));
+        for (may_be_whole, holder) in [false, true].into_iter().flat_map(|it| holders.iter().map(move |at| (it, *at))) {
+            match self.open_backup_view(holder, &ViewRequest::OpenMark { mark, may_be_whole }).await {
+                Ok(view) => return Ok(view),
+                Err(refused) => error = refused.to_string(),
+            }
+        }
+        Err(PagedReadError::Unavailable(error))
+    }
+
+    async fn open_backup_view(
+        self,
+        holder: (NodeId, GroupId),
+        request: &ViewRequest,
+    ) -> Result<BackupView, PagedReadError> {
+        let opened = self.send_view_request(holder, request, Instant::now() + OPEN_TIMEOUT).await;
         let (number, summary) = opened.map_err(|refused| PagedReadError::Unavailable(refused.text))?;
         Ok(BackupView { view: ViewHandle { node: self.node.clone(), holder, number }, summary, page_number: 0 })
     }
@@ -524,7 +555,16 @@ impl ViewStore {
             ViewRequest::OpenReply { query, consistency, is_extra } => {
                 Ok(Box::pin(self.open_reply(group, query, consistency, is_extra)).await?.to_bytes())
             }
-            ViewRequest::OpenShard { token } => Ok(self.open_shard(group, token)?.to_bytes()),
+            ViewRequest::OpenShard { token } => {
+                let state = self.replicas.get_by_group(group).and_then(|shard| shard.take_kept_state(token));
+                let state = state.ok_or_else(|| self.gone_refusal())?;
+                Ok(self.open_shard(BackedUpShard::of(group.shard, &state), ShardPages::Whole(state))?.to_bytes())
+            }
+            ViewRequest::OpenMark { mark, may_be_whole } => {
+                let found = Box::pin(marks::find_pages(&self.replicas, group.shard, mark, may_be_whole)).await;
+                let (summary, pages) = found.ok_or_else(|| self.gone_refusal())?;
+                Ok(self.open_shard(summary, pages)?.to_bytes())
+            }
             ViewRequest::ReadReply { view, page } | ViewRequest::ReadShard { view, page } => {
                 let Some(ViewContent::Pages(cursor)) = self.use_view(view) else { return Err(self.gone_refusal()) };
                 cursor.lock().await.read(page).await.ok_or_else(out_of_order_refusal)
@@ -532,13 +572,14 @@ impl ViewStore {
         }
     }
 
-    /// Opens a view of the state kept under `token` for a backup. The view's memory is not counted: if it retains too
+    /// Opens a view of a state that was kept for a backup. The view's memory is not counted: if it retains too
     /// much, [writes slow down](crate::replica::write::headroom), as for a snapshot, and at last the view is dropped.
-    fn open_shard(&self, group: GroupId, token: u64) -> Result<(u64, BackedUpShard), PeerRequestRefusal> {
-        let state = self.replicas.get_by_group(group).and_then(|shard| shard.take_kept_state(token));
-        let state = state.ok_or_else(|| self.gone_refusal())?;
-        let summary = BackedUpShard::of(group.shard, &state);
-        let compressor = ShardCompressor::new(state, self.ctx.io.disk.io_thread_mode());
+    fn open_shard(
+        &self,
+        summary: BackedUpShard,
+        pages: ShardPages,
+    ) -> Result<(u64, BackedUpShard), PeerRequestRefusal> {
+        let compressor = ShardCompressor::new(pages, self.ctx.io.disk.io_thread_mode());
         let content = PageCursor::start(PageSource::Shard(compressor.into()));
         Ok((self.admit(self.new_view(content, 0), true)?, summary))
     }

@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep};
 use crate::node::api::{ForwardingMode, NodeReport, RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
+use crate::replica::write::headroom::MemoryHeadroom;
 use crate::routing::read::ClusterMapVersionRequest;
 use crate::routing::write::ShardAdminCommandRequest;
 use crate::service::{Node, NodeInner};
@@ -208,7 +209,7 @@ impl SettingsHandle<'_> {
     }
 }
 
-/// Keeps evicting keys while this node is nearly full, and copies to lagging shards the cluster map's namespaces and
+/// Keeps evicting keys while this node is nearly full, frees the states that change streams have left, and copies to lagging shards the cluster map's namespaces and
 /// restore fence, which blocks clients' writes while a backup is restored.
 pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
     let mut tables = inner.ctx.watch_routing_table();
@@ -217,6 +218,10 @@ pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
         push_namespaces_to_led_shards(&inner).await;
         push_restore_fence_to_led_shards(&inner).await;
         inner.replicas.request_evictions();
+        let expired = inner.replicas.marks.take_expired(MemoryHeadroom(inner.ctx.io.memory));
+        if !expired.is_empty() {
+            inner.ctx.io.disk.io_thread_mode().drop_in_background(expired);
+        }
         tokio::select! {
             biased;
             _changed = tables.wait_for(|new| new.version() != table.version()) => {}

@@ -67,8 +67,8 @@ impl StatusHandle<'_> {
     pub fn why_not_ready(self) -> Option<String> {
         // Peers are not told of a restore: they know, and changes of membership must go on.
         let is_restoring = || {
-            let is_closed = |it: &Shard| it.is_leader() && it.read_applied_state().state.restore_fence().is_up();
-            self.inner.ctx.with_cluster_map(ClusterMap::restore_fence).is_up()
+            let is_closed = |it: &Shard| it.is_leader() && it.read_applied_state().state.restore_fence().is_restoring();
+            self.inner.ctx.with_cluster_map(ClusterMap::restore_fence).is_restoring()
                 || self.node.local_data_shards().iter().any(is_closed)
         };
         self.inner.monitor.why_not_ready().or_else(|| is_restoring().then(|| RESTORING_REASON.to_owned()))
@@ -303,6 +303,10 @@ impl StatusHandle<'_> {
         let backup_at = self.inner.ctx.routing_table().cluster_map().last_backup_at().unwrap_or_default();
         let help = "When the latest stored backup was taken, or 0; alert on its age";
         registry.register("last_backup_timestamp_seconds", help, ConstGauge::new(backup_at.0 / 1_000));
+        let lag = self.inner.monitor.following().map(|it| it.lag.map_or(f64::INFINITY, |lag| lag.as_secs_f64()));
+        let help = "How far a standby, or a cluster that follows a Redis, is behind; infinite without a whole copy, and 0 \
+                    if it follows nothing";
+        registry.register("follow_lag_seconds", help, ConstGauge::new(lag.unwrap_or(0.0)));
         self.inner.monitor.register_histograms(&mut registry);
         self.inner.router.coordinator.stats.register(&mut registry);
         self.inner.probe.register_metrics(&mut registry);

@@ -47,6 +47,8 @@ enum CommandWorkFormula {
     Strings,
     /// All that the call's keys hold.
     Keys,
+    /// The bytes of the arguments, which hold many items.
+    PackedArguments,
     /// Nothing if the call has no count, and else all that its keys hold.
     Pop,
     /// Nothing, unless an option makes the call trim a stream entry by entry: then all that its key holds.
@@ -71,6 +73,8 @@ impl CommandCost {
     pub(crate) const KEYS: Self = Self::of(CommandWorkFormula::Keys);
     /// The command visits about one item for each argument.
     pub(crate) const ARGUMENTS: Self = Self::of(CommandWorkFormula::Fixed(0));
+    /// The command visits the items that are packed into its arguments.
+    pub(crate) const PATCH: Self = Self::of(CommandWorkFormula::PackedArguments);
     /// The command takes one item, unless a count follows its key.
     pub(crate) const POP: Self = Self::of(CommandWorkFormula::Pop);
     /// The command trims a stream.
@@ -136,6 +140,7 @@ impl RedisCall {
                 self.keys().map(string).sum::<u64>() + self.padded_bytes_max() / STRING_BYTES_PER_STEP
             }
             CommandWorkFormula::Strings => self.keys().map(string).sum(),
+            CommandWorkFormula::PackedArguments => self.encoded_bytes() as u64 / COLLECTION_BYTES_PER_STEP,
             CommandWorkFormula::Pop if self.args.len() == 1 => 0,
             CommandWorkFormula::Trim if !self.args.iter().any(heeds_groups) => 0,
             _ if self.copies_stored_data() => UNBOUNDED_STEPS,

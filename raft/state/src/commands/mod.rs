@@ -32,6 +32,7 @@ pub mod args;
 pub mod bloom;
 pub mod cost;
 pub mod cross_shard;
+pub mod following;
 pub mod glob;
 pub mod hash;
 pub mod key;
@@ -300,6 +301,7 @@ operations![V0_2: [
     &string::memcached::MC_CLAIM,
 ], V0_4: [
     &stream::read::XHASCONSUMER,
+    &key::rename::SWAPDB,
 ],];
 
 /// The latest Redis release whose commands on the core types all exist in steadfast. Clients choose commands by it.
@@ -445,7 +447,8 @@ impl CommandSpec {
 
     #[inline]
     pub fn by_number(number: u16) -> Option<&'static Self> {
-        OPERATIONS.get(usize::from(number).checked_sub(1)?).copied().or_else(|| probe::by_number(number))
+        let unnamed = || probe::by_number(number).or_else(|| following::by_number(number));
+        OPERATIONS.get(usize::from(number).checked_sub(1)?).copied().or_else(unnamed)
     }
 
     #[inline]
@@ -596,7 +599,7 @@ fn run_read_call(call: &RedisCall, view: &KeyspaceReadView<'_>) -> RedisReply {
 }
 
 /// Runs one call of a log entry.
-fn run_call(
+pub(crate) fn run_call(
     call: &RedisCall,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,

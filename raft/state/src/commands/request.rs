@@ -83,6 +83,14 @@ impl WriteRequest {
             || matches!(self.upload_step(), Some(UploadStep::Commit { has_scripts: true }))
     }
 
+    /// Whether only a coordinator runs the request, wherever its keys are. A follower's changes must be undone whole if
+    /// one fails, which a shard alone cannot do for a script or a flush.
+    pub fn needs_coordinator(&self) -> bool {
+        let is_hard_to_undo = |call: &RedisCall| call.as_script().is_some() || call.slot().is_none();
+        self.modifiers().needs_coordinator()
+            || self.modifiers().restore_attempt.is_some() && self.calls().any(is_hard_to_undo)
+    }
+
     /// Whether the request is a batch of reads and read-only scripts that leaves no record, so that any run of it on a
     /// current copy of the data is its answer.
     pub fn can_run_on_views(&self) -> bool {
@@ -171,6 +179,9 @@ pub(crate) fn execute(
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
 ) -> Result<WriteResult, NamespaceViolation> {
+    if request.modifiers().restore_attempt.is_some() && keyspace.is_following() && !keyspace.is_replaying_source() {
+        return keyspace.as_source(|keyspace| execute(request, keyspace, changes));
+    }
     if !request.fence_holds(keyspace) {
         return Ok(WriteResult::refused(SessionError::Fenced));
     }
@@ -223,7 +234,9 @@ fn run_commands(
         let aborted = match run_command(command, before, keyspace, changes, &mut context) {
             Ok(KeyCommandResult::Output(ref output))
                 if let Atomicity::Batch(options) = mode
-                    && let Some(why) = options.undoing_failure(output, commands.len()) =>
+                    && let Some(why) = output.failure()
+                    && (keyspace.is_replaying_source()
+                        || options.undoing_failure(output, commands.len()).is_some()) =>
             {
                 options.result(Err(why.clone()))
             }

@@ -100,7 +100,10 @@ pub(crate) fn parse_collection_scan(
         let bytes = view.reply_budget().remaining_bytes() / 2;
         let found = find(view, &key)?;
         let found = found.as_ref();
-        let part = found.map(|names| names.stored_map().scan(cursor, count, bytes));
+        let part = found.map(|names| match names {
+            ScannedCollection::Members(map) => map.scan(cursor, count, bytes),
+            ScannedCollection::Fields(fields) => fields.scan(cursor, count, bytes),
+        });
         let (page, next) = part.unwrap_or_default();
         let is_wanted = |pair: &FieldPair<'_>| {
             let name = pair.name.bytes();

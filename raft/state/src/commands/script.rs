@@ -28,6 +28,7 @@ use super::cross_shard::keyspace::CrossShardKeyspace;
 use super::key::cursors::ShardScanCursors;
 use super::key::delete::DELPREFIX;
 use super::key::keyspace::{self, AllKeys, KeyspaceCommand, KeyspaceRequest};
+use super::key::rename;
 use super::script_host::{FORBIDDEN_COMMANDS, NON_DATA_COMMANDS, ScriptHost};
 use super::subscriptions::SubscriptionKind;
 use super::{CommandHandler, CommandSpec, KeySpec, check_reply_size, run_call, run_read_call};
@@ -516,8 +517,12 @@ impl ScriptScratchKeyspace {
         if !command.accepts_arg_count(args.len()) {
             return Err(WRONG_ARITY.into());
         }
+        let dbs = match args {
+            [one, other] if command == KeyspaceCommand::SwapDb => rename::parse_swapped([one, other])?,
+            _ => [self.db; 2],
+        };
+        self.rights.iter().try_for_each(|it| dbs.iter().try_for_each(|db| command.check_rights(&it.in_db(*db))))?;
         let rights = self.rights.as_ref().map(|rights| rights.in_db(self.db).into_owned());
-        rights.iter().try_for_each(|rights| command.check_rights(rights))?;
         let has_all_keys = self.key_scope == ScriptKeyScope::Everywhere;
         let may_cross = matches!(self.key_scope, ScriptKeyScope::Shard(_));
         if !has_all_keys && (command != KeyspaceCommand::Info || may_cross && keyspace::is_info_about_data(args)) {
@@ -540,11 +545,19 @@ impl ScriptScratchKeyspace {
             KeyspaceCommand::Info => request.info(release, has_all_keys),
             KeyspaceCommand::FlushDb => self.flush(args, [self.db]),
             KeyspaceCommand::FlushAll => self.flush(args, Database::all()),
+            KeyspaceCommand::SwapDb => {
+                let call = RedisCall::of(&rename::SWAPDB, self.db, args.to_vec());
+                super::validate_call(&call, release).and_then(|_| self.write_all_keys([call]))
+            }
         }
     }
 
     fn flush(&mut self, args: &[Bytes], dbs: impl IntoIterator<Item = Database>) -> Result<RedisReply, Failure> {
         keyspace::check_flush_args(args)?;
+        self.write_all_keys(dbs.into_iter().map(keyspace::flush_call))
+    }
+
+    fn write_all_keys(&mut self, calls: impl IntoIterator<Item = RedisCall>) -> Result<RedisReply, Failure> {
         if self.is_read_only {
             return Err(READ_ONLY.into());
         }
@@ -556,8 +569,8 @@ impl ScriptScratchKeyspace {
         if let Some(undo) = &mut self.undo {
             undo.save_all(&self.keyspace);
         }
-        // Only a limit can fail one, and that undoes the whole script.
-        let mut outputs = dbs.into_iter().map(|db| self.execute_and_record(&keyspace::flush_call(db)));
+        // Only a limit can fail one of several, and that undoes the whole script.
+        let mut outputs = calls.into_iter().map(|call| self.execute_and_record(&call));
         outputs.find_map(|output| output.failure().cloned()).map_or(Ok(RedisReply::Done), Err)
     }
 

@@ -13,6 +13,7 @@ use super::eviction::EvictionPolicy;
 use super::library::FunctionLibraries;
 use super::membership::{MembershipOperationStep, NodeAddresses};
 use super::namespace::NamespaceTable;
+use crate::failure::Failure;
 
 /// A change of the cluster map. Each is idempotent: a duplicate changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,6 +92,27 @@ pub enum MetaCommand {
     },
     /// Ends a data shard for good, so that its children can begin with its state. Since 0.4.
     Seal(Seal),
+    /// Has the replicas of any shard keep their state after this entry, for a change stream. It changes nothing. Since 0.4.
+    Mark(Mark),
+    /// Records how far the cluster has followed its source. Ignored unless it follows. Since 0.4.
+    Followed(FollowProgress),
+}
+
+/// Names the state of all shards at one instant of a change stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mark {
+    pub id: u64,
+    /// The last mark that the stream's reader has stored.
+    pub previous: Option<u64>,
+}
+
+/// What a follower has last reported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FollowProgress {
+    /// The source, as the operator knows it.
+    pub source: String,
+    /// The time up to which the cluster has all of the source's changes. `None`: it has no whole copy.
+    pub as_of: Option<LogTime>,
 }
 
 /// The last command of a shard that is split or merged. Nothing changes the shard's state after it, not even time.
@@ -101,7 +123,7 @@ pub struct Seal {
     pub epoch: SlotMapEpoch,
 }
 
-/// Keeps all writes but those of one restore out of a shard. Shard 0 sets the fence, and the others copy it.
+/// Keeps all writes but those of one restore, or of a follower, out of a shard. Shard 0 sets the fence, and the others copy it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestoreFence {
     /// Counts the fence's changes, so of two changes made from the same fence only one is applied. The writes of the
@@ -121,11 +143,26 @@ pub enum RestoreRefusal {
     InProgress,
     #[error("another restore has taken this one's place, or it was abandoned")]
     Superseded,
+    #[error(
+        "the cluster takes no writes while it follows another store; `steadfast follow URL --cut-over` or `steadfast \
+         cluster promote` ends that"
+    )]
+    Following,
+}
+
+impl From<RestoreRefusal> for Failure {
+    fn from(refusal: RestoreRefusal) -> Self {
+        // Clients know these codes from Redis's start and its replicas.
+        let code = if refusal == RestoreRefusal::Following { "READONLY" } else { "LOADING" };
+        Self::parse(&format!("{code} {refusal}"))
+    }
 }
 
 impl RestoreFence {
     /// The fence's holder for a `steadfast restore` of release 0.3, whose requests name no attempt.
     pub const UNNAMED_HOLDER: u64 = 0;
+    /// The fence's holder while the cluster follows another store. A restore draws an odd number.
+    pub const FOLLOWER: u64 = 2;
 
     #[must_use]
     pub fn next(self, holder: Option<u64>) -> Self {
@@ -136,11 +173,20 @@ impl RestoreFence {
         self.holder.is_some()
     }
 
+    pub fn is_following(self) -> bool {
+        self.holder == Some(Self::FOLLOWER)
+    }
+
+    pub fn is_restoring(self) -> bool {
+        self.is_up() && !self.is_following()
+    }
+
     /// Admits or refuses a write by this `attempt` of a restore or, for `None`, by a client.
     pub fn admit(self, attempt: Option<u64>) -> Result<(), RestoreRefusal> {
         match attempt {
             _ if attempt == self.holder.map(|_| self.number) => Ok(()),
             Some(_) => Err(RestoreRefusal::Superseded),
+            None if self.is_following() => Err(RestoreRefusal::Following),
             None => Err(RestoreRefusal::InProgress),
         }
     }

@@ -4,12 +4,13 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use super::Keyspace;
 use super::stored::StoredKeyValue;
 use super::tree::{KeyOrder, KeyTree, KeyTreeNode};
 
 /// How a key differs in the later of two versions of a tree.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum KeyDifference<'a> {
+pub(crate) enum KeyDifference<'a> {
     Stored(&'a StoredKeyValue),
     Removed(&'a StoredKeyValue),
 }
@@ -41,6 +42,17 @@ impl<'a> Walk<'a> {
             KeyTreeNode::Leaf(leaf) => self.items = &leaf.items,
             KeyTreeNode::Branch(children) => self.nodes.extend(children.iter().rev().map(|it| (&it.node, height - 1))),
         }
+    }
+}
+
+impl Keyspace {
+    pub(crate) fn for_each_difference<'a>(&'a self, earlier: &'a Self, see: impl FnMut(KeyDifference<'a>)) {
+        self.stored.for_each_difference(&earlier.stored, see);
+    }
+
+    /// Returns what is stored under the key of `other`, even if it has expired.
+    pub(crate) fn counterpart_of(&self, other: &StoredKeyValue) -> Option<&StoredKeyValue> {
+        self.stored.get(other.sort_key())
     }
 }
 

@@ -57,6 +57,7 @@ impl Keyspace {
         if let Some(parent) = parents.iter().find(|it| it.slots.contains(&home) && slots.contains(&home)) {
             self.sessions = parent.keyspace.sessions.clone();
             self.sessions.forget_checked_term();
+            self.following = parent.keyspace.following.clone();
         }
         self.inherit_namespaces(parents, slots);
     }

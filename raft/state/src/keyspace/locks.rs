@@ -63,7 +63,7 @@ impl Keyspace {
     ) -> Revision {
         let present = (self.release, self.now, self.applied);
         ((self.release, self.now, self.applied), self.is_replaying) = (as_of, true);
-        write(self);
+        self.as_source(write);
         let revision = self.applied;
         ((self.release, self.now, self.applied), self.is_replaying) = (present, false);
         revision

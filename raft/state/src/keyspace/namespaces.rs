@@ -216,7 +216,8 @@ impl KeyspaceWriteView<'_> {
     /// its session decides how long it lives.
     pub(crate) fn default_deadline(&self, key: &Key) -> Option<LogTime> {
         let ttl = self.keyspace.namespaces.for_key(key.sort_key())?.default_ttl;
-        ttl.filter(|_| !self.keyspace.is_writing_for_session).map(|ttl| self.deadline_after(ttl))
+        ttl.filter(|_| !self.keyspace.is_writing_for_session && !self.keyspace.is_following())
+            .map(|ttl| self.deadline_after(ttl))
     }
 
     /// Returns `deadline`, or else the default. A key that exists without a deadline gets none by being modified.

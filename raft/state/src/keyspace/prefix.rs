@@ -1,14 +1,16 @@
-//! Ranges of keys: those of a database, or those with a prefix in one. Counting or removing a range visits no key.
+//! Ranges of keys: those of a database, or those with a prefix in one. Counting or removing such a range visits no key.
 
 use std::sync::Arc;
 
-use steadfast_codec::types::{Database, Key, ReleaseVersion};
+use steadfast_codec::types::{Database, Key, ReleaseVersion, Slot};
 
 use super::removals::RemovedKeyTable;
 use super::usage::KeyTotals;
 use super::{Keyspace, KeyspaceReadView, KeyspaceWriteView};
+use crate::failure::Failure;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::tree::KeyTree;
+use crate::values::collection::KeyContent;
 
 impl Keyspace {
     /// Returns all that is stored in `db` with `prefix`, ascending from the name `from`, what has expired included.
@@ -76,10 +78,53 @@ impl KeyspaceWriteView<'_> {
     /// Removes all keys with `prefix` without visiting them, and so without events for watchers. Returns their number,
     /// which includes leases on missing keys, and keys that have just expired.
     pub(crate) fn remove_prefix(&mut self, db: Database, prefix: &[u8]) -> usize {
+        self.mark_any_key_changed();
+        self.keyspace.remove_prefix(db, prefix)
+    }
+
+    /// Removes the keys of the slots that `is_meant` accepts, in all databases, without events.
+    pub(crate) fn remove_slots(&mut self, is_meant: impl Fn(Slot) -> bool) {
+        let before = self.keyspace.stored.clone();
+        let mut meant = before.iter().filter(|stored| is_meant(Slot::for_key_bytes(stored.key()))).peekable();
+        if meant.peek().is_some() {
+            self.mark_any_key_changed();
+        }
+        meant.for_each(|stored| drop(self.keyspace.remove(stored.sort_key())));
+    }
+
+    /// Gives each of two databases the keys of the other, without events. Leases on missing keys end.
+    pub(crate) fn swap_databases(&mut self, one: Database, other: Database) -> Result<(), Failure> {
+        let before = self.keyspace.clone();
+        let totals = before.db_totals(one) + before.db_totals(other);
+        if one == other || totals.keys == 0 {
+            return Ok(());
+        }
+        if 0 < totals.ephemeral_keys {
+            return Err("these databases have ephemeral keys, which cannot change their database".into());
+        }
+        if !before.namespaces.is_empty() && [one, other].contains(&Database::ZERO) {
+            return Err("database 0 has namespaces, whose limits the other's keys have not passed".into());
+        }
+        self.remove_prefix(one, b"");
+        self.keyspace.remove_prefix(other, b"");
+        let revision = self.keyspace.applied;
+        for (from, to) in [(one, other), (other, one)] {
+            for stored in before.iter_prefix(from, b"", b"").filter(|it| !it.is_miss_lease()) {
+                let (key, deadline) = (stored.to_key().in_db(to), stored.deadline());
+                self.keyspace.store(match stored.content() {
+                    KeyContent::Value(value) => StoredKeyValue::new(&key, &value, revision, deadline),
+                    KeyContent::Collection(it) => StoredKeyValue::from_collection(&key, it, revision, deadline),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes a change of keys that are not named one by one.
+    fn mark_any_key_changed(&mut self) {
         self.keyspace.removals = RemovedKeyTable::with_floor(self.keyspace.applied);
         (self.keyspace.applied, self.changed) = (self.revision_for_this_write(), true);
         self.changes.is_incomplete = true;
-        self.keyspace.remove_prefix(db, prefix)
     }
 }
 

@@ -27,7 +27,7 @@ impl Keyspace {
         keys: impl FnOnce() -> Vec<Key>,
         changes: &AppliedKeyChanges,
     ) -> Option<Savepoint> {
-        if self.namespaces.is_empty() || self.is_replaying {
+        if self.namespaces.is_empty() || self.is_replaying || self.is_following() {
             return None;
         }
         let keys = keys();

@@ -13,6 +13,7 @@ use super::{AppliedKeyChanges, Keyspace};
 use crate::idempotency::IdempotencyTable;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::sessions::SessionTable;
+use crate::values::sequence::ItemSequence;
 
 #[derive(Debug)]
 pub struct UndoLog {
@@ -22,6 +23,8 @@ pub struct UndoLog {
     tables: Option<Box<(SessionTable, IdempotencyTable)>>,
     applied: Revision,
     removals: RemovedKeyTable,
+    /// Set in a shard that follows another store.
+    checkpoints: Option<Box<ItemSequence>>,
 }
 
 #[derive(Debug)]
@@ -74,6 +77,7 @@ impl Keyspace {
             tables: None,
             applied: self.applied,
             removals: self.removals.clone(),
+            checkpoints: self.is_following().then(|| self.following.checkpoints.clone().into()),
         }
     }
 
@@ -100,6 +104,9 @@ impl Keyspace {
         }
         if let Some(tables) = undo.tables {
             (self.sessions, self.idempotency) = *tables;
+        }
+        if let Some(checkpoints) = undo.checkpoints {
+            self.following.checkpoints = *checkpoints;
         }
         for (key, before) in undo.stored {
             changes.defer_free_if_large(match before {

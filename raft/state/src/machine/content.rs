@@ -9,14 +9,15 @@
 //!             since version 9: | last session id | last check for expiry: time, term | available since | records u32
 //!             | idempotency records u32 | the probe's counter u64
 //!             since version 10: | option seal | inherited idempotency records: bytes u64, last deadline u64
-//!             | direct commits: parts, decisions, the latest that is refused of each node
+//!             | direct commits: parts, decisions, the latest that is refused of each node | checkpoints u32
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
 //!   each piece of an upload
 //!             id u64 | total bytes u32 | deadline u64 | bytes
 //!   each piece of the prepared part
 //!             bytes
-//!   each record of [sessions](crate::sessions::records), then of [idempotency keys](crate::idempotency), ascending
+//!   each record of [sessions](crate::sessions::records), then of [idempotency keys](crate::idempotency), then of
+//!   [checkpoints](crate::keyspace::following), ascending
 //!             bytes
 //!   each key, ascending by database and name
 //!             revision u64 | has deadline: 1, has owner: 2 | deadline u64 | owner u64, since version 10
@@ -64,7 +65,7 @@ use crate::keyspace::removals::RemovedKeyTable;
 use crate::keyspace::sketch::{FrequencySketch, SketchPage};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{Keyspace, tree};
-use crate::values::collection::{Collection, StoredType, ValueType};
+use crate::values::collection::{Collection, CollectionItems, StoredType, ValueType};
 use crate::values::sequence;
 
 const CONTENT_VERSION: u8 = 10;
@@ -92,6 +93,7 @@ impl ShardStateMachine {
         let (version, all_uses, pieces) = (self.content_version(), self.all_access_stats(), self.uploads.pieces());
         let (access_stats, sessions) = (self.keyspace.access_stats(), &self.keyspace.sessions);
         let idempotency_records = self.keyspace.idempotency.encoded_records();
+        let checkpoints = self.keyspace.checkpoint_records();
         (version, self.now(), self.revision(), self.epoch).put(&mut buffer);
         SLOTS.put(&self.slots.to_vec(), &mut buffer);
         self.meta.put(&mut buffer, version);
@@ -117,13 +119,14 @@ impl ShardStateMachine {
         }
         if CONTENT_VERSION_SESSIONS < version {
             (self.seal, self.keyspace.idempotency.inherited, &self.direct).put(&mut buffer);
+            buffer.put_len32(checkpoints.len());
         }
         SnapshotChunkEncoder {
             buffer,
             version,
             pieces: pieces.into_iter(),
             prepared_writes: self.two_phase.writes.iter(),
-            records: sessions.records.iter().chain(idempotency_records),
+            records: [sessions.records.iter(), idempotency_records, checkpoints].into_iter().flatten(),
             keys: self.keyspace.iter(),
             items: None,
             long: None,
@@ -193,10 +196,10 @@ struct SnapshotChunkEncoder<'a, U> {
     version: u8,
     pieces: std::vec::IntoIter<StagedPiece>,
     prepared_writes: std::slice::Iter<'a, Bytes>,
-    records: std::iter::Chain<sequence::SequenceIter<'a>, sequence::SequenceIter<'a>>,
+    records: std::iter::Flatten<std::array::IntoIter<sequence::SequenceIter<'a>, 3>>,
     keys: tree::KeyTreeIter<'a>,
     /// The remaining items of a collection.
-    items: Option<(&'a Collection, sequence::SequenceIter<'a>)>,
+    items: Option<(&'a Collection, CollectionItems<'a>)>,
     /// What is longer than a chunk, and the range of its encoding that is still to come.
     long: Option<(Payload<'a>, Range<usize>)>,
     uses: U,
@@ -281,17 +284,18 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
             };
             SnapshotKeyHeader::encode_before_key(stored, &mut self.buffer);
             Key::encode_sort_key(stored.sort_key(), &mut self.buffer);
+            let collection = stored.as_collection();
             if CONTENT_VERSION_TYPED <= self.version {
-                let form = stored.as_unpacked().map(Collection::encoding);
-                form.unwrap_or(StoredType::without_field_ttls(stored.kind())).put(&mut self.buffer);
+                let form = collection.as_deref().map(Collection::encoding);
+                form.unwrap_or(StoredType::without_field_ttls(ValueType::String)).put(&mut self.buffer);
             }
             if let Some(string) = stored.as_string() {
                 self.add(Payload::Value(string.value_bytes(), string.metadata()));
-            } else if let Some(collection) = stored.as_collection() {
+            } else if let Some(collection) = collection {
                 (collection.len() as u64).put(&mut self.buffer);
                 match collection {
-                    Cow::Borrowed(large) => self.items = Some((large, large.entries().iter())),
-                    Cow::Owned(small) => small.entries().iter().for_each(|it| small.encode_item(&mut self.buffer, it)),
+                    Cow::Borrowed(large) => self.items = Some((large, large.items_from(0))),
+                    Cow::Owned(small) => small.items_from(0).for_each(|it| small.encode_item(&mut self.buffer, it)),
                 }
             }
         }
@@ -320,6 +324,7 @@ pub struct SnapshotStateLoader {
     prepared_pieces_left: u32,
     session_records_left: u32,
     idempotency_records_left: u32,
+    checkpoints_left: u32,
     /// The shard's access stats read so far, and how much of them remains.
     uses: (EvictionAccessStats, AccessStatsLeftToLoad),
     /// Each namespace's eviction state read so far, and how much of its access stats remains.
@@ -411,7 +416,8 @@ impl SnapshotStateLoader {
         match (self.partial, self.keys_left, self.uses) {
             (None, Some(0), (uses, left))
                 if (self.pieces_left, self.prepared_pieces_left) == (0, 0)
-                    && (self.session_records_left, self.idempotency_records_left) == (0, 0)
+                    && (self.session_records_left, self.idempotency_records_left, self.checkpoints_left)
+                        == (0, 0, 0)
                     && left.is_empty()
                     && self.activity.iter().all(|(_, left)| left.is_empty()) =>
             {
@@ -447,6 +453,8 @@ impl SnapshotStateLoader {
         if CONTENT_VERSION_SESSIONS < version {
             (state.seal, state.keyspace.idempotency.inherited) = input.read()?;
             state.restore_direct_commits(input.read()?);
+            self.checkpoints_left = input.read()?;
+            state.heed_fence();
         }
         (self.version, self.state, self.keys_left) = (version, state, Some(keys));
         let taken = self.buffer.len() - input.len();
@@ -481,6 +489,10 @@ impl SnapshotStateLoader {
                 self.state.keyspace.idempotency.load(&input.read::<Bytes>()?).map_err(|it| invalid_record(&it))?;
                 self.idempotency_records_left -= 1;
             }
+            (None, Some(_)) if 0 < self.checkpoints_left => {
+                self.state.keyspace.load_checkpoint(&input.read::<Bytes>()?).map_err(|it| invalid_record(&it))?;
+                self.checkpoints_left -= 1;
+            }
             (None, Some(0)) => {
                 let of_namespaces = self.activity.iter_mut().map(|(it, left)| (&mut it.access_stats, left));
                 let mut all = [(&mut self.uses.0, &mut self.uses.1)].into_iter().chain(of_namespaces);
@@ -494,7 +506,7 @@ impl SnapshotStateLoader {
                 let is_typed = CONTENT_VERSION_TYPED <= self.version;
                 let string = StoredType::without_field_ttls(ValueType::String);
                 let form = if is_typed { StoredType::get(&mut input)? } else { string };
-                match Collection::new(form.kind) {
+                match Collection::for_form(form) {
                     None => {
                         let value = input.read()?;
                         let SnapshotKeyHeader { revision, deadline, owner, key } = head;
@@ -643,5 +655,5 @@ impl SnapshotKeyHeader {
 
 /// Reports a malformed record as invalid, never as truncated: the record is whole, so more input would not help.
 fn invalid_record(error: &DecodeError) -> DecodeError {
-    DecodeError::invalid(format!("a record of a session or an idempotency key: {error}"))
+    DecodeError::invalid(format!("a record of a session, an idempotency key or a checkpoint: {error}"))
 }

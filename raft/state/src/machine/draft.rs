@@ -49,12 +49,14 @@ impl ChildDraft {
         keyspace.inherit(&parents.collect::<Option<Vec<_>>>()?, &self.slots);
         let maps = self.parents.iter().map(|parent| &*parent.meta);
         let meta = ClusterMap::of_child(maps, keyspace.namespaces().settings().clone().into());
-        Some(ShardStateMachine {
+        let mut child = ShardStateMachine {
             keyspace,
             slots: Arc::new([self.slots.clone()]),
             epoch: seal.epoch,
             meta: meta.into(),
             ..ShardStateMachine::default()
-        })
+        };
+        child.heed_fence();
+        Some(child)
     }
 }

@@ -52,6 +52,7 @@ pub use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, accounted_bytes};
 use crate::sessions::SessionTable;
 
+pub mod changes;
 pub mod content;
 mod cost;
 mod direct;
@@ -64,6 +65,8 @@ pub mod release;
 mod restore;
 mod two_phase;
 mod uploads;
+
+const FOLLOWING_TICK_MS: u64 = 500;
 
 /// The contents of one shard: a pure function of its log.
 ///
@@ -283,6 +286,10 @@ impl ShardStateMachine {
         &self.meta
     }
 
+    pub fn slots(&self) -> &[RangeInclusive<Slot>] {
+        &self.slots
+    }
+
     pub fn owns_slot(&self, slot: Slot) -> bool {
         let at = self.slots.partition_point(|range| *range.end() < slot);
         self.seal.is_none() && self.slots.get(at).is_some_and(|range| range.contains(&slot))
@@ -337,6 +344,13 @@ impl ShardStateMachine {
     pub fn next_deadline(&self) -> Option<LogTime> {
         let deadlines = self.keyspace.next_deadline().into_iter().chain(self.uploads.next_deadline());
         deadlines.min().filter(|_| self.seal.is_none())
+    }
+
+    /// Returns when an entry should be logged for the sake of [`Self::next_deadline`]. A shard that follows another store
+    /// removes nothing, and only keeps its time current for stale reads.
+    pub fn next_expiry_entry(&self) -> Option<LogTime> {
+        let earliest = if self.keyspace.is_following() { self.now().0.saturating_add(FOLLOWING_TICK_MS) } else { 0 };
+        self.next_deadline().map(|due| due.max(LogTime(earliest)))
     }
 
     pub fn has_expired_keys(&self) -> bool {
@@ -497,6 +511,7 @@ impl ShardStateMachine {
         if changed {
             let now = self.now();
             Arc::make_mut(&mut self.meta).apply(command, now);
+            self.heed_fence();
             if let MetaCommand::Namespaces(namespaces) = command {
                 self.keyspace.set_namespaces(Arc::clone(namespaces));
             }

@@ -1,5 +1,7 @@
 //! What a shard refuses while the [fence](RestoreFence) of a restore is up: the writes of clients, of other restores and
 //! of commits across shards, and in shard 0 the settings that the restore will replace. It evicts nothing meanwhile.
+//!
+//! A [follower](crate::keyspace::following) has the same fence, but its writes may cross shards, and settings stay open.
 
 use std::sync::Arc;
 
@@ -17,11 +19,21 @@ impl ShardStateMachine {
     /// read at another moment than this shard.
     pub fn copy_restore_fence(&mut self, meta: &Self) {
         Arc::make_mut(&mut self.meta).restore_fence = meta.restore_fence();
+        self.heed_fence();
+    }
+
+    /// Tells the keyspace whether the fence is a follower's.
+    pub(super) fn heed_fence(&mut self) {
+        self.keyspace.set_following(self.restore_fence().is_following());
     }
 
     pub fn check_restore_fence(&self, request: &WriteRequest) -> Result<(), RestoreRefusal> {
         match self.restore_fence().admit(request.modifiers().restore_attempt) {
-            Err(RestoreRefusal::InProgress) if !request.all_commands().any(changes_data) => Ok(()),
+            Err(RestoreRefusal::InProgress | RestoreRefusal::Following)
+                if !request.all_commands().any(changes_data) =>
+            {
+                Ok(())
+            }
             admitted => admitted,
         }
     }
@@ -31,15 +43,15 @@ impl ShardStateMachine {
         if let MetaCommand::ByRestore { attempt, command } = command {
             return self.restore_fence().admit(Some(*attempt)).map(|()| &**command);
         }
-        let is_fenced = matches!(
+        let is_setting = matches!(
             command,
             MetaCommand::Users(_)
                 | MetaCommand::Libraries(_)
                 | MetaCommand::Namespaces(_)
                 | MetaCommand::SetEvictionPolicy(_)
-                | MetaCommand::ScheduleFlush(_)
-                | MetaCommand::Restore(_)
         );
+        let is_fenced = is_setting && self.restore_fence().is_restoring()
+            || matches!(command, MetaCommand::ScheduleFlush(_) | MetaCommand::Restore(_));
         // A data shard only gets copies of what shard 0 has admitted.
         if is_fenced && !self.meta.shards().is_empty() {
             self.restore_fence().admit(None)?;

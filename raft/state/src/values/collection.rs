@@ -7,7 +7,7 @@ use steadfast_codec::types::{LogTime, Value};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 use super::map::FieldPair;
-use super::sequence::{ItemSequence, SequenceItemRef};
+use super::sequence::{ItemSequence, SequenceItemRef, SequenceIter};
 use super::{bloom, stream};
 use crate::values::bloom::Bloom;
 use crate::values::hash::{FIELD_DEADLINE_MAX, Hash};
@@ -21,6 +21,8 @@ const OVERHEAD_BYTES: u64 = 160;
 const ITEM_OVERHEAD_BYTES: u64 = 8;
 /// Flag in a type number: each item is preceded by its expiry.
 const HAS_FIELD_TTLS: u8 = 1 << 7;
+/// Flag in a type number: the fields of a hash come in the order in which they were added. Since 0.4.
+const IS_ORDERED: u8 = 1 << 6;
 
 /// The types of what a key holds. The numbers are in snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,18 +92,41 @@ impl ValueType {
     }
 }
 
-/// A value's stored form: its type, and whether hash fields carry expiry times. Without expiring fields, the format
-/// from before field expiry is used.
+/// A value's stored form: its type, and whether hash fields carry expiry times or have an order. Without either, the
+/// format from before them is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredType {
     pub kind: ValueType,
     has_field_ttls: bool,
+    pub(crate) is_ordered: bool,
+}
+
+/// A collection's items, in the order in which they are written out.
+#[derive(Debug)]
+pub struct CollectionItems<'a> {
+    entries: &'a ItemSequence,
+    /// The indexes of the items that come first.
+    order: std::slice::Iter<'a, u8>,
+    rest: SequenceIter<'a>,
+}
+
+impl<'a> Iterator for CollectionItems<'a> {
+    type Item = SequenceItemRef<'a>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.order.next().map_or_else(|| self.rest.next(), |at| self.entries.get((*at).into()))
+    }
 }
 
 impl StoredType {
     /// Returns the stored form of a type whose fields have no TTLs, or whose items are not written.
     pub fn without_field_ttls(kind: ValueType) -> Self {
-        Self { kind, has_field_ttls: false }
+        Self { kind, has_field_ttls: false, is_ordered: false }
+    }
+
+    pub(super) fn tag(self) -> u8 {
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        self.kind as u8 | flag(self.has_field_ttls, HAS_FIELD_TTLS) | flag(self.is_ordered, IS_ORDERED)
     }
 }
 
@@ -110,19 +135,19 @@ layout!(enum ReportedValue, "value" { 1 => Value(value), 2 => Collection(kind) }
 
 impl Encode for StoredType {
     fn put(&self, out: &mut impl ByteSink) {
-        (self.kind as u8 | if self.has_field_ttls { HAS_FIELD_TTLS } else { 0 }).put(out);
+        self.tag().put(out);
     }
 }
 
 impl Decode for StoredType {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let tag: u8 = input.read()?;
-        let kind = ValueType::from_bytes(&[tag & !HAS_FIELD_TTLS][..])?;
-        let has_field_ttls = tag & HAS_FIELD_TTLS != 0;
-        if has_field_ttls && kind != ValueType::Hash {
+        let kind = ValueType::from_bytes(&[tag & !(HAS_FIELD_TTLS | IS_ORDERED)][..])?;
+        let (has_field_ttls, is_ordered) = (tag & HAS_FIELD_TTLS != 0, tag & IS_ORDERED != 0);
+        if (has_field_ttls || is_ordered) && kind != ValueType::Hash {
             return Err(DecodeError::UnknownTag { what: "type of a value", tag });
         }
-        Ok(Self { kind, has_field_ttls })
+        Ok(Self { kind, has_field_ttls, is_ordered })
     }
 }
 
@@ -140,6 +165,20 @@ impl Collection {
         })
     }
 
+    /// Returns an empty collection, to which items of this form are then added; `None` for strings.
+    pub(crate) fn for_form(form: StoredType) -> Option<Self> {
+        Self::new(form.kind).map(|empty| if form.is_ordered { empty } else { empty.without_order() })
+    }
+
+    /// Returns the collection as releases before 0.4 keep it.
+    #[must_use]
+    pub fn without_order(mut self) -> Self {
+        if let Self::Hash(hash) = &mut self {
+            hash.forget_order();
+        }
+        self
+    }
+
     pub fn kind(&self) -> ValueType {
         match self {
             Self::Hash(_) => ValueType::Hash,
@@ -152,10 +191,11 @@ impl Collection {
     }
 
     pub fn encoding(&self) -> StoredType {
-        StoredType { kind: self.kind(), has_field_ttls: self.first_field_deadline().is_some() }
+        let is_ordered = self.as_hash().and_then(Hash::order).is_some();
+        StoredType { kind: self.kind(), has_field_ttls: self.first_field_deadline().is_some(), is_ordered }
     }
 
-    fn as_hash(&self) -> Option<&Hash> {
+    pub(crate) fn as_hash(&self) -> Option<&Hash> {
         if let Self::Hash(hash) = self { Some(hash) } else { None }
     }
 
@@ -185,7 +225,7 @@ impl Collection {
     }
 
     /// Replaces every log time that the collection holds. `shift` must keep their order.
-    pub(crate) fn shift_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
+    pub fn shift_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
         match self {
             Self::Hash(hash) => hash.shift_deadlines(shift),
             Self::Stream(stream) => {
@@ -206,6 +246,13 @@ impl Collection {
             Self::Stream(stream) => stream.records(),
             Self::Bloom(filter) => filter.records(),
         }
+    }
+
+    /// Returns the items from the one at `start` on: those of a small hash in their order, and others as they are stored.
+    pub fn items_from(&self, start: usize) -> CollectionItems<'_> {
+        let (entries, order) = (self.entries(), self.as_hash().and_then(Hash::order).unwrap_or_default());
+        let rest = entries.range(start.max(order.len())..entries.len());
+        CollectionItems { entries, order: order.get(start..).unwrap_or_default().iter(), rest }
     }
 
     pub fn len(&self) -> usize {
@@ -245,7 +292,7 @@ impl Collection {
     /// Appends the item count and all items.
     pub fn encode_into(&self, out: &mut impl ByteSink) {
         out.put_len32(self.len());
-        self.entries().iter().for_each(|entry| self.encode_item(out, entry));
+        self.items_from(0).for_each(|entry| self.encode_item(out, entry));
     }
 
     /// Appends one of the collection's items.
@@ -276,7 +323,7 @@ impl Collection {
 
     /// Decodes what [`Collection::encode_into`] appended.
     pub fn decode_from(form: StoredType, input: &mut impl ByteSource) -> Result<Self, DecodeError> {
-        let collection = Self::new(form.kind);
+        let collection = Self::for_form(form);
         let mut collection = collection.ok_or(DecodeError::OutOfBounds { what: "type" })?;
         for _ in 0..input.read::<u32>()? {
             collection.decode_item_and_check_order(form, input)?;
@@ -300,7 +347,7 @@ impl Collection {
                 }
                 let (field, value) = (Value::get(input)?, Value::get(input)?);
                 hash.restore_field(field.as_bytes(), value.as_bytes(), end)
-                    && behind(hash.fields().index_of(field.as_bytes()), hash.len())
+                    && (form.is_ordered || behind(hash.fields().index_of(field.as_bytes()), hash.len()))
             }
             Self::Set(set) => {
                 let member = Value::get(input)?;

@@ -2,19 +2,27 @@
 //!
 //! Like an expired key, an expired field is absent at once and removed later, a bounded number per entry. So every
 //! lookup passes the time. A hash whose fields have all expired does not exist.
+//!
+//! As in Redis, a hash keeps its fields in the order in which they were added, until it outgrows [`ORDERED_NAMES_MAX`].
 
+use smallvec::SmallVec;
 use steadfast_codec::types::LogTime;
 
-use super::map::FieldMap;
+use super::map::{FieldMap, FieldPair, ORDERED_NAMES_MAX};
 use super::sequence::SequenceItemRef;
 use crate::values::zset::SortedSet;
 
 /// The latest field deadline that Redis allows.
 pub(crate) const FIELD_DEADLINE_MAX: LogTime = LogTime((1 << 46) - 1);
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The indexes of a hash's stored fields, in the order in which they were added.
+pub(super) type FieldOrder = SmallVec<[u8; 16]>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hash {
-    pub(crate) fields: FieldMap,
+    fields: FieldMap,
+    /// `None`: the hash has been large, or was created before release 0.4.
+    order: Option<FieldOrder>,
     /// Expiring fields, scored by deadline. `None` if there are none, so few hashes pay for it.
     deadlines: Option<Box<SortedSet>>,
 }
@@ -28,13 +36,61 @@ fn score_to_deadline(score: f64) -> LogTime {
     LogTime(score.to_bits())
 }
 
-impl From<FieldMap> for Hash {
-    fn from(fields: FieldMap) -> Self {
-        Self { fields, deadlines: None }
+impl Default for Hash {
+    fn default() -> Self {
+        Self::of(FieldMap::default(), Some(FieldOrder::new()))
     }
 }
 
 impl Hash {
+    pub(super) fn of(fields: FieldMap, order: Option<FieldOrder>) -> Self {
+        Self { fields, order, deadlines: None }
+    }
+
+    pub(super) fn order(&self) -> Option<&[u8]> {
+        self.order.as_deref()
+    }
+
+    pub(crate) fn forget_order(&mut self) {
+        self.order = None;
+    }
+
+    /// Returns all stored fields, in the order in which clients get them.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = FieldPair<'_>> {
+        let added = self.order().unwrap_or_default().iter().filter_map(|at| self.fields.get_at((*at).into()));
+        added.chain(self.order.is_none().then(|| self.fields.iter()).into_iter().flatten())
+    }
+
+    /// Like [`FieldMap::scan`]. A page that has all fields has them in their order.
+    pub(crate) fn scan(&self, cursor: u64, count: usize, bytes: usize) -> (Vec<FieldPair<'_>>, u64) {
+        let (page, next) = self.fields.scan(cursor, count, bytes);
+        (if self.order.is_some() && page.len() == self.len() { self.iter().collect() } else { page }, next)
+    }
+
+    /// Stores a field's value. Returns whether the field is new.
+    fn store_field(&mut self, field: &[u8], value: &[u8]) -> bool {
+        let is_new = self.fields.set(field, value);
+        if ORDERED_NAMES_MAX < self.len() {
+            self.order = None;
+        }
+        if let Some(order) = self.order.as_mut().filter(|_| is_new) {
+            let at = u8::try_from(self.fields.index_of(field)).expect("the hash is small");
+            order.iter_mut().for_each(|other| *other += u8::from(at <= *other));
+            order.push(at);
+        }
+        is_new
+    }
+
+    fn drop_field(&mut self, field: &[u8]) {
+        if self.fields.remove(field)
+            && let Some(order) = &mut self.order
+        {
+            let at = u8::try_from(self.fields.index_of(field)).expect("the hash is small");
+            order.retain(|other| *other != at);
+            order.iter_mut().for_each(|other| *other -= u8::from(at < *other));
+        }
+    }
+
     /// Returns the number of stored fields, including expired ones.
     pub(crate) fn len(&self) -> usize {
         self.fields.len()
@@ -100,12 +156,12 @@ impl Hash {
         if has_ended {
             self.persist(field);
         }
-        self.fields.set(field, value) || has_ended
+        self.store_field(field, value) || has_ended
     }
 
     /// Adds a field as it was stored elsewhere. Returns whether it is new.
     pub(crate) fn restore_field(&mut self, field: &[u8], value: &[u8], end: Option<LogTime>) -> bool {
-        let is_new = self.fields.set(field, value);
+        let is_new = self.store_field(field, value);
         if let Some(end) = end {
             self.set_field_deadline(field, end);
         }
@@ -141,21 +197,19 @@ impl Hash {
     pub(crate) fn remove(&mut self, field: &[u8], now: LogTime) -> bool {
         let was_there = self.get(field, now).is_some();
         self.persist(field);
-        self.fields.remove(field);
+        self.drop_field(field);
         was_there
     }
 
     /// Removes up to `count_max` expired fields, in deadline order, and returns how many.
     pub(crate) fn remove_expired(&mut self, now: LogTime, count_max: usize) -> usize {
         let count = self.count_expired(now).min(count_max);
-        let Some(ends) = self.deadlines.as_mut().filter(|_| 0 < count) else { return 0 };
+        let Some(mut ends) = self.deadlines.take_if(|_| 0 < count) else { return 0 };
         for ended in ends.range(0..count) {
-            self.fields.remove(ended.member.bytes());
+            self.drop_field(ended.member.bytes());
         }
         ends.remove_ranks(0..count);
-        if ends.is_empty() {
-            self.deadlines = None;
-        }
+        self.deadlines = Some(ends).filter(|ends| !ends.is_empty());
         count
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Entries are ordered by hash, not by any client's choice. So the cursor of `HSCAN` and similar is a plain number,
 //! valid on any node and indefinitely, whatever is added or removed meanwhile: the hash up to which the client has
-//! scanned. Small maps are returned in name order.
+//! scanned. Small maps are returned in name order, unless a [hash](super::hash) knows a better one.
 //!
 //! ```text
 //!   hash u64 | length of the name: 1 or 4 bytes | name | value

@@ -2,6 +2,7 @@
 
 pub mod bloom;
 pub mod collection;
+pub(crate) mod edit;
 pub mod hash;
 pub mod list;
 pub mod map;

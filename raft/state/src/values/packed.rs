@@ -2,17 +2,17 @@
 //! command unpacks such a collection, and a write packs it again.
 //!
 //! ```text
-//!   type u8 | accounted bytes u16 | (length u8 | entry) ...
+//!   stored type u8 | accounted bytes u16 | (length u8 | entry) ...
 //! ```
 //!
-//! The entries are those of [`Collection::entries`] in the same order, without the hashes of their names.
+//! The entries are those of [`Collection::items_from`] in the same order, without the hashes of their names.
 
 use smallvec::SmallVec;
 use steadfast_codec::Decode;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::collection::{Collection, ValueType};
-use super::hash::Hash;
+use super::collection::{Collection, StoredType, ValueType};
+use super::hash::{FieldOrder, Hash};
 use super::list::List;
 use super::map::{FieldMap, HASH_BYTES, length_prefixed_range, put_length_prefixed};
 use super::sequence::ItemSequence;
@@ -44,8 +44,8 @@ pub(crate) fn pack(collection: &Collection) -> Option<PackedBytes> {
         return None;
     }
     let [low, high] = u16::try_from(collection.accounted_bytes()).ok()?.to_le_bytes();
-    let mut packed = PackedBytes::from_slice(&[collection.kind() as u8, low, high]);
-    for entry in entries.iter().map(|entry| &entry.bytes()[skipped..]) {
+    let mut packed = PackedBytes::from_slice(&[collection.encoding().tag(), low, high]);
+    for entry in collection.items_from(0).map(|entry| &entry.bytes()[skipped..]) {
         packed.push(entry.len().try_into().ok()?);
         packed.extend_from_slice(entry);
     }
@@ -54,7 +54,11 @@ pub(crate) fn pack(collection: &Collection) -> Option<PackedBytes> {
 
 impl<'a> PackedCollection<'a> {
     pub(crate) fn kind(self) -> ValueType {
-        ValueType::from_bytes(&self.0[..1]).expect("it was packed with its type")
+        self.form().kind
+    }
+
+    pub(crate) fn form(self) -> StoredType {
+        StoredType::from_bytes(&self.0[..1]).expect("it was packed with its type")
     }
 
     /// Returns the [accounted bytes](Collection::accounted_bytes) of the collection.
@@ -76,23 +80,31 @@ impl<'a> PackedCollection<'a> {
         };
         match self.kind() {
             ValueType::List => List::from(entries()).into(),
-            ValueType::Hash => Hash::from(self.to_map(with_hash)).into(),
-            ValueType::Set => Set::from(self.to_map(with_hash)).into(),
-            ValueType::SortedSet => SortedSet::from_indexes(self.to_map(by_name), entries()).into(),
+            ValueType::Hash => {
+                let mut order = self.form().is_ordered.then(FieldOrder::new);
+                let fields = self.to_map(with_hash, order.as_mut());
+                Hash::of(fields, order).into()
+            }
+            ValueType::Set => Set::from(self.to_map(with_hash, None)).into(),
+            ValueType::SortedSet => SortedSet::from_indexes(self.to_map(by_name, None), entries()).into(),
             ValueType::String | ValueType::Stream | ValueType::Bloom => unreachable!("these are never packed"),
         }
     }
 
-    /// Returns the map whose entries `write` makes of the packed ones.
-    fn to_map(self, write: impl Fn(&[u8], &mut Vec<u8>)) -> FieldMap {
+    /// Returns the map whose entries `write` makes of the packed ones. `order` gets the index of each in the map.
+    fn to_map(self, write: impl Fn(&[u8], &mut Vec<u8>), order: Option<&mut FieldOrder>) -> FieldMap {
         let (mut bytes, mut ranges) = (Vec::with_capacity(2 * BYTES_MAX), SmallVec::<[_; ITEMS_MAX]>::new());
         for entry in self.entries() {
             let start = bytes.len();
             write(entry, &mut bytes);
             ranges.push(start..bytes.len());
         }
-        let mut entries: SmallVec<[_; ITEMS_MAX]> = ranges.into_iter().map(|range| &bytes[range]).collect();
+        let mut entries: SmallVec<[_; ITEMS_MAX]> = ranges.iter().map(|range| &bytes[range.clone()]).collect();
         entries.sort_unstable();
+        if let Some(order) = order {
+            let index_of = |packed: &[u8]| (0..).zip(&entries).find(|(_, entry)| std::ptr::eq(**entry, packed));
+            order.extend(ranges.into_iter().filter_map(|range| Some(index_of(&bytes[range])?.0)));
+        }
         FieldMap::from(ItemSequence::of_few(&entries))
     }
 

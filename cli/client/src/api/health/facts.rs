@@ -25,6 +25,8 @@ pub struct HealthFacts {
     pub eviction_policy: Option<String>,
     /// Whether a restore has begun and not finished.
     pub is_restoring: bool,
+    /// The store that the cluster follows, if it does.
+    pub following: Option<FollowedSource>,
     /// The last stale read or lost write that each node's probe saw.
     pub probe_violations: BTreeMap<u32, String>,
     /// The tables of sessions.
@@ -37,6 +39,15 @@ pub struct HealthFacts {
     pub may_name_users: bool,
     /// Whether to include findings that would be noise on a developer's machine.
     pub is_production: bool,
+}
+
+/// A Redis that a cluster follows, or the cluster whose standby it is.
+#[derive(Clone, Debug)]
+pub struct FollowedSource {
+    /// The source, as the operator knows it.
+    pub name: String,
+    /// How far the cluster is behind. `None`: it has no whole copy.
+    pub lag_ms: Option<u64>,
 }
 
 /// What one node answered.

@@ -13,7 +13,9 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 
-pub use self::facts::{HealthFacts, MissingDiagnostics, NodeFacts, NodeHealth, PortFacts, TableUsage, TokenLifetimes};
+pub use self::facts::{
+    FollowedSource, HealthFacts, MissingDiagnostics, NodeFacts, NodeHealth, PortFacts, TableUsage, TokenLifetimes,
+};
 pub use self::report::{
     ClusterHealthVerdict, ClusterReport, EndpointStatusResult, NodeSummary, OngoingOperationNotice, ReplicaSummary,
     ShardSummary, UnresponsiveEndpoint,

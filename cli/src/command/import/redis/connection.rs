@@ -3,11 +3,16 @@
 //! Arrays are read element by element and long strings are cut, which parsers of whole frames cannot do.
 
 use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
+use rustls::ClientConnection;
+use rustls::pki_types::ServerName;
 use steadfast_rdb::StringHead;
 
+use crate::client::tls::{Tls, TlsError};
 use crate::command::error::CliError;
 use crate::command::import::limits::VALUE_BYTES_MAX;
 use crate::command::import::socket::{SourceSocket, SourceSocketAddress};
@@ -16,49 +21,85 @@ use crate::command::import::socket::{SourceSocket, SourceSocketAddress};
 pub(super) const STRING_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
 const DEFAULT_PORT: u16 = 6379;
 
-/// A Redis server to import from, and the login for it.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct RedisUrl {
+/// The variable that redis-cli reads a password from.
+const PASSWORD_ENV: &str = "REDISCLI_AUTH";
+/// Most levels of arrays in a reply that is read whole.
+const DEPTH_MAX: u8 = 8;
+
+/// A Redis server to import from or to follow, and the login for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedisUrl {
     /// The server's display name, without credentials.
-    pub(super) name: String,
+    pub name: String,
     socket: SourceSocketAddress,
     pub(super) user: String,
     pub(super) password: Option<String>,
-    pub(super) database: Option<u64>,
+    /// The one database that the URL names.
+    pub database: Option<u64>,
+    tls: Option<TlsFiles>,
+}
+
+/// The CAs that a server is trusted by, and the client's certificate with its key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct TlsFiles {
+    ca: Option<PathBuf>,
+    cert: Option<PathBuf>,
 }
 
 impl RedisUrl {
-    pub(super) fn parse(typed: &str) -> Result<Self, CliError> {
+    /// Reads a URL as it was typed.
+    pub fn parse(typed: &str) -> Result<Self, CliError> {
         let url = if typed.contains("://") { typed.into() } else { format!("redis://{typed}") };
         let url = Url::parse(&url).ok().filter(|url| url.fragment().is_none());
-        match &url {
-            Some(url) if matches!(url.scheme(), "rediss" | "redis+tls" | "valkeys") => {
-                let what = "importing from Redis over TLS is not supported".to_owned();
-                let advice = "redis-cli --tls -h HOST --rdb dump.rdb, then steadfast import dump.rdb";
-                Err(CliError::usage(what, advice))
-            }
-            Some(url) => Self::from_url(url).ok_or_else(invalid_url_error),
-            None => Err(invalid_url_error()),
-        }
+        let url = url.as_ref().and_then(Self::from_url).ok_or_else(invalid_url_error)?;
+        url.tls.iter().try_for_each(|files| files.read().map(drop))?;
+        Ok(url)
+    }
+
+    /// Returns the URL of another server that has the same login.
+    #[must_use]
+    pub fn at(&self, host: &str, port: u16) -> Self {
+        let at = if host.contains(':') && !host.starts_with('[') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        };
+        Self { name: self.name_of(&at), socket: SourceSocketAddress::Tcp(at), ..self.clone() }
+    }
+
+    /// Returns the server's host, unless it is reached through a file.
+    pub fn host(&self) -> Option<&str> {
+        let SourceSocketAddress::Tcp(at) = &self.socket else { return None };
+        Some(at.rsplit_once(':')?.0.trim_matches(['[', ']']))
+    }
+
+    fn name_of(&self, at: &str) -> String {
+        format!("redis{}://{at}", if self.tls.is_some() { "s" } else { "" })
     }
 
     fn from_url(url: &Url) -> Option<Self> {
         let decoded = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
-        let mut database = None;
+        let (mut database, mut tls) = (None, matches!(url.scheme(), "rediss" | "valkeys").then(TlsFiles::default));
         for (name, value) in url.query_pairs() {
-            database = Some(value.parse().ok().filter(|_| name == "db")?);
+            match &*name {
+                "db" => database = Some(value.parse().ok()?),
+                "ca" => tls.as_mut()?.ca = Some(value.into_owned().into()),
+                "cert" => tls.as_mut()?.cert = Some(value.into_owned().into()),
+                _ => return None,
+            }
         }
         let at_database =
             |database: Option<u64>, sign: &str| database.map(|number| format!("{sign}{number}")).unwrap_or_default();
         let (socket, name) = match url.scheme() {
-            "redis" | "valkey" => {
+            "redis" | "rediss" | "valkey" | "valkeys" => {
                 let host = url.host_str().filter(|host| !host.is_empty())?;
                 let at = format!("{host}:{}", url.port().unwrap_or(DEFAULT_PORT));
                 match url.path().trim_matches('/') {
                     "" => {}
                     number => database = Some(number.parse().ok()?),
                 }
-                let name = format!("redis://{at}{}", at_database(database, "/"));
+                let name =
+                    format!("redis{}://{at}{}", if tls.is_some() { "s" } else { "" }, at_database(database, "/"));
                 (SourceSocketAddress::Tcp(at), name)
             }
             "unix" => {
@@ -72,19 +113,27 @@ impl RedisUrl {
             Some(password) => Some(decoded(password)?),
             None => None,
         };
-        Some(Self { name, socket, user: decoded(url.username())?, password, database })
+        Some(Self { name, socket, user: decoded(url.username())?, password, database, tls })
+    }
+}
+
+impl TlsFiles {
+    fn read(&self) -> Result<Tls, TlsError> {
+        Tls::read(self.ca.as_deref(), self.cert.as_deref())
     }
 }
 
 fn invalid_url_error() -> CliError {
     // What was typed may hold a password.
-    let what = "--from is not a Redis or memcached URL".to_owned();
-    let advice = "--from redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT/DATABASE, unix:///PATH or \
-                  memcached://HOST:PORT; write / and @ in a password as %2F and %40, or put it into REDISCLI_AUTH";
+    let what = "that is not the URL of a server".to_owned();
+    let advice = "redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT/DATABASE, rediss://HOST:PORT?ca=FILE&cert=FILE, \
+                  unix:///PATH or, for an import, memcached://HOST:PORT; write / and @ in a password as %2F and %40, or put it into REDISCLI_AUTH";
     CliError::usage(what, advice)
 }
 
-pub(super) struct RedisSourceConnection {
+/// A connection to a Redis server.
+#[expect(missing_debug_implementations, reason = "a socket's stream has none")]
+pub struct RedisSourceConnection {
     pub(super) socket: SourceSocket,
 }
 
@@ -99,12 +148,81 @@ pub(super) enum RedisReplyPart {
     Error(String),
 }
 
+/// A whole reply of a Redis server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "they are the types of the protocol")]
+pub enum SourceReply {
+    String(Vec<u8>),
+    Integer(i64),
+    Array(Vec<Self>),
+    Nil,
+    Error(String),
+}
+
 impl RedisSourceConnection {
-    pub(super) fn open(address: &RedisUrl) -> io::Result<Self> {
-        Ok(Self { socket: SourceSocket::open(&address.socket)? })
+    /// Connects, without logging in.
+    pub fn open(address: &RedisUrl) -> io::Result<Self> {
+        let begin_tls = |files: &TlsFiles| {
+            let name = ServerName::try_from(address.host().unwrap_or_default().to_owned()).map_err(io::Error::other)?;
+            ClientConnection::new(files.read().map_err(io::Error::other)?.into_config().into(), name)
+                .map_err(io::Error::other)
+        };
+        Ok(Self { socket: SourceSocket::open_with(&address.socket, address.tls.as_ref().map(begin_tls).transpose()?)? })
     }
 
-    pub(super) fn send(&mut self, commands: &[u8]) -> io::Result<()> {
+    /// Logs in with the password of the URL or the environment, if there is one. Returns the server's refusal.
+    pub fn log_in(&mut self, address: &RedisUrl) -> io::Result<Option<String>> {
+        let Some(password) = address.password.clone().or_else(|| std::env::var(PASSWORD_ENV).ok()) else {
+            return Ok(None);
+        };
+        let user = Some(address.user.as_bytes()).filter(|user| !user.is_empty());
+        let words: Vec<_> = [Some(&b"AUTH"[..]), user, Some(password.as_bytes())].into_iter().flatten().collect();
+        Ok(if let SourceReply::Error(said) = self.ask(&words)? { Some(said) } else { None })
+    }
+
+    /// Sets for how long a read waits.
+    pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.socket.set_read_timeout(timeout)
+    }
+
+    /// Sends a command, and returns its reply.
+    pub fn ask(&mut self, words: &[&[u8]]) -> io::Result<SourceReply> {
+        let mut command = Vec::new();
+        encode_command(&mut command, words);
+        self.send(&command)?;
+        self.read_reply()
+    }
+
+    /// Returns the next reply, whole.
+    pub fn read_reply(&mut self) -> io::Result<SourceReply> {
+        self.read_nested(DEPTH_MAX)
+    }
+
+    fn read_nested(&mut self, depth: u8) -> io::Result<SourceReply> {
+        Ok(match self.read_reply_part_truncating(u64::MAX)? {
+            RedisReplyPart::String(string) => SourceReply::String(string.head),
+            RedisReplyPart::Integer(number) => SourceReply::Integer(number),
+            RedisReplyPart::Array(count) => {
+                let depth = depth.checked_sub(1).ok_or_else(protocol_error)?;
+                SourceReply::Array((0..count).map(|_| self.read_nested(depth)).collect::<io::Result<_>>()?)
+            }
+            RedisReplyPart::Nil => SourceReply::Nil,
+            RedisReplyPart::Error(said) => SourceReply::Error(said),
+        })
+    }
+
+    /// Returns the next line, with its line end.
+    pub fn read_line(&mut self) -> io::Result<Vec<u8>> {
+        self.socket.read_line()
+    }
+
+    /// Reads bytes as they come. Returns 0 if none has within the timeout.
+    pub fn read_some(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.socket.read_some(buffer)
+    }
+
+    /// Sends encoded commands.
+    pub fn send(&mut self, commands: &[u8]) -> io::Result<()> {
         self.socket.send(commands)
     }
 
@@ -132,7 +250,8 @@ impl RedisSourceConnection {
     }
 }
 
-pub(super) fn encode_command(commands: &mut Vec<u8>, args: &[&[u8]]) {
+/// Appends a command, as a server reads it.
+pub fn encode_command(commands: &mut Vec<u8>, args: &[&[u8]]) {
     commands.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
     for arg in args {
         commands.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());

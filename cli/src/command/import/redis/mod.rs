@@ -8,7 +8,7 @@
 //! ```
 
 mod collection;
-mod connection;
+pub mod connection;
 mod key;
 pub(super) mod libraries;
 pub(super) mod rdb;

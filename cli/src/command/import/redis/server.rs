@@ -12,7 +12,9 @@ use steadfast_rdb::StringHead;
 use steadfast_rdb::functions::decode_libraries;
 
 use super::collection::{COLLECTION_BYTES_MAX, too_large_reason};
-use super::connection::{RedisReplyPart, RedisSourceConnection, RedisUrl, STRING_BYTES_MAX, encode_command};
+use super::connection::{
+    RedisReplyPart, RedisSourceConnection, RedisUrl, STRING_BYTES_MAX, SourceReply, encode_command,
+};
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::libraries::{LIBRARIES_BYTES_MAX, SourceLibraries};
 use super::rdb::decode_dumped_collection;
@@ -22,8 +24,6 @@ use crate::command::error::CliError;
 use crate::command::import::limits::TTL_MS_MAX;
 use crate::output::skipped::SkippedImportKeys;
 
-/// The variable that redis-cli reads a password from.
-const PASSWORD_ENV: &str = "REDISCLI_AUTH";
 /// The `COUNT` of each `SCAN`: small enough not to block the server.
 const SCAN_COUNT: &[u8] = b"1000";
 /// Bytes of values after which one pipeline of reads from the Redis server requests no more.
@@ -367,25 +367,16 @@ impl RedisServerScanner {
 
 /// Authenticates and selects the database.
 fn auth_and_select_database(connection: &mut RedisSourceConnection, address: &RedisUrl) -> Result<(), CliError> {
-    let password = address.password.clone().or_else(|| std::env::var(PASSWORD_ENV).ok());
-    let mut steps: Vec<Vec<&[u8]>> = Vec::new();
-    if let Some(password) = &password {
-        let user = Some(address.user.as_bytes()).filter(|user| !user.is_empty());
-        steps.push([Some(&b"AUTH"[..]), user, Some(password.as_bytes())].into_iter().flatten().collect());
+    let failed = |error| server_io_error(&address.name, &error);
+    let mut refusal = connection.log_in(address).map_err(failed)?;
+    if refusal.is_none()
+        && let SourceReply::Error(said) =
+            connection.ask(&[b"SELECT", address.database.unwrap_or(0).to_string().as_bytes()]).map_err(failed)?
+    {
+        refusal = Some(said);
     }
-    let database = address.database.unwrap_or(0).to_string();
-    steps.push(vec![b"SELECT", database.as_bytes()]);
-    for args in steps {
-        let mut command = Vec::new();
-        encode_command(&mut command, &args);
-        let reply = connection.send(&command).and_then(|()| connection.read_reply_part());
-        if let RedisReplyPart::Error(said) = reply.map_err(|error| server_io_error(&address.name, &error))? {
-            let advice = "--from redis://USER:PASSWORD@HOST:PORT/DATABASE, or set REDISCLI_AUTH";
-            let what = format!("{} refuses this: {said}", address.name);
-            return Err(CliError::usage(what, advice));
-        }
-    }
-    Ok(())
+    let advice = "--from redis://USER:PASSWORD@HOST:PORT/DATABASE, or set REDISCLI_AUTH";
+    refusal.map_or(Ok(()), |said| Err(CliError::usage(format!("{} refuses this: {said}", address.name), advice)))
 }
 
 /// Reads a line such as `db3:keys=5,expires=0`.

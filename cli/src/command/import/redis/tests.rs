@@ -315,7 +315,7 @@ fn spawn_mock_redis(keys: Vec<MockRedisKey>, knows_when: bool, clients: usize) -
             let (client, _) = listener.accept().expect("a client");
             client.set_nodelay(true).expect("it is connected");
             serve_mock_client(
-                &mut RedisSourceConnection { socket: SourceSocket::new(client.into()) },
+                &mut RedisSourceConnection { socket: SourceSocket::over(client.into(), None).unwrap() },
                 &keys,
                 knows_when,
             );

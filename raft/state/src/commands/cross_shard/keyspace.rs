@@ -133,6 +133,8 @@ pub struct CrossShardKeyspace {
     pub(super) writing_for: Option<(SessionId, BTreeSet<Key>)>,
     /// Set while scripts run.
     pub(super) mirrors: Option<Mirrors>,
+    /// Whether the running request is one of the source that the cluster follows.
+    pub(super) is_replay: bool,
 }
 
 /// Limits on the traffic that one request causes between shards.
@@ -150,6 +152,8 @@ struct Participant {
     workspace: WorkspaceHandle,
     slots: SlotSet,
     writes: Vec<RecordedWrite>,
+    /// What the workspace was last told of [`CrossShardKeyspace::is_replay`].
+    is_replay: bool,
 }
 
 /// A write that has changed a shard's private copy. The shard logs it at the two-phase commit, unless it is rolled back
@@ -200,6 +204,7 @@ impl CrossShardKeyspace {
             interruption,
             writing_for: None,
             mirrors: None,
+            is_replay: false,
         }
     }
 
@@ -227,7 +232,7 @@ impl CrossShardKeyspace {
 
     /// Returns, for each shard that was used, what it must log to prepare the two-phase commit `id`.
     pub fn into_parts(self, id: CommitId) -> Vec<(ShardId, ShardPart)> {
-        let part = |Participant { workspace, slots, writes }| {
+        let part = |Participant { workspace, slots, writes, is_replay: _ }| {
             let effects = || writes.iter().map(|write| write.effect);
             let encoded: Bytes = writes.iter().map(|write| &write.encoded[..]).collect::<Vec<_>>().concat().into();
             let header = PartHeader {
@@ -483,7 +488,12 @@ impl CrossShardKeyspace {
                     INTERRUPTED
                 })?;
                 self.now = self.now.max(workspace.time);
-                Ok(new.insert(Participant { workspace, slots: SlotSet::default(), writes: Vec::new() }))
+                Ok(new.insert(Participant {
+                    workspace,
+                    slots: SlotSet::default(),
+                    writes: Vec::new(),
+                    is_replay: false,
+                }))
             }
         }
     }
@@ -493,6 +503,11 @@ impl CrossShardKeyspace {
     }
 
     pub(super) fn ask(&mut self, shard: ShardId, request: &WorkspaceRequest) -> Result<WorkspaceReply, Failure> {
+        let is_replay = self.is_replay;
+        if std::mem::replace(&mut self.participant(shard)?.is_replay, is_replay) != is_replay {
+            self.budget.round_trips = self.budget.round_trips.saturating_add(1);
+            self.ask(shard, &WorkspaceRequest::SetReplay(is_replay))?;
+        }
         self.send_predicted_calls_to(shard);
         if let Some(mirrors) = &mut self.mirrors {
             mirrors.forget_if_outdated_by(shard, request);

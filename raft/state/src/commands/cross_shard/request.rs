@@ -31,6 +31,7 @@ impl CrossShardKeyspace {
             copied_bytes: 2 * CommandContext::for_atomicity_mode(&request.mode).value_bytes_max as u64,
         };
         let savepoint = self.savepoint();
+        self.is_replay = request.modifiers().restore_attempt.is_some();
         let result = self.run_idempotently(request, run);
         if result.is_err() || self.interruption.is_some() {
             self.roll_back_to(savepoint);
@@ -99,6 +100,7 @@ impl CrossShardKeyspace {
                 let commands = if succeeded { &request.commands[..] } else { otherwise };
                 self.run_transaction(commands, succeeded, *read_bytes_max)
             }
+            Atomicity::Batch(options) if self.is_replay => Ok(options.result(self.replay_calls(request, options, run))),
             Atomicity::Batch(options) => Ok(if self.conditions_hold(request)? {
                 options.result(self.run_calls_or_undo(request, options, run))
             } else {
@@ -178,6 +180,20 @@ impl CrossShardKeyspace {
             (None, Some(violation)) => Err(CrossShardStepError::OverLimit(violation)),
             (None, None) => Ok(WriteResult::Executed { succeeded, changed, results: results.into_values().collect() }),
         }
+    }
+
+    /// Runs the calls of a followed source: all of them, or none if one fails.
+    fn replay_calls(
+        &mut self,
+        request: &WriteRequest,
+        options: &BatchExecutionContext,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> Result<Vec<RedisReply>, Failure> {
+        let savepoint = self.savepoint();
+        let replies = self.run_calls_or_undo(request, options, run)?;
+        let Some(why) = replies.iter().find_map(RedisReply::failure).cloned() else { return Ok(replies) };
+        self.roll_back_to(savepoint);
+        Err(why)
     }
 
     /// Runs a request's calls, scripts among them. After a failure of the whole request, none of its writes is left.

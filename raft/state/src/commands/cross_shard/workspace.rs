@@ -11,6 +11,7 @@ use crate::context::CommandContext;
 use crate::entry::LogCommand;
 use crate::entry::call::RedisReply;
 use crate::entry::codec::AnyWriteResult;
+use crate::entry::meta::RestoreRefusal;
 use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::WriteResult;
@@ -29,6 +30,8 @@ pub struct Workspace {
     keyspace: Keyspace,
     /// What undoes the writes after each savepoint, oldest first.
     undo: Vec<(u32, UndoLog)>,
+    /// Whether the running request is one of the source that the shard follows.
+    is_replay: bool,
 }
 
 /// A step of a request across shards that concerns one shard. It runs on a private copy of the shard first. If it
@@ -95,13 +98,15 @@ pub(super) enum WorkspaceRequest {
     FindRecord(Idempotency),
     /// Asks for the revisions and the owners of keys. Since 0.4, in place of `Revisions`.
     Ownerships(Vec<Key>),
+    /// Says whether the requests that follow are those of the source that the shard follows. Since 0.4.
+    SetReplay(bool),
 }
 
 /// The answer of a shard's private copy to a [`WorkspaceRequest`].
 #[derive(Debug)]
 pub(super) enum WorkspaceReply {
     Ran(Vec<PartWriteResult>),
-    RolledBack,
+    Done,
     Fetched(Vec<Option<ExpiringValue>>),
     /// The values to fetch exceed the request's limit.
     TooLarge,
@@ -172,7 +177,7 @@ impl Workspace {
     pub(crate) fn new(mut keyspace: Keyspace, time: LogTime, release: ReleaseVersion) -> Self {
         keyspace.upgrade_release(release);
         keyspace.advance_time_and_expire_keys(time, 0, &mut AppliedKeyChanges::default());
-        Self { keyspace, undo: Vec::new() }
+        Self { keyspace, undo: Vec::new(), is_replay: false }
     }
 
     /// Has the workspace refuse calls that write while it has grown by more than `growth_max` from now.
@@ -196,6 +201,13 @@ impl Workspace {
     }
 
     fn handle(&mut self, request: &WorkspaceRequest) -> WorkspaceReply {
+        let now = self.is_replay.then(|| self.keyspace.begin_source_changes()).flatten();
+        let reply = self.answer(request);
+        self.keyspace.end_source_changes(now);
+        reply
+    }
+
+    fn answer(&mut self, request: &WorkspaceRequest) -> WorkspaceReply {
         match request {
             WorkspaceRequest::Run { savepoint, reply_bytes_max, writes } => {
                 let (mut outcomes, mut bytes) = (Vec::with_capacity(writes.len()), 0);
@@ -215,7 +227,11 @@ impl Workspace {
                 while let Some((_, undo)) = self.undo.pop_if(|(its, _)| *savepoint <= *its) {
                     self.keyspace.roll_back(undo, &mut AppliedKeyChanges::default());
                 }
-                WorkspaceReply::RolledBack
+                WorkspaceReply::Done
+            }
+            WorkspaceRequest::SetReplay(is_replay) => {
+                self.is_replay = *is_replay;
+                WorkspaceReply::Done
             }
             WorkspaceRequest::Fetch { bytes_max, keys }
                 if *bytes_max < keys.iter().map(|it| self.size_of(it)).sum() =>
@@ -252,6 +268,10 @@ impl Workspace {
     fn run(&mut self, savepoint: u32, write: &PartWrite) -> PartWriteResult {
         let (keys, steps) = (write.written_keys(), write.estimate_steps(&self.keyspace));
         if !keys.is_empty() || write.is_flush() || write.changes_tables() {
+            // The coordinator may have admitted the request before the following began.
+            if self.keyspace.is_following() && !self.is_replay {
+                return PartWriteResult::Failed(RestoreRefusal::Following.into());
+            }
             if self.undo.last().is_none_or(|(last, _)| *last != savepoint) {
                 self.undo.push((savepoint, self.keyspace.begin_undo_log()));
             }
@@ -469,10 +489,11 @@ layout!(enum WorkspaceRequest, "request to a workspace" {
     6 => Revisions(keys: LIST32),
     7 => FindRecord(request),
     8 => Ownerships(keys: LIST32),
+    9 => SetReplay(is_replay),
 });
 layout!(enum WorkspaceReply, "reply of a workspace" {
     1 => Ran(outcomes: LIST32),
-    2 => RolledBack,
+    2 => Done,
     3 => Fetched(values: LIST32),
     4 => TooLarge,
     5 => Listed(page),

@@ -27,7 +27,11 @@ impl<'a> HashReadView<'a> {
 
     /// Returns all stored fields: [`HashReadView::is_live`] says which are unexpired.
     pub(crate) fn stored_fields(&self) -> &FieldMap {
-        &self.hash.fields
+        self.hash.fields()
+    }
+
+    pub(crate) fn scan(&self, cursor: u64, count: usize, bytes: usize) -> (Vec<FieldPair<'_>>, u64) {
+        self.hash.scan(cursor, count, bytes)
     }
 
     /// Whether a stored field is unexpired.
@@ -47,11 +51,11 @@ impl<'a> HashReadView<'a> {
     }
 
     pub(crate) fn get(&self, field: &[u8]) -> Option<SequenceItemRef<'_>> {
-        self.hash.fields.get(field).filter(|_| self.is_live(field))
+        self.hash.fields().get(field).filter(|_| self.is_live(field))
     }
 
     /// Returns the unexpired fields.
     pub(crate) fn iter(&self) -> impl Iterator<Item = FieldPair<'_>> {
-        self.hash.fields.iter().filter(move |pair| self.is_live(pair.name.bytes()))
+        self.hash.iter().filter(move |pair| self.is_live(pair.name.bytes()))
     }
 }

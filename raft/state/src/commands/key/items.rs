@@ -43,7 +43,7 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
                     let has = |name: &[u8]| {
                         hash.field_deadline(name).is_none_or(|end| view.check_live_noting_if_overdue(end))
                     };
-                    scan_page_to_replies(hash.fields().scan(place, count, bytes), has, value)
+                    scan_page_to_replies(hash.scan(place, count, bytes), has, value)
                 }
                 Collection::Set(set) => scan_page_to_replies(set.scan(place, count, bytes), |_| true, |_| None),
                 Collection::SortedSet(set) => {

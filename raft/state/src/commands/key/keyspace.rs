@@ -36,11 +36,20 @@ pub enum KeyspaceCommand {
     Keys,
     RandomKey,
     Scan,
+    SwapDb,
 }
 
 impl KeyspaceCommand {
-    const ALL: [Self; 7] =
-        [Self::DbSize, Self::FlushAll, Self::FlushDb, Self::Info, Self::Keys, Self::RandomKey, Self::Scan];
+    const ALL: [Self; 8] = [
+        Self::DbSize,
+        Self::FlushAll,
+        Self::FlushDb,
+        Self::Info,
+        Self::Keys,
+        Self::RandomKey,
+        Self::Scan,
+        Self::SwapDb,
+    ];
 
     pub fn by_name(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|it| name.eq_ignore_ascii_case(it.name().as_bytes()))
@@ -55,6 +64,7 @@ impl KeyspaceCommand {
             Self::Keys => "KEYS",
             Self::RandomKey => "RANDOMKEY",
             Self::Scan => "SCAN",
+            Self::SwapDb => "SWAPDB",
         }
     }
 
@@ -63,6 +73,7 @@ impl KeyspaceCommand {
             Self::DbSize | Self::RandomKey => count == 0,
             Self::Keys => count == 1,
             Self::Scan => 1 <= count,
+            Self::SwapDb => count == 2,
             Self::FlushAll | Self::FlushDb | Self::Info => true,
         }
     }
@@ -70,7 +81,7 @@ impl KeyspaceCommand {
     fn permission(self) -> CommandPermission {
         let (category, access) = match self {
             Self::Info => (AclCategory::Connection, RequiredAccess::Login),
-            Self::FlushAll | Self::FlushDb => (AclCategory::Keyspace, RequiredAccess::Write),
+            Self::FlushAll | Self::FlushDb | Self::SwapDb => (AclCategory::Keyspace, RequiredAccess::Write),
             Self::DbSize | Self::Keys | Self::RandomKey | Self::Scan => (AclCategory::Keyspace, RequiredAccess::Read),
         };
         CommandPermission::new(self.name(), category, access)
@@ -78,7 +89,7 @@ impl KeyspaceCommand {
 
     /// Checks that `rights` allow this command. `KEYS` and `SCAN` leave out what the caller may not see. The other
     /// commands need the right to all keys.
-    pub(crate) fn check_rights(self, rights: &UserRights) -> Result<(), AccessDenied> {
+    pub fn check_rights(self, rights: &UserRights) -> Result<(), AccessDenied> {
         let filters = matches!(self, Self::Keys | Self::Scan);
         rights.check_access(&self.permission(), (!filters).then_some(&b""[..]))
     }
@@ -126,7 +137,7 @@ pub fn check_flush_args(args: &[Bytes]) -> Result<(), Failure> {
 }
 
 /// Returns the call that empties a database in one step.
-pub(crate) fn flush_call(db: Database) -> RedisCall {
+pub fn flush_call(db: Database) -> RedisCall {
     let args = vec![Bytes::new(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()];
     RedisCall::of(&DELPREFIX, db, args)
 }

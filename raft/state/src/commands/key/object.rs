@@ -1,10 +1,12 @@
 //! A key's encoding and memory usage.
 
+use steadfast_codec::types::ReleaseVersion;
+
 use crate::commands::args::{SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::set::order::INTSET_MEMBERS_MAX;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::RedisReply;
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::keyspace::accounted_bytes;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
@@ -19,11 +21,11 @@ const PACKED_BYTES_MAX: usize = 64;
 
 pub(crate) const OBJECT: CommandSpec = CommandSpec {
     name: "OBJECT",
-    synopsis: "ENCODING|REFCOUNT key",
-    summary: "Returns the encoding Redis would use, such as int, embstr, raw, listpack or hashtable.",
+    synopsis: "ENCODING|IDLETIME|REFCOUNT key",
+    summary: "Returns the encoding Redis would use, such as int or listpack, or for how many seconds at least a key has been idle.",
     category: AclCategory::Keyspace,
     keys: KeySpec::SECOND,
-    cost: CommandCost::KEYS,
+    cost: CommandCost::KEYS.timed_reply(),
     handler: CommandHandler::Read(|args| {
         let what = args.next_subcommand(&["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"].map(|it| (it, "key")))?;
         let key = args.next_key()?;
@@ -32,7 +34,12 @@ pub(crate) const OBJECT: CommandSpec = CommandSpec {
             "REFCOUNT" => {
                 return args.read(|view| Ok(view.get(&key).map_or(RedisReply::Nil, |_| RedisReply::Integer(1))));
             }
-            _idletime_or_freq => return Err("reads are not kept count of".into()),
+            "IDLETIME" => {
+                args.raise_required_release(ReleaseVersion::V0_4);
+                // The state knows nothing of reads. A replica that serves the call as a read puts in what it has seen.
+                return args.read(|view| Ok(view.get(&key).map_or(RedisReply::Nil, |_| RedisReply::Integer(0))));
+            }
+            _freq => return Err("reads are not kept count of".into()),
         }
         args.read(|view| {
             let Some(stored) = view.get(&key) else { return Ok(RedisReply::Nil) };
@@ -62,6 +69,19 @@ pub(crate) const MEMORY: CommandSpec = CommandSpec {
         })
     }),
 };
+
+impl RedisCall {
+    /// Returns the key of an `OBJECT IDLETIME`.
+    pub fn idle_time_key(&self) -> Option<&[u8]> {
+        let [what, key] = &self.args[..] else { return None };
+        (what.eq_ignore_ascii_case(b"IDLETIME") && self.name() == OBJECT.name).then_some(key)
+    }
+
+    /// Whether the call only describes its key, which Redis does not count as a use.
+    pub fn leaves_key_idle(&self) -> bool {
+        matches!(self.name(), "OBJECT" | "MEMORY" | "TYPE" | "EXISTS" | "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME")
+    }
+}
 
 fn object_encoding(stored: &StoredKeyValue) -> &'static str {
     let Some(collection) = stored.as_collection() else {

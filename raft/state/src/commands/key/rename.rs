@@ -1,8 +1,9 @@
 //! Moving and copying what is under a key.
 
-use steadfast_codec::types::Key;
+use bytes::Bytes;
+use steadfast_codec::types::{Database, Key};
 
-use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_db, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::{RedisCall, RedisReply};
@@ -72,6 +73,26 @@ pub(crate) const MOVE: CommandSpec = CommandSpec {
         })
     }),
 };
+
+pub const SWAPDB: CommandSpec = CommandSpec {
+    name: "SWAPDB",
+    synopsis: "index1 index2",
+    summary: "Swaps a shard's keys of two databases.",
+    category: AclCategory::Keyspace,
+    keys: KeySpec::NONE,
+    cost: CommandCost::UNBOUNDED.short_reply(),
+    handler: CommandHandler::Write(|args| {
+        let [one, other] = parse_swapped([args.next_bytes()?, args.next_bytes()?])?;
+        args.write(|edit| edit.swap_databases(one, other).map(|()| RedisReply::Done))
+    }),
+};
+
+/// Returns the two databases of a `SWAPDB`.
+pub fn parse_swapped([one, other]: [&Bytes; 2]) -> Result<[Database; 2], Failure> {
+    parse_integer(one).ok_or("invalid first DB index")?;
+    parse_integer(other).ok_or("invalid second DB index")?;
+    Ok([parse_db(one)?, parse_db(other)?])
+}
 
 /// Returns the destination of a `COPY` or `MOVE`, which may be in another database than the call.
 pub(crate) fn destination_key(call: &RedisCall) -> Option<Key> {

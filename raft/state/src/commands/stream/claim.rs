@@ -13,6 +13,7 @@ use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
+use crate::keyspace::KeyspaceWriteView;
 use crate::permissions::AclCategory;
 use crate::values::stream::group::{ConsumerGroup, NEVER, PendingEntry};
 use crate::values::stream::id::StreamEntryId;
@@ -193,6 +194,14 @@ enum XclaimDeliveryTime {
 }
 
 impl XclaimOptions {
+    /// Returns the time of the claim. A followed Redis sends each delivery as a claim that names its time.
+    fn time_in(&self, edit: &KeyspaceWriteView<'_>) -> LogTime {
+        match self.delivery_time {
+            Some(XclaimDeliveryTime::At(ms)) if edit.is_replaying_source() => LogTime(ms.try_into().unwrap_or(0)),
+            Some(XclaimDeliveryTime::At(_) | XclaimDeliveryTime::Ago(_)) | None => edit.now(),
+        }
+    }
+
     /// Returns the delivery time of entries claimed now. An invalid time counts as now.
     fn delivered_at(&self, now: LogTime) -> LogTime {
         let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
@@ -260,7 +269,7 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
         }
     }
     args.write(|edit| {
-        let (now, mut room) = (edit.now(), edit.reply_budget());
+        let (now, mut room) = (claim.time_in(edit), edit.reply_budget());
         require_group(edit.get_typed::<Stream>(&key)?, &key, &name)?;
         edit.update_collection(&key, |stream: &mut Stream| {
             let (_, mut group) = require_group(Some(stream), &key, &name)?;

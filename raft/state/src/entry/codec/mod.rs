@@ -26,8 +26,8 @@ use super::membership::{
     MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange, ReshardPhase,
 };
 use super::meta::{
-    GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal, Seal,
-    SentinelMaster, ShardRecord,
+    FollowProgress, GroupCreationPhase, InitialClusterMap, Mark, MetaCommand, RestoreFence, RestoreRecord,
+    RestoreRefusal, Seal, SentinelMaster, ShardRecord,
 };
 use super::{LogCommand, TimestampedLogCommands};
 
@@ -187,10 +187,14 @@ layout!(enum MetaCommand, "meta command" {
     20 => RestoreFence(fence),
     21 => ByRestore { attempt, command: NestedMetaCommand },
     22 => Seal(seal),
+    23 => Mark(mark),
+    24 => Followed(progress),
 });
+layout!(struct Mark { id, previous });
+layout!(struct FollowProgress { source, as_of });
 layout!(struct Seal { operation, epoch });
 layout!(struct RestoreFence { number, holder });
-layout!(enum RestoreRefusal, "refusal of a fence" { 1 => InProgress, 2 => Superseded });
+layout!(enum RestoreRefusal, "refusal of a fence" { 1 => InProgress, 2 => Superseded, 3 => Following });
 layout!(struct RestoreRecord { backup, is_complete });
 layout!(struct SentinelMaster { epoch, node });
 layout!(struct InitialClusterMap { cluster, nodes: sorted_node_list_codec(), shards: SHARD_RECORDS });

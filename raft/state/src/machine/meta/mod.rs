@@ -38,7 +38,8 @@ use crate::entry::eviction::EvictionPolicy;
 use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingShardReplicaChange};
 use crate::entry::meta::{
-    GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, SentinelMaster, ShardRecord,
+    FollowProgress, GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, SentinelMaster,
+    ShardRecord,
 };
 use crate::entry::namespace::NamespaceTable;
 
@@ -70,6 +71,7 @@ pub struct ClusterMap {
     last_backup_at: Option<LogTime>,
     restore: Option<RestoreRecord>,
     pub(super) restore_fence: RestoreFence,
+    followed: Option<FollowProgress>,
     has_auto_shards: bool,
     /// The highest id that a reshard has given to a shard. 0: there has been none.
     last_shard: ShardId,
@@ -182,7 +184,12 @@ impl ClusterMap {
     /// Whether a restore of a backup has begun, and has neither ended nor been abandoned. In release 0.3 a restore does
     /// not block other writes.
     pub fn has_unfinished_restore(&self) -> bool {
-        self.restore_fence.is_up() || self.restore.is_some_and(|record| !record.is_complete)
+        self.restore_fence.is_restoring() || self.restore.is_some_and(|record| !record.is_complete)
+    }
+
+    /// Returns what the follower has last reported, if the cluster follows another store.
+    pub fn followed(&self) -> Option<&FollowProgress> {
+        self.followed.as_ref()
     }
 
     /// Returns the map of a new cluster with the same shards and settings, all of them on `node`.
@@ -290,8 +297,10 @@ impl ClusterMap {
             MetaCommand::BackupStored(taken_at) => self.last_backup_at < Some(*taken_at),
             MetaCommand::Restore(record) => self.restore != Some(*record),
             MetaCommand::RestoreFence(fence) => self.restore_fence.number < fence.number,
+            MetaCommand::Followed(it) => self.restore_fence.is_following() && self.followed.as_ref() != Some(it),
             MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates
+            | MetaCommand::Mark(_)
             | MetaCommand::ByRestore { .. }
             | MetaCommand::Seal(_) => false,
         }
@@ -338,9 +347,14 @@ impl ClusterMap {
             MetaCommand::Restore(record) if record.is_complete => self.restore = Some(*record),
             // The cluster was empty, and a flush was not meant for the backup's keys.
             MetaCommand::Restore(record) => (self.restore, self.scheduled_flush) = (Some(*record), None),
-            MetaCommand::RestoreFence(fence) => self.restore_fence = *fence,
+            MetaCommand::RestoreFence(fence) => {
+                self.scheduled_flush.take_if(|_| fence.is_following());
+                (self.restore_fence, self.followed) = (*fence, None);
+            }
+            MetaCommand::Followed(progress) => self.followed = Some(progress.clone()),
             MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates
+            | MetaCommand::Mark(_)
             | MetaCommand::ByRestore { .. }
             | MetaCommand::Seal(_) => {}
         }

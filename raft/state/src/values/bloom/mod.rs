@@ -28,7 +28,7 @@ use super::sequence::{ItemSequence, SequenceItemRef};
 use crate::context::SeededRng;
 use crate::failure::Failure;
 
-const ADDRESS_BYTES: usize = 8;
+pub(super) const ADDRESS_BYTES: usize = 8;
 
 const INDEX_BITS: u32 = 48;
 
@@ -53,7 +53,7 @@ const LAYERS_MAX: u8 = 64;
 pub(crate) const HASHES_MAX: u8 = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Bloom(ItemSequence);
+pub struct Bloom(pub(super) ItemSequence);
 
 /// A filter's parameters, and how full it is.
 #[derive(Clone, Copy, Debug)]

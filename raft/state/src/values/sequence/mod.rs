@@ -34,6 +34,7 @@ use smallvec::SmallVec;
 
 use self::leaf::{SequenceLeaf, SequenceLeafPackInput};
 
+mod difference;
 mod leaf;
 
 /// Bytes of a leaf past which it is split.

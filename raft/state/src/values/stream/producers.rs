@@ -128,7 +128,7 @@ impl Stream {
     }
 
     /// Returns how many messages of `XADD IDMP` the stream remembers, some of which may have expired.
-    pub(crate) fn noted_messages(&self) -> usize {
+    pub fn noted_messages(&self) -> usize {
         self.prefix_range(&place(BY_AGE, &[])).len()
     }
 

@@ -1,12 +1,15 @@
 //! Rules about whether the cluster serves: its nodes, its leaders, and what makes it refuse or lose writes.
 
 use crate::api::cluster::{NodeState, Warning};
-use crate::api::health::facts::{HealthFacts, NodeHealth, PortFacts, TableUsage};
+use crate::api::health::facts::{FollowedSource, HealthFacts, NodeHealth, PortFacts, TableUsage};
 use crate::api::health::report::ClusterHealthVerdict::{self, Degraded, Mixed, NotFounded, Unavailable, Unreachable};
 use crate::api::health::report::{NodeSummary, format_shards};
 use crate::api::health::rule::{Check, Evidence, Rule, Scope, Severity, is_nearly_used_up};
 use crate::api::health::verdict::{ClusterWaitGoal, LOST_QUORUM_ADVICE};
-use crate::api::units::format_size;
+use crate::api::units::{format_size, format_time_ago};
+
+/// A cluster that follows another store is current while it is at most this far behind.
+const FOLLOW_LAG_MS_MAX: u64 = 60_000;
 
 pub(super) const HEALTH: Check = Check {
     name: "health",
@@ -96,6 +99,24 @@ pub(super) const HEALTH: Check = Check {
             fix: "if it was interrupted, repeat `steadfast restore FILE`, or give it up with \
                   `steadfast restore --abandon`",
             examine: |facts| Vec::from_iter(facts.is_restoring.then(Evidence::default)),
+        },
+        Rule {
+            code: "following",
+            scope: Scope::Warning,
+            severity: Severity::Warning,
+            when: "the cluster is a [standby](operate/standby.md), or [follows a Redis](migrate/live.md)",
+            what: "the cluster follows {source}, and takes no writes; {lag}",
+            fix: "if it falls behind, check that its `steadfast stream` or `steadfast follow` runs; `steadfast cluster \
+                  promote` opens it",
+            examine: |facts| {
+                let evidence = |source: &FollowedSource| {
+                    let lag = |ms| format!("it has all changes until {}", format_time_ago(Some(ms)));
+                    let lag = source.lag_ms.map_or_else(|| "it has no whole copy yet".to_owned(), lag);
+                    let is_current = source.lag_ms.is_some_and(|ms| ms <= FOLLOW_LAG_MS_MAX);
+                    Evidence::default().with("source", &source.name).with("lag", lag).note_if(is_current)
+                };
+                facts.following.iter().map(evidence).collect()
+            },
         },
         MEMORY_FULL,
         Rule {

@@ -35,7 +35,7 @@ pub(super) fn needs_v0_3(bytes: &[u8]) -> bool {
     version.is_some_and(|version| RDB_VERSION_MAX_V0_2 < version)
 }
 
-pub(super) fn decode_dump_payload(bytes: &[u8], value_bytes_max: usize) -> Result<KeyContent, Failure> {
+pub fn decode_dump_payload(bytes: &[u8], value_bytes_max: usize) -> Result<KeyContent, Failure> {
     let limits = RdbStringLimits { string_bytes_max: value_bytes_max, compact_bytes_max: value_bytes_max };
     let payload = DumpPayload::parse(bytes).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
     if RDB_VERSION_MAX < payload.version && payload.version != VALKEY_RDB_VERSION || !payload.is_intact {
@@ -73,22 +73,50 @@ fn read_collection(
         RDB_TYPE_BLOOM => RdbCollectionEncoding::new(RDB_TYPE_LIST, false)?,
         _ => return None,
     };
-    let mut collection = match encoding.kind {
-        _ if rdb_type == RDB_TYPE_BLOOM => Collection::Bloom(Default::default()),
-        CollectionKind::List => Collection::List(Default::default()),
-        CollectionKind::Set => Collection::Set(Default::default()),
-        CollectionKind::SortedSet => Collection::SortedSet(Default::default()),
-        CollectionKind::Hash => Collection::Hash(Default::default()),
-        CollectionKind::Stream => {
-            // It exists even without entries.
-            let mut builder = RestoredStreamBuilder { value_bytes_max, ..RestoredStreamBuilder::default() };
-            encoding.read(decoder, |item| builder.add(item).ok_or_else(malformed_collection_error)).ok()?;
-            return Some(builder.stream.into());
+    let mut builder = CollectionBuilder::new(encoding.kind, value_bytes_max);
+    if rdb_type == RDB_TYPE_BLOOM {
+        builder = CollectionBuilder(Building::Items(Collection::Bloom(Default::default())));
+    }
+    encoding.read(decoder, |item| if builder.add(item) { Ok(()) } else { Err(malformed_collection_error()) }).ok()?;
+    builder.finish()
+}
+
+/// Makes a collection of the items that Redis has written.
+#[derive(Debug)]
+pub struct CollectionBuilder(Building);
+
+#[derive(Debug)]
+enum Building {
+    Items(Collection),
+    Stream(RestoredStreamBuilder),
+}
+
+impl CollectionBuilder {
+    pub fn new(kind: CollectionKind, value_bytes_max: usize) -> Self {
+        Self(match kind {
+            CollectionKind::List => Building::Items(Collection::List(Default::default())),
+            CollectionKind::Set => Building::Items(Collection::Set(Default::default())),
+            CollectionKind::SortedSet => Building::Items(Collection::SortedSet(Default::default())),
+            CollectionKind::Hash => Building::Items(Collection::Hash(Default::default())),
+            CollectionKind::Stream => Building::Stream(RestoredStreamBuilder { value_bytes_max, ..Default::default() }),
+        })
+    }
+
+    /// Returns false if the item is invalid, oversized or a duplicate.
+    pub fn add(&mut self, item: RdbCollectionItem) -> bool {
+        match &mut self.0 {
+            Building::Items(collection) => add_item(collection, item),
+            Building::Stream(builder) => builder.add(item).is_some(),
         }
-    };
-    let add = |item| if add_item(&mut collection, item) { Ok(()) } else { Err(malformed_collection_error()) };
-    encoding.read(decoder, add).ok()?;
-    (!collection.is_empty()).then_some(collection)
+    }
+
+    /// Returns the collection, unless it has no items. A stream exists even without entries.
+    pub fn finish(self) -> Option<Collection> {
+        match self.0 {
+            Building::Items(collection) => Some(collection).filter(|it| !it.is_empty()),
+            Building::Stream(builder) => Some(builder.stream.into()),
+        }
+    }
 }
 
 /// Adds `item` to `collection`. Returns false if the item is invalid, oversized or a duplicate.
@@ -115,7 +143,7 @@ fn add_item(collection: &mut Collection, item: RdbCollectionItem) -> bool {
     }
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct RestoredStreamBuilder {
     stream: Stream,
     value_bytes_max: usize,

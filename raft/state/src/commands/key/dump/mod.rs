@@ -12,8 +12,8 @@ use crate::failure::Failure;
 use crate::keyspace::accounted_bytes;
 use crate::permissions::AclCategory;
 
-mod deserialize;
-mod serialize;
+pub mod deserialize;
+pub mod serialize;
 
 /// Returns a key's value as the bytes that `RESTORE` takes.
 pub(crate) const DUMP: CommandSpec = CommandSpec {

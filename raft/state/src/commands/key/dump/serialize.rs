@@ -22,73 +22,97 @@ const RDB_VERSION_WITH_FIELD_TTLS: u16 = 12;
 pub(super) const RDB_TYPE_BLOOM: u8 = 200;
 const STREAM_NODE_ENTRIES_MAX: usize = 100;
 
+/// How a hash with expiring fields is written. The RDB formats of Redis and Valkey have parted there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FieldDeadlines {
+    LeftOut,
+    ForRedis,
+    ForValkey,
+}
+
+/// A value on its way into Redis's encoding.
+#[derive(Clone, Copy, Debug)]
+pub struct RdbValue<'a> {
+    pub content: &'a KeyContent,
+    pub field_deadlines: FieldDeadlines,
+}
+
 pub(super) fn encode_dump_payload(content: &KeyContent) -> Vec<u8> {
-    let (mut out, mut version) = (Vec::new(), RDB_VERSION);
-    match content {
-        KeyContent::Value(value) => {
-            out.put_u8(RDB_TYPE_STRING);
-            put_string(&mut out, value.as_bytes());
-        }
-        KeyContent::Collection(Collection::Hash(hash)) if hash.deadlines().is_some() => {
-            version = RDB_VERSION_WITH_FIELD_TTLS;
-            encode_hash_with_ttls(&mut out, hash);
-        }
-        KeyContent::Collection(collection) => encode_collection(&mut out, collection),
-    }
-    DumpPayload::append_footer(out, version)
+    let value = RdbValue { content, field_deadlines: FieldDeadlines::ForRedis };
+    let mut out = vec![value.rdb_type()];
+    value.encode(&mut out, &mut |_| {});
+    let has_field_ttls = value.rdb_type() == RDB_TYPE_HASH_METADATA;
+    DumpPayload::append_footer(out, if has_field_ttls { RDB_VERSION_WITH_FIELD_TTLS } else { RDB_VERSION })
 }
 
-fn encode_hash_with_ttls(out: &mut Vec<u8>, hash: &Hash) {
-    let earliest_ms = hash.first_deadline().expect("there is one at least").0;
-    out.put_u8(RDB_TYPE_HASH_METADATA);
-    out.put_u64_le(earliest_ms);
-    put_length(out, hash.len() as u64);
-    for FieldPair { name, value } in hash.fields().iter() {
-        put_length(out, hash.field_deadline(name.bytes()).map_or(0, |end| end.0 - earliest_ms + 1));
-        put_string(out, name.bytes());
-        put_string(out, value.bytes());
+impl RdbValue<'_> {
+    pub fn rdb_type(self) -> u8 {
+        let KeyContent::Collection(collection) = self.content else { return RDB_TYPE_STRING };
+        match collection {
+            Collection::Hash(hash) => match self.field_deadlines {
+                FieldDeadlines::ForRedis if hash.deadlines().is_some() => RDB_TYPE_HASH_METADATA,
+                FieldDeadlines::ForValkey if hash.deadlines().is_some() => RDB_TYPE_HASH_2,
+                FieldDeadlines::ForRedis | FieldDeadlines::ForValkey | FieldDeadlines::LeftOut => RDB_TYPE_HASH,
+            },
+            Collection::List(_) => RDB_TYPE_LIST,
+            Collection::Set(_) => RDB_TYPE_SET,
+            Collection::SortedSet(_) => RDB_TYPE_ZSET_2,
+            Collection::Stream(_) => RDB_TYPE_STREAM_LISTPACKS_2,
+            Collection::Bloom(_) => RDB_TYPE_BLOOM,
+        }
     }
-}
 
-fn encode_collection(out: &mut Vec<u8>, collection: &Collection) {
-    let mut put_header = |rdb_type| {
-        out.put_u8(rdb_type);
+    /// Appends the value without its type. `drain` is called between items, and may take bytes out.
+    pub fn encode(self, out: &mut Vec<u8>, drain: &mut dyn FnMut(&mut Vec<u8>)) {
+        let collection = match self.content {
+            KeyContent::Value(value) => return put_string(out, value.as_bytes()),
+            KeyContent::Collection(Collection::Stream(stream)) => return encode_stream(out, stream, drain),
+            KeyContent::Collection(Collection::Hash(hash)) => return encode_hash(out, hash, self.rdb_type(), drain),
+            KeyContent::Collection(collection) => collection,
+        };
         put_length(out, collection.len() as u64);
-    };
-    match collection {
-        Collection::List(_) | Collection::Bloom(_) => {
-            let is_list = matches!(collection, Collection::List(_));
-            put_header(if is_list { RDB_TYPE_LIST } else { RDB_TYPE_BLOOM });
-            collection.entries().iter().for_each(|item| put_string(out, item.bytes()));
-        }
-        Collection::Set(set) => {
-            put_header(RDB_TYPE_SET);
-            set.iter().for_each(|member| put_string(out, member.name.bytes()));
-        }
-        Collection::Hash(hash) => {
-            put_header(RDB_TYPE_HASH);
-            for FieldPair { name, value } in hash.fields().iter() {
-                put_string(out, name.bytes());
-                put_string(out, value.bytes());
+        if let Collection::Set(set) = collection {
+            for member in set.iter() {
+                put_string(out, member.name.bytes());
+                drain(out);
             }
+            return;
         }
-        Collection::SortedSet(set) => {
-            put_header(RDB_TYPE_ZSET_2);
-            for ScoredMember { member, score } in set.range(0..set.len()) {
+        for entry in collection.entries().iter() {
+            if let Collection::SortedSet(_) = collection {
+                let ScoredMember { member, score } = ScoredMember::decode(entry);
                 put_string(out, member.bytes());
                 out.put_f64_le(score);
+            } else {
+                put_string(out, entry.bytes());
             }
+            drain(out);
         }
-        Collection::Stream(stream) => encode_stream(out, stream),
     }
 }
 
-fn encode_stream(out: &mut Vec<u8>, stream: &Stream) {
+fn encode_hash(out: &mut Vec<u8>, hash: &Hash, rdb_type: u8, drain: &mut dyn FnMut(&mut Vec<u8>)) {
+    let earliest = hash.first_deadline().filter(|_| rdb_type == RDB_TYPE_HASH_METADATA);
+    earliest.iter().for_each(|earliest| out.put_u64_le(earliest.0));
+    put_length(out, hash.len() as u64);
+    for FieldPair { name, value } in hash.iter() {
+        let deadline = hash.field_deadline(name.bytes());
+        earliest.iter().for_each(|earliest| put_length(out, deadline.map_or(0, |end| end.0 - earliest.0 + 1)));
+        put_string(out, name.bytes());
+        put_string(out, value.bytes());
+        if rdb_type == RDB_TYPE_HASH_2 {
+            out.put_u64_le(deadline.map_or(u64::MAX, |end| end.0));
+        }
+        drain(out);
+    }
+}
+
+fn encode_stream(out: &mut Vec<u8>, stream: &Stream, drain: &mut dyn FnMut(&mut Vec<u8>)) {
     let (all, head) = (stream.all_entry_positions(), stream.metadata());
-    out.put_u8(RDB_TYPE_STREAM_LISTPACKS_2);
     put_length(out, all.len().div_ceil(STREAM_NODE_ENTRIES_MAX) as u64);
     for start in all.clone().step_by(STREAM_NODE_ENTRIES_MAX) {
         encode_stream_node(out, stream, start..all.end.min(start + STREAM_NODE_ENTRIES_MAX));
+        drain(out);
     }
     put_length(out, all.len() as u64);
     let first = stream.first_entry().map_or(StreamEntryId::ZERO, |it| it.id);

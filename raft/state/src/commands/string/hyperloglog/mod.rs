@@ -13,6 +13,11 @@ use crate::permissions::AclCategory;
 
 mod sketch;
 
+/// Returns all registers of a string that is a HyperLogLog, however it encodes them.
+pub(crate) fn registers_of(value: &[u8]) -> Option<Vec<u8>> {
+    HyperLogLog::decode(value).ok().map(HyperLogLog::into_dense)
+}
+
 /// Most HyperLogLogs in a union: the shard does nothing else meanwhile.
 const UNION_KEYS_MAX: usize = 4_096;
 

@@ -63,6 +63,13 @@ impl HyperLogLog {
         }
     }
 
+    pub(super) fn into_dense(self) -> Vec<u8> {
+        match self {
+            Self::Dense(packed) => packed,
+            Self::Sparse(registers) => pack_dense(&registers),
+        }
+    }
+
     pub(super) fn encode(self) -> Vec<u8> {
         let (encoding, body) = match self {
             Self::Dense(packed) => (DENSE, packed),

@@ -1,0 +1,118 @@
+//! Patches: the calls that make a key what it is elsewhere, either from nothing or from an earlier version.
+//!
+//! ```text
+//!   patch   option deadline u64 | 1 value
+//!                               | 2 stored type u8 | is new u8 | edits u32 | edit ...
+//! ```
+//!
+//! A large collection takes several patches, of which only the first may be *new*.
+
+use bytes::Bytes;
+use steadfast_codec::types::{Key, LogTime, Value};
+use steadfast_codec::{Encode, LIST32, layout};
+
+use crate::commands::key::delete::DEL;
+use crate::entry::call::RedisCall;
+use crate::failure::Failure;
+use crate::keyspace::KeyspaceWriteView;
+use crate::keyspace::stored::StoredKeyValue;
+use crate::values::collection::{Collection, KeyContent, StoredType};
+use crate::values::edit::ItemEdit;
+
+/// A patch takes no further edit once it has this many bytes.
+const PATCH_BYTES: usize = 64 << 10;
+const MISMATCH: &str = "a change does not fit the key that it is for";
+
+#[derive(Debug)]
+pub(super) struct KeyPatch {
+    pub(super) deadline: Option<LogTime>,
+    pub(super) change: ContentChange,
+}
+
+#[derive(Debug)]
+pub(super) enum ContentChange {
+    Value(Value),
+    Items { form: StoredType, is_new: bool, edits: Vec<ItemEdit> },
+}
+
+layout!(struct KeyPatch { deadline, change });
+layout!(enum ContentChange, "patch" { 1 => Value(value), 2 => Items { form, is_new, edits: LIST32 } });
+
+impl KeyPatch {
+    pub(super) fn apply(self, key: &Key, edit: &mut KeyspaceWriteView<'_>) -> Result<(), Failure> {
+        let content = match self.change {
+            ContentChange::Value(value) => KeyContent::Value(value),
+            ContentChange::Items { form, is_new, edits } => {
+                // The patch before may have removed the last item, and the key with it.
+                let before = match edit.get(key).filter(|_| !is_new) {
+                    Some(stored) => {
+                        stored.as_collection().map(|it| it.into_owned()).filter(|it| it.kind() == form.kind)
+                    }
+                    None => Collection::for_form(form),
+                };
+                KeyContent::Collection(before.and_then(|it| it.edited(&edits)).ok_or(MISMATCH)?)
+            }
+        };
+        edit.set_event_name("RESTORE").put_content(key, content, self.deadline);
+        Ok(())
+    }
+}
+
+/// Returns the calls that store a key whole.
+pub fn calls_that_store(key: &Key, content: &KeyContent, deadline: Option<LogTime>, emit: &mut impl FnMut(RedisCall)) {
+    match content {
+        KeyContent::Value(value) => emit(RedisCall::patch(key, deadline, ContentChange::Value(value.clone()))),
+        KeyContent::Collection(collection) => {
+            let mut patches = PatchWriter::new(key, collection, deadline, true);
+            collection.edits_from_empty().for_each(|edit| patches.add(edit, emit));
+            patches.flush(emit);
+        }
+    }
+}
+
+/// Returns the calls that make `new` of `old`, which is what the receiver has under that key.
+pub(crate) fn calls_that_change(old: Option<&StoredKeyValue>, new: &StoredKeyValue, emit: &mut impl FnMut(RedisCall)) {
+    let (key, deadline) = (new.to_key(), new.deadline());
+    // No edit moves a field, so a hash that has an order is sent whole.
+    let is_editable = |(old, new): &(&Collection, &Collection)| old.kind() == new.kind() && !new.encoding().is_ordered;
+    let Some((old, new)) = old.and_then(StoredKeyValue::as_unpacked).zip(new.as_unpacked()).filter(is_editable) else {
+        return calls_that_store(&key, &new.content(), deadline, emit);
+    };
+    let mut patches = PatchWriter::new(&key, new, deadline, false);
+    new.edits_since(old, &mut |edit| patches.add(edit, emit));
+    patches.flush(emit);
+}
+
+pub(crate) fn call_that_deletes(stored: &StoredKeyValue) -> RedisCall {
+    RedisCall::of(&DEL, stored.db(), vec![Bytes::copy_from_slice(stored.key())])
+}
+
+/// Cuts the edits of one collection into patches.
+struct PatchWriter<'a> {
+    key: &'a Key,
+    deadline: Option<LogTime>,
+    form: StoredType,
+    is_new: bool,
+    edits: Vec<ItemEdit>,
+    bytes: usize,
+}
+
+impl<'a> PatchWriter<'a> {
+    fn new(key: &'a Key, collection: &Collection, deadline: Option<LogTime>, is_new: bool) -> Self {
+        Self { key, deadline, form: collection.encoding(), is_new, edits: Vec::new(), bytes: 0 }
+    }
+
+    fn add(&mut self, edit: ItemEdit, emit: &mut impl FnMut(RedisCall)) {
+        if PATCH_BYTES <= self.bytes {
+            self.flush(emit);
+        }
+        self.bytes += edit.encoded_len();
+        self.edits.push(edit);
+    }
+
+    fn flush(&mut self, emit: &mut impl FnMut(RedisCall)) {
+        let (form, is_new, edits) = (self.form, std::mem::take(&mut self.is_new), std::mem::take(&mut self.edits));
+        self.bytes = 0;
+        emit(RedisCall::patch(self.key, self.deadline, ContentChange::Items { form, is_new, edits }));
+    }
+}

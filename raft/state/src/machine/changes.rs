@@ -1,0 +1,105 @@
+//! What a change stream holds of a shard: the calls that turn its keys at one mark into those at the next (decision 50).
+//!
+//! They come from comparing the two states, not from the log, so they say nothing of how the keys came to be, and any
+//! layout of shards can take them. As in a backup, ephemeral keys and leases are left out.
+
+use std::ops::RangeInclusive;
+
+use steadfast_codec::types::{LogTime, ReleaseVersion, Revision, Slot, SlotMapEpoch};
+
+use super::{ShardStateMachine, StoredKeyValue};
+use crate::commands::following::patch::{call_that_deletes, calls_that_change};
+use crate::commands::run_call;
+use crate::context::CommandContext;
+use crate::entry::call::RedisCall;
+use crate::failure::Failure;
+use crate::keyspace::difference::KeyDifference;
+use crate::keyspace::{AppliedKeyChanges, Keyspace};
+
+impl ShardStateMachine {
+    /// Whether `earlier`, the states of some shards at one instant, have all slots of this shard.
+    pub fn is_covered_by(&self, earlier: &[Self]) -> bool {
+        let shared = |one: &RangeInclusive<Slot>, other: &RangeInclusive<Slot>| {
+            let shared = *one.start().max(other.start())..=*one.end().min(other.end());
+            if shared.is_empty() { 0 } else { Slot::count_in(&shared) }
+        };
+        let others = || earlier.iter().flat_map(|state| state.slots.iter());
+        self.slots.iter().all(|own| others().map(|other| shared(own, other)).sum::<u64>() == Slot::count_in(own))
+    }
+
+    /// Passes on the calls that make this shard's keys of those in `earlier`. If those do not cover the shard, the calls
+    /// replace all keys of its slots.
+    pub fn changes_since(&self, earlier: &[Self], emit: &mut impl FnMut(RedisCall)) {
+        if !self.is_covered_by(earlier) {
+            emit(RedisCall::clear_slots(&self.slots));
+            return self
+                .keyspace
+                .iter()
+                .filter(|it| self.is_lasting(it))
+                .for_each(|it| calls_that_change(None, it, emit));
+        }
+        let has_own_slot = |state: &&Self| {
+            state.slots.iter().any(|it| self.slots.iter().any(|own| it.start() <= own.end() && own.start() <= it.end()))
+        };
+        earlier.iter().filter(has_own_slot).for_each(|earlier| self.changes_since_one(earlier, emit));
+    }
+
+    fn changes_since_one(&self, earlier: &Self, emit: &mut impl FnMut(RedisCall)) {
+        let is_same_shard = self.slots == earlier.slots;
+        self.keyspace.for_each_difference(&earlier.keyspace, |difference| {
+            let (KeyDifference::Stored(stored) | KeyDifference::Removed(stored)) = difference;
+            let is_in_both = |slot| self.owns_slot(slot) && earlier.owns_slot(slot);
+            if !is_same_shard && !is_in_both(Slot::for_key_bytes(stored.key())) {
+                return;
+            }
+            let old = || earlier.keyspace.counterpart_of(stored);
+            match difference {
+                // A child that was loaded from its snapshot shares nothing with its parent.
+                KeyDifference::Stored(new) if !is_same_shard && old() == Some(new) => {}
+                KeyDifference::Stored(new) if self.is_lasting(new) => {
+                    let old = new.as_unpacked().and_then(|_| old()).filter(|old| earlier.is_lasting(old));
+                    calls_that_change(old, new, emit);
+                }
+                KeyDifference::Stored(_) | KeyDifference::Removed(_) => emit(call_that_deletes(stored)),
+            }
+        });
+    }
+
+    fn is_lasting(&self, stored: &StoredKeyValue) -> bool {
+        stored.exists_at(self.now()) && stored.owner().is_none()
+    }
+}
+
+/// Keys to which changes are applied outside a cluster, as a follower would.
+#[derive(Debug)]
+pub struct ReplayedKeys(Keyspace);
+
+impl Default for ReplayedKeys {
+    fn default() -> Self {
+        let mut keyspace = Keyspace::default();
+        keyspace.upgrade_release(ReleaseVersion::LATEST);
+        keyspace.set_following(true);
+        Self(keyspace)
+    }
+}
+
+impl ReplayedKeys {
+    pub fn store(&mut self, stored: StoredKeyValue) {
+        self.0.raise_revision(stored.revision());
+        self.0.store(stored);
+    }
+
+    pub fn apply(&mut self, call: &RedisCall) -> Result<(), Failure> {
+        let context = CommandContext::with_default_limits(0);
+        let reply = self.0.as_source(|it| run_call(call, it, &mut AppliedKeyChanges::default(), context));
+        reply.failure().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Returns a shard with the keys as of `now`, whose revision is at least `revision`.
+    pub fn into_shard(mut self, slots: RangeInclusive<Slot>, now: LogTime, revision: Revision) -> ShardStateMachine {
+        self.0.set_following(false);
+        self.0.raise_revision(revision);
+        self.0.advance_time_and_expire_keys(now, u32::MAX, &mut AppliedKeyChanges::default());
+        ShardStateMachine { keyspace: self.0, slots: [slots].into(), epoch: SlotMapEpoch(1), ..Default::default() }
+    }
+}

@@ -1,0 +1,227 @@
+//! The Redis that is followed: one server, the master that Sentinel names, or the masters of a Redis Cluster.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use steadfast_cli::command::redis_source::{RedisSourceConnection, RedisUrl, SourceReply};
+use steadfast_codec::types::Slot;
+
+/// How long a server may take to say who is master, or how far it is.
+pub(super) const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug)]
+pub(super) struct RedisSource {
+    kind: SourceKind,
+    /// The servers that know the masters. The last one that answered comes first.
+    seeds: Vec<RedisUrl>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum SourceKind {
+    Standalone,
+    Sentinel { master: String },
+    Cluster,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Master {
+    pub(super) url: RedisUrl,
+    /// Its slots in a Redis Cluster, ascending and not adjacent. Empty: it is the only master.
+    pub(super) slots: Vec<RangeInclusive<u16>>,
+}
+
+/// The fields of `INFO`.
+#[derive(Debug)]
+pub(super) struct Info(String);
+
+impl Info {
+    pub(super) fn ask(connection: &mut RedisSourceConnection, section: &str) -> io::Result<Self> {
+        text_of(&ask(connection, &["INFO", section])?).map(Self).ok_or_else(|| unexpected("INFO"))
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+    }
+
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
+        self.get(name)?.parse().ok()
+    }
+
+    /// Returns the number of keys in each database that has some.
+    pub(super) fn key_counts(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.0.lines().filter_map(|line| {
+            let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
+            database.parse().ok().zip(rest.split(',').next()?.parse().ok())
+        })
+    }
+}
+
+/// Connects and logs in. A refused password is no error yet: a Sentinel may need none.
+pub(super) fn connect(url: &RedisUrl) -> io::Result<RedisSourceConnection> {
+    let mut connection = RedisSourceConnection::open(url)?;
+    connection.set_timeout(QUESTION_TIMEOUT)?;
+    if let Some(said) = connection.log_in(url)?
+        && let SourceReply::Error(_) = connection.ask(&[b"PING"])?
+    {
+        return Err(refusal("AUTH", &said));
+    }
+    Ok(connection)
+}
+
+/// Sends a command. A server's refusal is an error of the kind `PermissionDenied`.
+pub(super) fn ask(connection: &mut RedisSourceConnection, words: &[&str]) -> io::Result<SourceReply> {
+    match connection.ask(&Vec::from_iter(words.iter().map(|word| word.as_bytes())))? {
+        SourceReply::Error(said) => Err(refusal(words[0], &said)),
+        reply @ (SourceReply::String(_) | SourceReply::Integer(_) | SourceReply::Array(_) | SourceReply::Nil) => {
+            Ok(reply)
+        }
+    }
+}
+
+fn refusal(command: &str, said: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, format!("it refuses {command}: {}", said.escape_debug()))
+}
+
+pub(super) fn unexpected(command: &str) -> io::Error {
+    io::Error::other(format!("its reply to {command} is not one of Redis"))
+}
+
+pub(super) fn text_of(reply: &SourceReply) -> Option<String> {
+    if let SourceReply::String(bytes) = reply { Some(String::from_utf8_lossy(bytes).into_owned()) } else { None }
+}
+
+pub(super) fn items_of(reply: &SourceReply) -> &[SourceReply] {
+    if let SourceReply::Array(items) = reply { items } else { &[] }
+}
+
+/// Returns a field of a reply that lists names and values.
+pub(super) fn field_of(reply: &SourceReply, name: &str) -> Option<String> {
+    let (pairs, _) = items_of(reply).as_chunks();
+    pairs.iter().find(|[its, _]| text_of(its).as_deref() == Some(name)).and_then(|[_, value]| text_of(value))
+}
+
+impl RedisSource {
+    /// Asks a server what it is. `master` chooses among those of a Sentinel.
+    pub(super) fn discover(url: &RedisUrl, master: Option<&str>) -> io::Result<Self> {
+        let mut connection = connect(url)?;
+        let (info, mut seeds) = (Info::ask(&mut connection, "server")?, vec![url.clone()]);
+        let kind = match info.get("redis_mode").or_else(|| info.get("server_mode")) {
+            Some("sentinel") => {
+                let master = choose_master(&mut connection, master)?;
+                let others = ask(&mut connection, &["SENTINEL", "SENTINELS", &master])?;
+                let at = |it: &SourceReply| Some(url.at(&field_of(it, "ip")?, field_of(it, "port")?.parse().ok()?));
+                seeds.extend(items_of(&others).iter().filter_map(at));
+                SourceKind::Sentinel { master }
+            }
+            _ if master.is_some() => return Err(io::Error::other("it is no Sentinel, so it takes no --master")),
+            Some("cluster") => SourceKind::Cluster,
+            _ => SourceKind::Standalone,
+        };
+        Ok(Self { kind, seeds })
+    }
+
+    /// Whether another server can become a master.
+    pub(super) fn can_fail_over(&self) -> bool {
+        self.kind != SourceKind::Standalone
+    }
+
+    /// Returns the masters as they are now, ordered by their slots.
+    pub(super) fn masters(&mut self) -> io::Result<Vec<Master>> {
+        let mut found = Err(io::Error::other("no server is known"));
+        for _ in 0..self.seeds.len() {
+            found = self.ask_first_seed();
+            if found.is_ok() {
+                break;
+            }
+            self.seeds.rotate_left(1);
+        }
+        found
+    }
+
+    fn ask_first_seed(&mut self) -> io::Result<Vec<Master>> {
+        let seed = self.seeds[0].clone();
+        let url = match &self.kind {
+            SourceKind::Standalone => seed,
+            SourceKind::Sentinel { master } => {
+                let reply = ask(&mut connect(&seed)?, &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", master])?;
+                address_in(&seed, &reply).ok_or_else(|| unexpected("SENTINEL"))?
+            }
+            SourceKind::Cluster => {
+                let reply = ask(&mut connect(&seed)?, &["CLUSTER", "SLOTS"])?;
+                for node in items_of(&reply).iter().flat_map(|range| items_of(range).iter().skip(2)) {
+                    self.seeds.extend(address_in(&seed, node).filter(|url| !self.seeds.contains(url)));
+                }
+                return cluster_masters(&seed, &reply)
+                    .ok_or_else(|| io::Error::other("not all of its slots have a master"));
+            }
+        };
+        Ok(vec![Master { url, slots: Vec::new() }])
+    }
+}
+
+fn choose_master(sentinel: &mut RedisSourceConnection, wanted: Option<&str>) -> io::Result<String> {
+    let names: Vec<_> =
+        items_of(&ask(sentinel, &["SENTINEL", "MASTERS"])?).iter().filter_map(|it| field_of(it, "name")).collect();
+    match (wanted, &names[..]) {
+        (Some(wanted), _) if names.iter().any(|name| name == wanted) => Ok(wanted.to_owned()),
+        (None, [only]) => Ok(only.clone()),
+        _ => Err(io::Error::other(format!("it is a Sentinel, so name one of its masters with --master: {names:?}"))),
+    }
+}
+
+/// Reads a host and a port. Without a host, it is that of the server that has answered.
+fn address_in(asked: &RedisUrl, reply: &SourceReply) -> Option<RedisUrl> {
+    let [host, port, ..] = items_of(reply) else { return None };
+    let port =
+        if let SourceReply::Integer(port) = port { u16::try_from(*port).ok() } else { text_of(port)?.parse().ok() };
+    Some(asked.at(text_of(host).as_deref().filter(|host| !host.is_empty()).or_else(|| asked.host())?, port?))
+}
+
+/// Reads the reply to `CLUSTER SLOTS`. `None`: it does not give each slot one master.
+fn cluster_masters(asked: &RedisUrl, reply: &SourceReply) -> Option<Vec<Master>> {
+    let mut ranges = BTreeMap::new();
+    for range in items_of(reply) {
+        let [SourceReply::Integer(first), SourceReply::Integer(last), master, ..] = items_of(range) else {
+            return None;
+        };
+        ranges.insert(u16::try_from(*first).ok()?, (u16::try_from(*last).ok()?, address_in(asked, master)?));
+    }
+    let (mut masters, mut next) = (Vec::<Master>::new(), 0);
+    for (first, (last, url)) in ranges {
+        next = last.checked_add(1).filter(|_| first == next && first <= last)?;
+        let Some(master) = masters.iter_mut().find(|it| it.url == url) else {
+            masters.push(Master { url, slots: vec![first..=last] });
+            continue;
+        };
+        let joined = master.slots.pop_if(|before| before.end() + 1 == first);
+        master.slots.push(joined.map_or(first, |before| *before.start())..=last);
+    }
+    (next == Slot::COUNT).then_some(masters)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn slots_reply(ranges: &[(i64, i64, i64)]) -> SourceReply {
+        use SourceReply::{Array, Integer, String};
+        let range = |&(first, last, port)| {
+            Array(vec![Integer(first), Integer(last), Array(vec![String(Vec::new()), Integer(port)])])
+        };
+        Array(ranges.iter().map(range).collect())
+    }
+
+    #[test]
+    fn a_cluster_s_masters_have_all_slots_between_them() {
+        let asked = RedisUrl::parse("redis://[::1]:7000").unwrap();
+        let masters =
+            cluster_masters(&asked, &slots_reply(&[(100, 199, 2), (0, 49, 1), (50, 99, 1), (200, 16_383, 1)])).unwrap();
+        let found: Vec<_> = masters.iter().map(|it| (&it.url.name[..], &it.slots[..])).collect();
+        assert_eq!(found, [("redis://[::1]:1", &[0..=99, 200..=16_383][..]), ("redis://[::1]:2", &[100..=199])]);
+        for ranges in [&[(0, 16_382, 1)][..], &[(0, 9, 1), (11, 16_383, 2)], &[(0, 65_535, 1)], &[(0, -1, 1)], &[]] {
+            assert_eq!(cluster_masters(&asked, &slots_reply(ranges)), None);
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Encryption in the format of [age](https://age-encryption.org), whose own tools read these files too.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, BufReader, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use age::secrecy::ExposeSecret;
+use age::{DecryptError, Decryptor, Encryptor, x25519};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+
+/// Writes a new secret key to a new file, and returns the public key.
+pub fn generate(path: &Path) -> Result<x25519::Recipient> {
+    let (identity, unwritten) = (x25519::Identity::generate(), || format!("{} cannot be created", path.display()));
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).with_context(unwritten)?;
+    writeln!(file, "# public key: {}\n{}", identity.to_public(), identity.to_string().expose_secret())?;
+    file.sync_all()?;
+    Ok(identity.to_public())
+}
+
+/// Returns the lines of a key file that are not comments, however an editor has saved it.
+fn key_lines(path: &Path) -> Result<Vec<String>> {
+    let bytes = fs::read(path).with_context(|| format!("the key {} cannot be read", path.display()))?;
+    // Keys are ASCII. So this drops byte order marks, and the zeros of UTF-16.
+    let text = String::from_iter(bytes.into_iter().filter(|byte| (1..0x80).contains(byte)).map(char::from));
+    let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    Ok(lines.map(str::to_owned).collect())
+}
+
+fn no_key(path: &Path) -> anyhow::Error {
+    anyhow!("{} does not hold keys of age, one on each line; `steadfast-storage keygen FILE` makes one", path.display())
+}
+
+/// Encrypts to all keys in a file, secret or public.
+pub fn encrypt(key: &Path, mut input: impl Read, output: impl Write) -> Result<()> {
+    let public = |line: &String| line.parse().or_else(|_| line.parse().map(|it: x25519::Identity| it.to_public())).ok();
+    let recipients: Vec<x25519::Recipient> =
+        key_lines(key)?.iter().map(public).collect::<Option<_>>().ok_or_else(|| no_key(key))?;
+    let encryptor = Encryptor::with_recipients(recipients.iter().map(|it| it as _)).map_err(|_| no_key(key))?;
+    let mut encrypted = encryptor.wrap_output(output)?;
+    io::copy(&mut input, &mut encrypted)?;
+    Ok(encrypted.finish()?.flush()?)
+}
+
+pub fn identities(key: &Path) -> Result<Vec<x25519::Identity>> {
+    let identities: Vec<_> = key_lines(key)?.iter().filter_map(|line| line.parse().ok()).collect();
+    ensure!(!identities.is_empty(), "{} has no secret key, which begins with AGE-SECRET-KEY", key.display());
+    Ok(identities)
+}
+
+/// Decrypts a whole file. One that was cut or altered is an error.
+pub fn decrypt(identities: &[x25519::Identity], input: impl Read, mut output: impl Write) -> Result<()> {
+    let decryptor = Decryptor::new_buffered(BufReader::new(input)).context("it is no file of age")?;
+    let mut plain = match decryptor.decrypt(identities.iter().map(|it| it as _)) {
+        Err(DecryptError::NoMatchingKeys) => bail!("it was encrypted with another key"),
+        opened => opened.context("it is damaged")?,
+    };
+    io::copy(&mut plain, &mut output).context("it is damaged, or TMPDIR is full")?;
+    Ok(())
+}
