@@ -1,17 +1,20 @@
 //! What the simulation in `tests/simulation` needs of the server: its settings, its client ports on a simulated network,
 //! and the requests of a restore. The program itself uses none of this.
 
-use std::io;
+use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use steadfast_raft::backup::FileMark;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::net::{PeerAddress, PeerNetwork};
 
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
+use crate::backup::file::BackupReader;
 pub use crate::backup::restore::RestoreRequests;
+use crate::backup::restore::compose::compose;
 use crate::config::{ServerFlags, ValidatedConfig};
 use crate::listener::{ClientListener, ClientProtocolServer};
 use crate::ports::{PortResources, PortStates};
@@ -36,6 +39,20 @@ pub struct SimulatedPorts(Vec<ClientListener>);
 /// Returns the name and the synopsis of each Redis command that is not a data operation.
 pub fn connection_commands() -> Vec<(&'static str, &'static str)> {
     resp::connection_command_synopses()
+}
+
+/// Returns the mark of a whole file of a change stream.
+pub fn stream_mark(file: &[u8]) -> Option<FileMark> {
+    let mut reader = BackupReader::new(false);
+    reader.feed(file).and_then(|()| reader.finish()).ok()?.summary.mark
+}
+
+/// Returns the backup that the files of a change stream make, of which each continues the one before.
+pub fn compose_backup(chain: &[&[u8]]) -> io::Result<Vec<u8>> {
+    let (directory, mut backup) = (tempfile::tempdir()?, Vec::new());
+    let paths: Vec<_> = (0..chain.len()).map(|index| directory.path().join(index.to_string())).collect();
+    paths.iter().zip(chain).try_for_each(|(path, file)| std::fs::write(path, file))?;
+    compose(&paths)?.read_to_end(&mut backup).map(|_| backup)
 }
 
 impl SimulatedSettings {

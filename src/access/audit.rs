@@ -71,6 +71,8 @@ pub(crate) struct AuditOnDropGuard<'a> {
     pub(crate) outcome: &'static str,
     /// What the change has set.
     pub(crate) detail: Option<String>,
+    /// Whether it has turned out to be one of a stream's countless steps, which would bury the log.
+    pub(crate) is_routine: bool,
 }
 
 impl AuditActor {
@@ -95,7 +97,7 @@ impl AuditLog {
     }
 
     pub(crate) fn begin_change<'a>(&'a self, actor: &'a AuditActor, action: String) -> AuditOnDropGuard<'a> {
-        AuditOnDropGuard { audit: self, actor, action, outcome: "unknown", detail: None }
+        AuditOnDropGuard { audit: self, actor, action, outcome: "unknown", detail: None, is_routine: false }
     }
 
     pub(super) fn record_access_denied(&self, actor: &AuditActor, denied: &AccessDenied) {
@@ -168,6 +170,9 @@ impl RecentDenials {
 
 impl Drop for AuditOnDropGuard<'_> {
     fn drop(&mut self) {
+        if self.is_routine {
+            return;
+        }
         let fields = json!({ "action": self.action, "outcome": self.outcome, "detail": self.detail });
         self.audit.write_event("change", self.actor, &fields);
     }

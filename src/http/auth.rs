@@ -20,13 +20,17 @@ use super::app::{HttpConnectionContext, HttpSharedState};
 use super::body;
 use super::problem::ErrorCode;
 use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
-use super::route::HttpRoute;
+use super::route::{BodyKind, HttpRoute};
 use crate::access::audit::AuditActor;
 use crate::access::{self, ClientLogin, DEFAULT_USER, LoginError};
 
 /// What an administrative change has set, on its way from a handler to the audit log.
 #[derive(Clone)]
 struct AuditDetail(String);
+
+/// Marks the response to a step that only carries keys, and so stays out of the audit log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoutineStep;
 
 /// Authenticates a request. `None`: no login is required.
 pub(super) async fn authenticate(
@@ -106,7 +110,9 @@ pub(super) async fn authorize_and_audit_admin_call(
         // A client could delay its body until after it has lost admin rights.
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         let sent = std::mem::take(request.body_mut());
-        *request.body_mut() = body::read_body(sent, limits::VALUE_BYTES_MAX, deadline).await?.into();
+        let bytes_max = app.node.tuning().request_limits.request_bytes_max;
+        let bytes_max = if matches!(route.body, BodyKind::Bytes) { bytes_max } else { limits::VALUE_BYTES_MAX };
+        *request.body_mut() = body::read_body(sent, bytes_max, deadline).await?.into();
         permit()?;
     }
     let target = request.uri().path_and_query().map_or("", |target| target.as_str());
@@ -114,6 +120,7 @@ pub(super) async fn authorize_and_audit_admin_call(
     let mut handled = route.call_handler(app, caller, request).await;
     change.outcome = write_outcome_label(handled.as_ref().map_or_else(|it| it.status, |it| it.status().as_u16()));
     change.detail = handled.as_mut().ok().and_then(|it| it.extensions_mut().remove()).map(|AuditDetail(text)| text);
+    change.is_routine = handled.as_ref().is_ok_and(|it| it.extensions().get::<RoutineStep>().is_some());
     handled
 }
 

@@ -20,7 +20,7 @@ const CONCURRENT_PARTS: usize = 4;
 const CONCURRENT_DOWNLOADS: usize = 16;
 /// The library repeats a request after a lost connection or a server's error, and resumes a download.
 const RETRY_TIME: Duration = Duration::from_secs(30);
-const RETRIES_MAX: usize = 6;
+const RETRIES_MAX: usize = 10;
 
 pub struct Folder {
     store: AmazonS3,
@@ -33,6 +33,7 @@ impl Folder {
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
         ensure!(!bucket.is_empty(), "an address in S3 is s3://BUCKET/FOLDER");
         // It is an error only if there is one already.
+        #[expect(deprecated, reason = "one that resists quantum computers takes cmake, and minutes to build")]
         drop(rustls::crypto::ring::default_provider().install_default());
         let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME, ..RetryConfig::default() };
         let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);

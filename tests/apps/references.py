@@ -67,14 +67,15 @@ def sentinels(program: str, folder: Path, ports: list[int], master_port: int, *s
 
 
 @contextlib.contextmanager
-def redis_cluster(program: str, folder: Path, first_port: int) -> Iterator[list[int]]:
-    """Three masters, whose ports it yields. They talk to each other on the three ports after these."""
+def redis_masters(program: str, folder: Path, first_port: int, *settings: str) -> Iterator[list[Server]]:
+    """A Redis Cluster of three masters. They talk to each other on the three ports after their own."""
     ports = [first_port + i for i in range(3)]
+    servers = [redis(program, folder, port, 'save ""', "cluster-enabled yes", f"cluster-port {port + 3}", *settings) for port in ports]
     with contextlib.ExitStack() as stack:
         for i, port in enumerate(ports):
-            stack.enter_context(redis(program, folder, port, 'save ""', "cluster-enabled yes", f"cluster-port {port + 3}"))
+            stack.enter_context(servers[i])
             call(port, f"CLUSTER ADDSLOTSRANGE {SLOTS * i // 3} {SLOTS * (i + 1) // 3 - 1}")
             for earlier in ports[:i]:
                 call(port, f"CLUSTER MEET {HOST} {earlier} {earlier + 3}")
         await_condition("Redis Cluster to form", lambda: all("cluster_state:ok" in ask(it, "CLUSTER INFO") for it in ports))
-        yield ports
+        yield servers

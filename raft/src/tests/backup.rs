@@ -27,6 +27,7 @@ async fn back_up(host: &SimHost, keys: &[&str]) -> Option<Vec<u64>> {
                 loaders.last_mut().expect("it has begun").feed(&content).expect("it is valid");
             }
             BackupBlock::Header(_) | BackupBlock::MemoryLimits(_) | BackupBlock::End => {}
+            BackupBlock::Mark(_) | BackupBlock::Changes(_) => unreachable!("it is a plain backup"),
         }
     }
     decoder.finish().expect("it has ended");

@@ -18,7 +18,7 @@ use crate::backup::file::{BackupPart, BackupReader, CheckedBackup};
 const PASS_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 512 << 20 };
 
 /// Returns a file without a name that has the cluster as of the last of `chain`.
-pub(in crate::backup) fn compose(chain: &[PathBuf]) -> io::Result<File> {
+pub(crate) fn compose(chain: &[PathBuf]) -> io::Result<File> {
     let (mut last, mut meta, mut bytes_max) = (None::<CheckedBackup>, None, 0);
     for path in chain {
         let checked = read_file(path, false, |_| Ok(()))?;

@@ -88,6 +88,7 @@ pub(super) fn translate(
     now_ms: u64,
 ) -> Result<SourceCommand, FollowError> {
     make_expiry_absolute(&mut words, now_ms);
+    remove_trim_limit(&mut words);
     let (name, args) =
         words.split_first().map_or((Vec::new(), &[][..]), |(name, args)| (name.to_ascii_uppercase(), args));
     let refuse = |why: &str| {
@@ -156,6 +157,24 @@ fn make_expiry_absolute(words: &mut Vec<Bytes>, now_ms: u64) {
     }
 }
 
+/// Removes the `LIMIT` of a trim that the master has made exact, which its replicas disregard.
+fn remove_trim_limit(words: &mut Vec<Bytes>) {
+    let is = |word: &Bytes, names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+    if !words.first().is_some_and(|name| is(name, &["XADD", "XTRIM"])) {
+        return;
+    }
+    let mut at = 2;
+    while let Some([option, next, ..]) = words.get(at..) {
+        at += match option {
+            _ if is(option, &["LIMIT"]) => return drop(words.drain(at..at + 2)),
+            _ if is(option, &["NOMKSTREAM", "KEEPREF", "DELREF", "ACKED"]) => 1,
+            _ if is(option, &["MAXLEN", "MINID", "IDMPAUTO"]) => 2 + usize::from(is(next, &["=", "~"])),
+            _ if is(option, &["IDMP"]) => 3,
+            _ => return,
+        };
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use rand::{RngExt, SeedableRng};
@@ -179,6 +198,19 @@ mod tests {
         ] {
             let mut command = words(sent);
             make_expiry_absolute(&mut command, 1_000);
+            assert_eq!(command, words(replayed));
+        }
+    }
+
+    #[test]
+    fn an_exact_trim_loses_its_limit_and_an_entry_keeps_its_fields() {
+        for (sent, replayed) in [
+            ("XTRIM k MAXLEN = 5 LIMIT 9", "XTRIM k MAXLEN = 5"),
+            ("xadd k nomkstream limit 9 minid = 5 7-0 LIMIT 1", "xadd k nomkstream minid = 5 7-0 LIMIT 1"),
+            ("XADD k MAXLEN 5 7-0 LIMIT 1", "XADD k MAXLEN 5 7-0 LIMIT 1"),
+        ] {
+            let mut command = words(sent);
+            remove_trim_limit(&mut command);
             assert_eq!(command, words(replayed));
         }
     }

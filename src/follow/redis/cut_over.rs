@@ -8,6 +8,8 @@
 //!
 //! A pause ends by itself, so it is not what keeps writers away: the source is made to want more replicas than it has.
 
+#![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and this thread may block")]
+
 use std::collections::BTreeMap;
 use std::io;
 use std::process::Command;

@@ -3,6 +3,8 @@
 //! It outlasts the master's restarts and failovers, by asking for the stream again from the last byte that it has. The
 //! master is told only of offsets that the cluster has committed, so that its `WAIT` means what it says.
 
+#![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and this thread may block")]
+
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Seek, Write};
@@ -252,12 +254,20 @@ impl Link {
 
 /// Checks that a server would take a replica of this user, without having it write an RDB file.
 pub(super) fn check_allows_replicas(url: &RedisUrl) -> Result<(), FollowError> {
-    match connect(url).and_then(|mut it| ask(&mut it, &["REPLCONF", "capa", "psync2"])) {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Err(FollowError::Forbidden { master: url.name.clone(), said: error.to_string() })
+    let probe = |mut connection| {
+        ask(&mut connection, &["REPLCONF", "capa", "psync2"])?;
+        // The offset is no number, which a server that would answer objects to.
+        send(&mut connection, &["PSYNC", "?", "none"])?;
+        connection.read_line().map(|line| String::from_utf8_lossy(&line).trim().to_owned())
+    };
+    let said = match connect(url).and_then(probe) {
+        Ok(reply) if reply.starts_with("-NOPERM") || reply.starts_with("-ERR unknown") => {
+            format!("it refuses PSYNC: {}", reply[1..].escape_debug())
         }
-        Ok(_) | Err(_) => Ok(()),
-    }
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => error.to_string(),
+        Ok(_) | Err(_) => return Ok(()),
+    };
+    Err(FollowError::Forbidden { master: url.name.clone(), said })
 }
 
 fn send(connection: &mut RedisSourceConnection, words: &[&str]) -> io::Result<()> {

@@ -52,7 +52,6 @@ opens the cluster, and disconnects the source's clients. If keys differ, it only
 const BACKLOG_BYTES_MIN: u64 = 16 << 20;
 
 #[derive(Clone, Debug, clap::Args)]
-#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(crate) struct FollowFlags {
     /// redis://HOST:PORT, optionally with USER:PASSWORD@; rediss:// with ?ca=FILE&cert=FILE; or unix:///PATH
     url: String,

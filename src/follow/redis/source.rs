@@ -45,6 +45,10 @@ impl Info {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
     }
 
+    fn mode(&self) -> Option<&str> {
+        self.get("redis_mode").or_else(|| self.get("server_mode"))
+    }
+
     pub(super) fn number(&self, name: &str) -> Option<u64> {
         self.get(name)?.parse().ok()
     }
@@ -58,12 +62,12 @@ impl Info {
     }
 }
 
-/// Connects and logs in. A refused password is no error yet: a Sentinel may need none.
+/// Connects and logs in. A Sentinel may refuse the masters' password, and need none.
 pub(super) fn connect(url: &RedisUrl) -> io::Result<RedisSourceConnection> {
     let mut connection = RedisSourceConnection::open(url)?;
     connection.set_timeout(QUESTION_TIMEOUT)?;
     if let Some(said) = connection.log_in(url)?
-        && let SourceReply::Error(_) = connection.ask(&[b"PING"])?
+        && !Info::ask(&mut connection, "server").is_ok_and(|info| info.mode() == Some("sentinel"))
     {
         return Err(refusal("AUTH", &said));
     }
@@ -107,7 +111,7 @@ impl RedisSource {
     pub(super) fn discover(url: &RedisUrl, master: Option<&str>) -> io::Result<Self> {
         let mut connection = connect(url)?;
         let (info, mut seeds) = (Info::ask(&mut connection, "server")?, vec![url.clone()]);
-        let kind = match info.get("redis_mode").or_else(|| info.get("server_mode")) {
+        let kind = match info.mode() {
             Some("sentinel") => {
                 let master = choose_master(&mut connection, master)?;
                 let others = ask(&mut connection, &["SENTINEL", "SENTINELS", &master])?;

@@ -1,5 +1,6 @@
 //! Backups, restores, change streams and followers.
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -19,11 +20,11 @@ use steadfast_raft::service::admin::backup::{BackupKind, BackupStream};
 use steadfast_raft::service::admin::follow::FollowRequest;
 use steadfast_raft::service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
 use steadfast_state::entry::meta::RestoreFence;
-
 use tokio::time::Instant;
 
 use super::{setting, view};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
+use crate::http::auth::RoutineStep;
 use crate::http::body;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
@@ -50,7 +51,8 @@ pub(in crate::http) async fn stream_changes(
 ) -> HttpHandlerResult {
     let (ChangesRequest { previous, is_whole }, deadline) =
         setting::read_json_request(app, request, "use `steadfast stream`").await?;
-    respond_with_backup(app, BackupKind::Marked { previous, is_whole }, deadline).await
+    let response = respond_with_backup(app, BackupKind::Marked { previous, is_whole }, deadline).await?;
+    Ok((Extension(RoutineStep), response).into_response())
 }
 
 pub(in crate::http) async fn serve_follower(
@@ -66,8 +68,10 @@ pub(in crate::http) async fn serve_follower(
         let hint = "use `steadfast follow` or `steadfast stream`, of the cluster's release";
         ErrorCode::BadParameter.with_hint(format!("the body is no step of a follower: {error}"), hint)
     })?;
+    let routine = matches!(step, FollowRequest::Read(_) | FollowRequest::Replay(_) | FollowRequest::Report(_));
+    let routine = routine.then_some(Extension(RoutineStep));
     let reply = Box::pin(app.node.admin().follow(step, deadline)).await.map_err(|error| to_problem(app, &error))?;
-    Ok(([(CONTENT_TYPE, "application/octet-stream")], reply.to_bytes()).into_response())
+    Ok((routine, [(CONTENT_TYPE, "application/octet-stream")], reply.to_bytes()).into_response())
 }
 
 async fn respond_with_backup(app: &HttpSharedState, kind: BackupKind, deadline: Instant) -> HttpHandlerResult {

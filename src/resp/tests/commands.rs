@@ -55,3 +55,24 @@ fn integers_are_printed_and_ordered_as_in_redis() {
         assert_eq!(replies, format!(":3 {members} {members} *2 $1 0 {members}"));
     });
 }
+
+#[test]
+fn a_small_hash_lists_its_fields_in_the_order_of_their_creation() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline("HSET h z 1 a 2 m 3\r\nHSET h z 4\r\nHDEL h a\r\nHSET h a 5\r\nCOPY h copy").await;
+        assert_eq!(client.run_inline("HKEYS h\r\nHVALS copy").await, "*3 $1 z $1 m $1 a *3 $1 4 $1 3 $1 5");
+    });
+}
+
+#[test]
+fn idle_time_grows_until_a_key_is_used() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let asked = "OBJECT IDLETIME read\r\nOBJECT IDLETIME written\r\nOBJECT IDLETIME idle\r\nOBJECT IDLETIME none";
+        client.run_inline(&format!("MSET read 1 written 1 idle 1\r\n{asked}")).await;
+        tokio::time::sleep(std::time::Duration::from_millis(5_500)).await;
+        client.run_inline("GET read\r\nINCR written\r\nTTL idle").await;
+        assert_eq!(client.run_inline(asked).await, ":0 :0 :5 $-1");
+    });
+}

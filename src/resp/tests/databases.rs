@@ -94,3 +94,18 @@ fn keys_may_be_empty_or_have_64_kib() {
         assert!(refused.contains("key_bytes_max"), "{refused}");
     });
 }
+
+#[test]
+fn swapdb_swaps_the_keys_of_all_shards_with_their_deadlines_and_wakes_readers() {
+    with_port(6, async |port| {
+        let (mut client, mut reader) = (connect_to_db(&port, 1).await, connect_to_db(&port, 2).await);
+        reader.run_inline("MSET a 2 c 2").await;
+        client.run_inline("MSET a 1 b 1\r\nPEXPIREAT b 4000000000000\r\nRPUSH jobs 1").await;
+        assert_eq!(client.run_inline("SWAPDB 1 16").await, "-ERR DB index is out of range");
+        assert_eq!(client.run_inline("SWAPDB 1 2\r\nMGET a b c").await, "+OK *3 $1 2 $-1 $1 2");
+        assert_eq!(reader.run_inline("MGET a c\r\nPEXPIRETIME b").await, "*2 $1 1 $-1 :4000000000000");
+        send_and_wait_until_blocked(&port, &mut client, "BLPOP jobs 0").await;
+        assert_eq!(reader.run_inline("SWAPDB 2 1").await, "+OK");
+        client.expect_bytes(b"*2\r\n$4\r\njobs\r\n$1\r\n1\r\n").await;
+    });
+}

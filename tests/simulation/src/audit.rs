@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast::simulated::RestoreRequests;
+use steadfast::simulated::{RestoreRequests, compose_backup, stream_mark};
 use steadfast_raft::sys::runtime::Task;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -206,15 +206,21 @@ impl<'a> Audit<'a> {
         None
     }
 
-    /// Restores the run's last backups, each into a cluster of its own. Returns their dumps by the places of their
+    /// Restores the run's last backups and marks, each into a cluster of its own. Returns their dumps by the places of their
     /// exchanges.
     pub(crate) async fn restore_backups(&self) -> BTreeMap<usize, Value> {
         let (history, mut dumps) = (self.clients.history.lock().clone(), BTreeMap::new());
-        let backups = history.iter().enumerate().filter(|(_, it)| it.requests[0].text == "GET /v1/backup");
-        let backups = backups.filter_map(|(place, it)| Some((place, &it.replies.first()?.1)));
-        for (place, response) in backups.filter(|(_, it)| it.get("status") == &Value::Int(200)).rev().take(RESTORES_MAX)
-        {
-            match Box::pin(self.restore(response.get("body").bytes(), place)).await {
+        let files_of = |request: &str| {
+            let exchanges = history.iter().enumerate().filter(|(_, it)| it.requests[0].text.starts_with(request));
+            let responses = exchanges.filter_map(|(place, it)| Some((place, &it.replies.first()?.1)));
+            let files = responses.filter(|(_, it)| it.get("status") == &Value::Int(200));
+            Vec::from_iter(files.map(|(place, it)| (place, it.get("body").bytes())))
+        };
+        let (backups, stream) = (files_of("GET /v1/backup"), files_of("POST /v1/backup/changes"));
+        let backups = backups.iter().rev().take(RESTORES_MAX).map(|(place, file)| (*place, Ok(file.to_vec())));
+        let marks = stream.iter().rev().step_by(2).take(RESTORES_MAX);
+        for (place, backup) in backups.chain(marks.map(|(place, file)| (*place, compose_up_to(file, &stream)))) {
+            match async { Box::pin(self.restore(&backup?, place)).await }.await {
                 Ok(dump) => drop(dumps.insert(place, dump)),
                 Err(why) => self.clients.cluster.report_violation(format!("a backup does not restore: {why}")),
             }
@@ -258,6 +264,14 @@ impl<'a> Audit<'a> {
         cluster.machines[0].stop().await?;
         cluster.violations().pop().map_or(Ok(dump), Err)
     }
+}
+
+/// Returns the backup that `last` makes with the files of `stream` that it continues.
+fn compose_up_to(last: &[u8], stream: &[(usize, &[u8])]) -> Result<Vec<u8>, String> {
+    let file_with = |id| stream.iter().map(|(_, file)| *file).find(|it| stream_mark(it).is_some_and(|it| it.id == id));
+    let mut chain = Vec::from_iter(std::iter::successors(Some(last), |file| file_with(stream_mark(file)?.base?)));
+    chain.reverse();
+    compose_backup(&chain).map_err(|error| error.to_string())
 }
 
 fn hangs() -> String {

@@ -65,7 +65,7 @@ const OF_RUNS: [(&str, &[&str]); 16] = [
     ("namespace", &["/v1/namespaces/n"]),
     ("watch", &["connect watch"]),
     ("near cache", &["connect near-cache"]),
-    ("backup", &["GET /v1/backup"]),
+    ("backup", &["GET /v1/backup", "/v1/backup/changes"]),
     ("crash", &["kill ", "power-cut", "crash-"]),
     ("partition", &["fault cut", "sever", "isolate", "fault ring"]),
     ("pause", &["freeze"]),
@@ -127,10 +127,9 @@ fn shown_by(text: &str, features: &[(&str, &[&str])]) -> Features {
 /// Returns the pairs that meet if these requests, each with its client's name, are sent in a script's run.
 fn pairs<'a>(script: &Script, requests: impl Iterator<Item = (&'a str, String)>) -> BTreeSet<Pair> {
     let is_general = |actor: &str| [CLUSTER, SETTINGS, SETUP, FAULT, OPERATOR].contains(&actor);
-    let general = script
-        .lines
-        .iter()
-        .filter(|it| is_general(&it.actor) || it.declares_client() || it.words[1..] == ["/v1/backup"]);
+    let general = script.lines.iter().filter(|it| {
+        is_general(&it.actor) || it.declares_client() || it.words[1..] == ["/v1/backup"] || it.actor == "stream"
+    });
     let general: String = general.map(|line| format!("{} {} \n", line.actor, join_words(&line.words))).collect();
     let of_run = shown_by(&general, &OF_RUNS) << (OF_REQUESTS.len() + TYPES.len());
     let mut of_keys: [Features; Footprint::BITS as usize] = Default::default();

@@ -354,10 +354,12 @@ impl KeysHandle<'_> {
         mark: FileMark,
     ) -> Result<BackupView, PagedReadError> {
         let (holders, mut error) = (self.view_host_candidates(shard, leader), format!("shard {shard} has ended"));
-        for (may_be_whole, holder) in [false, true].into_iter().flat_map(|it| holders.iter().map(move |at| (it, *at))) {
-            match self.open_backup_view(holder, &ViewRequest::OpenMark { mark, may_be_whole }).await {
-                Ok(view) => return Ok(view),
-                Err(refused) => error = refused.to_string(),
+        for may_be_whole in [false, true] {
+            for holder in &holders {
+                match self.open_backup_view(*holder, &ViewRequest::OpenMark { mark, may_be_whole }).await {
+                    Ok(view) => return Ok(view),
+                    Err(refused) => error = refused.to_string(),
+                }
             }
         }
         Err(PagedReadError::Unavailable(error))

@@ -275,6 +275,8 @@ impl ReferenceStateModel {
             | MetaCommand::Restore(_)
             | MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates
+            | MetaCommand::Mark(_)
+            | MetaCommand::Followed(_)
             | MetaCommand::RestoreFence(_)
             | MetaCommand::ByRestore { .. }
             | MetaCommand::Decide { .. } => unreachable!("scripts say what these do"),

@@ -6,6 +6,7 @@
 //! | `$fence(LOCK)`, `$holder(LOCK)` | the token and the session of the lock's last grant |
 //! | `$revision(KEY)` | the last revision of the key in the client's database |
 //! | `$dump()`, `$item()`, `$digest()` | the last results of `DUMP`, `ITEMS` and `DIGEST` |
+//! | `$mark()` | the mark of the change stream's last file, or `null` |
 //! | `$token()` | the restricted user's token |
 //! | `$bytes(N)`, `$base64(TEXT)` | N bytes, and the text in base64url |
 //!
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use steadfast::simulated::stream_mark;
 
 use super::{ClientProfile, Protocol};
 use crate::value::Value;
@@ -44,6 +46,7 @@ impl Variables {
                     let session = self.sessions.iter().rev().cycle().nth(argument.parse().ok()?)?;
                     bytes.extend(session.to_string().bytes());
                 }
+                "mark" => bytes.extend(self.values.get("mark()").map_or(&b"null"[..], |it| it)),
                 "revision" => bytes.extend(self.values.get(&format!("{db} revision({argument})"))?),
                 "fence" | "holder" | "dump" | "item" | "digest" | "token" => {
                     bytes.extend(self.values.get(&format!("{name}({argument})"))?);
@@ -103,6 +106,9 @@ impl Variables {
             self.stored_revisions.extend(stored.map(|revision| (db, key.to_owned(), revision)));
             self.set_number(format!("{db} revision({key})"), stored.or(response.get("steadfast-lease").as_int()));
         } else if !is_done || method != "POST" {
+        } else if path == "/v1/backup/changes" {
+            stream_mark(response.get("body").bytes())
+                .inspect(|mark| self.set("mark()", mark.id.to_string().as_bytes()));
         } else if path == "/v1/sessions" {
             self.sessions.extend(body().get("id").as_int());
         } else if path.starts_with("/v1/users/app/tokens/") {

@@ -12,12 +12,14 @@ use crate::script::{CLUSTER, SETTINGS, Script};
 
 const SEEDS_MAX: u64 = 1_500;
 /// What is never drawn, by its beginning.
-const EXEMPT: [&str; 21] = [
+const EXEMPT: [&str; 23] = [
     // The audit sends these when it restores a backup.
     "route POST /v1/restore/check",
     "route POST /v1/restore/finish",
     "parameter restore",
     // These need a real machine.
+    "command SYNC ",
+    "route POST /v1/follow",
     "route GET /v1/dev/",
     "route POST /v1/dev/",
     "route GET /v1/diagnostics",

@@ -234,8 +234,9 @@ impl Draw {
     fn can_be_judged(&self, text: &str) -> bool {
         let words: Vec<_> = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').collect();
         let has = |some: &[&str]| some.iter().any(|word| words.contains(word));
-        let (is_app, changes_db) = (self.client.has("app"), has(&["SELECT", "MOVE", "DB"]));
-        let is_about_all = has(&["DBSIZE", "FLUSHALL", "FLUSHDB", "SCAN", "RANDOMKEY"]) || text.contains("KEYS *");
+        let (is_app, changes_db) = (self.client.has("app"), has(&["SELECT", "MOVE", "DB", "SWAPDB"]));
+        let is_about_all =
+            has(&["DBSIZE", "FLUSHALL", "FLUSHDB", "SCAN", "RANDOMKEY", "SWAPDB"]) || text.contains("KEYS *");
         let has_script = text.contains("EVAL") || text.contains("FCALL");
         let faults = [
             changes_db && (text.contains(OTHER_DATABASE_KEY) || is_app && self.confines_users()),
@@ -245,7 +246,7 @@ impl Draw {
             // Of two deadlines that one line gives, the model's clock cannot tell which is later.
             has(&["GT", "LT"]) && has(&["IDEMPOTENT", "Idempotency"]),
             // The model has no permissions, so what is forbidden must fail as a whole.
-            is_app && (has(&["DBSIZE"]) || is_about_all && (has_script || has(&["MULTI"]))),
+            is_app && (has(&["DBSIZE", "SWAPDB"]) || is_about_all && (has_script || has(&["MULTI"]))),
             is_app && text.contains(HIDDEN_KEY) && has_script && has(&["MULTI", "pcall"]),
             // The model sees what a script changes, but not what it stores again.
             has_script && has(&["EPHEMERAL", "session"]) && STORING_COMMANDS.iter().any(|it| text.contains(it)),

@@ -18,7 +18,7 @@ use crate::script::join_words;
 /// How often the words of a command are drawn until its parser takes them.
 const TRIES_MAX: usize = 1_000;
 /// The connection commands that the model follows, and that this file draws. Bystanders draw the others.
-pub(super) const MODELLED: [&str; 22] = [
+pub(super) const MODELLED: [&str; 23] = [
     "DBSIZE",
     "DISCARD",
     "EPHEMERAL",
@@ -38,6 +38,7 @@ pub(super) const MODELLED: [&str; 22] = [
     "SELECT",
     "SESSION",
     "SETSEQ",
+    "SWAPDB",
     "UNLOCK",
     "UNWATCH",
     "WATCH",
@@ -136,6 +137,11 @@ impl Draw {
     fn keyspace_command(&mut self) -> String {
         let reads = ["DBSIZE", "DBSIZE", "KEYS *", "SCAN 0 MATCH * COUNT 1000", "SCAN 0 TYPE string", "RANDOMKEY"];
         let flushes = ["FLUSHDB", "FLUSHDB ASYNC", "FLUSHDB SYNC", "FLUSHALL", "FLUSHALL ASYNC", "FLUSHALL SYNC"];
+        // A swap is refused beside ephemeral keys, a namespace or a full shard, which the model cannot tell.
+        let may_swap = !(self.has_sessions() || self.has_namespace() || self.has_memory_max());
+        if may_swap && self.uses("swaps", 30) {
+            return "SWAPDB 0 1".to_owned();
+        }
         let choices = if self.uses("flushes", 40) { flushes } else { reads };
         self.pick(&choices).to_owned()
     }

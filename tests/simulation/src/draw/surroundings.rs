@@ -61,7 +61,11 @@ impl Draw {
         self.has("reshards", 30) && !self.has_registers() && (self.nodes <= 3 || !self.has_wrong_clocks())
     }
 
-    fn has_memory_max(&self) -> bool {
+    pub(super) fn has_namespace(&self) -> bool {
+        self.has("namespace", 25)
+    }
+
+    pub(super) fn has_memory_max(&self) -> bool {
         self.has("memory limit", 25) && !self.has_large_values()
     }
 
@@ -149,6 +153,10 @@ impl Draw {
         if self.has("backups", 30) {
             self.add_actor("backup", "http", 2, |_| "GET /v1/backup".to_owned());
         }
+        if self.has("change stream", 30) {
+            let request = r#"POST /v1/backup/changes {"previous":$mark(),"is_whole":false}"#;
+            self.add_actor("stream", "http", 6, |_| request.to_owned());
+        }
         if self.has("bystanders", 20) {
             self.add_actor("b1", "redis bystander", 6, Self::bystanders_command);
             self.has_users().then(|| self.add_actor("b2", "redis bystander app", 6, Self::bystanders_command));
@@ -194,7 +202,7 @@ impl Draw {
             (self.has_users(), "POST /v1/users/app {\"roles\":[\"app\"]}".to_owned()),
             (self.has_users(), "POST /v1/users/app/tokens/main {}".to_owned()),
             (self.has_memory_max() && self.has("eviction", 70), self.eviction()),
-            (self.has("namespace", 25), self.namespace()),
+            (self.has_namespace(), self.namespace()),
             (self.has("functions", 30), library()),
         ];
         lines.iter().filter(|(is_chosen, _)| *is_chosen).for_each(|(_, text)| self.add(0, SETUP, text));
@@ -239,7 +247,8 @@ impl Draw {
         if self.chance(30) {
             return self.pick(&BYSTANDERS_COMMANDS).to_owned();
         }
-        let commands: Vec<_> = connection_commands().into_iter().filter(|(name, _)| !MODELLED.contains(name)).collect();
+        let commands: Vec<_> =
+            connection_commands().into_iter().filter(|(name, _)| !MODELLED.contains(name) && *name != "SYNC").collect();
         let command = |_| {
             let (name, synopsis) = self.pick(&commands);
             let mut words = draw_words(&parse_synopsis(&mut tokens(synopsis)), &mut self.random);

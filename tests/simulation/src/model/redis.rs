@@ -118,7 +118,7 @@ impl Translator<'_> {
         let (name, mut args) = (str::from_utf8(&words[0]).ok()?, words[1..].to_vec());
         let script = if name.ends_with("_RO") { "EVAL_RO" } else { "EVAL" };
         let call = match name {
-            "DBSIZE" | "FLUSHALL" | "FLUSHDB" | "KEYS" | "RANDOMKEY" | "SCAN" => {
+            "DBSIZE" | "FLUSHALL" | "FLUSHDB" | "KEYS" | "RANDOMKEY" | "SCAN" | "SWAPDB" => {
                 store::call(db, "KEYSPACE", words.to_vec())
             }
             "EVALSHA" | "EVALSHA_RO" => {

@@ -47,6 +47,7 @@ fn likeness(name: &str, text: &str) -> Likeness {
         "XPENDING" if 3 < text.split(' ').count() => Likeness::Ages,
         "XINFO" if text.contains("CONSUMERS") => Likeness::Ages,
         "XREADGROUP" if text.contains("CLAIM") => Likeness::Claims,
+        "OBJECT" if text.contains("IDLETIME") => Likeness::Shape,
         "DUMP" | "ITEMS" | "KEYVERSION" | "MEMORY" | "HRANDFIELD" | "SRANDMEMBER" | "ZRANDMEMBER" => Likeness::Shape,
         "MISSLEASE" => Likeness::Revisions,
         _ if name.starts_with("MC.") => Likeness::Revisions,

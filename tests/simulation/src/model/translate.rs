@@ -288,7 +288,9 @@ fn lua_sources(request: &WriteRequest) -> Vec<String> {
 
 fn is_read(action: &Action) -> bool {
     let reads = |command: &KeyCommand| match command {
-        KeyCommand::Call(call) if call.name() == "KEYSPACE" => !call.args[0].starts_with(b"FLUSH"),
+        KeyCommand::Call(call) if call.name() == "KEYSPACE" => {
+            !call.args[0].starts_with(b"FLUSH") && call.args[0] != "SWAPDB"
+        }
         KeyCommand::Call(call) if call.name() == "SORT" => call.args.iter().all(|arg| arg != "STORE"),
         KeyCommand::Call(call) => !call.is_write() || call.name().ends_with("_RO"),
         _ => matches!(command, KeyCommand::Get(_)),

@@ -1,0 +1,116 @@
+"""Reads all that a server holds by ordinary commands, so that no code of ours judges whether two are equal."""
+
+import socket
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Self
+
+from servers import HOST, WAIT_S
+
+Contents = dict[tuple[int, str], object]
+
+
+class Refusal(str):
+    """An error reply."""
+
+
+class Client:
+    """A connection. Strings are Latin-1, so that any bytes fit."""
+
+    def __init__(self, port: int):
+        self.socket = socket.create_connection((HOST, port), timeout=WAIT_S)
+        self.replies = self.socket.makefile("rb")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.replies.close()
+        self.socket.close()
+
+    def pipeline(self, commands: Sequence[Sequence[object]]) -> list[Any]:
+        text = "".join(f"*{len(words)}\r\n" + "".join(f"${len(str(word))}\r\n{word}\r\n" for word in words) for words in commands)
+        self.socket.sendall(text.encode("latin-1"))
+        return [self.read() for _ in commands]
+
+    def ask(self, *words: object) -> Any:
+        """Sends a command that must succeed."""
+        [reply] = self.pipeline([words])
+        assert not isinstance(reply, Refusal), f"{words}: {reply}"
+        return reply
+
+    def read(self) -> Any:
+        line = self.replies.readline().decode("latin-1")
+        kind, rest = line[:1], line[1:-2]
+        if not line:
+            raise ConnectionError("the server has closed the connection")
+        if kind in "$*" and rest == "-1":
+            return None
+        if kind == "$":
+            return self.replies.read(int(rest) + 2)[:-2].decode("latin-1")
+        if kind == "*":
+            return [self.read() for _ in range(int(rest))]
+        return {"-": Refusal, "+": str, ":": int}[kind](rest)
+
+
+def reply_of(port: int, *words: object) -> Any:
+    with Client(port) as client:
+        return client.pipeline([words])[0]
+
+
+def fields(flat: list[Any]) -> dict[Any, Any]:
+    return dict(zip(flat[::2], flat[1::2]))
+
+
+def read_stream(client: Client, key: str) -> object:
+    groups = []
+    for group in map(fields, client.ask("XINFO", "GROUPS", key)):
+        pending = [(entry, consumer) for entry, consumer, *_ in client.ask("XPENDING", key, group["name"], "-", "+", 1 << 20)]
+        groups.append((group["name"], group["last-delivered-id"], pending))
+    return client.ask("XRANGE", key, "-", "+"), fields(client.ask("XINFO", "STREAM", key))["last-generated-id"], sorted(groups)
+
+
+def read_value(client: Client, key: str) -> object:
+    match client.ask("TYPE", key):
+        case "string":
+            value = client.ask("GET", key) or ""
+            # The header of a HyperLogLog caches its count.
+            return value[16:] if value.startswith("HYLL") else value
+        case "list":
+            return client.ask("LRANGE", key, 0, -1)
+        case "set":
+            return sorted(client.ask("SMEMBERS", key))
+        case "zset":
+            return {member: float(score) for member, score in fields(client.ask("ZRANGE", key, 0, -1, "WITHSCORES")).items()}
+        case "hash":
+            values = fields(client.ask("HGETALL", key))
+            [times] = client.pipeline([["HPEXPIRETIME", key, "FIELDS", len(values), *values]])
+            return values, {} if isinstance(times, Refusal) else {name: at for name, at in zip(values, times) if at > 0}
+        case "stream":
+            return read_stream(client, key)
+        case other:
+            return other
+
+
+def contents(*ports: int) -> Contents:
+    """The keys of all these servers together, each with its value and deadline."""
+    found: Contents = {}
+    for port in ports:
+        with Client(port) as client:
+            for db in range(16):
+                if client.pipeline([["SELECT", db]]) == ["OK"]:
+                    found |= {(db, key): (read_value(client, key), client.ask("PEXPIRETIME", key)) for key in client.ask("KEYS", "*")}
+    return found
+
+
+def await_equal(expected: Callable[[], Contents], found: Callable[[], Contents]) -> int:
+    """Returns the number of keys."""
+    deadline = time.monotonic() + WAIT_S / 2
+    while True:
+        one, other = expected(), found()
+        differing = [key for key in one.keys() | other.keys() if one.get(key) != other.get(key)]
+        if not differing:
+            return len(one)
+        shown = "".join(f"\n{key}\n  expected {one.get(key)!r:.600}\n  found    {other.get(key)!r:.600}" for key in differing[:5])
+        assert time.monotonic() < deadline, f"{len(differing)} of {len(one)} keys differ:{shown}"
+        time.sleep(0.5)

@@ -1,0 +1,165 @@
+"""Moves from a live Redis by `steadfast follow`, and back by an RDB file."""
+
+import itertools
+import re
+import subprocess
+import time
+from collections.abc import Callable
+
+import install
+import references
+from testbed import Testbed, kill_a_leader, redis_port, split_a_shard
+from catalog import APPS, Workspace
+from contents import Client, Contents, Refusal, await_equal, contents, reply_of
+from queues import Queue
+from servers import HOST, MASTER_NAME, Cluster, ask, await_condition
+from writers import Writer, random_commands
+
+LIBRARY = "#!lua name=moved\nredis.register_function('answer', function() return 42 end)"
+PAUSE_MS_MAX = 2_000
+
+
+def url(port: int) -> str:
+    return f"redis://{HOST}:{port}"
+
+
+def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_source: Callable[[], None]) -> Cluster:
+    """Follows through each kind of fault, with a comparison after each, and cuts over."""
+    ours, writer = bed.cluster(3, 2), Writer(bed.rng, masters, random_commands)
+    with writer.running():
+        follower = bed.start(ours, "follow", url(seed_port), "--resync")
+        await_condition("the first copy", lambda: "following:" in follower.log.read_text())
+
+    def copied() -> Contents:
+        follower.expect_running()
+        return contents(redis_port(ours))
+
+    faults = [kill_source, follower.restart, lambda: kill_a_leader(ours, bed.rng), lambda: split_a_shard(ours)]
+    for fault in bed.rounds * faults:
+        copies = follower.log.read_text().count("copying anew")
+        with writer.running():
+            fault()
+        await_equal(lambda: contents(*masters()), copied)
+        # A new copy would hide a change that was lost or applied twice.
+        assert fault == kill_source or copies == follower.log.read_text().count("copying anew"), follower.log.read_text()
+    assert "READONLY" in reply_of(redis_port(ours), "SET", "early", 1)
+    for port in masters():
+        assert reply_of(port, "FUNCTION", "LOAD", LIBRARY) == "moved"
+    with writer.running():
+        said = bed.expect(ours, ["follow", url(seed_port), "--cut-over"])
+    follower.expect_end(0, "")
+    keys = await_equal(lambda: contents(*masters()), lambda: contents(redis_port(ours)))
+    assert all(isinstance(reply_of(port, "SET", "late", 1), Refusal) for port in masters())
+    assert reply_of(redis_port(ours), "FCALL", "answer", 0) == 42
+    print(f"{references.name(bed.reference)}: {writer.commands} commands, {bed.rounds * len(faults)} faults, "
+          f"{follower.log.read_text().count('copying anew')} new copies, {keys} equal keys\n{said.strip()}")
+    return ours
+
+
+def move_back(bed: Testbed, ours: Cluster) -> None:
+    with Writer(bed.rng, lambda: [redis_port(ours)], random_commands).running():
+        pass
+    dialect = "valkey" if "Valkey" in references.name(bed.reference) else "redis"
+    if " 7.0." in references.name(bed.reference):
+        # It has no deadlines of fields.
+        with Client(redis_port(ours)) as client:
+            for db, key in contents(redis_port(ours)):
+                client.pipeline([["SELECT", db], ["EVAL", "for _, it in ipairs(redis.call('HKEYS', KEYS[1])) do "
+                                                  "redis.call('HPERSIST', KEYS[1], 'FIELDS', 1, it) end", 1, key]])
+    bed.expect(ours, ["export", "--format", "rdb", "--for", dialect, "-f", "exported.rdb"])
+    subprocess.run(["redis-cli", "-p", str(redis_port(ours)), "--rdb", bed.folder / "synced.rdb"], check=True, capture_output=True)
+    for name in ["exported.rdb", "synced.rdb"][: 1 if dialect == "valkey" else 2]:
+        redis = bed.redis(f"dir {bed.folder}", f"dbfilename {name}")
+        await_condition("Redis to load the file", lambda: reply_of(redis.port, "PING") == "PONG")
+        keys = await_equal(lambda: contents(redis_port(ours)), lambda: contents(redis.port))
+        assert reply_of(redis.port, "FCALL", "answer", 0) == 42
+        print(f"{name}: {keys} equal keys")
+
+
+def restart(server: references.Server) -> None:
+    server.kill()
+    server.start()
+
+
+def standalone(bed: Testbed) -> None:
+    redis = bed.redis("appendonly yes")
+    move_back(bed, move(bed, redis.port, lambda: [redis.port], lambda: restart(redis)))
+
+
+def sentinel(bed: Testbed) -> None:
+    first = bed.redis()
+    servers = {it.port: it for it in [first, bed.redis(f"replicaof {HOST} {first.port}")]}
+    ports = list(itertools.islice(bed.ports, 3))
+    timers = [f"sentinel down-after-milliseconds {MASTER_NAME} 2000", f"sentinel failover-timeout {MASTER_NAME} 4000"]
+    bed.enter_context(references.sentinels(bed.reference, bed.folder, ports, first.port, *timers))
+
+    def masters() -> list[int]:
+        return [int(ask(ports[0], f"SENTINEL GET-MASTER-ADDR-BY-NAME {MASTER_NAME}")[1])]
+
+    def fail_over() -> None:
+        await_condition("a replica", lambda: all("'master-link-status', 'ok'" in str(ask(it, f"SENTINEL REPLICAS {MASTER_NAME}")) for it in ports))
+        [old] = masters()
+        servers[old].kill()
+        await_condition("another master", lambda: masters() != [old])
+        servers[old].start()
+
+    move(bed, ports[0], masters, fail_over)
+
+
+def cluster(bed: Testbed) -> None:
+    servers = bed.enter_context(references.redis_masters(bed.reference, bed.folder, next(bed.ports), "appendonly yes"))
+
+    def restart_one() -> None:
+        restart(bed.rng.choice(servers))
+        await_condition("Redis Cluster", lambda: all("cluster_state:ok" in reply_of(it.port, "CLUSTER", "INFO") for it in servers))
+
+    move(bed, servers[0].port, lambda: [it.port for it in servers], restart_one)
+
+
+def refusals(bed: Testbed) -> None:
+    ours, redis = bed.cluster(1, 2, memory_max="32MiB"), bed.redis("user limited on >secret ~* +@all -psync")
+    follow = ["follow", url(redis.port)]
+    bed.expect(ours, ["follow", f"redis://limited:wrong@{HOST}:{redis.port}"], 2, "AUTH")
+    with Client(redis_port(ours)) as client:
+        client.ask("SET", "mine", 1)
+        bed.expect(ours, follow, 9, "1 key")
+        client.ask("DEL", "mine")
+    bed.expect(ours, ["follow", f"redis://limited:secret@{HOST}:{redis.port}"], 9, "steadfast import")
+    assert reply_of(redis_port(ours), "DEL", "mine") == 0, "a follower that cannot begin has closed the cluster"
+
+    reply_of(redis.port, "SET", "kept", 1)
+    follower = bed.start(ours, *follow)
+    await_condition("the copy", lambda: "following:" in follower.log.read_text())
+    bed.expect(ours, follow, 9, "another follower")
+    restart(redis)
+    follower.expect_end(9, "--resync")
+    assert reply_of(redis_port(ours), "GET", "kept") == "1", "a source that came back empty has emptied the copy"
+
+    with Client(redis.port) as client:
+        client.pipeline([["SET", number, "x" * 100_000] for number in range(500)])
+        bed.expect(ours, [*follow, "--resync"], 6, "memory_max")
+        bed.expect(ours, ["cluster", "promote"], 9, "no whole copy")
+        client.ask("FLUSHALL")
+    bed.expect(ours, [*follow, "--resync", "--cut-over"])
+    assert contents(redis_port(ours)) == {}
+
+
+def celery(bed: Testbed) -> None:
+    """The workers and the producer know one address, which the cut-over points at the cluster."""
+    app = APPS["celery"]
+    install.pip(["celery", "redis", "packaging"])
+    ours, redis, switched = bed.cluster(3, "auto"), bed.redis(), bed.folder / "switched"
+    port = bed.relay(lambda: redis_port(ours) if switched.exists() else redis.port)
+    queue = Queue(bed.enter_context(Workspace(app, bed.folder / "celery", PORT=str(port))))
+    queue.feed(100)
+    cut_over = bed.start(ours, "follow", url(redis.port), "--cut-over", "--switch", f"touch {switched}")
+    while cut_over.process.poll() is None:
+        queue.offer(queue.offered + 2)
+        time.sleep(0.02)
+    cut_over.expect_end(0, "paused")
+    before = queue.runs()
+    queue.feed(queue.offered + 100)
+    queue.wait(lambda: queue.is_drained() and not queue.unfinished(), poll_s=0.5)
+    outcome, [paused_ms] = queue.outcome(), re.findall(r"paused for (\d+) ms", cut_over.log.read_text())
+    print(f"{outcome}\n{before} jobs ran before the cut-over ended; the writers were paused for {paused_ms} ms")
+    assert outcome.has_survived() and not outcome.missing and int(paused_ms) < PAUSE_MS_MAX

@@ -1,0 +1,54 @@
+"""How fast a follower is, and what a stream costs. Each figure is a ratio of rates from one run."""
+
+import re
+import statistics
+import subprocess
+import time
+from pathlib import Path
+
+from testbed import Testbed, redis_port
+from contents import Client, reply_of
+from from_redis import url
+from servers import await_condition
+from streams import await_mark
+
+REQUESTS = 1_000_000
+
+
+def set_rate(port: int, pipeline: int, requests: int = REQUESTS) -> float:
+    command = f"redis-benchmark -p {port} -t set -d 100 -r 1000000 -P {pipeline} -n {requests} --csv"
+    return float(subprocess.check_output(command.split(), text=True).splitlines()[-1].split(",")[1].strip('"'))
+
+
+def follow_rate(bed: Testbed) -> None:
+    for shards in "auto", 6:
+        ours, redis, direct, followed = bed.cluster(3, shards), bed.redis(), [], []
+        for _ in range(bed.rounds):
+            direct.append(set_rate(redis_port(ours), 16))
+        assert reply_of(redis_port(ours), "FLUSHALL") == "OK"
+        follower = bed.start(ours, "follow", url(redis.port))
+        await_condition("the first copy", lambda: "following:" in follower.log.read_text())
+        for _ in range(bed.rounds):
+            began = time.monotonic()
+            set_rate(redis.port, 16)
+            with Client(redis.port) as client:
+                assert client.pipeline([["SET", "last", 1], ["WAIT", 1, 0]])[1] == 1
+            followed.append(REQUESTS / (time.monotonic() - began))
+        [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{follower.process.pid}/status").read_text())
+        one, other = statistics.median(direct), statistics.median(followed)
+        print(f"shards {shards}: clients {one:.0f}/s, follower {other:.0f}/s in {int(peak_kib) >> 10} MiB: {other / one:.2f}", flush=True)
+        bed.close()
+
+
+def stream_cost(bed: Testbed) -> None:
+    ours, archive = bed.cluster(3, "auto"), bed.folder / "archive"
+    set_rate(redis_port(ours), 16, 2 * REQUESTS)
+    for pipeline, requests in (1, REQUESTS // 2), (16, 2 * REQUESTS):
+        ratios = []
+        for _ in range(bed.rounds):
+            alone, stream = set_rate(redis_port(ours), pipeline, requests), bed.start(ours, "stream", "--to", str(archive))
+            await_mark(archive, stream)
+            ratios.append(set_rate(redis_port(ours), pipeline, requests) / alone)
+            stream.kill()
+        print(f"pipelines of {pipeline}: {alone:.0f}/s alone; with a stream {statistics.median(ratios):.2f} times that "
+              f"({min(ratios):.2f} to {max(ratios):.2f})", flush=True)

@@ -1,0 +1,129 @@
+"""The processes, ports and folder of one scenario."""
+
+import argparse
+import contextlib
+import itertools
+import json
+import os
+import random
+import socket
+import subprocess
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+import references
+from servers import HOST, Cluster
+
+
+class Tool:
+    """A command that runs until it is stopped."""
+
+    def __init__(self, command: list[str], environment: dict[str, str], log: Path):
+        self.command, self.environment, self.log = command, environment, log
+        self.start()
+
+    def start(self) -> None:
+        with open(self.log, "a") as log:
+            self.process = subprocess.Popen(self.command, env=self.environment, cwd=self.log.parent, stdout=log, stderr=log)
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def restart(self) -> None:
+        self.expect_running()
+        self.kill()
+        self.start()
+
+    def expect_running(self) -> None:
+        assert self.process.poll() is None, f"{' '.join(self.command)} has ended:\n{self.log.read_text()}"
+
+    def expect_end(self, code: int, words: str) -> None:
+        assert self.process.wait(60) == code and words in self.log.read_text(), f"{self.process.returncode}: {self.log.read_text()}"
+
+
+class Testbed(contextlib.ExitStack):
+    def __init__(self, options: argparse.Namespace, folder: Path):
+        super().__init__()
+        self.binary: Path = options.binary.resolve()
+        self.reference: str = options.reference
+        self.rounds: int = options.rounds
+        self.folder, self.rng = folder, random.Random(options.seed)
+        self.ports, self.logs = itertools.count(options.base_port, 40), itertools.count(1)
+        # The login to any other store or cluster must not be inherited.
+        self.environment = {"PATH": os.environ["PATH"], "HOME": str(folder), "TMPDIR": str(folder)}
+
+    def cluster(self, nodes: int, shards: int | str, **settings: str) -> Cluster:
+        port = next(self.ports)
+        (self.folder / f"cluster-{port}").mkdir()
+        cluster = Cluster(self.binary, self.folder / f"cluster-{port}", port, nodes, shards)
+        cluster.settings |= {f"STEADFAST_{name.upper()}": value for name, value in settings.items()}
+        return self.enter_context(cluster)
+
+    def redis(self, *settings: str) -> references.Server:
+        defaults = ['save ""', "repl-diskless-sync-delay 0", "repl-backlog-size 64mb"]
+        return self.enter_context(references.redis(self.reference, self.folder, next(self.ports), *defaults, *settings))
+
+    def start(self, cluster: Cluster, *words: str) -> Tool:
+        return self.start_program(words[0], str(self.binary), f"--endpoint={urls(cluster)}", *words)
+
+    def start_program(self, name: str, *command: str) -> Tool:
+        tool = Tool(list(command), self.environment, self.folder / f"{name}-{next(self.logs)}.log")
+        self.callback(tool.kill)
+        return tool
+
+    def expect(self, cluster: Cluster, words: list[str], code: int = 0, says: str = "") -> str:
+        """Runs a command to its end, and returns all that it has printed."""
+        command = [str(self.binary), f"--endpoint={urls(cluster)}", *words]
+        done = subprocess.run(command, env=self.environment, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+                              stderr=subprocess.STDOUT, text=True, timeout=120)
+        assert done.returncode == code and says in done.stdout, f"steadfast {' '.join(words)}: {done.returncode}\n{done.stdout}"
+        return done.stdout
+
+    def relay(self, target: Callable[[], int], passes: Callable[[int], bool] = lambda _: True) -> int:
+        """Returns a port that leads each new connection to `target`, until `passes` refuses the count of bytes sent there."""
+        def pump(source: socket.socket, sink: socket.socket, passes: Callable[[int], bool]) -> None:
+            sent = 0
+            with contextlib.suppress(OSError):
+                while (data := source.recv(1 << 16)) and passes(sent := sent + len(data)):
+                    sink.sendall(data)
+            for end in source, sink:
+                with contextlib.suppress(OSError):
+                    end.shutdown(socket.SHUT_RDWR)
+
+        def accept() -> None:
+            with contextlib.suppress(OSError):
+                while True:
+                    client, server = listener.accept()[0], socket.create_connection((HOST, target()))
+                    for source, sink, check in (client, server, passes), (server, client, bool):
+                        sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                        threading.Thread(target=pump, args=(source, sink, check), daemon=True).start()
+
+        listener = self.enter_context(socket.create_server((HOST, next(self.ports))))
+        self.callback(listener.shutdown, socket.SHUT_RDWR)
+        threading.Thread(target=accept, daemon=True).start()
+        return listener.getsockname()[1]
+
+
+def urls(cluster: Cluster) -> str:
+    return ",".join(f"http://{HOST}:{port}" for port in cluster.all_ports("http"))
+
+
+def redis_port(cluster: Cluster) -> int:
+    """That of the node which is never killed."""
+    return cluster.ports(1)["redis"]
+
+
+def kill_a_leader(cluster: Cluster, rng: random.Random) -> None:
+    """Kills and restarts a node that leads shard 0, and so the transactions across shards, and one other shard."""
+    node, shards = rng.choice(cluster.ids[1:]), cluster.shards_seen_by(1)
+    cluster.make_leader(node, [shards[0], rng.choice([it for it in shards if it["slots"]])])
+    cluster.kill(node)
+    cluster.start(node)
+    cluster.await_healthy()
+
+
+def split_a_shard(cluster: Cluster) -> None:
+    oldest = next(it for it in json.loads(cluster.cli("cluster", "status"))["shards"] if it["slots"])
+    cluster.cli("shard", "split", str(oldest["id"]), "--yes", "--wait")
