@@ -6,6 +6,7 @@ declare -A inputs=(
     [browser]="tests/console src/http/console"
     [generated_clients]="docs/openapi.json .ci/clients"
     [manual_clients]="docs/use/connect.md docs/use/lock-clients.md tests/manual"
+    [moves]="tests/moves src/follow src/backup storage raft/state/src/commands/following"
     [mutants]="raft/src/mutant.rs jepsen/src/mutants.rs jepsen/src/checker"
     [older_upgrades]="tests/cluster/compat raft/codec raft/state/src/entry/codec raft/src/transport"
 )
@@ -51,6 +52,13 @@ run_generated_clients() {
 run_manual_clients() {
     # .ci/install puts Go there if the system's is missing or too old.
     PATH=$tools/go/bin:$PATH tests/manual/run "$steadfast"
+}
+
+run_moves() {
+    local storage=(--manifest-path storage/Cargo.toml --locked --target-dir "$target/storage")
+    cargo clippy "${storage[@]}" -- -D warnings
+    cargo build "${storage[@]}"
+    PATH=$(realpath "$target/storage/debug"):$tools/minio-server/bin:$PATH tests/moves/run "$steadfast" --seed 1
 }
 
 run_mutants() {

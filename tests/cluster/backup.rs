@@ -283,3 +283,28 @@ fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup()
     expect(&cluster, 3, "steadfast do STRLEN 400", (0, "24000"));
     assert_eq!(cluster.cluster_view(0).expect("it answers")["auto_shards"], true);
 }
+
+#[test]
+fn a_change_stream_of_release_0_4_restores() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
+    let restore = concat!("steadfast restore ", env!("CARGO_MANIFEST_DIR"), "/tests/released/0.4.0-stream");
+    expect(&cluster, 0, restore, (0, "restored 9 keys"));
+    for (command, reply) in [
+        ("do EXISTS gone", "0"),
+        ("get text", "ab"),
+        ("do PEXPIRETIME text", "9000000000000"),
+        ("do HKEYS small", "z a"),
+        ("do LRANGE list 296 -1", "298 299 last"),
+        ("do SMISMEMBER set m0 m1 new", "0 1 1"),
+        ("do HGET hash f1", "x"),
+        ("do HPEXPIRETIME hash FIELDS 3 f0 f1 f2", "-2 9000000000000 -1"),
+        ("do ZRANGE zset 0 1 WITHSCORES", "m9 0.5 m1 1"),
+        ("do XRANGE stream - +", "1-1 a b 2-1 c d"),
+        ("do XPENDING stream group", "1 1-1 1-1 worker 1"),
+        ("do BF.MEXISTS bloom a b c", "1 1 0"),
+        ("--db 3 get other", "3"),
+    ] {
+        let output = expect(&cluster, 0, &format!("steadfast -o raw {command}"), (0, ""));
+        assert_eq!(Vec::from_iter(output.split_whitespace()).join(" "), reply, "{command}");
+    }
+}

@@ -91,6 +91,7 @@ def all_types(bed: Testbed) -> None:
     await_condition("the namespace", lambda: all("shop/" in bed.expect(it, ["namespace", "list"]) for it in (standby, restored)))
     bed.expect(standby, ["cluster", "promote"])
     streams[1].expect_end(0, "")
+    assert 0 < (standby.folder / "node-1.log").read_text().count("POST /v1/follow") < 10, "the audit log is empty, or flooded"
     print(f"{keys} equal keys after {len(marks(archive))} marks")
 
 

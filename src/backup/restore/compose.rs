@@ -90,3 +90,23 @@ fn read_file(
 fn about(path: &Path, why: &dyn std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, format!("{}: {why}", path.file_name().unwrap_or_default().display()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_that_is_made_in_several_passes_has_each_key_once() {
+        let directory = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.4.0-stream")).unwrap();
+        let mut chain: Vec<_> = directory.map(|entry| entry.unwrap().path()).collect();
+        chain.sort();
+        let (mut file, mut reader, mut names) = (compose(&chain).unwrap(), BackupReader::new(true), Vec::new());
+        while let Some(next) = reader.read_keys(&mut file).unwrap() {
+            names.extend(next.keys.iter().map(|it| String::from_utf8_lossy(it.key()).into_owned()));
+        }
+        names.sort();
+        assert_eq!(names, ["bloom", "hash", "list", "other", "set", "small", "stream", "text", "zset"]);
+        assert!(3 < reader.finish().unwrap().summary.shards.len());
+        assert!(compose(&chain[1..]).unwrap_err().to_string().contains("does not continue"));
+    }
+}

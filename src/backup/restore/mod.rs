@@ -29,7 +29,7 @@ use crate::http::check_import_line;
 use crate::items;
 
 mod archived;
-pub(super) pub(crate) mod compose;
+pub(crate) mod compose;
 mod input;
 mod part;
 pub(super) mod room;
