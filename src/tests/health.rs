@@ -7,8 +7,8 @@ use steadfast_client::api::cluster::{ClusterView, NodeDetails, NodeState, NodeVi
 use steadfast_client::api::diagnostics::{Diagnostics, MountFacts, PeerRoundTrip, SyncLatency, TimerSettings};
 use steadfast_client::api::health::Severity::{self, Note, Serious, Warning as Warn};
 use steadfast_client::api::health::{
-    CHECKS, ClusterReport, EndpointStatusResult, Finding, HealthFacts, MissingDiagnostics, NodeFacts, NodeHealth,
-    PortFacts, Scope, TableUsage,
+    CHECKS, ClusterReport, EndpointStatusResult, Finding, FollowedSource, HealthFacts, MissingDiagnostics, NodeFacts,
+    NodeHealth, PortFacts, Scope, TableUsage,
 };
 
 use crate::build_cli;
@@ -175,6 +175,9 @@ const PROVOCATIONS: &[Provocation] = &[
     ("cluster-unhealthy", Serious, "no node responded", |it| keep_nodes(it, 0)),
     ("probe-violation", Serious, "the probe of n2 saw", |it| it.probe_violations = [(2, "why".into())].into()),
     ("restore-unfinished", Warn, "a restore", |it| it.is_restoring = true),
+    ("following", Warn, "follows there, and takes no writes; it has no whole copy", |it| {
+        it.following = Some(FollowedSource { name: "there".into(), lag_ms: None });
+    }),
     ("memory-full", Serious, "on n2 (memory_max = 2.0MiB)", |it| fill_memory(it, None)),
     ("memory-full", Serious, "because lru cannot evict", |it| fill_memory(it, Some("lru"))),
     ("sessions-full", Warn, "90.0MiB of 100MiB", |it| it.session_tables = table(90)),

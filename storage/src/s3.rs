@@ -1,4 +1,4 @@
-//! A folder in S3, or in a store that speaks its protocol. The variables `AWS_…` say where it is, and give the login.
+//! A folder in S3, or in a store that speaks its protocol. The `AWS_` variables say where it is, and give the login.
 
 use std::fs::File;
 use std::io::{Read, Write};

@@ -305,6 +305,6 @@ fn a_change_stream_of_release_0_4_restores() {
         ("--db 3 get other", "3"),
     ] {
         let output = expect(&cluster, 0, &format!("steadfast -o raw {command}"), (0, ""));
-        assert_eq!(Vec::from_iter(output.split_whitespace()).join(" "), reply, "{command}");
+        assert_eq!(output.replace(['\0', '\n'], " ").trim(), reply, "{command}");
     }
 }

@@ -42,6 +42,7 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
             "src/backup/",
             "src/bin/",
             "src/dev/",
+            "src/follow/",
             "src/help",
             "src/suggestions",
             "src/tools",
@@ -60,7 +61,7 @@ const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "
 
 /// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
-    ("steadfast", "bench cli client codec jepsen lua raft state"),
+    ("steadfast", "bench cli client codec jepsen lua raft rdb state"),
     ("steadfast-bench", "cli"),
     ("steadfast-cli", "client rdb"),
     ("steadfast-jepsen", "cli"),

@@ -109,13 +109,8 @@ impl BackupOutput {
         match self {
             Self::Taken { backup, sources } => {
                 let sources = sources.iter().map(|it| format!("\n\n{}\n\n{}", it.to_table(style), it.describe_reach()));
-                format!(
-                    "backed up {} keys to {}\n{}{}",
-                    backup.keys,
-                    backup.name(),
-                    backup.details(),
-                    sources.collect::<String>()
-                )
+                let sources = String::from_iter(sources);
+                format!("backed up {} keys to {}\n{}{sources}", backup.keys, backup.name(), backup.details())
             }
             Self::Checked { backup, fits_cluster, nodes, notes } => {
                 let fits = fits_cluster.iter().map(|id| format!("\n  fits     the limits and memory of cluster {id}"));

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use self::cut_over::CutOver;
 use self::error::FollowError;
-use self::session::Session;
+use self::session::FollowSession;
 use self::source::{Info, Master, RedisSource, connect};
 use super::checkpoint::{Checkpoint, MasterPosition, Position};
 use super::replayer::{FollowingCluster, ReplayError, Replayer};
@@ -138,12 +138,12 @@ impl FollowFlags {
             Some(_) | None => from_start(&masters),
         };
         // The source forgets its changes while this waits for a former follower to stay silent.
-        let early = positions.iter().all(|it| it.stream.is_some()).then(|| Session::start(&source, &positions));
+        let early = positions.iter().all(|it| it.stream.is_some()).then(|| FollowSession::start(&source, &positions));
         let mut replayer = Replayer::attach(cluster, seen, &url.name, Position::Redis(positions.clone())).await?;
         if !quiet && !self.cut_over {
             masters.iter().for_each(warn_of_small_backlog);
         }
-        let mut session = early.unwrap_or_else(|| Session::start(&source, &positions));
+        let mut session = early.unwrap_or_else(|| FollowSession::start(&source, &positions));
         loop {
             let Err(error): Result<Infallible, _> = session.replay(&mut replayer, quiet).await;
             let positions = match (&error, &replayer.checkpoint.position) {
@@ -164,7 +164,7 @@ impl FollowFlags {
                 _ => return Err(error.into()),
             };
             print_stderr(&format!("warning: {error}; copying anew"));
-            session = Session::start(&source, &positions);
+            session = FollowSession::start(&source, &positions);
         }
     }
 }

@@ -31,7 +31,7 @@ const PROGRESS_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::fro
 const CURRENT_LAG_MS_MAX: u64 = 1_000;
 
 /// The threads that read the masters. Dropping it ends them.
-pub(super) struct Session {
+pub(super) struct FollowSession {
     source: RedisSource,
     links: Vec<Arc<SharedLink>>,
     batches: mpsc::Receiver<Result<Batch, FollowError>>,
@@ -40,13 +40,13 @@ pub(super) struct Session {
     replayed_bytes: u64,
 }
 
-impl Drop for Session {
+impl Drop for FollowSession {
     fn drop(&mut self) {
         self.links.iter().for_each(|link| link.is_stopped.store(true, Relaxed));
     }
 }
 
-impl Session {
+impl FollowSession {
     pub(super) fn start(source: &RedisSource, masters: &[MasterPosition]) -> Self {
         let (sender, batches) = mpsc::channel(1);
         let start = |(index, master): (usize, &MasterPosition)| {

@@ -60,6 +60,7 @@ fn command_variants(permission: CommandPermission) -> Vec<(String, &'static str,
         "HELLO" => "2 AUTH reader reader",
         "RESET" | "DBSIZE" | "RANDOMKEY" => "",
         "SCAN" => "0 MATCH app:*",
+        "SWAPDB" => "0 1",
         "LOCKLIST" => "PREFIX app:",
         "LOCKVALUE" => "app:k 1 1 v",
         "LOCK" | "UNLOCK" | "SETSEQ" => "app:k 1",
@@ -83,7 +84,9 @@ fn every_redis_command_enforces_its_declared_permissions() {
                 *seen = !reply.starts_with("-NOPERM") && !reply.starts_with("-NOAUTH");
             }
             let (need, on) = match (permission.name, permission.access) {
-                ("DBSIZE" | "RANDOMKEY" | "FLUSHALL" | "FLUSHDB", _) => (RequiredAccess::Admin, " on all keys"),
+                ("DBSIZE" | "RANDOMKEY" | "FLUSHALL" | "FLUSHDB" | "SWAPDB", _) => {
+                    (RequiredAccess::Admin, " on all keys")
+                }
                 ("PUBSUB", _) | ("SCRIPT" | "FUNCTION", RequiredAccess::Read) => {
                     (RequiredAccess::Login, ", on nothing")
                 }

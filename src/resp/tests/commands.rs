@@ -71,7 +71,7 @@ fn idle_time_grows_until_a_key_is_used() {
         let mut client = RespTestClient::connect(&port);
         let asked = "OBJECT IDLETIME read\r\nOBJECT IDLETIME written\r\nOBJECT IDLETIME idle\r\nOBJECT IDLETIME none";
         client.run_inline(&format!("MSET read 1 written 1 idle 1\r\n{asked}")).await;
-        tokio::time::sleep(std::time::Duration::from_millis(5_500)).await;
+        tokio::time::sleep(Duration::from_millis(5_500)).await;
         client.run_inline("GET read\r\nINCR written\r\nTTL idle").await;
         assert_eq!(client.run_inline(asked).await, ":0 :0 :5 $-1");
     });

@@ -154,8 +154,8 @@ impl Draw {
             self.add_actor("backup", "http", 2, |_| "GET /v1/backup".to_owned());
         }
         if self.has("change stream", 30) {
-            let request = r#"POST /v1/backup/changes {"previous":$mark(),"is_whole":false}"#;
-            self.add_actor("stream", "http", 6, |_| request.to_owned());
+            const REQUEST: &str = r#"POST /v1/backup/changes {"previous":$mark(),"is_whole":false}"#;
+            self.add_actor("stream", "http", 6, |_| REQUEST.to_owned());
         }
         if self.has("bystanders", 20) {
             self.add_actor("b1", "redis bystander", 6, Self::bystanders_command);
