@@ -63,6 +63,6 @@ pub(crate) fn named_keys(text: &str) -> Footprint {
 
 /// Returns the keys that the request of this text may touch.
 pub(crate) fn touched_keys(text: &str) -> Footprint {
-    let any_key = ["FLUSH", "flush_all", "DBSIZE", "KEYS ", "k*", "delete-prefix"];
+    let any_key = ["FLUSH", "flush_all", "SWAPDB", "DBSIZE", "KEYS ", "k*", "delete-prefix"];
     if any_key.iter().any(|word| text.contains(word)) { ALL_KEYS } else { named_keys(text) }
 }

@@ -36,7 +36,8 @@ pub(super) const FILLS: [&[&str]; 8] = [
 /// Makes calls that a client could make, several of each operation whose name begins like this.
 pub(super) fn random_calls(random: &mut StdRng, name: &str) -> Vec<RedisCall> {
     let mut calls = Vec::new();
-    let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.name.starts_with(name));
+    // These tests expect events for each key, in one database.
+    let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.name.starts_with(name) && it.name != "SWAPDB");
     for (number, operation) in operations {
         let before = calls.len();
         let tried = (0..2_000).map(|_| RedisCall::new(number, random_args(operation, random)));

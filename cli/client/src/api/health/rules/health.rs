@@ -106,8 +106,7 @@ pub(super) const HEALTH: Check = Check {
             severity: Severity::Warning,
             when: "the cluster is a [standby](operate/standby.md), or [follows a Redis](migrate/live.md)",
             what: "the cluster follows {source}, and takes no writes; {lag}",
-            fix: "if it falls behind, check that its `steadfast stream` or `steadfast follow` runs; `steadfast cluster \
-                  promote` opens it",
+            fix: "if it falls behind, check that its stream or follower runs; `steadfast cluster promote` opens it",
             examine: |facts| {
                 let evidence = |source: &FollowedSource| {
                     let lag = |ms| format!("it has all changes until {}", format_time_ago(Some(ms)));
