@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   compare all keys, and again those that differed      writers go on
+//!   disconnect the consumers of queues                   writers wait for a moment
 //!   pause | catch up | compare the rest, and the counts  writers wait; a failure only ends the pause
 //!   refuse writes | catch up | open the cluster | switch | disconnect the clients | unpause
 //! ```
@@ -28,7 +29,7 @@ use steadfast_state::entry::call::RedisReply;
 use tokio::runtime::Handle;
 
 use super::compare::Comparison;
-use super::source::{Info, Master, RedisSource, ask, connect, field_of};
+use super::source::{Info, Master, RedisSource, ask, connect, field_of, text_of};
 use crate::follow::checkpoint::{MasterPosition, Position};
 use crate::follow::replayer::FollowingCluster;
 
@@ -45,6 +46,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const ROUNDS: usize = 3;
 /// More differing keys than this are no matter of timing.
 const DIFFERING_KEYS_MAX: usize = 500_000;
+/// How long a consumer gets to record the job that it has just taken.
+const CONSUMER_TIME: Duration = Duration::from_millis(200);
+/// The commands, as `CLIENT LIST` shows them, by which a consumer takes a job that is then stored nowhere.
+const POPS: [&str; 6] = ["cmd=blpop", "cmd=brpop", "cmd=blmpop", "cmd=bzpopmin", "cmd=bzpopmax", "cmd=bzmpop"];
 const FENCE_SETTING: &str = "min-replicas-to-write";
 
 pub(super) struct CutOver {
@@ -71,6 +76,22 @@ impl ConnectedMaster {
             .map(drop)
             .map_err(|error| io::Error::other(format!("{}: {error}", self.master.url.name)))
     }
+
+    fn pause(&mut self) -> io::Result<()> {
+        self.ask(&["CLIENT", "PAUSE", &duration_to_ms(PAUSE_MAX).to_string(), "WRITE"]).map_err(|error| {
+            io::Error::other(format!(
+                "{error}; before Redis 6.2, stop the writers yourself and run `steadfast cluster promote`"
+            ))
+        })
+    }
+
+    /// Returns how many there were.
+    fn kill_consumers(&mut self) -> io::Result<usize> {
+        let clients = text_of(&ask(&mut self.connection, &["CLIENT", "LIST"])?).unwrap_or_default();
+        let consumers = clients.lines().filter(|client| client.split(' ').any(|field| POPS.contains(&field)));
+        let ids: Vec<_> = consumers.filter_map(|client| client.split(' ').next()?.strip_prefix("id=")).collect();
+        ids.iter().try_for_each(|id| self.ask(&["CLIENT", "KILL", "ID", id])).map(|()| ids.len())
+    }
 }
 
 impl CutOver {
@@ -86,6 +107,7 @@ impl CutOver {
         self.wait_for_whole_copy().map_err(failed)?;
         let mut masters = self.connect().map_err(failed)?;
         self.compare_while_written(&mut masters).map_err(failed)?;
+        disconnect_consumers(&mut masters).map_err(failed)?;
         let paused_at = Instant::now();
         let opened = self
             .compare_while_paused(&mut masters, paused_at)
@@ -220,13 +242,7 @@ impl CutOver {
         if !self.source.masters()?.iter().eq(masters.iter().map(|it| &it.master)) {
             return Err(io::Error::other("the source's masters have changed"));
         }
-        for master in masters.iter_mut() {
-            master.ask(&["CLIENT", "PAUSE", &duration_to_ms(PAUSE_MAX).to_string(), "WRITE"]).map_err(|error| {
-                io::Error::other(format!(
-                    "{error}; before Redis 6.2, stop the writers yourself and run `steadfast cluster promote`"
-                ))
-            })?;
-        }
+        masters.iter_mut().try_for_each(ConnectedMaster::pause)?;
         self.catch_up(masters, paused_at + PAUSE_MAX / 2)?;
         (0..ROUNDS).try_for_each(|_| self.compare_again(masters))?;
         if masters.iter().any(|it| !it.differing.is_empty()) {
@@ -297,6 +313,23 @@ impl CutOver {
             ["normal", "pubsub"].iter().try_for_each(|kind| master.ask(&["CLIENT", "KILL", "TYPE", kind]))
         })
     }
+}
+
+/// Celery pops a job, and records it by another write, which it does not repeat. A pause between the two would lose the
+/// job. So consumers are kept busy with connecting again, while those that have a job record it.
+fn disconnect_consumers(masters: &mut [ConnectedMaster]) -> io::Result<()> {
+    let mut count = 0;
+    for master in masters {
+        // In a pause, no job is on its way to a connection that is closed.
+        master.pause()?;
+        let killed = master.kill_consumers();
+        master.ask(&["CLIENT", "UNPAUSE"])?;
+        count += killed?;
+    }
+    if 0 < count {
+        std::thread::sleep(CONSUMER_TIME);
+    }
+    Ok(())
 }
 
 fn differences_error<'a>(keys: impl Iterator<Item = &'a Key> + Clone) -> io::Error {

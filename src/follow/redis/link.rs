@@ -171,6 +171,8 @@ impl Link {
     fn ask_for_stream(&self, connection: &mut RedisSourceConnection) -> io::Result<String> {
         // If this is refused, so is `PSYNC`, whose reply says more.
         connection.ask(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
+        // Otherwise Valkey writes an old kind of RDB file, and fails at a hash field that expires. Redis refuses this.
+        connection.ask(&[b"REPLCONF", b"version", b"9.0.0"])?;
         let (id, offset) = self.received.map_or(("?".to_owned(), "-1".to_owned()), |it| {
             (self.shared.replication_id.lock().clone(), (it + 1).to_string())
         });
