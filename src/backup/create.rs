@@ -206,7 +206,10 @@ impl BackupWriter {
         let target = if let Some(place) = &flags.to {
             let archive = Archive::new(place, flags.key.as_deref());
             let incoming = archive.prepare().and_then(|()| archive.begin_file()).map_err(|error| {
-                CliError::usage(format!("{} cannot take a backup: {error}", place.display()), "check --to and --key")
+                CliError::usage(
+                    format!("{} cannot take a backup: {error}", place.display()),
+                    "fix that, then repeat the command",
+                )
             })?;
             BackupTarget::Archive(archive, incoming)
         } else if let Some(path) = flags.file.as_deref().filter(|path| *path != Path::new("-")) {

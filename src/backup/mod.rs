@@ -6,6 +6,7 @@ pub(crate) mod create;
 pub(crate) mod export;
 pub(crate) mod file;
 mod lost_nodes;
+pub(crate) mod namespaces;
 mod pending;
 pub(crate) mod rdb;
 pub(crate) mod recover;

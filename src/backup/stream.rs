@@ -134,11 +134,11 @@ impl StreamFlags {
     }
 
     pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
-        if globals.db.is_some() || self.standby_token_file.is_some() {
-            return Err(CliError::usage(
-                "a stream has all databases, and this one has no standby",
-                "leave out --db and --standby-token-file",
-            ));
+        if globals.db.is_some() {
+            return Err(CliError::usage("a stream has all databases", "leave out --db"));
+        }
+        if self.standby_token_file.is_some() {
+            return Err(CliError::usage("--to names no standby", "begin its address with http:// or https://"));
         }
         let (client, archive) = (globals.build_client()?, Archive::new(&self.to, self.key.as_deref()));
         let mut generation = self.find_generation(&archive).await?;
@@ -171,6 +171,10 @@ impl StreamFlags {
             if name.base().is_none() || recorded_at.is_none_or(|at: Instant| RECORD_INTERVAL < at.elapsed()) {
                 recorded_at = Some(started);
                 self.record_and_trim(&client, &archive, name).await;
+                if archive.names().is_ok_and(|names| chain::chain_to(&names, name).is_none()) {
+                    print_stderr("warning: files of the stream have been removed; taking a new backup");
+                    generation = None;
+                }
             }
             sleep_until(started + self.every).await;
         }
@@ -188,7 +192,9 @@ impl StreamFlags {
         let Some((last, _)) = files.last().copied() else { return Ok(None) };
         // A stream that runs has stored its next file by then.
         let age = Duration::from_millis(SystemClock.wall_ms().saturating_sub(last.at_ms));
-        if let Some(rest) = (self.every + Duration::from_secs(1)).checked_sub(age) {
+        let its_interval = files.iter().nth_back(1).map(|(before, _)| Duration::from_millis(last.at_ms - before.at_ms));
+        let interval = its_interval.filter(|it| it.as_secs() <= 30).unwrap_or_default().max(self.every);
+        if let Some(rest) = (interval + Duration::from_secs(1)).checked_sub(age) {
             sleep(rest).await;
             if list()?.last().is_some_and(|(name, _)| *name != last) {
                 let what = format!("another stream is writing to {}", self.to.display());
@@ -196,8 +202,9 @@ impl StreamFlags {
             }
         }
         let names: Vec<_> = files.iter().map(|(name, _)| *name).collect();
+        // Encrypted files may have another key, which nothing shows.
         let chain =
-            chain::chain_to(&names, last).filter(|_| last.is_encrypted == self.key.is_some()).unwrap_or_default();
+            chain::chain_to(&names, last).filter(|_| !last.is_encrypted && self.key.is_none()).unwrap_or_default();
         let since = files.into_iter().filter(|(name, _)| chain.first().is_some_and(|first| first.at_ms <= name.at_ms));
         Ok(since.fold(None, |generation, (name, bytes)| Some(Generation::after(generation, name, bytes))))
     }

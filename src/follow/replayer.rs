@@ -74,9 +74,19 @@ impl From<ReplayError> for CliError {
     fn from(error: ReplayError) -> Self {
         let (advice, exit) = match &error {
             ReplayError::Cluster(error) if error.has_code(code::RESTORE_REFUSED) => {
-                let advice = "follow into a new cluster, or empty this one with `redis-cli FLUSHALL`".to_owned();
-                return Self::Refused { what: error.to_string(), advice };
+                let said = error.to_string();
+                let what = format!(
+                    "the cluster that is to follow cannot begin: {}",
+                    said.split_once(": ").map_or(&*said, |it| it.1)
+                );
+                let advice = "if it was promoted or cut over to, it serves now: disable this command's service. \
+                              Otherwise follow into a new cluster";
+                return Self::Refused { what, advice: advice.to_owned() };
             }
+            ReplayError::Cluster(error) if error.has_code(code::TOO_LARGE) => (
+                "a transaction or script of the source wrote that much: raise request_bytes_max, and repeat the command",
+                error.exit(),
+            ),
             ReplayError::Cluster(error) if error.has_code(code::MEMORY_FULL) => (
                 "give the nodes more memory_max, or add nodes; then repeat the command, which goes on from there",
                 error.exit(),
@@ -209,7 +219,8 @@ impl Replayer {
         }
         cluster.ask(&FollowRequest::Begin).await?;
         // The copy is whole only as far as it is continued.
-        let as_of_ms = seen.filter(|it| it.position == position).and_then(|it| it.as_of_ms);
+        let continued = seen.filter(|it| it.position == position && it.as_of_ms.is_some());
+        let (as_of_ms, source) = continued.map_or((None, source), |it| (it.as_of_ms, &it.source));
         let (source, sequence) = (source.to_owned(), seen.map_or(0, |it| it.sequence));
         let first = Checkpoint {
             version: VERSION,

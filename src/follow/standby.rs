@@ -88,13 +88,20 @@ pub(crate) async fn stream_to_standby(
         ));
     }
     let standby = FollowingCluster::new(standby);
-    let seen = standby.checkpoint().await?;
+    let seen = standby.checkpoint().await.map_err(|error| match error {
+        ReplayError::Cluster(error) if error.exit() == Exit::NotAuthorised => CliError::Failed {
+            what: format!("the standby refuses the login: {error}"),
+            state: "nothing was started".to_owned(),
+            advice: "give its cluster token with --standby-token-file".to_owned(),
+            exit: error.exit(),
+        },
+        error => error.into(),
+    })?;
     let position = match seen.as_ref().map(|it| (&it.position, &it.source)) {
         None => StandbyPosition { cluster: cluster.clone(), ..StandbyPosition::default() },
         Some((Position::Standby(position), _)) if position.cluster == cluster => position.clone(),
         Some((_, other)) => {
-            let advice =
-                "use a new standby; or `steadfast cluster promote` this one, and empty it with `redis-cli FLUSHALL`";
+            let advice = "check --to and --endpoint; another cluster needs a new standby";
             return Err(CliError::Refused { what: format!("the standby follows {other}"), advice: advice.to_owned() });
         }
     };

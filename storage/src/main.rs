@@ -31,7 +31,12 @@ async fn main() -> ExitCode {
             // The libraries' errors repeat their causes.
             let mut causes: Vec<String> = error.chain().map(ToString::to_string).collect();
             causes.dedup_by(|cause, error| error.contains(cause.as_str()));
-            eprintln!("{}", causes.join(": "));
+            let said = causes.join(": ");
+            let element = |name| said.split_once(&format!("<{name}>"))?.1.split_once('<').map(|(text, _)| text);
+            match element("Code").zip(element("Message")) {
+                Some((code, message)) => eprintln!("the store answers {code}: {message}"),
+                None => eprintln!("{said}"),
+            }
             ExitCode::FAILURE
         }
     }

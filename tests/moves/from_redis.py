@@ -45,6 +45,7 @@ def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_so
     assert "READONLY" in reply_of(redis_port(ours), "SET", "early", 1)
     for port in masters():
         assert reply_of(port, "FUNCTION", "LOAD", LIBRARY) == "moved"
+    await_condition("the function", lambda: reply_of(redis_port(ours), "FUNCTION", "DELETE", "moved") == "OK")
     with writer.running():
         said = bed.expect(ours, ["follow", url(seed_port), "--cut-over"])
     follower.expect_end(0, "")
@@ -116,6 +117,26 @@ def cluster(bed: Testbed) -> None:
     move(bed, servers[0].port, lambda: [it.port for it in servers], restart_one)
 
 
+def moving_slot(bed: Testbed) -> None:
+    """A copy is not whole once a slot has begun to move, and is made anew only when it has moved."""
+    ours, masters = bed.cluster(1, 1), bed.enter_context(references.redis_masters(bed.reference, bed.folder, next(bed.ports)))
+    giver, taker, slot = masters[0].port, masters[1].port, reply_of(masters[0].port, "CLUSTER", "KEYSLOT", "b")
+    reply_of(giver, "MSET", "{b}1", 1, "{b}2", 2)
+    follower = bed.start(ours, "follow", url(giver))
+    await_condition("the copy", lambda: "following:" in follower.log.read_text())
+    reply_of(taker, "CLUSTER", "SETSLOT", slot, "IMPORTING", reply_of(giver, "CLUSTER", "MYID"))
+    reply_of(giver, "CLUSTER", "SETSLOT", slot, "MIGRATING", reply_of(taker, "CLUSTER", "MYID"))
+    assert reply_of(giver, "MIGRATE", HOST, taker, "{b}1", 0, 5_000) == "OK"
+    follower.expect_end(9, "slots have moved")
+    bed.expect(ours, ["cluster", "promote"], 9, "no whole copy")
+    follower = bed.start(ours, "follow", url(giver), "--resync")
+    await_condition("the follower to wait", lambda: "is moving" in follower.log.read_text())
+    assert reply_of(giver, "MIGRATE", HOST, taker, "{b}2", 0, 5_000) == "OK"
+    for master in reversed(masters):
+        reply_of(master.port, "CLUSTER", "SETSLOT", slot, "NODE", reply_of(taker, "CLUSTER", "MYID"))
+    await_condition("a new copy", lambda: reply_of(redis_port(ours), "MGET", "{b}1", "{b}2") == ["1", "2"])
+
+
 def refusals(bed: Testbed) -> None:
     ours, redis = bed.cluster(1, 2, memory_max="32MiB"), bed.redis("user limited on >secret ~* +@all -psync")
     follow = ["follow", url(redis.port)]
@@ -131,6 +152,7 @@ def refusals(bed: Testbed) -> None:
     follower = bed.start(ours, *follow)
     await_condition("the copy", lambda: "following:" in follower.log.read_text())
     bed.expect(ours, follow, 9, "another follower")
+    bed.expect(ours, ["cluster", "promote"], 9, "--cut-over")
     restart(redis)
     follower.expect_end(9, "--resync")
     assert reply_of(redis_port(ours), "GET", "kept") == "1", "a source that came back empty has emptied the copy"
@@ -142,6 +164,7 @@ def refusals(bed: Testbed) -> None:
         client.ask("FLUSHALL")
     bed.expect(ours, [*follow, "--resync", "--cut-over"])
     assert contents(redis_port(ours)) == {}
+    bed.expect(ours, follow, 9, "has been cut over from")
 
 
 def celery(bed: Testbed) -> None:

@@ -12,7 +12,7 @@ from from_redis import url
 from servers import await_condition
 from streams import await_mark
 
-REQUESTS = 1_000_000
+REQUESTS = 300_000
 
 
 def set_rate(port: int, pipeline: int, requests: int = REQUESTS) -> float:

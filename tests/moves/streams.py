@@ -108,10 +108,16 @@ def undo_flush(bed: Testbed) -> None:
     flushed = contents(redis_port(ours))
     bed.expect(ours, [*restore, "--at", at], 2, "replace          1  b\n  delete           1  d")
     assert contents(redis_port(ours)) == flushed
+    with Client(redis_port(ours)) as client:
+        client.pipeline([["SELECT", 3], ["MSET", "", 1, "long" * 500, 1]])
     bed.expect(ours, [*restore, "--at", at, "--yes"])
     assert contents(redis_port(ours)) == before | {(0, "other"): ("1", -1)}
 
     stream.kill()
+    first = marks(archive)[0].strftime("%Y-%m-%d %H:%M:%S UTC")
+    bed.expect(ours, ["restore", str(archive), "--at", first, "--check"], says=first)
+    bed.expect(ours, [*restore, "--prefix", "a*"], 2, "without *")
+    bed.expect(ours, ["stream", "--to", f"{HOST}:7301"], 1, "http://")
     bed.expect(ours, [*restore, "--at", "2001-01-01T00:00:00Z"], 2, "before the first backup")
     bed.expect(ours, [*restore, "--at", "2201-01-01T00:00:00Z"], 2, "after the last mark")
     second = sorted(archive.glob("2*"))[1]
@@ -139,9 +145,14 @@ def s3(bed: Testbed) -> None:
     (bed.folder / "public").write_text(storage("keygen", "secret"))
     storage("keygen", "wrong")
     ours, restored = bed.cluster(1, 2), bed.cluster(1, 1)
-    stream = bed.start(ours, "stream", "--to", "s3://bucket/stream", "--key", "public", "--every", "200ms", "--keep", "2s")
+    to_s3 = ["stream", "--to", "s3://bucket/stream", "--every", "200ms"]
+    stream = bed.start(ours, *to_s3, "--key", "wrong")
     await_condition("a first file", lambda: bool(listed("stream")))
-    first = listed("stream")[0]
+    stream.kill()
+    first, stream = listed("stream")[0], bed.start(ours, *to_s3, "--key", "public", "--keep", "2s")
+    await_condition("a backup with the new key", lambda: "stored" in stream.log.read_text())
+    assert stream.log.read_text().startswith("stored a backup")
+    bed.expect(ours, ["backup", "--to", "s3://missing"], 1, "answers NoSuchBucket")
     with Writer(bed.rng, lambda: [redis_port(ours)], random_commands).running():
         await_condition("retention", lambda: first not in listed("stream"))
     written = time.strftime("%Y%m%dT%H%M%S", time.gmtime(time.time() + 1))

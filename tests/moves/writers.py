@@ -15,6 +15,7 @@ from servers import await_condition
 REWRITTEN = """
 INCR {t}count | RPUSH {t}log item | APPEND {t}text item | SET {t}brief value PX 150 | PERSIST {t}brief | INCR {t}brief | PEXPIRE key 100
 SPOP key | XADD {t}auto MAXLEN ~ 50 * member value | XGROUP CREATE {t}auto group 0 | XREADGROUP GROUP group consumer COUNT 2 STREAMS {t}auto >
+XADD {t}auto IDMP p item * a b | ZADD key fraction member | ZUNIONSTORE key 3 key key key
 HPEXPIRE key 100 FIELDS 1 field | EVAL redis.call('SADD',KEYS[1],math.random(9),redis.call('TIME')[2]%9) 1 {t}drawn
 """.replace("\n", "|").split("|")
 RULES = [rule.split() for rule in GRAMMAR + RECENT_GRAMMAR + 3 * REWRITTEN if rule.strip()]

@@ -82,8 +82,10 @@ impl Archive {
     /// Creates a directory that is missing, and checks that the key can encrypt.
     pub(super) fn prepare(&self) -> io::Result<()> {
         if !is_in_s3(&self.place) {
-            if self.place.to_string_lossy().contains("://") {
-                return Err(io::Error::other("it is neither a directory nor an address that begins with s3://"));
+            if self.place.to_string_lossy().split('/').next().is_some_and(|first| first.contains(':')) {
+                return Err(io::Error::other(
+                    "an address begins with s3://, or with http:// or https:// for a standby",
+                ));
             }
             fs::create_dir_all(&self.place)?;
         }

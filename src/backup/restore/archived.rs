@@ -14,13 +14,15 @@ use crate::backup::archive::{Archive, chain, is_in_s3};
 /// How many stretches of restorable times an error lists: those nearest to what was asked for.
 const STRETCHES_SHOWN: usize = 6;
 
-/// Reads the argument of `--at`, as Unix milliseconds.
+/// Reads the argument of `--at`, as Unix milliseconds. A time without a fraction includes its whole second, since that
+/// is how instants are shown.
 pub(super) fn parse_time(text: &str) -> Result<u64, &'static str> {
     let ago_ms = text
         .strip_suffix("ago")
         .or_else(|| text.strip_prefix('-'))
         .and_then(|it| parse_ms(it.trim_matches([' ', '-'])).ok());
-    let at_ms = ago_ms.map(|ms| SystemClock.wall_ms().saturating_sub(ms)).or_else(|| parse_instant(text));
+    let instant = || parse_instant(text).map(|at_ms| if text.contains(['.', ',']) { at_ms } else { at_ms + 999 });
+    let at_ms = ago_ms.map(|ms| SystemClock.wall_ms().saturating_sub(ms)).or_else(instant);
     at_ms.ok_or("write a time with its zone, such as 2026-12-31T14:05:00Z or 2026-12-31T15:05:00+01:00, or '10m ago'")
 }
 

@@ -25,6 +25,7 @@ use self::part::Part;
 use self::room::Footprint;
 use self::transfer::Transfer;
 use super::file::{BackupReader, CheckedBackup};
+use super::namespaces::namespace_warnings;
 use crate::http::check_import_line;
 use crate::items;
 
@@ -166,9 +167,14 @@ impl RestoreFlags {
         let plan = part
             .plan(&input, part.list_cluster(&client).await?, wall_time())
             .map_err(|error| unreadable(file, &error))?;
+        if plan.is_empty() {
+            let advice = "check --database and --at; --prefix takes the beginning of names, without *";
+            return Err(CliError::usage("neither the backup nor the cluster has a key in this part", advice));
+        }
         if !(self.yes && globals.quiet) {
             part.show(&plan);
         }
+        namespace_warnings(&client, &part.prefix, true).await?.iter().for_each(|warning| print_stderr(warning));
         if self.check {
             return Ok(CliCommandResult::Streamed);
         }

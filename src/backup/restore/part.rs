@@ -15,7 +15,6 @@ use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::key::from_key64;
 use steadfast_client::api::units::format_utc;
-use steadfast_client::kv::Condition;
 use steadfast_client::list::Listing;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::{Database, LogTime};
@@ -53,6 +52,12 @@ pub(super) struct PartPlan {
 struct NamedCount {
     count: usize,
     first: Vec<KeyName>,
+}
+
+impl PartPlan {
+    pub(super) fn is_empty(&self) -> bool {
+        self.added.count + self.shared.count + self.others.len() == 0
+    }
 }
 
 impl Part {
@@ -156,7 +161,9 @@ impl Part {
         let others = if self.if_absent { BTreeSet::new() } else { plan.others };
         let delete = async |(db, name): &KeyName| {
             let client = client.clone().with_db(*db);
-            repeat_through_failovers(|| client.delete(name, &Condition::Always)).await.map(drop)
+            // Unlike a path, a command can name any key.
+            let words = [b"DEL", &name[..]];
+            repeat_through_failovers(|| client.command(&words)).await.map(drop)
         };
         stream::iter(&others)
             .map(delete)

@@ -4,8 +4,10 @@
 
 use std::io::{self, BufRead, Read};
 use std::ops::RangeInclusive;
+use std::sync::Once;
 
 use bytes::Bytes;
+use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_codec::types::{Database, Slot};
 use steadfast_state::commands::args::parse_integer;
@@ -88,7 +90,7 @@ pub(super) fn translate(
     now_ms: u64,
 ) -> Result<SourceCommand, FollowError> {
     make_expiry_absolute(&mut words, now_ms);
-    remove_trim_limit(&mut words);
+    remove_spent_stream_options(&mut words);
     let (name, args) =
         words.split_first().map_or((Vec::new(), &[][..]), |(name, args)| (name.to_ascii_uppercase(), args));
     let refuse = |why: &str| {
@@ -157,21 +159,31 @@ fn make_expiry_absolute(words: &mut Vec<Bytes>, now_ms: u64) {
     }
 }
 
-/// Removes the `LIMIT` of a trim that the master has made exact, which its replicas disregard.
-fn remove_trim_limit(words: &mut Vec<Bytes>) {
+/// Removes the options that only a master's replicas take once it has rewritten a command: the `LIMIT` of a trim that
+/// is exact now, and the producer of an entry that has its id.
+fn remove_spent_stream_options(words: &mut Vec<Bytes>) {
+    static WARNING: Once = Once::new();
     let is = |word: &Bytes, names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
     if !words.first().is_some_and(|name| is(name, &["XADD", "XTRIM"])) {
         return;
     }
     let mut at = 2;
     while let Some([option, next, ..]) = words.get(at..) {
-        at += match option {
-            _ if is(option, &["LIMIT"]) => return drop(words.drain(at..at + 2)),
-            _ if is(option, &["NOMKSTREAM", "KEEPREF", "DELREF", "ACKED"]) => 1,
-            _ if is(option, &["MAXLEN", "MINID", "IDMPAUTO"]) => 2 + usize::from(is(next, &["=", "~"])),
-            _ if is(option, &["IDMP"]) => 3,
+        let (count, is_spent) = match option {
+            _ if is(option, &["NOMKSTREAM", "KEEPREF", "DELREF", "ACKED"]) => (1, false),
+            _ if is(option, &["MAXLEN", "MINID"]) => (2 + usize::from(is(next, &["=", "~"])), false),
+            _ if is(option, &["LIMIT"]) => (2, true),
+            _ if is(option, &["IDMP", "IDMPAUTO"]) => {
+                WARNING.call_once(|| print_stderr("warning: left out the ids by which XADD IDMP detects repeats"));
+                (2 + usize::from(is(option, &["IDMP"])), true)
+            }
             _ => return,
         };
+        if is_spent {
+            words.drain(at..words.len().min(at + count));
+        } else {
+            at += count;
+        }
     }
 }
 
@@ -203,14 +215,15 @@ mod tests {
     }
 
     #[test]
-    fn an_exact_trim_loses_its_limit_and_an_entry_keeps_its_fields() {
+    fn spent_options_go_and_an_entry_keeps_its_fields() {
         for (sent, replayed) in [
             ("XTRIM k MAXLEN = 5 LIMIT 9", "XTRIM k MAXLEN = 5"),
             ("xadd k nomkstream limit 9 minid = 5 7-0 LIMIT 1", "xadd k nomkstream minid = 5 7-0 LIMIT 1"),
+            ("XADD k IDMP p 1 MAXLEN = 5 LIMIT 9 7-0 a b", "XADD k MAXLEN = 5 7-0 a b"),
             ("XADD k MAXLEN 5 7-0 LIMIT 1", "XADD k MAXLEN 5 7-0 LIMIT 1"),
         ] {
             let mut command = words(sent);
-            remove_trim_limit(&mut command);
+            remove_spent_stream_options(&mut command);
             assert_eq!(command, words(replayed));
         }
     }

@@ -29,6 +29,7 @@ use steadfast_state::entry::call::RedisReply;
 use tokio::runtime::Handle;
 
 use super::compare::Comparison;
+use super::session::replace_libraries;
 use super::source::{Info, Master, RedisSource, ask, connect, field_of, text_of};
 use crate::follow::checkpoint::{MasterPosition, Position};
 use crate::follow::replayer::FollowingCluster;
@@ -51,6 +52,9 @@ const CONSUMER_TIME: Duration = Duration::from_millis(200);
 /// The commands, as `CLIENT LIST` shows them, by which a consumer takes a job that is then stored nowhere.
 const POPS: [&str; 6] = ["cmd=blpop", "cmd=brpop", "cmd=blmpop", "cmd=bzpopmin", "cmd=bzpopmax", "cmd=bzmpop"];
 const FENCE_SETTING: &str = "min-replicas-to-write";
+const FENCE_VALUE: &str = "1000000";
+/// A follower that writes no checkpoint for so long has ended.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) struct CutOver {
     pub(super) source: RedisSource,
@@ -138,12 +142,19 @@ impl CutOver {
     }
 
     fn wait_for_whole_copy(&self) -> io::Result<()> {
-        let is_whole =
-            |masters: Vec<MasterPosition>| !masters.is_empty() && masters.iter().all(|it| it.stream.is_some());
-        while !is_whole(self.positions()?) {
-            std::thread::sleep(20 * POLL_INTERVAL);
+        let (mut sequence, mut heard_at) = (None, Instant::now());
+        self.say("waiting for the follower to catch up");
+        loop {
+            let checkpoint = self.runtime.block_on(self.cluster.checkpoint()).map_err(io::Error::other)?;
+            match checkpoint.as_ref().map(|it| &it.position) {
+                Some(Position::Redis(masters)) if masters.iter().all(|it| it.stream.is_some()) => return Ok(()),
+                _ if sequence != checkpoint.as_ref().map(|it| it.sequence) => {
+                    (sequence, heard_at) = (checkpoint.map(|it| it.sequence), Instant::now());
+                }
+                _ if SILENCE_MAX < heard_at.elapsed() => return Err(io::Error::other("the follower has stopped")),
+                _ => std::thread::sleep(20 * POLL_INTERVAL),
+            }
         }
-        Ok(())
     }
 
     fn connect(&mut self) -> io::Result<Vec<ConnectedMaster>> {
@@ -189,7 +200,9 @@ impl CutOver {
                 return Ok(());
             }
             if deadline <= Instant::now() {
-                return Err(io::Error::other("the follower has not caught up with the source"));
+                return Err(io::Error::other(
+                    "the follower has not caught up with this source; does it follow another?",
+                ));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -248,7 +261,12 @@ impl CutOver {
         if masters.iter().any(|it| !it.differing.is_empty()) {
             return Err(differences_error(masters.iter().flat_map(|it| &it.differing)));
         }
-        self.compare_counts(masters)
+        self.compare_counts(masters)?;
+        // An administrator may have changed the cluster's.
+        let dump = masters[0].connection.ask(&[b"FUNCTION", b"DUMP"])?;
+        self.runtime
+            .block_on(replace_libraries(&self.cluster, dump))
+            .map_err(|error| io::Error::other(error.to_string()))
     }
 
     /// Finds the keys that only the cluster has. Both sides count a key until the source has removed it.
@@ -285,7 +303,7 @@ impl CutOver {
         };
         for master in masters.iter_mut() {
             // With a lag of 0, Redis does not heed the number of replicas.
-            let settings = [["min-replicas-max-lag", "10"], [FENCE_SETTING, "1000000"]];
+            let settings = [["min-replicas-max-lag", "10"], [FENCE_SETTING, FENCE_VALUE]];
             settings
                 .iter()
                 .try_for_each(|[name, value]| master.ask(&["CONFIG", "SET", name, value]))
@@ -313,6 +331,12 @@ impl CutOver {
             ["normal", "pubsub"].iter().try_for_each(|kind| master.ask(&["CLIENT", "KILL", "TYPE", kind]))
         })
     }
+}
+
+/// Whether a cut-over has closed a master to writes. A user who may not ask cannot have cut over.
+pub(super) fn is_fenced(master: &Master) -> bool {
+    let setting = connect(&master.url).and_then(|mut it| ask(&mut it, &["CONFIG", "GET", FENCE_SETTING]));
+    setting.is_ok_and(|it| field_of(&it, FENCE_SETTING).as_deref() == Some(FENCE_VALUE))
 }
 
 /// Celery pops a job, and records it by another write, which it does not repeat. A pause between the two would lose the

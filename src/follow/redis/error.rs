@@ -44,7 +44,7 @@ impl From<FollowError> for CliError {
                  opens the copy"
             }
             FollowError::ForeignKey(_) => {
-                "remove such keys from the source, and repeat the command; `steadfast import --from URL` lists them all"
+                "remove such keys from the source, and add --from-start; `steadfast import --from URL` lists them all"
             }
             FollowError::Refused { .. } => {
                 "if that is for a limit, raise it on the nodes and repeat the command. Otherwise stop what sends it, \

@@ -6,6 +6,7 @@
 //! ```
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use steadfast_cli::command::redis_source::RedisUrl;
 use steadfast_cli::command::stderr::print_stderr;
@@ -14,6 +15,7 @@ use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_client::api::units::format_size;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use self::cut_over::CutOver;
 use self::error::FollowError;
@@ -21,6 +23,7 @@ use self::session::FollowSession;
 use self::source::{Info, Master, RedisSource, connect};
 use super::checkpoint::{Checkpoint, MasterPosition, Position};
 use super::replayer::{FollowingCluster, ReplayError, Replayer};
+use crate::backup::namespaces::namespace_warnings;
 use crate::backup::stream::Outage;
 
 mod batches;
@@ -50,6 +53,8 @@ opens the cluster, and disconnects the source's clients. If keys differ, it only
 
 /// With less than this, a busy source forgets its changes while a follower restarts.
 const BACKLOG_BYTES_MIN: u64 = 16 << 20;
+/// For how long no slot must have moved before a Redis Cluster is copied anew, for which each master forks.
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct FollowFlags {
@@ -72,7 +77,7 @@ pub(crate) struct FollowFlags {
     #[arg(long)]
     cut_over: bool,
 
-    /// A shell command that points clients at the cluster, run while the writers are paused
+    /// A shell command that points clients at the cluster, run once it takes writes and before they are disconnected
     #[arg(long, value_name = "COMMAND", requires = "cut_over")]
     switch: Option<String>,
 }
@@ -94,13 +99,26 @@ impl FollowFlags {
         };
         let mut source = RedisSource::discover(&url, self.master.as_deref()).map_err(unreachable)?;
         let masters = source.masters().map_err(unreachable)?;
-        let cluster = FollowingCluster::new(globals.build_client()?);
+        let client = globals.build_client()?;
+        let cluster = FollowingCluster::new(client.clone());
         let seen = cluster.checkpoint().await?;
         if let Some(Checkpoint { position: Position::Standby(_), source, .. }) = &seen {
             return Err(CliError::Refused {
                 what: format!("the cluster is a standby of {source}"),
                 advice: "follow into a new cluster".to_owned(),
             });
+        }
+        // Else a restarted service would fill a cluster that serves, and happens to be empty, with old keys.
+        if seen.is_none() && masters.iter().any(cut_over::is_fenced) {
+            let advice = "disable this command's service, and point any remaining clients at the cluster. To move that \
+                          Redis again, run `CONFIG SET min-replicas-to-write 0` there";
+            return Err(CliError::Refused {
+                what: format!("{} has been cut over from", url.name),
+                advice: advice.to_owned(),
+            });
+        }
+        if self.cut_over {
+            namespace_warnings(&client, b"", false).await?.iter().for_each(|warning| print_stderr(warning));
         }
         let follow = self.follow((&url, source.clone(), masters), cluster.clone(), seen.as_ref(), globals.quiet);
         if !self.cut_over {
@@ -146,6 +164,10 @@ impl FollowFlags {
         let mut session = early.unwrap_or_else(|| FollowSession::start(&source, &positions));
         loop {
             let Err(error): Result<Infallible, _> = session.replay(&mut replayer, quiet).await;
+            if matches!(error, FollowError::SlotsMoved) {
+                // The keys that one master has given away are deleted, and have not come from the other.
+                replayer.commit(Vec::new(), |it| it.as_of_ms = None).await?;
+            }
             let positions = match (&error, &replayer.checkpoint.position) {
                 (FollowError::Replay(ReplayError::Ended), _) => return Ok(BackupOutput::Relieved),
                 (FollowError::NeedsFullSync { index, .. }, Position::Redis(known)) if self.resync => {
@@ -156,7 +178,7 @@ impl FollowFlags {
                     known.iter().enumerate().map(keep).collect()
                 }
                 (FollowError::SlotsMoved, _) if self.resync => {
-                    let positions = from_start(&wait_for_masters(&mut source).await);
+                    let positions = from_start(&replayer.beat_during(wait_for_masters(&mut source)).await?);
                     let forget =
                         |it: &mut Checkpoint| (it.position, it.as_of_ms) = (Position::Redis(positions.clone()), None);
                     replayer.commit(Vec::new(), forget).await.map(|()| positions)?
@@ -174,12 +196,19 @@ fn from_start(masters: &[Master]) -> Vec<MasterPosition> {
 }
 
 async fn wait_for_masters(source: &mut RedisSource) -> Vec<Master> {
-    let mut outage = Outage::default();
+    let (mut outage, mut before) = (Outage::default(), None);
     loop {
-        match source.masters() {
-            Ok(masters) => return masters,
-            Err(error) => outage.pause(&error).await,
-        };
+        match source.masters_at_rest() {
+            Ok(masters) if before.as_ref() == Some(&masters) => return masters,
+            Ok(masters) => {
+                before = Some(masters);
+                sleep(SETTLING_TIME).await;
+            }
+            Err(error) => {
+                before = None;
+                outage.pause(&error).await;
+            }
+        }
     }
 }
 

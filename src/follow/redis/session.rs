@@ -24,7 +24,7 @@ use super::link::{Link, SharedLink};
 use super::source::{RedisSource, connect};
 use crate::backup::stream::Outage;
 use crate::follow::checkpoint::{Checkpoint, MasterPosition, Position, StreamPosition};
-use crate::follow::replayer::{BEAT_INTERVAL, ReplayError, Replayer};
+use crate::follow::replayer::{BEAT_INTERVAL, FollowingCluster, ReplayError, Replayer};
 
 /// How often the lag is printed: at first, and once the cluster is current.
 const PROGRESS_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(30)];
@@ -160,22 +160,25 @@ impl FollowSession {
             };
             replayer.commit(Vec::new(), |_| {}).await?;
         };
-        let refused = |why: String| FollowError::Refused { what: "the source's function libraries".to_owned(), why };
-        let codes = match reply {
-            SourceReply::String(dump) => {
-                FunctionLibraries::codes_in_dump(&dump).map_err(|why| refused(why.to_string()))?
-            }
-            // It is older than Redis 7.
-            SourceReply::Error(said) if said.starts_with("ERR unknown") => return Ok(()),
-            SourceReply::Error(said) => return Err(refused(escape_line(said.as_bytes()))),
-            SourceReply::Integer(_) | SourceReply::Array(_) | SourceReply::Nil => {
-                return Err(refused("they are no dump".to_owned()));
-            }
-        };
-        match replayer.cluster.ask(&FollowRequest::Libraries(codes.into_iter().map(Bytes::from).collect())).await {
-            Err(ReplayError::Refused(why)) => Err(refused(why.to_string())),
-            copied => Ok(copied.map(drop)?),
+        replace_libraries(&replayer.cluster, reply).await
+    }
+}
+
+/// Gives the cluster the libraries of a reply to `FUNCTION DUMP`.
+pub(super) async fn replace_libraries(cluster: &FollowingCluster, reply: SourceReply) -> Result<(), FollowError> {
+    let refused = |why: String| FollowError::Refused { what: "the source's function libraries".to_owned(), why };
+    let codes = match reply {
+        SourceReply::String(dump) => FunctionLibraries::codes_in_dump(&dump).map_err(|why| refused(why.to_string()))?,
+        // It is older than Redis 7.
+        SourceReply::Error(said) if said.starts_with("ERR unknown") => return Ok(()),
+        SourceReply::Error(said) => return Err(refused(escape_line(said.as_bytes()))),
+        SourceReply::Integer(_) | SourceReply::Array(_) | SourceReply::Nil => {
+            return Err(refused("they are no dump".to_owned()));
         }
+    };
+    match cluster.ask(&FollowRequest::Libraries(codes.into_iter().map(Bytes::from).collect())).await {
+        Err(ReplayError::Refused(why)) => Err(refused(why.to_string())),
+        copied => Ok(copied.map(drop)?),
     }
 }
 

@@ -144,6 +144,17 @@ impl RedisSource {
         found
     }
 
+    /// Returns the masters of a Redis Cluster, unless one is giving a slot away.
+    pub(super) fn masters_at_rest(&mut self) -> io::Result<Vec<Master>> {
+        let masters = self.masters()?;
+        for master in &masters {
+            if text_of(&ask(&mut connect(&master.url)?, &["CLUSTER", "NODES"])?).is_some_and(|it| it.contains("->-")) {
+                return Err(io::Error::other(format!("a slot of {} is moving", master.url.name)));
+            }
+        }
+        Ok(masters)
+    }
+
     fn ask_first_seed(&mut self) -> io::Result<Vec<Master>> {
         let seed = self.seeds[0].clone();
         let url = match &self.kind {

@@ -76,3 +76,15 @@ fn idle_time_grows_until_a_key_is_used() {
         assert_eq!(client.run_inline(asked).await, ":0 :0 :5 $-1");
     });
 }
+
+#[test]
+fn scores_are_summed_from_the_smallest_set_on_as_in_redis() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline("ZADD a 0.1 x\r\nZADD b 0.2 x 1 y\r\nZADD c 0.3 x 1 y 1 z").await;
+        for command in ["ZUNIONSTORE d 3 c b a", "ZINTERSTORE d 3 c b a"] {
+            client.run_inline(command).await;
+            assert_eq!(client.run_inline("ZSCORE d x").await, "$18 0.6000000000000001");
+        }
+    });
+}

@@ -72,6 +72,8 @@ pub mod code {
     pub const RESTORE_REFUSED: &str = "restore-refused";
     /// A node has no memory for more data.
     pub const MEMORY_FULL: &str = "memory-full";
+    /// The body is larger than a setting allows.
+    pub const TOO_LARGE: &str = "too-large";
     /// A later attempt has taken a restore's place.
     pub const RESTORE_SUPERSEDED: &str = "restore-superseded";
     /// An import has stored some lines, and can be resumed.

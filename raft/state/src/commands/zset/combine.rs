@@ -194,9 +194,14 @@ impl ZsetCombineArgs {
         &self,
         get: impl Fn(&Key) -> Option<&'a StoredKeyValue>,
         visits: ItemVisitBudget<'_>,
+        release: ReleaseVersion,
     ) -> Result<SortedSet, Failure> {
-        let mut set = SortedSet::default();
-        for (member, score) in self.combined_scores(&self.sources(get)?, visits)? {
+        let (mut set, mut sources) = (SortedSet::default(), self.sources(get)?);
+        // A sum of fractions depends on its order, and Redis begins with the smallest set.
+        if self.operator != SetOperator::Difference && ReleaseVersion::V0_4 <= release {
+            sources.sort_by_key(WeightedSet::len);
+        }
+        for (member, score) in self.combined_scores(&sources, visits)? {
             set.set(member, score);
         }
         Ok(set)
@@ -248,7 +253,7 @@ fn nan_to_zero(score: f64) -> f64 {
 fn parse_combine(args: &mut RedisArgParser<'_>, how: SetOperator) -> ReadCommandResult {
     let asked = ZsetCombineArgs::parse(args, how, false)?;
     args.read(|view| {
-        let set = asked.to_sorted_set(|key| view.get(key), view.visit_budget())?;
+        let set = asked.to_sorted_set(|key| view.get(key), view.visit_budget(), view.release())?;
         members_reply(set.range(0..set.len()), asked.with_scores, view.reply_budget())
     })
 }
@@ -257,7 +262,7 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, how: SetOperator) -> Write
     let destination = args.next_key()?;
     let asked = ZsetCombineArgs::parse(args, how, true)?;
     args.write(|edit| {
-        let set = asked.to_sorted_set(|key| edit.get(key), edit.visit_budget())?;
+        let set = asked.to_sorted_set(|key| edit.get(key), edit.visit_budget(), edit.release())?;
         let count = set.len();
         edit.put_content(&destination, KeyContent::Collection(set.into()), None);
         Ok(RedisReply::from_count(count))
