@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path as ObjectPath;
-use object_store::{ClientConfigKey, MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{BackoffConfig, ClientConfigKey, MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
 
 pub const SCHEME: &str = "s3://";
 
@@ -35,7 +35,9 @@ impl Folder {
         // It is an error only if there is one already.
         #[expect(deprecated, reason = "one that resists quantum computers takes cmake, and minutes to build")]
         drop(rustls::crypto::ring::default_provider().install_default());
-        let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME, ..RetryConfig::default() };
+        // By default, all retries are over within two seconds.
+        let backoff = BackoffConfig { init_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
+        let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME };
         let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
         // The default of 30 s counts a whole download. A store that has stalled is found by its silence.
         for (setting, time) in [(ClientConfigKey::Timeout, "1d"), (ClientConfigKey::ReadTimeout, "2m")] {
