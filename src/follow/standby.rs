@@ -88,15 +88,7 @@ pub(crate) async fn stream_to_standby(
         ));
     }
     let standby = FollowingCluster::new(standby);
-    let seen = standby.checkpoint().await.map_err(|error| match error {
-        ReplayError::Cluster(error) if error.exit() == Exit::NotAuthorised => CliError::Failed {
-            what: format!("the standby refuses the login: {error}"),
-            state: "nothing was started".to_owned(),
-            advice: "give its cluster token with --standby-token-file".to_owned(),
-            exit: error.exit(),
-        },
-        error => error.into(),
-    })?;
+    let seen = standby.checkpoint().await.map_err(name_standby_login)?;
     let position = match seen.as_ref().map(|it| (&it.position, &it.source)) {
         None => StandbyPosition { cluster: cluster.clone(), ..StandbyPosition::default() },
         Some((Position::Standby(position), _)) if position.cluster == cluster => position.clone(),
@@ -111,6 +103,18 @@ pub(crate) async fn stream_to_standby(
         Ok(never) => match never {},
         Err(StandbyError::Replay(ReplayError::Ended)) => Ok(CliCommandResult::Backup(BackupOutput::Relieved)),
         Err(error) => Err(error.into()),
+    }
+}
+
+fn name_standby_login(error: ReplayError) -> CliError {
+    if !matches!(&error, ReplayError::Cluster(error) if error.exit() == Exit::NotAuthorised) {
+        return error.into();
+    }
+    CliError::Failed {
+        what: format!("the standby refuses the login: {error}"),
+        state: "nothing was started".to_owned(),
+        advice: "give its cluster token with --standby-token-file".to_owned(),
+        exit: Exit::NotAuthorised,
     }
 }
 
