@@ -398,8 +398,9 @@ fn every_rule_of_health_is_provoked() {
     }
 }
 
-/// What only the operator knows: a node that has not joined, where a node listens or is reached, a file, and a new zone.
-const PLACEHOLDERS: [&str; 5] = ["PEER_HOST:PORT", "HOST:PORT", "--redis-cluster HOST:", "FILE", "--zone NAME"];
+/// What only the operator knows: a node that has not joined, where a node listens or is reached, a file, a new zone,
+/// and a Redis with its login.
+const PLACEHOLDERS: [&str; 6] = ["URL", "PEER_HOST:PORT", "HOST:PORT", "--redis-cluster HOST:", "FILE", "--zone NAME"];
 
 /// Says why a command or flag in the text cannot be typed as it is, if one cannot.
 fn check_advice(text: &str) -> Result<(), String> {

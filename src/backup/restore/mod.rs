@@ -44,7 +44,7 @@ Fills an empty cluster, of any number of nodes and shards, from a backup or a st
 Examples:
   steadfast restore today.backup
   steadfast restore /backups/cache --at 2026-12-31T14:05:00Z
-  steadfast restore /backups/cache --at '10m ago' --database 3      undoes a FLUSHDB
+  steadfast restore /backups/cache --at -10m --database 3           undoes a FLUSHDB
   steadfast restore s3://backups/cache --key backup.key             the latest instant there
   steadfast restore -                          reads a pipe; like a file, it may be gzipped
   steadfast restore --check today.backup       runs all checks, with or without a cluster

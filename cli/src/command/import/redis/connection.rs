@@ -288,7 +288,7 @@ mod tests {
             assert!(why.contains("redis://HOST:PORT"), "{bad}: {why}");
             assert!(!why.contains("s#t"), "{why}");
         }
-        let tls = RedisUrl::parse("rediss://:secret@a").expect_err("no TLS").to_text();
-        assert!(tls.contains("--rdb dump.rdb") && !tls.contains("secret"), "{tls}");
+        assert_eq!(read("rediss://:secret@a"), of("rediss://a:6379", "", Some("secret"), None));
+        assert!(RedisUrl::parse("rediss://a").unwrap().tls.is_some());
     }
 }
