@@ -62,7 +62,7 @@ fn only_the_latest_attempt_writes_until_it_ends_also_after_restarts() {
             Box::pin(assert_closed_to_clients(&host.node, keys)).await;
         }
         assert_eq!(push(&hosts[1], Some(first), keys[2]).await, Ok(RedisReply::Integer(1)));
-        let second = start(&hosts[1], 2, false).await.expect("it has only a part of this backup");
+        let second = start(&hosts[1], 9, false).await.expect("it has only a part of this backup");
         assert_eq!(push(&hosts[0], Some(first), keys[2]).await, Err(SUPERSEDED));
         assert_eq!(start(&hosts[0], 1, true).await, Err(SUPERSEDED.into()));
         assert_eq!(finish(&hosts[0], first).await, Err(SUPERSEDED.into()));
@@ -75,7 +75,7 @@ fn only_the_latest_attempt_writes_until_it_ends_also_after_restarts() {
         let hosts = restarted;
         sleep(Duration::from_secs(10)).await;
         Box::pin(assert_closed_to_clients(&hosts[2].node, keys)).await;
-        let third = start(&hosts[2], 2, true).await.expect("it is the holder");
+        let third = start(&hosts[2], 9, true).await.expect("it is the holder");
         assert_eq!(push(&hosts[0], Some(second), keys[2]).await, Err(SUPERSEDED));
         for _ in 0..2 {
             finish(&hosts[0], third).await.expect("it is idempotent");

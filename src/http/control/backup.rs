@@ -135,7 +135,8 @@ pub(in crate::http) async fn start_restore(
 ) -> HttpHandlerResult {
     let (StartRestoreRequest { backup, revision, holder, is_renewal }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
-    let start = RestoreStart { backup, revision: parse_revision(revision)?, holder: holder.get(), is_renewal };
+    // Even numbers are for other holders of the fence.
+    let start = RestoreStart { backup, revision: parse_revision(revision)?, holder: holder.get() | 1, is_renewal };
     let attempt =
         Box::pin(app.node.admin().start_restore(start, deadline)).await.map_err(|error| to_problem(app, &error))?;
     Ok(json_response(StatusCode::OK, &StartedRestore { attempt }))

@@ -92,6 +92,8 @@ record Maps(Clients clients) {
         eventually(() -> clients.second().getMap(name).get("key"), "new");
         eventually(() -> theirs.get("key"), "new");
         mine.remove("key");
+        // In a cluster Redisson reads from replicas, and would cache the value of one that is behind.
+        eventually(() -> clients.second().getMap(name).get("key"), null);
         eventually(() -> theirs.get("key"), null);
     }
 
