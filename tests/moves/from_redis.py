@@ -58,7 +58,8 @@ def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_so
 
 
 def move_back(bed: Testbed, ours: Cluster) -> None:
-    with Writer(bed.rng, lambda: [redis_port(ours)], random_commands).running():
+    # What XADD IDMP remembers has no form in the file, which the export would report.
+    with Writer(bed.rng, lambda: [redis_port(ours)], lambda rng: [it for it in random_commands(rng) if "IDMP" not in it]).running():
         pass
     dialect = "valkey" if "Valkey" in references.name(bed.reference) else "redis"
     if " 7.0." in references.name(bed.reference):
