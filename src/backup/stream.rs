@@ -12,7 +12,7 @@ use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
-use steadfast_client::api::backup::{ChangesRequest, StoredBackup};
+use steadfast_client::api::backup::{NextMarkRequest, StoredBackup};
 use steadfast_client::api::duration::parse_ms;
 use steadfast_client::api::units::format_size;
 use steadfast_client::{Client, ClientError};
@@ -117,7 +117,7 @@ fn parse_interval(text: &str) -> Result<Duration, &'static str> {
 /// Sets the next mark, and writes its file to `out`.
 pub(crate) async fn download(
     client: &Client,
-    request: ChangesRequest,
+    request: NextMarkRequest,
     out: &mut File,
 ) -> Result<CheckedBackup, DownloadError> {
     let (mut stream, mut reader) = (client.backup_changes(request).await?, BackupReader::new(false));
@@ -220,7 +220,7 @@ impl StreamFlags {
             it.backup_bytes.max(INCREMENT_BYTES_MIN) <= it.increment_bytes
                 || it.began_at_ms + age_ms_max <= it.last.at_ms
         });
-        let request = ChangesRequest { previous: after.and_then(|it| it.last.mark).map(|mark| mark.id), is_whole };
+        let request = NextMarkRequest { previous: after.and_then(|it| it.last.mark).map(|mark| mark.id), is_whole };
         let mut incoming = archive.begin_file()?;
         let checked = download(client, request, incoming.file()).await?;
         Ok((archive.store(incoming, &checked.summary)?, checked.summary.file_bytes))

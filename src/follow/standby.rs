@@ -16,7 +16,7 @@ use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_client::Client;
-use steadfast_client::api::backup::ChangesRequest;
+use steadfast_client::api::backup::NextMarkRequest;
 use steadfast_client::api::units::{format_size, format_utc};
 use steadfast_codec::types::Database;
 use steadfast_raft::service::admin::follow::FollowRequest;
@@ -128,7 +128,7 @@ async fn replay_marks(
     let (mut outage, mut is_first) = (Outage::default(), true);
     loop {
         let (started, mut file) = (Instant::now(), tempfile::tempfile()?);
-        let request = ChangesRequest { previous: position_of(&replayer.checkpoint).mark, is_whole: false };
+        let request = NextMarkRequest { previous: position_of(&replayer.checkpoint).mark, is_whole: false };
         let checked = match replayer.beat_during(download(source, request, &mut file)).await? {
             Ok(checked) => checked,
             Err(DownloadError::Cluster(error)) if error.is_transient() => {

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use steadfast_client::api::activity::{ActivityView, ClientsView, SlowlogView};
 use steadfast_client::api::backup::{
-    AbandonedRestore, BeginRestoreRequest, ChangesRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreTarget,
+    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, NextMarkRequest, RestoreTarget,
     StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::bulk::ImportAnswer;
@@ -393,7 +393,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .with_backup_step_docs(),
     declare_route("POST", "/v1/backup/changes", "backupChanges", call!(backup::stream_changes))
         .summary("Streams what has changed in the whole cluster since a mark, and sets the next mark.")
-        .body(json_body::<ChangesRequest>())
+        .body(json_body::<NextMarkRequest>())
         .with_backup_step_docs()
         .responses(&[(200, "A file of `steadfast stream`.", BodyKind::Bytes)]),
     declare_route("POST", "/v1/follow", "follow", call!(backup::serve_follower))

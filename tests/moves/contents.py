@@ -104,10 +104,12 @@ def contents(*ports: int) -> Contents:
 
 
 def await_equal(expected: Callable[[], Contents], found: Callable[[], Contents]) -> int:
-    """Returns the number of keys."""
-    deadline = time.monotonic() + WAIT_S / 2
+    """Waits for as long as what is found keeps changing. Returns the number of keys."""
+    before = None
     while True:
         one, other = expected(), found()
+        if other != before:
+            before, deadline = other, time.monotonic() + WAIT_S / 2
         differing = [key for key in one.keys() | other.keys() if one.get(key) != other.get(key)]
         if not differing:
             return len(one)

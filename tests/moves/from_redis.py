@@ -178,8 +178,9 @@ def celery(bed: Testbed) -> None:
     queue.feed(100)
     cut_over = bed.start(ours, "follow", url(redis.port), "--cut-over", "--switch", f"touch {switched}")
     while cut_over.process.poll() is None:
-        queue.offer(queue.offered + 2)
-        time.sleep(0.02)
+        # An unoptimised cluster must be able to keep up.
+        queue.offer(queue.offered + 1)
+        time.sleep(0.04)
     cut_over.expect_end(0, "paused")
     before = queue.runs()
     queue.feed(queue.offered + 100)

@@ -11,7 +11,7 @@ use super::endpoint::parse_endpoint;
 use super::{ApiRequest, Client, ClientError};
 use crate::api::backup::{
     ABANDON_RESTORE_PATH, AbandonedRestore, BACKUP_PATH, BEGIN_RESTORE_PATH, BeginRestoreRequest, CHANGES_PATH,
-    CHECK_RESTORE_PATH, ChangesRequest, CheckRestoreRequest, FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest,
+    CHECK_RESTORE_PATH, CheckRestoreRequest, FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest, NextMarkRequest,
     RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use crate::api::bulk::{IMPORT_PATH, ImportAnswer};
@@ -31,7 +31,7 @@ impl Client {
 
     /// Starts the next file of a change stream.
     #[doc(hidden)]
-    pub async fn backup_changes(&self, request: ChangesRequest) -> Result<Export, ClientError> {
+    pub async fn backup_changes(&self, request: NextMarkRequest) -> Result<Export, ClientError> {
         let call = &ApiRequest::post_json(CHANGES_PATH.to_owned(), &request).read_only();
         let begin = |endpoint: String| async move { self.open_response_stream(&endpoint, call).await };
         self.with_failover(None, self.deadline(call), begin).await

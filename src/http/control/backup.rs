@@ -8,7 +8,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use steadfast_client::api::backup::{
-    AbandonedRestore, BeginRestoreRequest, ChangesRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreNeeds,
+    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, NextMarkRequest, RestoreNeeds,
     RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::key::from_key64;
@@ -49,7 +49,7 @@ pub(in crate::http) async fn stream_changes(
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let (ChangesRequest { previous, is_whole }, deadline) =
+    let (NextMarkRequest { previous, is_whole }, deadline) =
         setting::read_json_request(app, request, "use `steadfast stream`").await?;
     let response = respond_with_backup(app, BackupKind::Marked { previous, is_whole }, deadline).await?;
     Ok((Extension(RoutineStep), response).into_response())

@@ -30,7 +30,7 @@ pub const FOLLOW_PATH: &str = "/v1/follow";
 /// Asks for the next file of a change stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ChangesRequest {
+pub struct NextMarkRequest {
     /// The mark of the last file that was stored.
     pub previous: Option<u64>,
     /// Whether the file is to be a whole backup even so.
