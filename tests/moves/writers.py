@@ -84,4 +84,4 @@ class Writer:
             except OSError:
                 pass
             # The cluster must be able to keep up on two cores, even unoptimised.
-            time.sleep(0.03)
+            time.sleep(0.1)

@@ -4,10 +4,10 @@
 //!   compare all keys, and again those that differed      writers go on
 //!   disconnect the consumers of queues                   writers wait for a moment
 //!   pause | catch up | compare the rest, and the counts  writers wait; a failure only ends the pause
-//!   refuse writes | catch up | open the cluster | switch | disconnect the clients | unpause
+//!   pause for good | catch up | open the cluster | switch | disconnect the clients | refuse writes
 //! ```
 //!
-//! A pause ends by itself, so it is not what keeps writers away: the source is made to want more replicas than it has.
+//! The source refuses writes by wanting more replicas than it has. That comes last, since some clients die of the error.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and this thread may block")]
 
@@ -52,6 +52,8 @@ const CONSUMER_TIME: Duration = Duration::from_millis(200);
 /// The commands, as `CLIENT LIST` shows them, by which a consumer takes a job that is then stored nowhere.
 const POPS: [&str; 6] = ["cmd=blpop", "cmd=brpop", "cmd=blmpop", "cmd=bzpopmin", "cmd=bzpopmax", "cmd=bzmpop"];
 const FENCE_SETTING: &str = "min-replicas-to-write";
+/// Ten years.
+const ENDLESS_PAUSE_MS: &str = "315360000000";
 const FENCE_VALUE: &str = "1000000";
 /// A follower that writes no checkpoint for so long has ended.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -89,6 +91,13 @@ impl ConnectedMaster {
         })
     }
 
+    fn fence_and_unpause(&mut self) -> io::Result<()> {
+        // With a lag of 0, Redis does not heed the number of replicas.
+        self.ask(&["CONFIG", "SET", "min-replicas-max-lag", "10"])?;
+        self.ask(&["CONFIG", "SET", FENCE_SETTING, FENCE_VALUE])?;
+        self.ask(&["CLIENT", "UNPAUSE"])
+    }
+
     /// Returns how many there were.
     fn kill_consumers(&mut self) -> io::Result<usize> {
         let clients = text_of(&ask(&mut self.connection, &["CLIENT", "LIST"])?).unwrap_or_default();
@@ -113,13 +122,15 @@ impl CutOver {
         self.compare_while_written(&mut masters).map_err(failed)?;
         disconnect_consumers(&mut masters).map_err(failed)?;
         let paused_at = Instant::now();
-        let opened = self
-            .compare_while_paused(&mut masters, paused_at)
-            .map_err(failed)
-            .and_then(|()| self.hand_over(&mut masters));
+        if let Err(error) = self.compare_while_paused(&mut masters, paused_at) {
+            // The pause also ends by itself.
+            masters.iter_mut().for_each(|it| drop(it.ask(&["CLIENT", "UNPAUSE"])));
+            return Err(failed(error));
+        }
+        let opened = self.hand_over(&mut masters);
         let switched = opened.as_ref().map_or(Ok(()), |_| self.move_clients(&mut masters));
-        // The pause also ends by itself.
-        masters.iter_mut().for_each(|it| drop(it.ask(&["CLIENT", "UNPAUSE"])));
+        // A master that cannot be fenced stays paused.
+        let switched = switched.and(masters.iter_mut().try_for_each(ConnectedMaster::fence_and_unpause));
         let (source, paused_ms) = (opened?, duration_to_ms(paused_at.elapsed()));
         switched.map_err(|error| CliError::Failed {
             what: format!("the clients may not have moved: {error}"),
@@ -290,7 +301,7 @@ impl CutOver {
     /// Closes the source to writes, and opens the cluster. Returns the source's name.
     fn hand_over(&self, masters: &mut [ConnectedMaster]) -> Result<String, CliError> {
         let undo = format!(
-            "`CONFIG SET {FENCE_SETTING} {}` on each master opens the source again",
+            "`CONFIG SET {FENCE_SETTING} {}` and `CLIENT UNPAUSE` on each master opens the source again",
             masters[0].replicas_wanted
         );
         let failed = |why: &dyn std::fmt::Display| CliError::Failed {
@@ -301,14 +312,8 @@ impl CutOver {
             ),
             exit: Exit::OutcomeUnknown,
         };
-        for master in masters.iter_mut() {
-            // With a lag of 0, Redis does not heed the number of replicas.
-            let settings = [["min-replicas-max-lag", "10"], [FENCE_SETTING, FENCE_VALUE]];
-            settings
-                .iter()
-                .try_for_each(|[name, value]| master.ask(&["CONFIG", "SET", name, value]))
-                .map_err(|error| failed(&error))?;
-        }
+        let pause = |master: &mut ConnectedMaster| master.ask(&["CLIENT", "PAUSE", ENDLESS_PAUSE_MS, "WRITE"]);
+        masters.iter_mut().try_for_each(pause).map_err(|error| failed(&error))?;
         // The pause may have ended before that.
         self.catch_up(masters, Instant::now() + PAUSE_MAX).map_err(|error| failed(&error))?;
         let open = async {
