@@ -1,16 +1,12 @@
 //! Gathers a node's facts for `steadfast doctor`, which judges them. None needs a quorum.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use procfs::process::{MountInfo, Process};
-use procfs::{Current, Meminfo};
 use rustix::process::{Resource, getrlimit};
 use steadfast_client::api::diagnostics::{
-    Diagnostics, DiskFacts, FileFacts, MachineFacts, MemoryFacts, MountFacts, PeerRoundTrip, SyncLatency, TimerSettings,
+    Diagnostics, DiskFacts, FileFacts, MachineFacts, MemoryFacts, PeerRoundTrip, SyncLatency, TimerSettings,
 };
 use steadfast_raft::service::Node;
 use steadfast_raft::service::status::diagnostics::MeasuredRoundTrip;
@@ -18,11 +14,7 @@ use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_state::entry::eviction::EvictionPolicy;
 
 use crate::config::ValidatedConfig;
-use crate::memory;
-
-/// The mount options that are reported. Others may name users, hosts and paths.
-const DURABILITY_OPTIONS: [&str; 9] =
-    ["ro", "sync", "data", "barrier", "nobarrier", "volatile", "fsync", "fsync_mode", "nostrictsync"];
+use crate::{memory, sys};
 
 /// The part of a node's settings that its diagnostics report needs.
 #[derive(Debug, Default)]
@@ -47,14 +39,14 @@ impl DiagnosticsSource {
 
     pub(crate) async fn gather(&self, node: &Node) -> Diagnostics {
         let directory = self.log_directory.clone();
-        let from_disk = tokio::task::spawn_blocking(move || (find_mount(&directory), free_inodes(&directory)));
+        let from_disk = tokio::task::spawn_blocking(move || (sys::find_mount(&directory), free_inodes(&directory)));
         // It is cancelled only if the runtime shuts down.
         let (mount, free_inodes) = from_disk.await.unwrap_or_default();
-        let (mut facts, process) = (self.measured_by(node), Process::myself().ok());
+        let mut facts = self.measured_by(node);
         (facts.machine, facts.mount, facts.disk.free_inodes) = (describe_machine(), mount, free_inodes);
-        facts.memory.resident_bytes = memory::resident_bytes();
-        facts.memory.swapped_bytes = process.as_ref().and_then(|it| it.status().ok()?.vmswap).unwrap_or_default() << 10;
-        facts.files.open = process.and_then(|it| it.fd_count().ok()).map(|count| count as u64);
+        facts.memory.resident_bytes = sys::resident_bytes();
+        facts.memory.swapped_bytes = sys::process_usage().map_or(0, |it| it.swapped_bytes);
+        facts.files.open = sys::open_files();
         facts
     }
 
@@ -94,33 +86,11 @@ impl DiagnosticsSource {
 }
 
 fn describe_machine() -> MachineFacts {
-    let kernel_value =
-        |name| Some(fs::read_to_string(Path::new("/proc/sys/kernel").join(name)).ok()?.trim().to_owned());
     MachineFacts {
-        boot_id: kernel_value("random/boot_id"),
-        kernel: kernel_value("osrelease"),
+        boot_id: sys::boot_id(),
+        kernel: rustix::system::uname().release().to_str().ok().map(str::to_owned),
         architecture: std::env::consts::ARCH.to_owned(),
-        memory_bytes: Meminfo::current().ok().map(|it| it.mem_total),
-    }
-}
-
-/// Finds the mount by its id, because paths mislead where there are links, bind mounts or mounts on top of others.
-fn find_mount(directory: &Path) -> Option<MountFacts> {
-    let opened = File::open(directory).ok()?;
-    let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
-    let id: i32 = about.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()?;
-    Process::myself().ok()?.mountinfo().ok()?.iter().find(|mount| mount.mnt_id == id).map(mount_to_wire)
-}
-
-fn mount_to_wire(mount: &MountInfo) -> MountFacts {
-    let option = |name: &&str| {
-        let value = mount.mount_options.get(*name).or(mount.super_options.get(*name))?;
-        Some(value.as_ref().map_or_else(|| (*name).to_owned(), |value| format!("{name}={value}")))
-    };
-    MountFacts {
-        path: mount.mount_point.display().to_string(),
-        file_system: mount.fs_type.clone(),
-        options: DURABILITY_OPTIONS.iter().filter_map(option).collect(),
+        memory_bytes: sys::machine_memory_bytes(),
     }
 }
 
@@ -149,13 +119,6 @@ fn saturate(number: u128) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn mount_of_a_directory_is_found_with_only_the_options_about_durability() {
-        assert_eq!(find_mount(Path::new("/proc/self")).map(|it| it.file_system).as_deref(), Some("proc"));
-        let line = "40 2 0:50 / /data rw,relatime - cifs //nas/a rw,username=ada,nostrictsync,barrier=0";
-        assert_eq!(mount_to_wire(&MountInfo::from_line(line).unwrap()).options, ["barrier=0", "nostrictsync"]);
-    }
 
     #[test]
     fn one_slow_sync_in_a_hundred_is_not_the_99th_percentile() {

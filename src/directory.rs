@@ -10,8 +10,8 @@ use anyhow::{Context, bail};
 use rustix::fs::Mode;
 use rustix::process::{geteuid, umask};
 
-const NODE_FILES: [&str; 8] =
-    ["lock", "reserve", "identity", "memory", "holdings", "log", "snapshots", MEMORY_MAX_FILE];
+const NODE_FILES: [&str; 10] =
+    ["lock", "reserve", "identity", "erasing", "former", "memory", "holdings", "log", "snapshots", MEMORY_MAX_FILE];
 /// The `memory_max` of the last start, in bytes, as a line of text. A recovery does not have the node's settings.
 const MEMORY_MAX_FILE: &str = "memory-max";
 /// What a new file system has at its top.

@@ -11,7 +11,8 @@
 //! ```
 
 use std::ffi::OsString;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches};
@@ -43,6 +44,7 @@ mod server;
 pub mod simulated;
 mod slow_request;
 mod suggestions;
+mod sys;
 mod telemetry;
 mod tls;
 mod tools;
@@ -162,22 +164,41 @@ fn print_completions(shell: clap_complete::Shell) -> anyhow::Result<()> {
     tool::write_stdout(&script).context("the completions cannot be printed")
 }
 
-fn start_node(flags: config::ServerFlags) -> anyhow::Result<()> {
-    if let Some(parent) = flags.parent {
-        steadfast_cli::launch::die_with_parent(parent)?;
+fn run_node(flags: config::ServerFlags, verbose: u8, no_color: bool) -> ExitCode {
+    let (parent, dev_console_port) = (flags.parent, flags.dev_link);
+    let (config, format) = config::ValidatedConfig::load_own(flags, memory::cgroup_limit_bytes());
+    let last_words = telemetry::init(Some(format), verbose, no_color);
+    warn_of_environment(true, true);
+    let run = || {
+        parent.map(steadfast_cli::launch::die_with_parent).transpose()?;
+        server::run(config?, dev_console_port)
+    };
+    match run() {
+        Ok(server::NodeExit::Restart) => {
+            drop(last_words);
+            let restart = |program| Command::new(program).args(std::env::args_os().skip(1)).exec();
+            report(
+                Err(tool::own_executable().map_or_else(|error| error, restart))
+                    .context("the node cannot restart itself"),
+            )
+        }
+        ended => report(ended.map(drop)),
     }
-    server::run(flags)
+}
+
+fn warn_of_environment(is_node: bool, needs_speed: bool) {
+    config::unknown_variable_warnings(std::env::vars_os(), is_node).iter().for_each(|what| tracing::warn!("{what}"));
+    if cfg!(unoptimised) && needs_speed {
+        tracing::warn!("{DEBUG_BUILD_WARNING}");
+    }
 }
 
 /// Runs the command that the process's arguments name.
 pub fn main() -> ExitCode {
     let typed: Vec<OsString> = std::env::args_os().collect();
     if let Some((tool, words)) = tools::find_requested_tool(&typed) {
-        telemetry::init(false, 0, words.iter().any(|word| word == "--no-color"));
-        config::unknown_variable_warnings(std::env::vars_os(), false).iter().for_each(|what| tracing::warn!("{what}"));
-        if cfg!(unoptimised) && tool.name == "bench" {
-            tracing::warn!("{DEBUG_BUILD_WARNING}");
-        }
+        telemetry::init(None, 0, words.iter().any(|word| word == "--no-color"));
+        warn_of_environment(false, tool.name == "bench");
         return tool.exec(&words);
     }
     let matches = build_cli().try_get_matches().unwrap_or_else(|error| {
@@ -186,11 +207,9 @@ pub fn main() -> ExitCode {
         suggestions::with_suggestion(tool::reparse_error_ignoring_env(error, words_alone), &typed).exit()
     });
     let args = MainCliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let node = matches!(args.command, TopLevelCommand::Start(_));
-    let _last_words = telemetry::init(node, args.verbose, args.client.no_color);
-    config::unknown_variable_warnings(std::env::vars_os(), node).iter().for_each(|what| tracing::warn!("{what}"));
-    if cfg!(unoptimised) && (node || matches!(args.command, TopLevelCommand::Dev(_))) {
-        tracing::warn!("{DEBUG_BUILD_WARNING}");
+    if !matches!(args.command, TopLevelCommand::Start(_)) {
+        telemetry::init(None, args.verbose, args.client.no_color);
+        warn_of_environment(false, matches!(args.command, TopLevelCommand::Dev(_)));
     }
     run_command(args)
 }
@@ -222,13 +241,17 @@ fn run_command(args: MainCliArgs) -> ExitCode {
         TopLevelCommand::Client(command) => return command.run(&args.client),
         TopLevelCommand::Start(mut flags) => {
             flags.layer.token_file = args.client.token_file;
-            start_node(*flags)
+            return run_node(*flags, args.verbose, args.client.no_color);
         }
         TopLevelCommand::Dev(flags) => dev::run(&flags, &args.client),
         TopLevelCommand::Certs(flags) => certs::run(&flags),
         TopLevelCommand::DevScratch => dev::hold_temp_dir_until_stdin_eof(),
         TopLevelCommand::Completions { shell } => print_completions(shell),
     };
+    report(ended)
+}
+
+fn report(ended: anyhow::Result<()>) -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -6,15 +6,12 @@
 //!
 //! The default limit comes from the cgroups of the process: its container's or its service's.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use procfs::FromRead;
-use procfs::process::StatM;
 use steadfast_client::api::units::format_size;
 use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
@@ -22,6 +19,8 @@ use steadfast_raft::service::Node;
 use steadfast_raft::service::events::pubsub::PubSubMemoryBudget;
 use steadfast_raft::sys::memory::ProcessMemory;
 use tokio::sync::Semaphore;
+
+use crate::sys::resident_bytes;
 
 use crate::allocator;
 
@@ -223,21 +222,6 @@ pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Opt
 /// Returns the limit by which shards hold back large writes and scripts.
 pub(crate) fn process_memory(limit_bytes: u64) -> ProcessMemory {
     ProcessMemory { limit_bytes: limit_bytes.saturating_sub(ARRIVING_BYTES), resident_bytes }
-}
-
-/// Where the system says how large this process is. Each script asks, so the file stays open.
-static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
-
-/// Opens the file that [`resident_bytes`] reads, before clients can use up the process's descriptors.
-pub(crate) fn prepare_measuring() {
-    LazyLock::force(&STATM);
-}
-
-/// Returns the resident size of this process; 0 where the system does not say, so that nothing is slowed.
-pub(crate) fn resident_bytes() -> u64 {
-    let mut text = [0; 160];
-    let length = STATM.as_ref().and_then(|file| file.read_at(&mut text, 0).ok()).unwrap_or(0);
-    StatM::from_read(&text[..length]).map_or(0, |pages| pages.resident * procfs::page_size())
 }
 
 /// Keeps freed memory from counting against the limit: under load, a second of it is hundreds of MiB.

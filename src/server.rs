@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use futures_util::future::{join_all, select_all};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use sd_notify::NotifyState;
 use steadfast_raft::mutant::{self, Mutant};
+use steadfast_raft::node::directory::removed::erase_if_marked;
 use steadfast_raft::node::{NodeConfig, NodeIo};
 use steadfast_raft::service::Node;
 use steadfast_raft::snapshot::SledSnapshotStore;
@@ -24,12 +24,12 @@ use tokio::time::Instant;
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
 use crate::access::token_file::reload_token;
-use crate::config::{ServerFlags, ValidatedConfig};
-use crate::listener::ClientListener;
+use crate::config::ValidatedConfig;
+use crate::listener::{ClientListener, ListeningSocket};
 use crate::ports::{PortResources, PortStates};
 use crate::tls::TlsContext;
 use crate::tls::peers::TlsNet;
-use crate::{directory, memory};
+use crate::{directory, http, memory, sys};
 
 /// Maximum time for a graceful shutdown. Service managers kill after 10 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(7);
@@ -40,12 +40,17 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The extra wait for blocking tasks, first on the other threads and then on the main one.
 const BLOCKING_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// How a node has ended without an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NodeExit {
+    Stop,
+    /// The program is to start again, as a new node.
+    Restart,
+}
+
 /// Runs a node until a stop signal or failure.
-pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
+pub(crate) fn run(config: ValidatedConfig, dev_console_port: Option<u16>) -> anyhow::Result<NodeExit> {
     activate_mutant()?;
-    let dev_console_port = flags.dev_link;
-    let container_bytes = memory::cgroup_limit_bytes();
-    let config = ValidatedConfig::load(flags, std::env::vars_os(), container_bytes)?;
     if let Some(limit_bytes) = config.memory_limit {
         let data_bytes_max = config.memory_max;
         tracing::info!(limit_bytes, data_bytes_max, "memory limit in effect");
@@ -55,7 +60,7 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     }
     let tls = config.tls().map(TlsContext::load).transpose()?;
     let files = raise_file_limit();
-    memory::prepare_measuring();
+    sys::prepare_measuring();
     directory::prepare_data_dir(&config.data)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
@@ -109,7 +114,7 @@ async fn serve_node(
     files: Option<u64>,
     threads: RuntimeHandlePool,
     dev_console_port: Option<u16>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<NodeExit> {
     let mut stop = StopSignals::new()?;
     ignore_sighup()?;
     let authenticator = Arc::new(Authenticator::new(open_audit_log(&config)?));
@@ -121,12 +126,13 @@ async fn serve_node(
     let redis_cluster = listen_if_set(config.redis_cluster, "Redis", "--redis-cluster").await?;
     let memcached = listen_if_set(config.memcached, "memcached", "--memcached").await?;
     let sentinel = listen_if_set(config.sentinel, "Sentinel", "--sentinel").await?;
+    let redis_socket = config.redis_socket.as_deref().zip(config.redis).map(listen_at_path).transpose()?;
     let node = tokio::select! {
         node = start_node(&config, tls.clone(), threads) => node?,
         name = stop.recv() => {
             // Startup is safe to interrupt at any point.
             tracing::info!("{name} during startup: stopped");
-            return Ok(());
+            return Ok(NodeExit::Stop);
         }
     };
     tls.iter().for_each(TlsContext::spawn_reloader);
@@ -135,6 +141,9 @@ async fn serve_node(
     let resources = PortResources { authenticator, tls: tls.clone(), files, numbers, sentinel_port, dev_console_port };
     let (ports, threads) = (PortStates::start(&node, &config, resources)?, node.threads());
     let mut listeners = Vec::new();
+    if let Some((socket, port)) = redis_socket.zip(ports.redis.clone()) {
+        listeners.push(ClientListener::start(socket, port, None, threads.clone()));
+    }
     let redis_ports =
         [sentinel.zip(ports.redis.clone()), redis.zip(ports.redis), redis_cluster.zip(ports.redis_cluster)];
     for ((socket, _), port) in redis_ports.into_iter().flatten() {
@@ -145,10 +154,10 @@ async fn serve_node(
     }
     listeners.push(ClientListener::start(http_socket, ports.http, tls, threads.clone()));
     tracing::info!(%http, data = %config.data.display(), threads = config.threads.max, "serving");
-    if node.cluster_id().is_none() {
+    if node.cluster_id().is_none() && config.formation().is_none() {
         tracing::info!("{}", bootstrap_hint(&config));
     }
-    serve_until_stopped(listeners, &node, stop).await
+    serve_until_stopped(listeners, &node, &config, stop).await
 }
 
 async fn start_node(
@@ -173,20 +182,51 @@ async fn start_node(
 async fn serve_until_stopped(
     mut listeners: Vec<ClientListener>,
     node: &Node,
+    config: &ValidatedConfig,
     mut stop: StopSignals,
-) -> anyhow::Result<()> {
-    notify_systemd(&NotifyState::Ready);
+) -> anyhow::Result<NodeExit> {
+    // The node counts as ready once it responds, because a bootstrap waits for that.
+    sys::notify_ready();
     tokio::select! {
-        why = node.wait_for_failure() => return fail_unless_node_was_removed(node, &why),
+        why = node.wait_for_failure() => {
+            if node.is_removed() && config.formation().is_some() {
+                return await_return(listeners, node, config.http, stop).await;
+            }
+            return fail_unless_node_was_removed(node, &why).map(|()| NodeExit::Stop);
+        }
         why = wait_for_any_failure(&mut listeners) => bail!(why),
         name = stop.recv() => tracing::info!("{name}: stopping"),
     }
-    notify_systemd(&NotifyState::Stopping);
+    sys::notify_stopping();
     tokio::select! {
-        () = shutdown(listeners, node) => Ok(()),
+        () = shutdown(listeners, node) => Ok(NodeExit::Stop),
         name = stop.recv() => bail!("{name} again: stopped at once, without \
              transferring leadership"),
     }
+}
+
+/// Ends a removed node that joins its cluster by itself. If it was removed before it started, it is wanted back now. If
+/// it has just left, it stays until it is stopped: its supervisor would restart it, and it would join again.
+async fn await_return(
+    listeners: Vec<ClientListener>,
+    node: &Node,
+    http: SocketAddr,
+    mut stop: StopSignals,
+) -> anyhow::Result<NodeExit> {
+    let has_just_left =
+        node.forget_cluster().await.context("this node was removed, and cannot note that on its disk")?;
+    shutdown(listeners, node).await;
+    if !has_just_left {
+        tracing::info!("this node was removed while it was away, and starts again as a new one");
+        return Ok(NodeExit::Restart);
+    }
+    tracing::info!("this node has left the cluster; stop it now, or restart it to join as a new node");
+    let socket = TcpListener::bind(http).await.with_context(|| format!("cannot listen at {http} again"))?;
+    tokio::select! {
+        () = http::answer_as_departed(socket) => {}
+        name = stop.recv() => tracing::info!("{name}: stopped"),
+    }
+    Ok(NodeExit::Stop)
 }
 
 /// Reports why a node has stopped by itself. A removal is a success, so that service managers do
@@ -224,6 +264,12 @@ async fn listen_if_set(
     Ok(Some((listener, number)))
 }
 
+fn listen_at_path((path, redis): (&Path, SocketAddr)) -> anyhow::Result<ListeningSocket> {
+    ListeningSocket::bind_unix(path, redis).with_context(|| {
+        format!("cannot listen for Redis clients at {}; choose another path with --redis-socket", path.display())
+    })
+}
+
 /// Waits until one of these listeners fails, and says why.
 async fn wait_for_any_failure(listeners: &mut [ClientListener]) -> String {
     select_all(listeners.iter_mut().map(|listener| Box::pin(listener.wait_for_failure()))).await.0
@@ -251,21 +297,14 @@ pub(crate) async fn shutdown(listeners: Vec<ClientListener>, node: &Node) {
     tracing::info!("stopped");
 }
 
-/// Notifies systemd, if present. The node counts as ready once it responds, because bootstrap waits
-/// for that.
-fn notify_systemd(state: &NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(std::slice::from_ref(state)) {
-        tracing::warn!(%error, %state, "cannot notify the service manager");
-    }
-}
-
 fn node_config(config: ValidatedConfig) -> NodeConfig {
-    let (scheme, settings) = (config.scheme(), config.tuning());
+    let (scheme, settings, formation) = (config.scheme(), config.tuning(), config.formation());
     NodeConfig {
         data: config.data,
         peer_listen: PeerAddress(config.peer.to_string()),
         peer_advertise: config.advertise_peer,
         seeds: config.seeds,
+        formation,
         zone: config.zone,
         token: config.token_file.map(|file| file.token).unwrap_or_default(),
         http_advertise: format!("{scheme}://{}", config.advertise_http),
@@ -280,6 +319,7 @@ fn production_io(
     threads: RuntimeHandlePool,
     memory_limit_bytes: Option<u64>,
 ) -> anyhow::Result<NodeIo> {
+    erase_if_marked(&RealDisk, data)?;
     let snapshots = SledSnapshotStore::open(&data.join("snapshots")).with_context(|| {
         format!(
             "the data directory {} cannot be used for snapshots; no data was changed; check its \

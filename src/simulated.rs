@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use steadfast_raft::backup::FileMark;
-use steadfast_raft::node::NodeTuning;
+use steadfast_raft::node::{Formation, NodeTuning};
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::net::{PeerAddress, PeerNetwork};
 
@@ -75,6 +75,14 @@ impl SimulatedSettings {
 
     pub fn tuning(&self) -> NodeTuning {
         self.config.tuning()
+    }
+
+    pub fn seeds(&self) -> Vec<PeerAddress> {
+        self.config.seeds.clone()
+    }
+
+    pub fn formation(&self) -> Option<Formation> {
+        self.config.formation()
     }
 
     pub fn zone(&self) -> Option<String> {

@@ -31,13 +31,21 @@ const LINES_MAX: usize = 4_096;
 /// How long logging an error may block until it is written.
 const WRITE_WAIT: Duration = Duration::from_millis(500);
 
-/// Starts logging: info for a node, warnings for a command. Keep the result until exit, when it
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LogFormat {
+    #[default]
+    Text,
+    /// One object per line.
+    Json,
+}
+
+/// Starts logging: info for a node, which has a format, and warnings for a command. Keep the result until exit, when it
 /// flushes the last lines.
 ///
 /// openraft warns of each heartbeat that does not arrive: hundreds a second while a peer is down.
 /// The transport says once that the peer is gone, so only openraft's errors are shown.
-pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<LogFlushGuard> {
-    let default = match (node, verbose) {
+pub(crate) fn init(node: Option<LogFormat>, verbose: u8, no_color: bool) -> Option<LogFlushGuard> {
+    let default = match (node.is_some(), verbose) {
         (true, 0) => &format!("info,openraft=error,{NOISY_LOG_TARGET}=off,sled=warn"),
         (false, 0) => "warn",
         (_, 1) => "info,openraft=error,steadfast=debug,steadfast_raft=debug,steadfast_cli=debug",
@@ -48,19 +56,21 @@ pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<LogFlushGu
         Ok(_) | Err(_) => EnvFilter::new(default),
     };
     let plain = no_color || std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    let log_writer = node.then(|| AsyncLogWriter::start(io::stderr()));
+    let log_writer = node.map(|format| AsyncLogWriter::start(io::stderr(), format));
     let writer = match log_writer.clone() {
         Some(log_writer) => BoxMakeWriter::new(log_writer),
         None => BoxMakeWriter::new(io::stderr),
     };
-    tracing_subscriber::fmt()
+    let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)
         // It would report a failed write on standard error, and panic.
-        .log_internal_errors(false)
-        .with_ansi(!plain && io::stderr().is_terminal())
-        .init();
-    if node {
+        .log_internal_errors(false);
+    match node.unwrap_or_default() {
+        LogFormat::Text => subscriber.with_ansi(!plain && io::stderr().is_terminal()).init(),
+        LogFormat::Json => subscriber.json().flatten_event(true).with_span_list(false).init(),
+    }
+    if node.is_some() {
         std::panic::set_hook(Box::new(log_panic));
     }
     log_writer.map(LogFlushGuard)
@@ -115,12 +125,12 @@ struct LogWriterState {
 }
 
 impl AsyncLogWriter {
-    fn start(output: impl Write + Send + 'static) -> Self {
+    fn start(output: impl Write + Send + 'static, format: LogFormat) -> Self {
         let (queue, lines) = sync_channel(LINES_MAX);
         let state = Arc::<LogWriterState>::default();
         let known = Arc::clone(&state);
         let thread = std::thread::Builder::new().name("messages".to_owned());
-        let writing = thread.spawn(move || write_loop(&lines, output, &known));
+        let writing = thread.spawn(move || write_loop(&lines, output, &known, format));
         // It ends with the process.
         drop(writing.expect("the system has a thread for messages"));
         Self { queue, state }
@@ -146,12 +156,15 @@ impl AsyncLogWriter {
 }
 
 /// Writes lines until all senders are gone, dropping those that fail.
-fn write_loop(lines: &Receiver<QueuedLogLine>, mut output: impl Write, state: &LogWriterState) {
+fn write_loop(lines: &Receiver<QueuedLogLine>, mut output: impl Write, state: &LogWriterState, format: LogFormat) {
     for QueuedLogLine { text, waiting } in lines {
         let lost = state.lost.swap(0, Ordering::Relaxed);
-        let told = match lost {
-            0 => Ok(()),
-            _ => writeln!(output, "({lost} log lines were dropped: they could not be written)"),
+        let told = match (lost, format) {
+            (0, _) => Ok(()),
+            (_, LogFormat::Text) => writeln!(output, "({lost} log lines were dropped: they could not be written)"),
+            (_, LogFormat::Json) => {
+                writeln!(output, r#"{{"level":"WARN","message":"log lines were dropped","lines":{lost}}}"#)
+            }
         };
         if told.and_then(|()| output.write_all(&text)).is_err() {
             state.lost.fetch_add(lost + u64::from(!text.is_empty()), Ordering::Relaxed);
@@ -267,7 +280,7 @@ mod tests {
     #[test]
     fn unwritable_log_lines_are_counted_and_logging_continues() {
         let output = MockStderr::default();
-        let log_writer = AsyncLogWriter::start(output.clone());
+        let log_writer = AsyncLogWriter::start(output.clone(), LogFormat::Text);
         log_writer.enqueue(b"one\n");
         wait_until_written(&log_writer);
         output.is_full.store(true, Ordering::Relaxed);
@@ -284,7 +297,7 @@ mod tests {
     #[test]
     fn stalled_reader_of_log_output_does_not_block_logging() {
         let output = MockStderr::default();
-        let log_writer = AsyncLogWriter::start(output.clone());
+        let log_writer = AsyncLogWriter::start(output.clone(), LogFormat::Text);
         let still = output.reader.lock();
         for _ in 0..2 * LINES_MAX {
             TracingEventWriter { log_writer: &log_writer, is_error: true }.write_all(b"x\n").expect("it takes all");

@@ -21,3 +21,5 @@ pub mod launch;
 pub mod memcached_text;
 #[cfg(feature = "commands")]
 pub mod output;
+#[cfg(feature = "commands")]
+mod sys;

@@ -18,6 +18,7 @@ use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_state::machine::ShardStateMachine;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::archive::name::ArchivedName;
 use super::archive::{Archive, IncomingFile, parse_retention};
 use super::file::BackupReader;
 use super::pending::PendingFile;
@@ -54,7 +55,7 @@ pub(crate) struct BackupFlags {
     #[arg(long, value_name = "FILE", requires = "to")]
     key: Option<PathBuf>,
 
-    /// Then remove the files there that no instant of this past needs, such as 30d
+    /// Then remove this cluster's files there that no instant of this past needs, such as 30d
     #[arg(long, value_name = "DURATION", requires = "to", value_parser = parse_retention)]
     keep: Option<u64>,
 
@@ -91,14 +92,14 @@ impl BackupFlags {
             let (backup, sources) = back_up_directories(&StoppedCluster::open(&self.data, self.uncommitted)?, writer)?;
             (backup, Some(sources))
         };
-        if let (Some(place), Some(keep_ms)) = (&self.to, self.keep.filter(|_| !backup.has_unfinished_restore)) {
-            Archive::new(place, None).trim(backup.taken_at_ms.saturating_sub(keep_ms)).map_err(|error| {
-                CliError::Failed {
-                    what: format!("old backups cannot be removed: {error}"),
-                    state: "the new backup is stored, and whole".to_owned(),
-                    advice: format!("allow this user to list and delete in {}, or leave out --keep", place.display()),
-                    exit: Exit::Unexpected,
-                }
+        let name = backup.file.as_deref().and_then(|file| ArchivedName::parse(file.rsplit('/').next()?));
+        let keep = self.keep.filter(|_| !backup.has_unfinished_restore);
+        if let (Some(place), Some(name), Some(keep_ms)) = (&self.to, name, keep) {
+            Archive::new(place, None).trim(name, keep_ms).map_err(|error| CliError::Failed {
+                what: format!("old backups cannot be removed: {error}"),
+                state: "the new backup is stored, and whole".to_owned(),
+                advice: format!("allow this user to list and delete in {}, or leave out --keep", place.display()),
+                exit: Exit::Unexpected,
             })?;
         }
         let has_file = backup.file.is_some();

@@ -232,7 +232,7 @@ impl StreamFlags {
         }
         // Files become unneeded only a whole backup at a time.
         if let Some(keep_ms) = self.keep.filter(|_| last.base().is_none())
-            && let Err(error) = archive.trim(last.at_ms.saturating_sub(keep_ms))
+            && let Err(error) = archive.trim(last, keep_ms)
         {
             print_stderr(&format!("warning: old files cannot be removed: {error}"));
         }

@@ -13,6 +13,7 @@ use steadfast_raft::transport::token::ClusterToken;
 
 use super::error::ConfigError;
 use super::units::{IntegerSetting, Switch};
+use crate::telemetry::LogFormat;
 
 /// Maximum threads. Each uses a few of the node's reserved file descriptors.
 const THREADS_MAX: usize = 64;
@@ -116,6 +117,17 @@ pub(crate) struct ThreadCount {
 }
 
 impl Given<IntegerSetting> {
+    pub(super) fn cluster_size(&self, seeds: &[PeerAddress]) -> Result<Option<usize>, ConfigError> {
+        let Some(size) = self.if_set().map(Bounded::size).transpose()? else { return Ok(None) };
+        if size != 1 && !(limits::REPLICAS_MIN as usize..=limits::NODES_MAX).contains(&size) {
+            return Err(self.refuse(size, format!("a new cluster has 1 node, or 3 to {}", limits::NODES_MAX)));
+        }
+        if seeds.is_empty() {
+            return Err(self.refuse(size, "it also needs seeds: the peer addresses of all nodes, this one's too"));
+        }
+        Ok(Some(size))
+    }
+
     /// Returns the number of threads. The default respects a container's CPU quota.
     pub(super) fn thread_count(&self) -> Result<ThreadCount, ConfigError> {
         let Some(IntegerSetting(count)) = self.value else {
@@ -173,6 +185,14 @@ impl Given<String> {
                 format!("it must be at most {most} letters, digits, '.', '-' and '_', such as eu-west-1a"),
             )),
             zone => Ok(zone.clone()),
+        }
+    }
+
+    pub(super) fn log_format(&self) -> Result<LogFormat, ConfigError> {
+        match self.value_or_default().to_ascii_lowercase().as_str() {
+            "text" => Ok(LogFormat::Text),
+            "json" => Ok(LogFormat::Json),
+            other => Err(self.refuse(other, "it must be text or json")),
         }
     }
 

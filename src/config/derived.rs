@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
-use steadfast_raft::node::NodeTuning;
+use steadfast_raft::node::{Formation, NodeTuning};
 
 use super::settings::ValidatedConfig;
 
@@ -74,6 +74,10 @@ impl ValidatedConfig {
             holds_upgrade: self.hold_upgrade,
             busy_requests_min: limits::BUSY_REQUESTS_MIN,
         }
+    }
+
+    pub(crate) fn formation(&self) -> Option<Formation> {
+        self.cluster_size.map(|size| Formation { size, shards: self.cluster_shards })
     }
 
     pub(crate) fn redis_timeout(&self) -> RedisTimeout {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use steadfast_raft::sys::net::PeerAddress;
 
 use super::check::{ThreadCount, TokenFile};
+use crate::telemetry::LogFormat;
 
 pub(super) trait EffectiveValue {
     /// Returns the setting's value as text, which is empty if the setting is unset.
@@ -23,7 +24,7 @@ macro_rules! as_displayed {
     )*};
 }
 
-as_displayed!(bool, u64, usize, String, SocketAddr, PeerAddress);
+as_displayed!(bool, u32, u64, usize, String, SocketAddr, PeerAddress);
 
 impl EffectiveValue for Duration {
     fn to_text(&self) -> String {
@@ -34,6 +35,12 @@ impl EffectiveValue for Duration {
 impl EffectiveValue for PathBuf {
     fn to_text(&self) -> String {
         self.display().to_string()
+    }
+}
+
+impl EffectiveValue for LogFormat {
+    fn to_text(&self) -> String {
+        format!("{self:?}").to_ascii_lowercase()
     }
 }
 

@@ -19,6 +19,7 @@ pub(crate) use self::layer::{HELP, ServerFlags};
 pub(crate) use self::settings::ValidatedConfig;
 use self::settings::{ConfigLayer, Sources};
 pub(crate) use self::units::ByteSizeSetting;
+use crate::telemetry::LogFormat;
 
 mod check;
 mod derived;
@@ -38,12 +39,25 @@ impl ValidatedConfig {
         environment: impl Iterator<Item = (OsString, OsString)>,
         container_bytes: Option<u64>,
     ) -> Result<Self, ConfigError> {
+        Sources { layer: flags.merge(environment)?, container_bytes }.validate()
+    }
+
+    /// Loads the settings of this process. Also returns the format of its log, which an error is to be written in too.
+    pub(crate) fn load_own(flags: ServerFlags, container_bytes: Option<u64>) -> (Result<Self, ConfigError>, LogFormat) {
+        let sources = flags.merge(std::env::vars_os()).map(|layer| Sources { layer, container_bytes });
+        let format = sources.as_ref().ok().and_then(|it| it.log_format().ok());
+        (sources.and_then(|it| it.validate()), format.unwrap_or_default())
+    }
+}
+
+impl ServerFlags {
+    fn merge(self, environment: impl Iterator<Item = (OsString, OsString)>) -> Result<ConfigLayer, ConfigError> {
         let (from_environment, named) = ConfigLayer::from_environment(environment)?;
-        let from_file = match flags.config.or(named) {
+        let from_file = match self.config.or(named) {
             Some(path) => ConfigLayer::from_file(&path)?,
             None => ConfigLayer::default(),
         };
-        Sources { layer: flags.layer.merge_over(from_environment).merge_over(from_file), container_bytes }.validate()
+        Ok(self.layer.merge_over(from_environment).merge_over(from_file))
     }
 }
 

@@ -15,6 +15,7 @@ use super::effective::EffectiveValue;
 use super::error::ConfigError;
 use super::units::{ByteSizeSetting, IntegerSetting, Switch, deserialize_list};
 use crate::memory::default_memory_max;
+use crate::telemetry::LogFormat;
 
 const MIB: u64 = 1 << 20;
 /// Lowest `request_bytes_max`: what release 0.2 took for a command on many keys.
@@ -80,7 +81,7 @@ macro_rules! settings {
                 Ok(ValidatedConfig { $($name: self.$name()?,)* })
             }
 
-            $(fn $name(&self) -> Result<$effective, ConfigError> {
+            $(pub(super) fn $name(&self) -> Result<$effective, ConfigError> {
                 let check: fn(Given<$given>, &Self) -> Result<$effective, ConfigError> = $check;
                 check(Given { key: stringify!($name), default: $default, value: self.layer.$name.clone() }, self)
             })*
@@ -132,6 +133,17 @@ settings! {
         unit: "address", default: "none", example: "127.0.0.1:3",
         meaning: "listen address for [Redis clients](use/redis.md), usually 127.0.0.1:7501",
         check: |set, all| all.optional_port(&set, &[]),
+    }
+
+    /// Also serve Redis clients at this Unix socket; needs --redis [default: disabled]
+    #[arg(long, value_name = "PATH")]
+    redis_socket: PathBuf => Option<PathBuf> {
+        unit: "path", default: "none", example: "redis.sock",
+        meaning: "a [Unix socket](use/redis.md#ports) for Redis clients, open to the node's user and group",
+        check: |set, all| match (set.path(), all.redis()?) {
+            (Some(path), None) => Err(set.refuse(path.display(), "it is another way to the Redis port: set redis too")),
+            (path, _) => Ok(path),
+        },
     }
 
     /// Listen address for Redis Cluster clients, usually 127.0.0.1:7601 [default: disabled]
@@ -212,13 +224,32 @@ settings! {
         check: |set, _| set.sentinel_name(),
     }
 
-    /// Peer addresses for finding nodes that have moved: any nodes, or a name that resolves to all
+    /// Peer addresses for finding the cluster, and nodes that have moved; a name may resolve to several
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
     #[serde(default, deserialize_with = "deserialize_list")]
     seeds: Vec<String> => Vec<PeerAddress> {
         unit: "host:port, ...", default: "none", example: "a:3, b:4",
-        meaning: "peer addresses for finding nodes that have moved: any nodes, or a name that resolves to all",
+        meaning: "peer addresses for finding the cluster, and nodes that have moved; a name may resolve to several",
         check: |set, _| set.seeds(),
+    }
+
+    /// Form a cluster once the seeds lead to this many new nodes, or join theirs [default: wait for an operator]
+    #[arg(long, value_name = "COUNT")]
+    cluster_size: IntegerSetting => Option<usize> {
+        unit: "count", default: "none", example: "3",
+        meaning: "[form a cluster](operate/self-forming.md) once `seeds` lead to this many new nodes, or join theirs; 1, or \
+                  at least 3",
+        check: |set, all| set.cluster_size(&all.seeds()?),
+    }
+
+    #[arg(skip)]
+    cluster_shards: IntegerSetting => Option<u32> {
+        unit: "count", default: "automatic", example: "6",
+        meaning: "a fixed number of [shards](operate/shards.md) for the cluster that `cluster_size` forms",
+        check: |set, _| {
+            let count = set.if_set().map(|it| it.at_least(1, "one shard").at_most(limits::SHARDS_MAX.into(), "shards").get());
+            Ok(count.transpose()?.and_then(|count| count.try_into().ok()))
+        },
     }
 
     /// Failure domain, such as a rack or availability zone [default: unchanged]
@@ -254,6 +285,14 @@ settings! {
         unit: "path", default: "none", example: "token",
         meaning: "the [cluster token](operate/security.md#cluster-token), required from clients and peers",
         check: |set, _| set.value.map(|path| Ok(TokenFile { token: read_token_file(&path)?, path })).transpose(),
+    }
+
+    /// Write the log as `text` or as `json`, one object per line [default: text]
+    #[arg(long, value_name = "FORMAT")]
+    log_format: String => LogFormat {
+        unit: "`text` or `json`", default: "text", example: "json",
+        meaning: "the format of the [log](operate/monitoring.md#logs) on standard error",
+        check: |set, _| set.log_format(),
     }
 
     /// Append cluster changes and denied requests to this file [default: standard error]

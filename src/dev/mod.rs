@@ -54,7 +54,7 @@ pub(crate) fn run(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Result
 
 async fn run_cluster(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Result<()> {
     let mut signals = DevSignals::new()?;
-    let program = std::env::current_exe().context("cannot find the path of this executable")?;
+    let program = steadfast_cli::command::tool::own_executable().context("cannot find the path of this executable")?;
     // Locals drop in reverse order, so the nodes die before their directory is removed.
     let (place, shape) = data_dir::prepare_directory(flags, &program)?;
     // The printed commands may be pasted in another directory.

@@ -13,9 +13,9 @@ use steadfast_raft::latency::LatencyHistogram;
 use steadfast_raft::service::Node;
 use tokio::time::sleep;
 
-use crate::memory::resident_bytes;
 use crate::resp::{RedisPorts, RedisTotals};
 use crate::slow_request::{RequestTiming, SLOWLOG_LEN_DEFAULT};
+use crate::sys::resident_bytes;
 
 pub(super) const SAMPLE_INTERVAL_MS: u64 = 2_000;
 const SAMPLES_MAX: usize = 1_800;

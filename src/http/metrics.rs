@@ -20,8 +20,6 @@ use std::time::Duration;
 
 use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, Method, StatusCode};
-use procfs::process::{LimitValue, Process};
-use procfs::{ProcResult, WithCurrentSystemInfo, boot_time_secs, ticks_per_second};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
@@ -30,8 +28,10 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
+use rustix::process::{Resource, getrlimit};
 
 use crate::resp::RedisPorts;
+use crate::sys;
 
 /// Request labels. Their cardinality is low, whatever clients send.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -141,23 +141,15 @@ fn register_process_metrics(registry: &mut Registry, holdings: &ProcessGauges) {
     let limit = holdings.memory_limit_bytes.map_or(f64::INFINITY, |bytes| bytes as f64);
     let help = "The memory_limit setting; infinite without a limit";
     registry.register("steadfast_memory_limit_bytes", help, ConstGauge::new(limit));
-    if let Err(error) = register_procfs_metrics(registry, holdings) {
-        tracing::debug!(%error, "process statistics are unavailable");
+    if let Some((usage, files)) = sys::process_usage().zip(sys::open_files()) {
+        register_usage_metrics(registry, holdings, &usage, files);
     }
 }
 
-fn register_procfs_metrics(registry: &mut Registry, holdings: &ProcessGauges) -> ProcResult<()> {
-    let process = Process::myself()?;
-    let stat = process.stat()?;
-    let seconds = |ticks: u64| ticks as f64 / ticks_per_second() as f64;
-    let cpu = seconds(stat.utime + stat.stime);
-    let started = boot_time_secs()? as f64 + seconds(stat.starttime);
-    let files_max = match process.limits()?.max_open_files.soft_limit {
-        LimitValue::Value(files) => files as f64,
-        LimitValue::Unlimited => f64::INFINITY,
-    };
+fn register_usage_metrics(registry: &mut Registry, holdings: &ProcessGauges, usage: &sys::ProcessUsage, files: u64) {
+    let files_max = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, |files| files as f64);
     let counted: u64 = holdings.memory_parts.iter().map(|(_, bytes)| bytes).sum();
-    let other = ("other", stat.rss_bytes().get().saturating_sub(counted));
+    let other = ("other", usage.resident_bytes.saturating_sub(counted));
     let parts = Family::<[(&str, &str); 1], Gauge>::default();
     for (part, bytes) in holdings.memory_parts.iter().chain([&other]) {
         parts.get_or_create(&[("part", part)]).set(bytes.cast_signed());
@@ -172,12 +164,15 @@ fn register_procfs_metrics(registry: &mut Registry, holdings: &ProcessGauges) ->
     let mut gauge = |name: &str, help: &str, value: f64| {
         registry.register(name, help, ConstGauge::new(value));
     };
-    gauge("process_resident_memory_bytes", "Memory in use", stat.rss_bytes().get() as f64);
-    gauge("process_open_fds", "Open file descriptors", process.fd_count()? as f64);
+    gauge("process_resident_memory_bytes", "Memory in use", usage.resident_bytes as f64);
+    gauge("process_open_fds", "Open file descriptors", files as f64);
     gauge("process_max_fds", "Maximum open file descriptors", files_max);
-    gauge("process_start_time_seconds", "Process start time, in Unix seconds", started);
-    registry.register("process_cpu_seconds", "CPU time used", ConstCounter::new(cpu));
-    Ok(())
+    gauge("process_start_time_seconds", "Process start time, in Unix seconds", usage.started.as_secs_f64());
+    registry.register(
+        "process_cpu_seconds",
+        "CPU time used",
+        ConstCounter::new((usage.user_cpu + usage.system_cpu).as_secs_f64()),
+    );
 }
 
 /// OpenMetrics' terminator, which must appear exactly once.

@@ -37,6 +37,7 @@ pub(crate) use self::app::HttpSharedState;
 pub(crate) use self::bulk::check_line as check_import_line;
 pub(crate) use self::capacity::FILES_WANTED;
 use self::capacity::HttpResourceBudgets;
+pub(crate) use self::departed::answer_as_departed;
 pub(crate) use self::host::AllowedHosts;
 use self::metrics::HttpMetrics;
 use crate::access::Authenticator;
@@ -55,6 +56,7 @@ mod connection;
 mod console;
 mod control;
 mod cursor;
+mod departed;
 mod events;
 #[cfg(test)]
 pub(crate) mod fixture;

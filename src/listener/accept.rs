@@ -1,6 +1,6 @@
 //! A client port: accepts connections within its limit, opens them, and shuts down gracefully.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +8,12 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use steadfast_raft::sys::net::PeerListener;
 use steadfast_raft::sys::runtime::{RuntimeHandlePool, Task, spawn};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::connections::{ConnectionLimitPolicy, ConnectionSlot, ConnectionTable};
 use super::draining::ShutdownPhase;
+use super::listening::{ListeningSocket, NewConnection};
 use crate::tls::{MaybeTlsStream, TlsContext, TlsPortKind};
 
 /// Pause after running out of file descriptors.
@@ -102,7 +102,7 @@ impl AcceptedSocket {
 impl ClientListener {
     /// Starts to serve a protocol, spreading its connections over `threads`.
     pub(crate) fn start<P: ClientProtocolServer>(
-        socket: TcpListener,
+        socket: impl Into<ListeningSocket>,
         protocol: Arc<P>,
         tls: Option<TlsContext>,
         threads: RuntimeHandlePool,
@@ -110,7 +110,7 @@ impl ClientListener {
         let (sender, phase) = watch::channel(ShutdownPhase::Serving);
         let connections = Arc::clone(protocol.connections());
         let acceptor = Acceptor { protocol, tls, threads, phase, warned_at: None };
-        Self { protocol: P::NAME, accepting: spawn(acceptor.run(socket)), connections, phase: sender }
+        Self { protocol: P::NAME, accepting: spawn(acceptor.run(socket.into())), connections, phase: sender }
     }
 
     /// Starts to serve a protocol on a simulated network, as if at the address `local`.
@@ -154,7 +154,7 @@ impl ClientListener {
 }
 
 impl<P: ClientProtocolServer> Acceptor<P> {
-    async fn run(mut self, socket: TcpListener) {
+    async fn run(mut self, socket: ListeningSocket) {
         let mut phase = self.phase.clone();
         loop {
             tokio::select! {
@@ -162,36 +162,35 @@ impl<P: ClientProtocolServer> Acceptor<P> {
                 () = ShutdownPhase::Refusing.wait_until_reached(&mut phase) => break,
             }
         }
-        for (stream, remote) in take_backlog(socket) {
+        for connection in socket.take_backlog() {
             let Some(permit) = self.protocol.connections().try_acquire_permit() else { break };
-            self.spawn_connection(stream, remote, permit);
+            self.spawn_connection(connection, permit);
         }
         self.protocol.begin_draining();
     }
 
     /// Serves or rejects the next connection. Cancelling the call loses no connection.
-    async fn admit_next(&mut self, socket: &TcpListener) {
+    async fn admit_next(&mut self, socket: &ListeningSocket) {
         let connections = Arc::clone(self.protocol.connections());
         match connections.when_full {
             ConnectionLimitPolicy::EvictIdle => {
                 let permit = connections.acquire_permit_evicting_idle().await;
-                let (stream, remote) = self.accept(socket).await;
-                self.spawn_connection(stream, remote, permit);
+                let connection = self.accept(socket).await;
+                self.spawn_connection(connection, permit);
             }
             ConnectionLimitPolicy::Reject(reply) => {
-                let (stream, remote) = self.accept(socket).await;
+                let connection = self.accept(socket).await;
                 if let Some(permit) = connections.try_acquire_permit() {
-                    return self.spawn_connection(stream, remote, permit);
+                    return self.spawn_connection(connection, permit);
                 }
                 connections.record_rejection();
-                // It fits in a new socket's buffer; an error means that the client is gone.
-                drop(stream.into_std().and_then(|mut stream| stream.write(reply)));
+                drop(connection.reject(reply));
             }
         }
     }
 
     /// Accepts a connection, evicting others if file descriptors run out.
-    async fn accept(&mut self, socket: &TcpListener) -> (TcpStream, SocketAddr) {
+    async fn accept(&mut self, socket: &ListeningSocket) -> NewConnection {
         use ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
         loop {
             let error = match socket.accept().await {
@@ -212,16 +211,10 @@ impl<P: ClientProtocolServer> Acceptor<P> {
     }
 
     /// Hands a connection to one of the node's threads.
-    fn spawn_connection(&self, stream: TcpStream, remote: SocketAddr, permit: OwnedSemaphorePermit) {
+    fn spawn_connection(&self, NewConnection { stream, remote, local }: NewConnection, permit: OwnedSemaphorePermit) {
         let slot = self.protocol.connections().register(remote.ip().to_canonical(), permit);
-        let (tls, phase) = (self.tls.clone(), self.phase.clone());
-        match stream.local_addr() {
-            Ok(local) => {
-                let socket = AcceptedSocket { stream: MaybeTlsStream::Plain(stream.into()), tls, remote, local, phase };
-                self.threads.spawn_connection(Arc::clone(&self.protocol).serve(socket, slot));
-            }
-            Err(error) => tracing::debug!(%error, "a connection closed at once"),
-        }
+        let socket = AcceptedSocket { stream, tls: self.tls.clone(), remote, local, phase: self.phase.clone() };
+        self.threads.spawn_connection(Arc::clone(&self.protocol).serve(socket, slot));
     }
 }
 
@@ -254,19 +247,6 @@ async fn accept_simulated<P: ClientProtocolServer>(
             phases.iter().for_each(|phase| phase.send_modify(|phase| *phase = now));
         }
     }));
-}
-
-/// Closes the socket and returns its backlog, which the kernel would otherwise reset.
-fn take_backlog(socket: TcpListener) -> Vec<(TcpStream, SocketAddr)> {
-    let mut streams = Vec::new();
-    let Ok(socket) = socket.into_std() else { return streams };
-    // It does not block: there are none left when it fails.
-    while let Ok((stream, remote)) = socket.accept() {
-        if stream.set_nonblocking(true).is_ok() {
-            streams.extend(TcpStream::from_std(stream).map(|stream| (stream, remote)));
-        }
-    }
-    streams
 }
 
 #[cfg(test)]

@@ -27,6 +27,9 @@ const VERSION_1: &str = "it is of X.509 version 1, which has no host names; sign
 const CA_AS_LEAF: &str = "it is a CA's certificate (CA:TRUE), as `openssl req -x509` makes by default, which cannot also be a \
                           node's; add `-addext basicConstraints=CA:FALSE`, or use `steadfast certs HOST`";
 
+const UNUSABLE_KEY: &str = "its key is of a type that TLS here cannot use, or is damaged; the types are RSA of 2048 to 4096 bits, \
+                            ECDSA on P-256 or P-384, and Ed25519; have the certificate issued for such a key";
+
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
 /// The contents of all TLS files, to detect changes.
@@ -75,6 +78,9 @@ impl TlsFileContents {
         let mut chain = parse_certificates("tls_cert", cert, &self.certificate)?;
         let secret = PrivateKeyDer::from_pem_slice(&self.key)
             .map_err(|_no_key| tls_file_error("tls_key", key, why_no_key(&self.key)))?;
+        if provider.key_provider.load_private_key(secret.clone_key()).is_err() {
+            return Err(tls_file_error("tls_key", key, UNUSABLE_KEY));
+        }
         put_own_certificate_first(&mut chain, &secret, &provider);
         let mut roots = RootCertStore::empty();
         for root in parse_certificates("tls_ca", ca, &self.ca)? {
@@ -171,6 +177,12 @@ fn verify_own_certificate(
         Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
         ) => "it is a client certificate: a node needs a server one (extended key usage serverAuth)".to_owned(),
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => "it is signed with a hash or a type of key that TLS here cannot use, such as SHA-1 or ECDSA on P-521; use a \
+              CA with a key of RSA, P-256, P-384 or Ed25519"
+            .to_owned(),
         error => format!("other nodes will not trust it: {error}"),
     };
     Err(tls_file_error("tls_cert", &settings.cert, why))

@@ -1,4 +1,4 @@
-//! One type for plaintext, TLS and simulated connections, so the code above it is compiled once and plaintext costs only
+//! One type for plaintext, TLS, Unix and simulated connections, so the code above it is compiled once and plaintext costs only
 //! a branch.
 
 use std::io::{self, IoSlice};
@@ -8,11 +8,13 @@ use std::task::{Context, Poll};
 use parking_lot::Mutex;
 use steadfast_raft::sys::net::{MovableSocket, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::UnixStream;
 use tokio_rustls::TlsStream;
 
 #[derive(Debug)]
 pub(crate) enum MaybeTlsStream {
     Plain(MovableSocket),
+    Unix(MovableSocket<UnixStream>),
     Encrypted(Box<TlsStream<Self>>),
     /// The lock is never taken: it makes the stream `Sync`.
     Simulated(Mutex<PeerStream>),
@@ -26,6 +28,7 @@ impl MaybeTlsStream {
     fn writer(&mut self) -> Pin<&mut (dyn AsyncWrite + Unpin)> {
         match self {
             Self::Plain(stream) => Pin::new(stream),
+            Self::Unix(stream) => Pin::new(stream),
             Self::Encrypted(stream) => Pin::new(stream),
             Self::Simulated(stream) => Pin::new(&mut stream.get_mut().writer),
         }
@@ -36,6 +39,7 @@ impl AsyncRead for MaybeTlsStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            Self::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
             Self::Encrypted(stream) => Pin::new(stream).poll_read(context, buffer),
             Self::Simulated(stream) => Pin::new(&mut stream.get_mut().reader).poll_read(context, buffer),
         }
@@ -73,7 +77,9 @@ impl AsyncWrite for MaybeTlsStream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => write_coalesced(Pin::new(stream), context, slices),
-            other @ (Self::Encrypted(_) | Self::Simulated(_)) => other.writer().poll_write_vectored(context, slices),
+            other @ (Self::Unix(_) | Self::Encrypted(_) | Self::Simulated(_)) => {
+                other.writer().poll_write_vectored(context, slices)
+            }
         }
     }
 

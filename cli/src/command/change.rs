@@ -47,7 +47,7 @@ pub struct AwaitedChangeFlags {
 pub struct ChangeFlags {
     /// Show the plan without applying it
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
 
     /// Do not ask for confirmation
     #[arg(short, long)]

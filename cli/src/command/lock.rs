@@ -167,8 +167,7 @@ impl GuardedCommand {
 }
 
 fn describe_this_process() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{} pid {}", host.trim(), std::process::id())
+    format!("{} pid {}", rustix::system::uname().nodename().to_string_lossy(), std::process::id())
 }
 
 async fn follow_election(

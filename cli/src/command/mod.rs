@@ -149,7 +149,7 @@ impl CliCommand {
         }
         match self {
             Self::Cluster(command) => command.run(&client, globals.quiet).await,
-            Self::Node(command) => command.run(&client, globals.quiet).await,
+            Self::Node(command) => command.run(&client, globals).await,
             Self::Placement(command) => command.run(&client, globals.quiet).await,
             Self::Doctor(command) => command.run(&client).await,
             Self::Cache(command) => command.run(&client).await,

@@ -3,8 +3,12 @@
 use super::args::parse_node_id;
 use super::change::{AwaitedChangeFlags, ChangeFlags};
 use super::error::CliError;
-use crate::client::Client;
+use super::globals::GlobalCliOptions;
+use super::stderr::print_stderr;
+use crate::api::cluster::REPLICAS_DEFAULT;
 use crate::client::membership::Change;
+use crate::client::{Client, ENDPOINTS_DEFAULT};
+use crate::exit::Exit;
 use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\
@@ -16,6 +20,7 @@ Examples:
   steadfast node replace 2 --with d:7401 --wait   node 2 may be dead
   steadfast node remove 4 --dry-run              show the plan and its safety check
   steadfast node remove 4 --yes --wait
+  steadfast node leave --yes                     on the node that is to go
   steadfast node drain 2 --yes --wait            before maintenance; undo with undrain
 
 Each change is planned first, and refused with exit code 9 if a shard could lose quorum. A terminal
@@ -57,6 +62,25 @@ Examples:
 The node may be dead. Removal is refused if the remaining nodes cannot hold all replicas, so in a
 three-node cluster use replace. A removed node exits and its ID is never reused; you can then delete
 its data directory.";
+
+const LEAVE_HELP: &str = "\
+Takes the local node out of the cluster, and returns once its replicas are on other nodes.
+
+Examples:
+  steadfast node leave --yes
+  steadfast node leave --endpoint http://db4.example:7301 --dry-run
+
+The local node is the one at the first endpoint. Stop it afterwards. If it has the setting
+cluster_size, it joins as a new node at its next start; otherwise it exits by itself.";
+
+const SHRINK_HELP: &str = "\
+Removes all nodes but the listed ones, one at a time, and returns once they have left.
+
+Examples:
+  steadfast node shrink --keep a:7401,b:7401,c:7401 --yes
+
+The nodes that go may be dead, and the list may name nodes that have yet to join. With nothing to
+remove, the command succeeds even without a quorum, so a deployment can run it before every change.";
 
 const REPLACE_HELP: &str = "\
 Moves a node's replicas to a new node, then removes the old one.
@@ -104,6 +128,18 @@ pub enum NodeSubcommand {
     /// Move a node's replicas away and remove it
     #[command(long_about = REMOVE_HELP)]
     Remove(NodeChangeArgs),
+    /// Take the local node out, for a scale-down
+    #[command(long_about = LEAVE_HELP)]
+    Leave(AwaitedChangeFlags),
+    /// Remove all nodes but the listed ones
+    #[command(long_about = SHRINK_HELP)]
+    Shrink {
+        /// The peer addresses of the nodes that stay
+        #[arg(long, value_name = "PEER_HOST:PORT,...", value_delimiter = ',', required = true)]
+        keep: Vec<String>,
+        #[command(flatten)]
+        options: AwaitedChangeFlags,
+    },
     /// Replace a live or dead node with a new one
     #[command(long_about = REPLACE_HELP)]
     Replace {
@@ -134,8 +170,12 @@ pub struct NodeChangeArgs {
 }
 
 impl NodeSubcommand {
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
+    pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let (change, options) = match self {
+            Self::Leave(options) => return leave(globals, AwaitedChangeFlags { wait: true, ..options }).await,
+            Self::Shrink { keep, options } => {
+                return shrink(client, &keep, AwaitedChangeFlags { wait: true, ..options }, globals.quiet).await;
+            }
             Self::List => return list_nodes(client).await,
             Self::Add { peer, options } => (Change::Add { peer }, options),
             Self::Remove(NodeChangeArgs { node, options }) => (Change::Remove { node }, options),
@@ -143,8 +183,54 @@ impl NodeSubcommand {
             Self::Drain(NodeChangeArgs { node, options }) => (Change::Drain { node }, options),
             Self::Undrain(NodeChangeArgs { node, options }) => (Change::Undrain { node }, options),
         };
-        options.plan_and_execute(change, client, quiet).await
+        options.plan_and_execute(change, client, globals.quiet).await
     }
+}
+
+async fn leave(globals: &GlobalCliOptions, options: AwaitedChangeFlags) -> Result<CliCommandResult, CliError> {
+    // Another node must never answer in place of the local one.
+    let mut first = globals.endpoints[0].split(',').next().unwrap_or_default();
+    if globals.endpoints == ENDPOINTS_DEFAULT {
+        // Without its scheme, it uses TLS if the options ask for that.
+        first = first.trim_start_matches("http://");
+    }
+    let client_of = |endpoints| GlobalCliOptions { endpoints, ..globals.clone() }.build_client();
+    let view = client_of(vec![first.to_owned()])?.nodes().await?;
+    let Some(node) = view.node else {
+        return Err(CliError::NoShardsReported { headline: "the local node belongs to no cluster".to_owned() });
+    };
+    // Only the others can tell how it ends.
+    let others = view.nodes.into_iter().filter(|it| it.view.id != node).filter_map(|it| it.view.http);
+    let client = client_of(others.chain([first.to_owned()]).collect())?;
+    options.plan_and_execute(Change::Remove { node }, &client, globals.quiet).await
+}
+
+async fn shrink(
+    client: &Client,
+    keep: &[String],
+    options: AwaitedChangeFlags,
+    quiet: bool,
+) -> Result<CliCommandResult, CliError> {
+    let view = client.nodes().await?;
+    let (kept, surplus): (Vec<_>, Vec<_>) =
+        view.nodes.iter().map(|it| &it.view).partition(|it| keep.contains(&it.peer));
+    let Some(first) = surplus.first() else { return Ok(CliCommandResult::Nodes(view)) };
+    if kept.len() < REPLICAS_DEFAULT as usize {
+        return Err(CliError::Refused {
+            what: format!("only {} of the cluster's nodes would stay, and three must; nothing was changed", kept.len()),
+            advice: format!("list the peer addresses as `steadfast node list` shows them, such as {}", first.peer),
+        });
+    }
+    for node in surplus {
+        let ended = options.clone().plan_and_execute(Change::Remove { node: node.id }, client, quiet).await?;
+        if options.ask.dry_run || ended.exit_code() != Exit::Done {
+            return Ok(ended);
+        }
+        if !quiet {
+            print_stderr(&format!("n{} at {} has left", node.id, node.peer.escape_debug()));
+        }
+    }
+    list_nodes(client).await
 }
 
 async fn list_nodes(client: &Client) -> Result<CliCommandResult, CliError> {

@@ -43,9 +43,19 @@ impl ToolNotFoundError {
         "install the package, which includes it, or build it like this program: cargo build --release";
 }
 
+/// Returns the path of this program. Linux does not say where `/proc` is not mounted, as in an empty root.
+pub fn own_executable() -> io::Result<PathBuf> {
+    env::current_exe().or_else(|error| {
+        let typed = PathBuf::from(env::args_os().next().unwrap_or_default());
+        let path = env::var_os("PATH").filter(|_| typed.components().count() == 1).unwrap_or_default();
+        let found = env::split_paths(&path).map(|folder| folder.join(&typed)).find(|it| it.is_file());
+        std::path::absolute(found.ok_or(error)?)
+    })
+}
+
 /// Finds a sibling executable: beside the running executable, or else in `PATH`.
 pub fn find_tool_executable(name: &str) -> Result<PathBuf, ToolNotFoundError> {
-    let own = env::current_exe().unwrap_or_default();
+    let own = own_executable().unwrap_or_default();
     let folder = own.parent().unwrap_or(Path::new("")).to_owned();
     let path = env::var_os("PATH").unwrap_or_default();
     let folders = std::iter::once(folder.clone()).chain(env::split_paths(&path));

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, getppid};
 
 /// Where a node listens for plain Redis clients, and for cluster clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,10 +37,11 @@ pub fn node_start_args(
     args
 }
 
-/// Has the kernel kill this process when its parent dies. SIGKILL ends even a stopped process.
+/// Ends this process when its parent dies.
 pub fn die_with_parent(parent: i32) -> io::Result<()> {
-    set_parent_process_death_signal(Some(Signal::KILL))?;
-    if getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(parent) {
+    let is_orphan = move || getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(parent);
+    crate::sys::die_when_orphaned(is_orphan)?;
+    if is_orphan() {
         return Err(io::Error::other(format!("the parent process {parent} has exited")));
     }
     Ok(())

@@ -106,7 +106,7 @@ fn next_step_hint(operation: &Operation) -> Option<String> {
             ))
         }
         (State::Done, Kind::Remove) => {
-            Some("the removed node exits automatically; its data directory can be deleted".into())
+            Some("the removed node exits automatically, or with cluster_size waits to be stopped; its data directory can be deleted".into())
         }
         // The new one may be at the same place.
         (State::Done, Kind::Replace) => Some("the removed node exits automatically".into()),

@@ -46,13 +46,24 @@ pub struct NodeConfig {
     pub peer_advertise: PeerAddress,
     /// The client URL advertised to peers.
     pub http_advertise: String,
-    /// Where to look for peers that have moved: any nodes, or names that resolve to several.
+    /// Where to look for a cluster to join, and for peers that have moved: any nodes, or names that resolve to several.
     pub seeds: Vec<PeerAddress>,
+    /// `None`: an operator bootstraps the cluster, and adds the node.
+    pub formation: Option<Formation>,
     /// The failure domain of this node; empty for none. `None`: keep the zone that the cluster map records.
     pub zone: Option<String>,
     /// The secret that the nodes of the cluster share.
     pub token: ClusterToken,
     pub settings: NodeTuning,
+}
+
+/// The cluster that new nodes form by themselves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Formation {
+    /// How many nodes the seeds must lead to.
+    pub size: usize,
+    /// `None`: the shards are automatic.
+    pub shards: Option<u32>,
 }
 
 /// Timers, sizes and limits of a node. The defaults suit a real cluster.

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::GroupId;
 
-use super::NodeInner;
 use super::commands::scripts::{SCRIPT_CACHE, SCRIPT_KILL};
 use super::events::pubsub::census::SUBSCRIBER_COUNTS;
 use super::events::pubsub::notifications::{NOTIFY_FLAGS, NotifySetting};
@@ -19,6 +18,7 @@ use super::keys::views::VIEW;
 use super::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS, InspectionTopic};
 use super::status::key_counts::{KEY_COUNTS, KeyCounts, count_keys};
 use super::status::probe::PROBE_HISTORY;
+use super::{Node, NodeInner};
 use crate::cluster::membership::reshards::survey::SHARD_SURVEY;
 use crate::cluster::membership::upgrade::{PIN_RELEASE, check_release};
 use crate::node::leaders::transfer::OPERATOR_TRANSFER;
@@ -34,7 +34,7 @@ use crate::replica::scrub::STATE_HASH;
 use crate::replica::snapshots::fetch::{FETCH_CHUNK, FETCH_MANIFEST};
 use crate::routing::confirm::CONFIRM_LEADERSHIP;
 use crate::routing::final_outcome::FINAL_OUTCOME;
-use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, MEMORY_LIMIT, UNCLAIM};
+use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, JOIN, MEMORY_LIMIT, UNCLAIM};
 use crate::transport::call::RawBody;
 use crate::transport::call::Repeated;
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
@@ -119,6 +119,7 @@ impl NodeInner {
             Kind::InitMetaShard => {
                 INIT_META_SHARD.serve(body, async move |cluster| self.bootstrap.handle_init_meta_shard(cluster).await)
             }
+            Kind::Join => JOIN.serve(body, async move |peer| Ok(Node::new(self).admin().handle_join(peer).await)),
             Kind::PinRelease => {
                 PIN_RELEASE.serve(body, async move |release| self.membership.handle_pin_release(release).await)
             }

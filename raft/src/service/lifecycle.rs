@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -78,6 +79,9 @@ impl Node {
         if inner.ctx.directory.member().is_some() {
             inner.membership.connect_and_open_meta_replica().await.map_err(NodeStartError)?;
         }
+        if let Some(formation) = inner.ctx.config.formation {
+            inner.spawn(async move |inner| Node::new(inner).admin().run_formation(formation).await);
+        }
         Ok(Self::new(inner))
     }
 
@@ -144,6 +148,14 @@ impl Node {
     pub fn is_removed(&self) -> bool {
         self.inner.ctx.tasks.is_node_removed_from_cluster()
     }
+
+    /// Has the next start of a removed node erase its data directory, so that it can join as a new one. Returns whether
+    /// the node was removed while this process ran, rather than before.
+    pub async fn forget_cluster(&self) -> io::Result<bool> {
+        assert!(self.is_removed(), "only a removed node's data is elsewhere");
+        self.inner.ctx.directory.mark_for_erasure().await?;
+        Ok(self.inner.was_member.load(Ordering::Relaxed))
+    }
 }
 
 /// Opens the data directory off the runtime, so that signals are handled during a long recovery.
@@ -199,6 +211,7 @@ impl NodeInner {
             inspection_handlers: Default::default(),
             upload_bytes: Semaphore::new(ctx().config.settings.request_limits.request_bytes_max),
             writer: Mutex::default(),
+            was_member: Default::default(),
         }
     }
 

@@ -11,6 +11,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use rustix::time::ClockId;
+
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Returns the wall clock, in Unix milliseconds.
     fn wall_ms(&self) -> u64;
@@ -31,16 +33,30 @@ impl Clock for SystemClock {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
+    #[cfg(target_os = "linux")]
     fn boottime(&self) -> Duration {
-        read_clock(rustix::time::ClockId::Boottime)
+        read_clock(ClockId::Boottime)
     }
 
+    #[cfg(target_os = "linux")]
     fn monotonic(&self) -> Duration {
-        read_clock(rustix::time::ClockId::Monotonic)
+        read_clock(ClockId::Monotonic)
+    }
+
+    /// On macOS, it is the monotonic clock that goes on during sleep.
+    #[cfg(not(target_os = "linux"))]
+    fn boottime(&self) -> Duration {
+        read_clock(ClockId::Monotonic)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn monotonic(&self) -> Duration {
+        static FIRST_READ: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
+        FIRST_READ.elapsed()
     }
 }
 
-fn read_clock(clock: rustix::time::ClockId) -> Duration {
+fn read_clock(clock: ClockId) -> Duration {
     Duration::try_from(rustix::time::clock_gettime(clock)).unwrap_or_default()
 }
 

@@ -47,6 +47,7 @@ mod eviction;
 mod failover;
 mod feed;
 mod flush;
+mod formation;
 mod forwarding;
 mod halts;
 mod headroom;
@@ -246,6 +247,7 @@ struct SimHostOptions {
     has_large_segments: bool,
     /// The hosts that it asks for its peers.
     seeds: &'static [usize],
+    formation: Option<Formation>,
     /// Where it is, if elsewhere than others would think.
     zone: Option<&'static str>,
     /// Whether it says nothing of where it is.
@@ -285,7 +287,11 @@ async fn start_host_with_options(
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let life = Arc::downgrade(&disk);
     // As the server does: not on the thread that serves.
-    let open = || PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
+    let open = || {
+        // A test may hold the lock, and then expects the node to say so.
+        drop(directory::removed::erase_if_marked(&*disk, Path::new("/data")));
+        PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"))
+    };
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
     let plain = plain.expect("there is room");
     let thread = if patience.is_zero() { disk.io_thread_mode() } else { DiskIoThreadMode::Blocking };
@@ -310,6 +316,7 @@ async fn start_host_with_options(
         peer_advertise: advertise.clone(),
         http_advertise: format!("http://m{host}:7301"),
         seeds: seeds.iter().copied().map(host_address).collect(),
+        formation: odd.formation,
         zone: (!odd.is_silent_of_zone).then(|| odd.zone.map_or_else(|| format!("z{host}"), str::to_owned)),
         token: Default::default(),
         settings: odd.to_settings(),

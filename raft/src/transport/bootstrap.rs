@@ -16,6 +16,9 @@ pub(crate) const UNCLAIM: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKi
 pub(crate) const INIT_META_SHARD: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::InitMetaShard).version(2);
 /// Asks a node that is to join for its `memory_max`. A release before 0.4 refuses the question.
 pub(crate) const MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::MemoryLimit);
+/// "Add the node at this address, or let it replace the one that was there": `2 | address text`. Done means that the
+/// change has begun, and a refusal may be temporary. A release before 0.4 refuses the question.
+pub(crate) const JOIN: BootstrapCall<PeerAddress> = PeerCall::new(PeerRequestKind::Join).version(2);
 
 /// "Be this node of this cluster": `2 | cluster u128 | node u32 | count u16 | (node u32, address
 /// text) ... | shards u32 | replicas u32`.

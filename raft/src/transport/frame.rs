@@ -128,10 +128,12 @@ pub enum PeerRequestKind {
     SubscriberCounts = 55,
     /// Asks any replica of a shard how many keys it has.
     KeyCounts = 56,
+    /// A node of no cluster asks to be let in.
+    Join = 57,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 39] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -170,6 +172,7 @@ impl PeerRequestKind {
         Self::Unclaim,
         Self::InitMetaShard,
         Self::MemoryLimit,
+        Self::Join,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

@@ -399,6 +399,7 @@ impl InboundPeerConnection<'_> {
                 | PeerRequestKind::Unclaim
                 | PeerRequestKind::InitMetaShard
                 | PeerRequestKind::MemoryLimit
+                | PeerRequestKind::Join
         );
         let is_allowed = match self.remote.purpose {
             ConnectionPurpose::Bootstrap => bootstrap,

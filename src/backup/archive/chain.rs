@@ -61,7 +61,12 @@ mod tests {
 
     /// A file whose mark is its time, in seconds.
     fn file(second: u64, base: Option<u64>) -> ArchivedName {
-        ArchivedName { at_ms: 1_000 * second, mark: Some(FileMark { id: second, base }), is_encrypted: false }
+        ArchivedName {
+            at_ms: 1_000 * second,
+            mark: Some(FileMark { id: second, base }),
+            cluster: None,
+            is_encrypted: false,
+        }
     }
 
     #[test]

@@ -163,9 +163,12 @@ impl Archive {
         Ok(FetchedFiles { directory: copies.path().to_owned(), _copies: Some(copies) })
     }
 
-    /// Removes the files that no instant since `oldest_ms` needs.
-    pub(super) fn trim(&self, oldest_ms: u64) -> io::Result<()> {
-        let names: Vec<_> = chain::unneeded(&self.names()?, oldest_ms).iter().map(ToString::to_string).collect();
+    /// Removes the files that no instant of the `keep_ms` before the file `last` needs. Those of other clusters stay: a
+    /// new cluster may lack what they hold.
+    pub(super) fn trim(&self, last: ArchivedName, keep_ms: u64) -> io::Result<()> {
+        let own: Vec<_> = self.names()?.into_iter().filter(|it| it.cluster == last.cluster).collect();
+        let names: Vec<_> =
+            chain::unneeded(&own, last.at_ms.saturating_sub(keep_ms)).iter().map(ToString::to_string).collect();
         if is_in_s3(&self.place) && !names.is_empty() {
             return run(&["delete".as_ref(), self.place.as_ref()], lines_as_input(&names)?, None).map(drop);
         }
@@ -203,7 +206,7 @@ fn lines_as_input(lines: &[String]) -> io::Result<Stdio> {
 fn run(words: &[&OsStr], input: Stdio, output: Option<&mut File>) -> io::Result<String> {
     let program = find_tool_executable(PROGRAM).map_err(|_missing| {
         io::Error::other(format!(
-            "S3 and encryption take the program {PROGRAM}: `cargo install --locked --path storage`"
+            "S3 and encryption take the program {PROGRAM}, which the packages include: `cargo install --locked --path storage`"
         ))
     })?;
     let output = output.map_or(Ok(Stdio::piped()), |file| file.try_clone().map(Stdio::from))?;
@@ -213,4 +216,20 @@ fn run(words: &[&OsStr], input: Stdio, output: Option<&mut File>) -> io::Result<
     }
     let said = String::from_utf8_lossy(&ended.stderr).trim().replace(char::is_control, " ");
     Err(io::Error::other(if said.is_empty() { format!("{PROGRAM} has failed: {}", ended.status) } else { said }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_spares_the_files_of_another_cluster() {
+        let directory = tempfile::tempdir().unwrap();
+        let backup = |cluster, at_ms| ArchivedName { at_ms, mark: None, cluster: Some(cluster), is_encrypted: false };
+        let files = [backup(1, 1_000), backup(2, 2_000), backup(2, 3_000), backup(2, 9_000)];
+        files.iter().for_each(|name| fs::write(directory.path().join(name.to_string()), "").unwrap());
+        let archive = Archive::new(directory.path(), None);
+        archive.trim(files[3], 1_000).unwrap();
+        assert_eq!(archive.names().unwrap(), [files[0], files[2], files[3]]);
+    }
 }

@@ -1,12 +1,12 @@
 //! The names of an archive's files, which say all that is needed to choose among them.
 //!
 //! ```text
-//!   20261231T032336.123Z.backup                 a backup, by its instant
-//!   20261231T032336.123Z-MARK.backup            one that begins a change stream
-//!   20261231T032339.125Z-MARK-BASE.changes      what has changed since the file with the mark BASE
+//!   20261231T032336.123Z_CLUSTER.backup                 a backup, by its instant
+//!   20261231T032336.123Z-MARK_CLUSTER.backup            one that begins a change stream
+//!   20261231T032339.125Z-MARK-BASE_CLUSTER.changes      what has changed since the file with the mark BASE
 //! ```
 //!
-//! A mark is 16 hexadecimal digits. The name of an encrypted file ends with `.age`.
+//! A mark is 16 hexadecimal digits, and `CLUSTER` the first 8 of the cluster's id. The name of an encrypted file ends with `.age`.
 
 use std::fmt;
 
@@ -19,22 +19,28 @@ use time::format_description::well_known::{Iso8601, Rfc3339};
 pub(crate) struct ArchivedName {
     pub(crate) at_ms: u64,
     pub(crate) mark: Option<FileMark>,
+    /// `None`: the name does not say.
+    pub(crate) cluster: Option<u32>,
     pub(crate) is_encrypted: bool,
 }
 
 impl ArchivedName {
     pub(crate) fn of(summary: &BackupSummary, is_encrypted: bool) -> Self {
-        Self { at_ms: summary.header.taken_at.0, mark: summary.mark, is_encrypted }
+        let cluster = u32::try_from(summary.header.cluster.0 >> 96).ok();
+        Self { at_ms: summary.header.taken_at.0, mark: summary.mark, cluster, is_encrypted }
     }
 
     /// `None`: the file is not one of an archive.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let plain = text.strip_suffix(".age").unwrap_or(text);
-        let mut parts = plain.rsplit_once('.')?.0.split('-');
+        let stem = plain.rsplit_once('.')?.0;
+        let (stem, cluster) =
+            stem.split_once('_').map_or((stem, None), |(it, id)| (it, u32::from_str_radix(id, 16).ok()));
+        let mut parts = stem.split('-');
         let at_ms = to_unix_ms(OffsetDateTime::parse(parts.next()?, &Iso8601::PARSING).ok()?)?;
         let mut marks = parts.map_while(|mark| u64::from_str_radix(mark, 16).ok());
         let mark = marks.next().map(|id| FileMark { id, base: marks.next() });
-        Some(Self { at_ms, mark, is_encrypted: plain != text }).filter(|name| name.to_string() == text)
+        Some(Self { at_ms, mark, cluster, is_encrypted: plain != text }).filter(|name| name.to_string() == text)
     }
 
     /// Returns the mark of the file that this one continues, unless it is a whole backup.
@@ -47,6 +53,7 @@ impl fmt::Display for ArchivedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&format_instant(self.at_ms).replace(['-', ':'], ""))?;
         self.mark.map(|it| it.id).iter().chain(&self.base()).try_for_each(|mark| write!(f, "-{mark:016x}"))?;
+        self.cluster.iter().try_for_each(|cluster| write!(f, "_{cluster:08x}"))?;
         f.write_str(if self.base().is_some() { ".changes" } else { ".backup" })?;
         f.write_str(if self.is_encrypted { ".age" } else { "" })
     }
@@ -79,7 +86,7 @@ mod tests {
         for ms in 0..1_000 {
             let marks = [None, Some(FileMark { id: 7, base: None }), Some(FileMark { id: u64::MAX, base: Some(7) })];
             for (mark, is_encrypted) in marks.into_iter().zip([false, true, false]) {
-                let name = ArchivedName { at_ms: 1_798_687_416_000 + ms, mark, is_encrypted };
+                let name = ArchivedName { at_ms: 1_798_687_416_000 + ms, mark, cluster: Some(0xc0ffee), is_encrypted };
                 assert_eq!(ArchivedName::parse(&name.to_string()), Some(name));
             }
         }

@@ -4,8 +4,6 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use procfs::process::Process;
-use procfs::{Current, Meminfo, ProcResult, WithCurrentSystemInfo, ticks_per_second};
 use steadfast_codec::types::{Database, NodeId, SlotMapEpoch};
 use steadfast_raft::service::events::pubsub::SubscriptionKind;
 use steadfast_raft::service::status::key_counts::KeyCounts;
@@ -16,6 +14,7 @@ use crate::resp::command::{ConnectionCommandContext, RespHandlerResult, is_keywo
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::{count_reply, report_reply, text_reply};
 use crate::resp::session::RedisSession;
+use crate::sys;
 
 /// Writes a section: lines of names and values.
 type InfoSectionFn = fn(&RedisSession, &mut InfoSectionText);
@@ -129,9 +128,7 @@ fn write_memory_section(RedisSession { port, .. }: &RedisSession, lines: &mut In
     lines.add_size_raw_and_human("used_memory_dataset", bytes);
     // An interpreter holds no data between scripts.
     lines.add_size_raw_and_human("used_memory_lua", 0);
-    if let Err(error) = write_process_memory(lines) {
-        tracing::debug!(%error, "the system says nothing of this process's memory");
-    }
+    write_process_memory(lines);
     lines.add_size_raw_and_human("maxmemory", port.node.memory_bytes_max().unwrap_or(0));
     lines.add("maxmemory_policy", port.node.settings().eviction_policy());
     lines.add("mem_allocator", "mimalloc");
@@ -150,14 +147,16 @@ pub(in crate::resp) fn memory_stats(port: &RedisPortState) -> RedisReply {
     RedisReply::Map(fields.map(|(name, value)| (text_reply(name), count_reply(value))).into())
 }
 
-fn write_process_memory(lines: &mut InfoSectionText) -> ProcResult<()> {
-    let process = Process::myself()?;
-    lines.add_size_raw_and_human("used_memory_rss", process.stat()?.rss_bytes().get());
-    if let Some(peak_kib) = process.status()?.vmhwm {
-        lines.add_size_raw_and_human("used_memory_peak", peak_kib << 10);
+fn write_process_memory(lines: &mut InfoSectionText) {
+    let Some(usage) = sys::process_usage() else { return };
+    let sizes = [
+        ("used_memory_rss", Some(usage.resident_bytes)),
+        ("used_memory_peak", usage.peak_resident_bytes),
+        ("total_system_memory", sys::machine_memory_bytes()),
+    ];
+    for (name, bytes) in sizes {
+        bytes.inspect(|bytes| lines.add_size_raw_and_human(name, *bytes));
     }
-    lines.add_size_raw_and_human("total_system_memory", Meminfo::current()?.mem_total);
-    Ok(())
 }
 
 fn write_persistence_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
@@ -220,11 +219,8 @@ fn write_cpu_section(_: &RedisSession, lines: &mut InfoSectionText) {
 
 /// Returns the CPU time of this process in the kernel and outside, with six decimal places.
 pub(crate) fn cpu_seconds() -> Option<[String; 2]> {
-    let stat = Process::myself().and_then(|process| process.stat()).ok()?;
-    Some([stat.stime, stat.utime].map(|ticks| {
-        let us = u128::from(ticks) * 1_000_000 / u128::from(ticks_per_second());
-        format!("{}.{:06}", us / 1_000_000, us % 1_000_000)
-    }))
+    let usage = sys::process_usage()?;
+    Some([usage.system_cpu, usage.user_cpu].map(|time| format!("{}.{:06}", time.as_secs(), time.subsec_micros())))
 }
 
 fn write_sentinel_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {

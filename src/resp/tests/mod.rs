@@ -137,6 +137,7 @@ async fn start_node_with(token: ClusterToken, network: &SimNetwork, host: &str, 
         snapshots: Arc::new(plain.expect("there is room")),
     };
     let config = NodeConfig {
+        formation: None,
         data: PathBuf::from("/data"),
         peer_listen: PeerAddress(format!("{host}:7401")),
         peer_advertise: PeerAddress(format!("{host}:7401")),

@@ -14,7 +14,7 @@ use crate::audit::Audit;
 use crate::clients::observers::Observer;
 use crate::clients::{ClientProfile, Clients, Connection, Exchange};
 use crate::cluster::SimCluster;
-use crate::cluster::bootstrap::bootstrap_cluster;
+use crate::cluster::bootstrap::{bootstrap_cluster, check_that_lost_majority_waits};
 use crate::faults::FaultInjector;
 use crate::model::{self, Verdict};
 use crate::names::SHORT_TTL_MS_MAX;
@@ -150,6 +150,9 @@ async fn simulate(script: &Script, clients: &Arc<Clients>) -> Evidence {
         }
     }
     background.iter().for_each(runtime::Task::abort);
+    if is_at_rest && cluster.machines[0].forms_by_itself() && 3 <= cluster.options.number("nodes", 1) {
+        Box::pin(check_that_lost_majority_waits(cluster)).await;
+    }
     for machine in cluster.machines.iter() {
         cluster.report_if_error(machine.crash(crate::cluster::machine::CrashDiskEffect::Kill).await);
     }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{ClusterId, NodeId, ShardId};
 
-use super::{BootstrapLockGuard, ClusterBootstrapper};
+use super::{BootstrapLockGuard, ClusterBootstrapper, ONLY_JOINS};
 use crate::cluster::membership::BootstrapUnclaimError;
 use crate::node::directory::identity::BootstrapClaimError;
 use crate::node::replicas::ReplicaAssignment;
@@ -65,6 +65,9 @@ impl ClusterBootstrapper {
     ) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
         self.check_node_has_no_fatal_error()?;
         match self.ctx.directory.member() {
+            None if self.ctx.directory.has_left_a_cluster => {
+                return Ok(BootstrapClaimResponse::Refused(ONLY_JOINS.into()));
+            }
             None => return Ok(BootstrapClaimResponse::Done),
             Some(member) if member.cluster != cluster => {
                 return Ok(BootstrapClaimResponse::InOtherCluster(already_member_message(member.node, member.cluster)));

@@ -38,6 +38,10 @@ use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM,
 
 mod claims;
 
+/// Removed nodes that come back together would otherwise form a second cluster.
+const ONLY_JOINS: &str =
+    "it has left a cluster, so it only joins an existing one; empty its data directory to change that";
+
 /// Bootstraps a cluster, and serves other nodes' bootstrap requests.
 pub(crate) struct ClusterBootstrapper {
     ctx: Arc<NodeContext>,
@@ -67,6 +71,10 @@ impl ClusterBootstrapper {
     ) -> Result<BootstrappedCluster, BootstrapError> {
         let nodes = assign_node_ids(&request.nodes)?;
         let replicas = initial_replica_count(&request)?;
+        if let Some(joined) = self.ctx.directory.current_claim().filter(|claim| claim.shards == 0) {
+            self.check_describes_joined_cluster(&request, &joined, deadline).await?;
+            return Ok(BootstrappedCluster { cluster: joined.cluster, created: false });
+        }
         let node = self.own_id_in_list(&nodes)?;
         let turn = self.lock_with_deadline(deadline).await?;
         self.check_node_has_no_fatal_error().map_err(|refused| BootstrapError::Unavailable(refused.text))?;
@@ -83,6 +91,37 @@ impl ClusterBootstrapper {
             !self.ctx.routing_table().has_cluster_map() && self.create_cluster(&claim, turn, deadline).await?;
         self.wait_until_all_shards_created(deadline).await.map_err(|why| incomplete_bootstrap_error(&claim, &why))?;
         Ok(BootstrappedCluster { cluster: claim.cluster, created })
+    }
+
+    /// Checks that a request may be the one that made the cluster which this node has joined later.
+    async fn check_describes_joined_cluster(
+        &self,
+        request: &BootstrapRequest,
+        joined: &BootstrapClaim,
+        deadline: Instant,
+    ) -> Result<(), BootstrapError> {
+        let conflict = |why: String| {
+            let BootstrapClaim { node, cluster, .. } = joined;
+            BootstrapError::Conflict(format!(
+                "this node is already {node} of cluster {cluster}, {why}; nothing was changed"
+            ))
+        };
+        self.wait_until_all_shards_created(deadline).await.map_err(BootstrapError::Unavailable)?;
+        let table = self.ctx.routing_table();
+        let map = table.cluster_map();
+        let count = map.shards().len() - 1;
+        let has_first_shards = map.shards().keys().all(|shard| shard.0 as usize <= count);
+        if has_first_shards && !map.has_auto_shards() && count != request.shards as usize {
+            return Err(conflict(format!("with {count} shards")));
+        }
+        for address in request.nodes.iter().filter(|it| map.nodes().values().all(|node| node.addresses.peer != it.0)) {
+            // A node that was replaced is usually gone.
+            let met = tokio::time::timeout_at(deadline, self.ctx.transport().fetch_node_info(address)).await;
+            if matches!(met, Ok(Ok(met)) if met.member.is_none_or(|it| it.cluster != joined.cluster)) {
+                return Err(conflict(format!("which {address} is not in (`steadfast node add` adds a node)")));
+            }
+        }
+        Ok(())
     }
 
     /// Takes the bootstrap lock: concurrent calls would claim and release the same nodes by turns.
@@ -103,6 +142,9 @@ impl ClusterBootstrapper {
         claim: BootstrapClaim,
         deadline: Instant,
     ) -> Result<BootstrapClaim, BootstrapError> {
+        if self.ctx.directory.has_left_a_cluster {
+            return Err(BootstrapError::Conflict(format!("this node is not free: {ONLY_JOINS}; nothing was changed")));
+        }
         let free = tokio::time::timeout_at(deadline, async {
             if let Some(why) = self.membership.advertised_address_conflict().await {
                 return Err(BootstrapError::BadRequest(format!("{why}; nothing was changed")));
@@ -124,6 +166,10 @@ impl ClusterBootstrapper {
         turn: BootstrapLockGuard,
         deadline: Instant,
     ) -> Result<bool, BootstrapError> {
+        // All nodes were claimed before there was Raft state. One that is free now has lost its disk, and its votes.
+        if self.ctx.directory.has_raft_state() {
+            return self.write_first_map(claim, deadline).await.map_err(|why| incomplete_bootstrap_error(claim, &why));
+        }
         match self.claim_other_nodes(claim).await {
             Ok(()) => {}
             Err(BootstrapClaimFailure::Refused(why)) => return Err(self.roll_back_claims(claim, turn, &why).await),
@@ -257,7 +303,7 @@ impl ClusterBootstrapper {
     }
 
     /// Writes the first cluster map, unless one exists. Returns whether this call wrote it.
-    async fn write_first_map(&self, claim: &BootstrapClaim, deadline: Instant) -> Result<bool, String> {
+    pub(crate) async fn write_first_map(&self, claim: &BootstrapClaim, deadline: Instant) -> Result<bool, String> {
         let nodes: Vec<NodeId> = claim.nodes.iter().map(|(node, _)| *node).collect();
         let addresses = |(node, listed): &(NodeId, PeerAddress)| {
             if *node == claim.node {

@@ -41,12 +41,14 @@ pub(crate) struct StatusMonitor {
     /// Whether the plain Redis port has found that this node has lost its majority.
     pub(crate) is_cut_off: AtomicBool,
     imports: Mutex<ImportEvictionTracker>,
+    /// What a node that forms or joins its cluster by itself last waited for.
+    pub(crate) formation_wait: Mutex<Option<String>>,
 }
 
 impl StatusMonitor {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
-        let (peer_reports, ports, redis_address, is_cut_off, imports) = Default::default();
-        Self { ctx, replicas, leaders, peer_reports, ports, redis_address, is_cut_off, imports }
+        let (peer_reports, ports, redis_address, is_cut_off, imports, formation_wait) = Default::default();
+        Self { ctx, replicas, leaders, peer_reports, ports, redis_address, is_cut_off, imports, formation_wait }
     }
 
     pub(crate) fn why_not_ready(&self) -> Option<String> {
@@ -55,7 +57,8 @@ impl StatusMonitor {
         }
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
         if self.replicas.get(ShardId::META).is_none() {
-            return Some(self.replicas.no_map_refusal().to_string());
+            let waits = self.formation_wait.lock().clone().filter(|_| self.ctx.directory.member().is_none());
+            return Some(waits.unwrap_or_else(|| self.replicas.no_map_refusal().to_string()));
         }
         if !table.has_cluster_map() {
             return Some("it has not received the cluster map yet".into());

@@ -4,6 +4,7 @@
 //!   lock         held while a process uses the directory
 //!   reserve      space that the next start may need on a full disk
 //!   identity     created last: without it the directory is new
+//!   erasing      the identity of a removed node, until its data is erased; then `former`
 //!   memory       what is remembered of the peers
 //!   log/         the log
 //!   snapshots/   the snapshots
@@ -40,6 +41,7 @@ pub(crate) mod atomic_file;
 pub mod identity;
 pub mod peer_history;
 pub mod recovered;
+pub mod removed;
 mod reserve;
 pub mod stopped;
 
@@ -57,6 +59,8 @@ pub(crate) struct DataDirectory {
     http: String,
     zone: String,
     holds_upgrade: bool,
+    /// Whether the directory has been that of a node that was removed from its cluster.
+    pub(crate) has_left_a_cluster: bool,
     /// The lease this process grants a leader with each accepted message.
     lease: Duration,
     identity: Mutex<DataDirIdentityFile>,
@@ -79,7 +83,9 @@ pub(crate) fn open_data_directory(
     let path = &config.data;
     let disk = &seams.disk;
     let lock = lock_directory(&**disk, path)?;
-    if disk.list(path).is_ok_and(|names| names.iter().any(|name| name.ends_with(RECOVERED_DIRECTORY))) {
+    let names = disk.list(path).map_err(|error| directory_io_error(path, "listing it", &error))?;
+    let has = |wanted| names.iter().any(|name| name.ends_with(wanted));
+    if has(RECOVERED_DIRECTORY) {
         let path = path.display();
         return Err(NodeStartError(format!(
             "a recovery was interrupted; finish it: steadfast cluster recover --data {path}"
@@ -98,6 +104,7 @@ pub(crate) fn open_data_directory(
         http: config.http_advertise.clone(),
         zone: config.zone.clone().unwrap_or_default(),
         holds_upgrade: config.settings.holds_upgrade,
+        has_left_a_cluster: has(removed::FORMER_FILE),
         lease: config.settings.election_max,
         node: AtomicU32::new(node_id_or_zero(&identity)),
         identity: Mutex::new(identity),

@@ -17,6 +17,8 @@ use crate::node::replicas::snapshot::SnapshotRequestError;
 
 pub mod backup;
 pub mod follow;
+mod formation;
+mod joins;
 pub mod restore;
 
 /// How often a membership change is planned, at most, while the cluster map keeps changing under it.

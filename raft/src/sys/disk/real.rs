@@ -1,4 +1,7 @@
 //! The disk of this machine.
+//!
+//! Every sync goes through the standard library, which on macOS asks for `F_FULLFSYNC`: there, `fsync` leaves the data in
+//! the drive's cache.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -6,7 +9,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Advice, FallocateFlags, StatVfs};
+use rustix::fs::{FallocateFlags, StatVfs};
 use rustix::io::Errno;
 use steadfast_codec::limits::{self, FREED_BYTES_MAX};
 
@@ -136,6 +139,7 @@ fn truncate_gradually(path: &Path) -> io::Result<()> {
 /// Asks the kernel for the physical block size of `device`. A partition has its queue one level
 /// up, and a network or memory file system has none.
 fn physical_block_bytes(device: u64) -> Option<usize> {
+    let device = rustix::fs::Dev::try_from(device).ok()?;
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let node = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
     let text = ["queue/physical_block_size", "../queue/physical_block_size"]
@@ -189,9 +193,10 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
+    #[cfg(target_os = "linux")]
     fn release_cache(&self) {
         // It is only advice.
-        rustix::fs::fadvise(&self.0, 0, None, Advice::DontNeed).unwrap_or_default();
+        rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed).unwrap_or_default();
     }
 
     fn len_bytes(&self) -> io::Result<u64> {

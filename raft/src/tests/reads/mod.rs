@@ -45,6 +45,7 @@ impl RestartableHost {
             snapshots: Arc::new(snapshots.expect("there is room")),
         };
         let config = NodeConfig {
+            formation: None,
             data: PathBuf::from("/data"),
             peer_listen: host_address(self.number),
             peer_advertise: host_address(self.number),

@@ -13,6 +13,8 @@ use super::machine::{CrashDiskEffect, SimMachine, peer_address};
 
 /// How long a bootstrap without faults may take.
 const INIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long nodes may take to form a cluster, after faults whose requests have yet to time out.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an operator waits for an answer while processes die.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Most disk changes that a process makes meanwhile before it dies.
@@ -25,6 +27,9 @@ pub(crate) async fn bootstrap_cluster(cluster: &SimCluster) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(cluster.seed ^ (0xf0d << 32));
     for machine in cluster.machines.iter() {
         cluster.report_if_error(machine.start().await);
+    }
+    if cluster.machines[0].forms_by_itself() {
+        return wait_for_formation(cluster, &mut random).await;
     }
     for _ in 0..cluster.options.number("failed_inits", 0) {
         crash_during_bootstrap(cluster, &mut random).await;
@@ -46,6 +51,50 @@ pub(crate) async fn bootstrap_cluster(cluster: &SimCluster) {
             return cluster.report_violation(format!("the cluster was not founded: {errors:?}"));
         }
         sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Waits until the nodes have formed a cluster, while some die at a disk change, or are cut off for a while.
+async fn wait_for_formation(cluster: &SimCluster, random: &mut Xoshiro256PlusPlus) {
+    let any = |random: &mut Xoshiro256PlusPlus| &cluster.machines[random.random_range(0..cluster.machines.len())];
+    for _ in 0..cluster.options.number("failed_inits", 0) {
+        let (victim, from, to) = (any(random), any(random).index, any(random).index);
+        victim.disk.die_after(random.random_range(0..CHANGES_MAX));
+        cluster.network.cut_link(from, to);
+        sleep(Duration::from_millis(random.random_range(0..1_500))).await;
+        cluster.add_note(&format!("m{} dies while the cluster forms", victim.index + 1));
+        cluster.report_if_error(victim.crash(CrashDiskEffect::PowerCut).await);
+        cluster.report_if_error(victim.start().await);
+        cluster.network.heal_link(from, to);
+    }
+    let begun = Instant::now();
+    while begun.elapsed() < FORMATION_TIMEOUT {
+        if let Some((_, node)) = cluster.members().iter().find(|(_, node)| node.status().why_not_ready().is_none()) {
+            *cluster.founded.lock() = node.cluster_id();
+            return;
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    let waits: Vec<_> = cluster.machines.iter().map(|it| it.node()?.status().why_not_ready()).collect();
+    cluster.report_violation(format!("the cluster does not form: {waits:?}"));
+}
+
+/// Takes the disks of all but one of the nodes that the seeds name, and checks that the empty ones wait for the survivor
+/// while it is dead, and beside it.
+pub(crate) async fn check_that_lost_majority_waits(cluster: &SimCluster) {
+    let survivor = usize::try_from(cluster.seed % cluster.founders as u64).expect("there are few machines");
+    let others = || cluster.machines.iter().filter(|it| it.index != survivor);
+    for machine in cluster.machines.iter() {
+        cluster.report_if_error(machine.crash(CrashDiskEffect::Kill).await);
+    }
+    for machine in others() {
+        cluster.report_if_error(machine.wipe().await.and(machine.start().await));
+    }
+    sleep(PATIENCE).await;
+    cluster.report_if_error(cluster.machines[survivor].start().await);
+    sleep(PATIENCE).await;
+    if let Some(machine) = others().find(|it| it.node().is_some_and(|node| node.cluster_id().is_some())) {
+        cluster.report_violation(format!("an empty node is in a cluster without a majority: m{}", machine.index + 1));
     }
 }
 

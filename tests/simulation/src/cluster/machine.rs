@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use steadfast::simulated::{SimulatedPorts, SimulatedSettings};
 use steadfast_codec::types::NodeId;
+use steadfast_raft::node::directory::removed::erase_if_marked;
 use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
 use steadfast_raft::service::Node;
 use steadfast_raft::snapshot::PlainSnapshotStore;
@@ -126,6 +127,10 @@ impl SimMachine {
         }
     }
 
+    pub(crate) fn forms_by_itself(&self) -> bool {
+        self.setup.settings.formation().is_some()
+    }
+
     /// Returns the process, if one runs.
     pub(crate) fn process(&self) -> Option<SimProcess> {
         self.running.borrow().clone()
@@ -169,6 +174,7 @@ impl SimMachine {
 
     async fn launch(&self, disk: Arc<dyn Disk>) -> Result<Node, String> {
         let data = PathBuf::from("/data");
+        erase_if_marked(&*disk, &data).map_err(|error| error.to_string())?;
         let snapshots = open_snapshots(&disk, &data)?;
         let seams = NodeIo {
             memory: None,
@@ -183,7 +189,8 @@ impl SimMachine {
             peer_listen: peer_address(self.index),
             peer_advertise: peer_address(self.index),
             http_advertise: format!("http://{}:7301", host_name(self.index)),
-            seeds: Vec::new(),
+            seeds: self.setup.settings.seeds(),
+            formation: self.setup.settings.formation(),
             zone: self.setup.settings.zone(),
             token: self.setup.token.clone(),
             settings: self.setup.tuning.clone(),

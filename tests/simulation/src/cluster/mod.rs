@@ -9,6 +9,7 @@
 //! | `latency_ms=1 sync_ms=1` | the longest that a message and a sync usually take |
 //! | `clocks_ms=0,0,0` | by how much each wall clock is off |
 //! | `failed_inits=0` | how often machines crash during the bootstrap |
+//! | | With the setting `cluster_size`, nobody bootstraps the cluster, and the spares join at once. |
 //! | `memory_max segment_bytes segments_max log_memory_bytes_max busy_requests_min` | limits below what settings allow |
 //! | `slow_scripts` | no script ends within its brief run |
 //! | `token` | Clients must log in. |
@@ -72,6 +73,8 @@ pub(crate) struct SimCluster {
     founded: Mutex<Option<ClusterId>>,
     hashes: Mutex<BTreeMap<(ShardId, LogPosition), u128>>,
     timekeeping: Mutex<BTreeMap<u32, LogTimeTracker>>,
+    /// The node that has last lost its disk.
+    pub(crate) lost: Mutex<Option<NodeId>>,
     /// Where operators last wanted each shard to be led.
     pub(crate) chosen: Mutex<BTreeMap<ShardId, NodeId>>,
 
@@ -129,7 +132,7 @@ impl SimCluster {
         }
         let (history, keys) = (Arc::new(SimHistory::new(&trace)), Arc::new(SimKeyNames::new(shards)));
         let ledger = Arc::new(SimLedger::new(&machines, &history, &keys));
-        let (notes, problems, founded, hashes, timekeeping, chosen, stop, clients) = Default::default();
+        let (notes, problems, founded, lost, hashes, timekeeping, chosen, stop, clients) = Default::default();
         Arc::new(Self {
             options,
             seed,
@@ -141,6 +144,7 @@ impl SimCluster {
             notes,
             problems,
             founded,
+            lost,
             hashes,
             timekeeping,
             chosen,
@@ -213,7 +217,15 @@ impl SimCluster {
                 continue;
             }
             self.add_note(&format!("m{} left, and is new", machine.index + 1));
-            self.report_if_error(machine.wipe().await);
+            match machine.node().filter(|_| machine.forms_by_itself()) {
+                Some(node) => {
+                    // If the disk is full, the next process hears of the removal again.
+                    drop(node.forget_cluster().await);
+                    drop(node);
+                    self.report_if_error(machine.crash(machine::CrashDiskEffect::PowerCut).await);
+                }
+                None => self.report_if_error(machine.wipe().await),
+            }
             self.report_if_error(machine.start().await);
         }
     }
@@ -273,6 +285,12 @@ impl SimCluster {
     pub(crate) async fn find_unrest(&self) -> Option<String> {
         self.recycle_removed_machines().await;
         let (members, mut replicas) = (self.members(), BTreeMap::<_, Vec<_>>::new());
+        let is_outside =
+            |it: &&SimMachine| it.forms_by_itself() && members.iter().all(|(member, _)| member.index != it.index);
+        if let Some(machine) = self.machines.iter().find(is_outside) {
+            let why = machine.node().and_then(|node| node.status().why_not_ready());
+            return Some(format!("a node does not join: m{} says {why:?}", machine.index + 1));
+        }
         for (machine, node) in &members {
             let running = node.admin().membership_operations().into_iter().find(|it| it.record.ended.is_none());
             let why = running.map(|it| format!("{it:?}")).or(node.status().why_not_ready());

@@ -12,7 +12,7 @@ use crate::script::{CLUSTER, SETTINGS, Script};
 
 const SEEDS_MAX: u64 = 1_500;
 /// What is never drawn, by its beginning.
-const EXEMPT: [&str; 23] = [
+const EXEMPT: [&str; 24] = [
     // The audit sends these when it restores a backup.
     "route POST /v1/restore/check",
     "route POST /v1/restore/finish",
@@ -24,6 +24,7 @@ const EXEMPT: [&str; 23] = [
     "route POST /v1/dev/",
     "route GET /v1/diagnostics",
     "setting audit_log",
+    "setting log_format",
     "setting threads",
     "setting tls_",
     // The simulation has addresses, files and a token of its own.
@@ -35,7 +36,7 @@ const EXEMPT: [&str; 23] = [
     "setting peer",
     "setting redis.",
     "setting redis_cluster",
-    "setting seeds",
+    "setting redis_socket",
     "setting sentinel.",
     "setting token_file",
     // It is drawn as `zones`.

@@ -52,6 +52,10 @@ impl Draw {
         self.has("membership", 10) && !self.has_wrong_clocks()
     }
 
+    fn forms_by_itself(&self) -> bool {
+        self.changes_members() && self.has("formation", 50)
+    }
+
     pub(super) fn has_registers(&self) -> bool {
         self.has("registers", 8)
     }
@@ -72,7 +76,7 @@ impl Draw {
     pub(super) fn add_cluster(&mut self) {
         self.nodes = self.pick(&[1, 1, 1, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7]);
         self.shards = if self.chance(50) { 1 } else { self.number(2..=6) };
-        let replicas = if 5 <= self.nodes && self.chance(25) { 5 } else { 3 };
+        let replicas = if 5 <= self.nodes && !self.forms_by_itself() && self.chance(25) { 5 } else { 3 };
         let clocks: Vec<_> = (0..self.nodes).map(|_| self.clock_error_ms().to_string()).collect();
         let memory_max = if self.has_registers() { 12_000 } else { self.pick(&[600, 1_500, 4_000, 30_000]) };
         let is_plain =
@@ -89,7 +93,10 @@ impl Draw {
             (self.has("zones", 10), "zones=3".to_owned()),
             (true, format!("latency_ms={} sync_ms={}", self.pick(&[1, 1, 3, 3, 30]), self.pick(&[1, 4, 20]))),
             (self.has_wrong_clocks() || self.has("clocks", 40), format!("clocks_ms={}", clocks.join(","))),
-            (self.has("failed inits", 5), format!("failed_inits={}", self.number(1..=4))),
+            (
+                self.has("failed inits", if self.forms_by_itself() { 50 } else { 5 }),
+                format!("failed_inits={}", self.number(1..=4)),
+            ),
             (self.has_memory_max(), format!("memory_max={memory_max}")),
             (true, if self.has_large_values() { format!("segment_bytes={}", 8 << 20) } else { small_log }),
             (true, format!("busy_requests_min={}", self.pick(&[1, 2, 8]))),
@@ -99,7 +106,10 @@ impl Draw {
             (is_plain && !self.reshards() && self.has("settles", 2), "settles".to_owned()),
         ];
         self.add(0, CLUSTER, &join_chosen(options));
+        let seeds = (0..self.nodes).map(|index| format!("m{}:7401", index + 1)).collect::<Vec<_>>().join(",");
+        let formation = format!("seeds={seeds} cluster_size={} cluster_shards={}", self.nodes, self.shards);
         let settings = [
+            (formation.as_str(), if self.forms_by_itself() { 100 } else { 0 }),
             ("order_per_shard=true", 12),
             ("redis_split_multi_key=true", 12),
             ("redis_lease_reads=true", 12),
@@ -338,6 +348,7 @@ impl Draw {
     fn add_faults(&mut self) {
         let mut kinds: Vec<_> = FAULTS.into_iter().filter(|kind| self.has(kind, 25)).collect();
         kinds.push(self.pick(&FAULTS));
+        kinds.extend(["lose-disk"; 3].into_iter().filter(|_| self.forms_by_itself() && 3 <= self.nodes));
         // Log time would start again from the wall clocks.
         kinds.retain(|kind| !(self.has_wrong_clocks() && *kind == "crash-all"));
         if self.has_registers() && !self.changes_members() {

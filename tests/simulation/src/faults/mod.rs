@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `kill M`, `power-cut M` | The process dies, and may start again at once. A power cut also loses what was not synced. |
 //! | `crash-writing M`, `crash-all` | Either happens in the middle of a change to the disk, or to all machines. |
+//! | `lose-disk M` | The process dies, and its disk is emptied, unless the last node that lost one is still a member. |
 //! | `stop M` | The process hands over and ends. |
 //! | `cut M N`, `sever M N` | One link is cut one way, or both ways. |
 //! | `reset M N` | The connections between two machines break. |
@@ -80,6 +81,7 @@ impl FaultInjector {
             "power-cut" => self.crash_machine(machine, CrashDiskEffect::PowerCut).await,
             "crash-writing" => self.crash_during_disk_write(machine).await,
             "crash-all" => self.crash_all().await,
+            "lose-disk" => self.lose_disk(machine).await,
             "stop" => self.stop_gracefully(machine).await,
             "cut" | "sever" | "reset" | "slow-link" if machine == other => {}
             "cut" => self.cut_link(machine, other),
@@ -149,6 +151,20 @@ impl FaultInjector {
         let ended = self.machine(machine).crash(crash).await;
         self.cluster.report_if_error(ended);
         if self.random.random_bool(0.3) {
+            self.start_machine(machine).await;
+        }
+    }
+
+    async fn lose_disk(&mut self, machine: usize) {
+        let (members, lost) = (self.cluster.members(), *self.cluster.lost.lock());
+        let maps: Vec<_> = members.iter().map(|(_, node)| node.status().cluster()).collect();
+        let Some(id) = members.iter().find(|(it, _)| it.index == machine).map(|(_, node)| node.id()) else { return };
+        drop(members);
+        let is_redundant = |nodes: Vec<_>| 3 <= nodes.len() && lost.is_none_or(|lost| !nodes.contains(&lost));
+        if maps.iter().all(|map| is_redundant(map.nodes.iter().map(|it| it.node).collect())) {
+            self.add_note(&format!("m{} loses its disk", machine + 1));
+            *self.cluster.lost.lock() = Some(id);
+            self.cluster.report_if_error(self.machine(machine).wipe().await);
             self.start_machine(machine).await;
         }
     }

@@ -1,0 +1,200 @@
+//! Nodes form a cluster, join it and replace their former selves, while nobody types a command.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::cluster::membership::changes::MembershipChangeRequest;
+
+/// Long enough for a cluster to form several times.
+const QUIET_TIME: Duration = Duration::from_secs(20);
+
+fn forming() -> SimHostOptions {
+    SimHostOptions { seeds: &[0, 1, 2], formation: Some(Formation { size: 3, shards: None }), ..Default::default() }
+}
+
+async fn start_on(fabric: &SimNetwork, host: usize, disk: SimDisk) -> SimHost {
+    start_host_with_options(fabric, host, disk, &host_address(host), forming()).await.expect("it starts")
+}
+
+async fn lose_disk(hosts: &mut Vec<SimHost>, fabric: &SimNetwork, host: usize) {
+    hosts.remove(host).crash().await;
+    hosts.insert(host, start_fresh_host(fabric, host, forming()).await);
+}
+
+fn members_seen_by(host: &SimHost) -> BTreeSet<NodeId> {
+    host.node.status().cluster().nodes.iter().map(|it| it.node).collect()
+}
+
+/// Waits until the hosts, and no others, are the ready members of one cluster. Returns its id.
+async fn wait_for_cluster_of(hosts: &[SimHost]) -> ClusterId {
+    let is_settled = |host: &SimHost| {
+        members_seen_by(host) == hosts.iter().map(|it| it.node.id()).collect()
+            && host.node.status().why_not_ready().is_none()
+            && host.node.admin().membership_operations().iter().all(|it| it.record.ended.is_some())
+    };
+    let begun = Instant::now();
+    while !hosts.iter().all(is_settled) {
+        let states = || hosts.iter().map(|it| (it.node.id(), members_seen_by(it), it.node.status().why_not_ready()));
+        assert!(begun.elapsed() < 6 * QUIET_TIME, "{:#?}", Vec::from_iter(states()));
+        sleep(Duration::from_millis(100)).await;
+    }
+    let clusters = Vec::from_iter(BTreeSet::from_iter(hosts.iter().filter_map(|it| it.node.cluster_id())));
+    assert_eq!(clusters.len(), 1);
+    clusters[0]
+}
+
+async fn form_with_a_key(fabric: &SimNetwork) -> (Vec<SimHost>, ClusterId) {
+    let hosts = start_fresh_hosts(fabric, 3, forming()).await;
+    let cluster = wait_for_cluster_of(&hosts).await;
+    hosts[0].put(1).await.expect("it serves");
+    (hosts, cluster)
+}
+
+#[track_caller]
+fn assert_waits(host: &SimHost, words: &str) {
+    let why = host.node.status().why_not_ready().unwrap_or_default();
+    assert!(host.node.cluster_id().is_none() && why.contains(words), "{why}");
+}
+
+#[test]
+fn nodes_form_one_cluster_in_every_order_of_starting() {
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        with_hosts(0, |mut hosts, fabric| async move {
+            for host in order {
+                hosts.iter().for_each(|it| assert_waits(it, "all seeds must"));
+                hosts.push(start_fresh_host(&fabric, host, forming()).await);
+                sleep(Duration::from_secs(3)).await;
+            }
+            wait_for_cluster_of(&hosts).await;
+            assert_eq!(Vec::from_iter(hosts.iter().map(|it| it.node.id().0 as usize - 1)), order);
+            assert!(hosts[0].node.inner.ctx.routing_table().cluster_map().has_auto_shards());
+        });
+    }
+}
+
+#[test]
+fn name_that_leads_to_more_nodes_than_expected_forms_no_cluster() {
+    with_hosts(0, |_, fabric| async move {
+        fabric.set_dns_record(&host_address(9), (0..4).map(host_address).collect());
+        let hosts = start_fresh_hosts(&fabric, 4, SimHostOptions { seeds: &[9], ..forming() }).await;
+        sleep(QUIET_TIME).await;
+        hosts.iter().for_each(|it| assert_waits(it, "the seeds lead to 4 nodes"));
+    });
+}
+
+#[test]
+fn nodes_that_lose_their_disks_in_turn_replace_themselves() {
+    with_hosts(0, |_, fabric| async move {
+        let (mut hosts, cluster) = form_with_a_key(&fabric).await;
+        for host in 0..3 {
+            lose_disk(&mut hosts, &fabric, host).await;
+            assert_eq!(wait_for_cluster_of(&hosts).await, cluster);
+        }
+        assert!(get_value(&hosts[0], "key 1").await.is_some());
+        let repeated = BootstrapRequest { shards: 1, ..bootstrap_request(&[0, 1, 2]) };
+        let answer = hosts[0].node.admin().init_cluster(repeated, Instant::now() + PATIENCE).await;
+        assert!(matches!(answer, Ok(it) if it.cluster == cluster && !it.created));
+        let _free = start_host(&fabric, 3).await;
+        assert!(matches!(hosts[0].bootstrap(&[0, 1, 3]).await, Err(BootstrapError::Conflict(_))));
+    });
+}
+
+#[test]
+fn node_that_loses_its_disk_again_while_it_catches_up_is_replaced_again() {
+    with_hosts(0, |_, fabric| async move {
+        let (mut hosts, cluster) = form_with_a_key(&fabric).await;
+        hosts[0].run_change(&MembershipChangeRequest::Pause).await;
+        for _ in 0..2 {
+            lose_disk(&mut hosts, &fabric, 2).await;
+            sleep(QUIET_TIME).await;
+        }
+        assert_eq!(
+            members_seen_by(&hosts[0]).len(),
+            4,
+            "the third node still has its replicas, and the fourth had none"
+        );
+        hosts[0].run_change(&MembershipChangeRequest::Resume).await;
+        assert_eq!(wait_for_cluster_of(&hosts).await, cluster);
+        assert!(get_value(&hosts[2], "key 1").await.is_some());
+    });
+}
+
+#[test]
+fn new_nodes_wait_beside_a_survivor_whether_they_reach_it_or_not() {
+    for survivor in 0..3 {
+        with_hosts(0, |_, fabric| async move {
+            let (mut hosts, _) = form_with_a_key(&fabric).await;
+            let lost = || (0..3).filter(|host| *host != survivor);
+            for host in lost() {
+                fabric.partition(&format!("m{host}"), &format!("m{survivor}"));
+            }
+            for host in lost() {
+                lose_disk(&mut hosts, &fabric, host).await;
+            }
+            sleep(QUIET_TIME).await;
+            lost().for_each(|host| assert_waits(&hosts[host], "all seeds must"));
+            fabric.heal_all();
+            sleep(QUIET_TIME).await;
+            lost().for_each(|host| assert_waits(&hosts[host], "steadfast cluster recover"));
+        });
+    }
+}
+
+#[test]
+fn repeated_bootstrap_gives_no_old_id_to_an_empty_disk() {
+    with_hosts(3, |mut hosts, fabric| async move {
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        hosts.pop().expect("there are three").crash().await;
+        hosts.pop().expect("there are two").crash().await;
+        let empty = [start_host(&fabric, 1).await, start_host(&fabric, 2).await];
+        // As before a restarted node has applied its log.
+        hosts[0].node.inner.ctx.set_routing_table(Default::default());
+        drop(hosts[0].bootstrap(&[0, 1, 2]).await);
+        assert!(empty.iter().all(|it| it.node.cluster_id().is_none()));
+    });
+}
+
+#[test]
+fn abandoned_bootstrap_begins_anew() {
+    // Either the first founder has crashed, or it has lost its disk too.
+    for claimed in [&[0, 1][..], &[1, 2]] {
+        with_hosts(3, |old, fabric| async move {
+            let mut hosts = Vec::new();
+            for (index, host) in old.into_iter().enumerate() {
+                if claimed.contains(&index) {
+                    host.accept_claim(&claim_for_host(7, index, &[0, 1, 2])).await;
+                }
+                hosts.push(start_on(&fabric, index, host.crash().await).await);
+            }
+            assert_ne!(wait_for_cluster_of(&hosts).await, ClusterId(7));
+        });
+    }
+}
+
+#[test]
+fn removed_node_returns_on_its_old_disk_but_founds_nothing() {
+    with_hosts(0, |_, fabric| async move {
+        let (mut hosts, cluster) = form_with_a_key(&fabric).await;
+        hosts.push(start_fresh_host(&fabric, 3, forming()).await);
+        wait_for_cluster_of(&hosts).await;
+        let leave = async |hosts: &mut Vec<SimHost>| {
+            sleep(Duration::from_secs(1)).await;
+            hosts[1].run_change(&MembershipChangeRequest::Remove { node: hosts[0].node.id() }).await;
+            timeout(PATIENCE, hosts[0].node.wait_for_failure()).await.expect("it hears that it has left");
+            assert!(hosts[0].node.forget_cluster().await.expect("the disk works"), "it was removed while it ran");
+            hosts.remove(0).crash().await
+        };
+        let disk = leave(&mut hosts).await;
+        hosts.insert(0, start_on(&fabric, 0, disk).await);
+        assert_eq!((wait_for_cluster_of(&hosts).await, hosts[0].node.id()), (cluster, NodeId(5)));
+
+        let disk = leave(&mut hosts).await;
+        for host in hosts {
+            host.crash().await;
+        }
+        let _others = [start_fresh_host(&fabric, 1, forming()).await, start_fresh_host(&fabric, 2, forming()).await];
+        let returned = start_on(&fabric, 0, disk).await;
+        sleep(QUIET_TIME).await;
+        assert_waits(&returned, "only joins");
+    });
+}
