@@ -1,43 +1,62 @@
-# A three-node cluster with stable names and persistent volumes. Create the cluster token first:
+# A cluster of three nodes, which form it by themselves. See docs/operate/kubernetes.md. Create the cluster token first:
 #
 #     kubectl create secret generic steadfast --from-literal=token="$(head -c 32 /dev/urandom | base64)"
 #     kubectl apply -f deploy/kubernetes.yaml
 #
-# For TLS, put one certificate for all pods into the same secret, and follow the comments marked TLS:
-#
-#     steadfast certs '*.steadfast-nodes.default.svc,steadfast-0.steadfast-nodes,steadfast'
-#     kubectl create secret generic steadfast --from-literal=token=... --from-file=certs/ca.pem \
-#         --from-file=node.pem=certs/wildcard.steadfast-nodes.default.svc.pem
-#
-# To scale up, raise `replicas` and run `steadfast node add` for each new pod.
-# To scale down, run `steadfast node remove` first.
+# deploy/helm/manifest generates this file from the Helm chart, which also has TLS, zones, monitoring and backups.
+---
+# Disrupt one node at a time, to keep quorum.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: steadfast
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: steadfast }
+---
+# Only a node with an empty volume needs these, so they are kept out of the pods' template: scaling restarts no pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: steadfast
+  labels: { app: steadfast }
+data:
+  STEADFAST_CLUSTER_SIZE: "3"
+  STEADFAST_SEEDS: "steadfast-nodes:7401,steadfast-0.steadfast-nodes:7401,steadfast-1.steadfast-nodes:7401,steadfast-2.steadfast-nodes:7401"
+---
+# The ready nodes. The token is the password.
 apiVersion: v1
 kind: Service
 metadata:
   name: steadfast
   labels: { app: steadfast }
 spec:
+  type: ClusterIP
   selector: { app: steadfast }
   ports:
     - { name: http, port: 7301 }
-    # The token is the password.
+    - { name: memcached, port: 7701 }
     - { name: redis, port: 7501 }
+    - { name: redis-cluster, port: 7601 }
     - { name: sentinel, port: 7801 }
 ---
-# DNS names for the pods, including unready ones: nodes must reach each other to become ready, and a restore must reach them.
+# DNS names for all pods: nodes must reach each other to become ready, and a restore must reach them.
 apiVersion: v1
 kind: Service
 metadata:
   name: steadfast-nodes
-  labels: { app: steadfast }
+  labels: { app: steadfast, app.kubernetes.io/component: nodes }
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector: { app: steadfast }
   ports:
-    - { name: http, port: 7301 }
     - { name: peer, port: 7401 }
+    - { name: http, port: 7301 }
+    - { name: memcached, port: 7701 }
     - { name: redis, port: 7501 }
+    - { name: redis-cluster, port: 7601 }
     - { name: sentinel, port: 7801 }
 ---
 apiVersion: apps/v1
@@ -57,7 +76,7 @@ spec:
       labels: { app: steadfast }
     spec:
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 20
+      automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 7301
@@ -65,6 +84,10 @@ spec:
         fsGroup: 7301
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
+      volumes:
+        - name: token
+          secret: { secretName: "steadfast", defaultMode: 288 }
+      terminationGracePeriodSeconds: 20
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -75,24 +98,38 @@ spec:
                   matchLabels: { app: steadfast }
       containers:
         - name: steadfast
-          image: steadfast:0.4.0
+          image: "steadfast:0.4.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: token, mountPath: /etc/steadfast, readOnly: true }
+            - { name: data, mountPath: /data }
+          envFrom:
+            - configMapRef: { name: steadfast }
           env:
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - { name: STEADFAST_TOKEN_FILE, value: /etc/steadfast/token }
+            - { name: STEADFAST_ENDPOINTS, value: "$(POD).steadfast-nodes.$(NAMESPACE).svc:7301" }
             - { name: STEADFAST_ADVERTISE_HTTP, value: "$(POD).steadfast-nodes.$(NAMESPACE).svc:7301" }
             - { name: STEADFAST_ADVERTISE_PEER, value: "$(POD).steadfast-nodes.$(NAMESPACE).svc:7401" }
+            - { name: STEADFAST_HTTP, value: "0.0.0.0:7301" }
+            - { name: STEADFAST_MEMCACHED, value: "0.0.0.0:7701" }
+            - { name: STEADFAST_PEER, value: "0.0.0.0:7401" }
+            - { name: STEADFAST_REDIS, value: "0.0.0.0:7501" }
+            - { name: STEADFAST_REDIS_CLUSTER, value: "0.0.0.0:7601" }
             - { name: STEADFAST_SENTINEL, value: "0.0.0.0:7801" }
-            - { name: STEADFAST_TOKEN_FILE, value: /etc/steadfast/token }
-            # TLS:
-            # - { name: STEADFAST_TLS_CERT, value: /etc/steadfast/node.pem }
-            # - { name: STEADFAST_TLS_CA, value: /etc/steadfast/ca.pem }
-            # - { name: STEADFAST_TLS_CLIENT_CERTS, value: "true" }
           ports:
-            - { name: http, containerPort: 7301 }
             - { name: peer, containerPort: 7401 }
+            - { name: http, containerPort: 7301 }
+            - { name: memcached, containerPort: 7701 }
             - { name: redis, containerPort: 7501 }
+            - { name: redis-cluster, containerPort: 7601 }
             - { name: sentinel, containerPort: 7801 }
           # A node responds only after it has loaded its data. Probes stay plain HTTP with TLS, too.
           startupProbe:
@@ -109,20 +146,7 @@ spec:
           # The service keeps routing to a terminating pod for a moment.
           lifecycle:
             preStop: { exec: { command: [sleep, "3"] } }
-          resources:
-            # memory_limit defaults to this limit.
-            requests: { cpu: 500m, memory: 1Gi }
-            limits: { memory: 1Gi }
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
-          volumeMounts:
-            - { name: data, mountPath: /data }
-            - { name: token, mountPath: /etc/steadfast, readOnly: true }
-      volumes:
-        - name: token
-          secret: { secretName: steadfast, defaultMode: 0440 }
+          resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"500m","memory":"1Gi"}}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -130,58 +154,3 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: { storage: 10Gi }
----
-# Disrupt one node at a time, to keep quorum.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: steadfast
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: { app: steadfast }
----
-# Bootstraps the cluster once all three nodes respond. Idempotent.
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: steadfast-init
-spec:
-  backoffLimit: 20
-  template:
-    spec:
-      restartPolicy: OnFailure
-      enableServiceLinks: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 7301
-        runAsGroup: 7301
-        fsGroup: 7301
-        seccompProfile: { type: RuntimeDefault }
-      containers:
-        - name: init
-          image: steadfast:0.4.0
-          args:
-            - cluster
-            - init
-            - --shards=auto
-            - --endpoint=http://steadfast-0.steadfast-nodes:7301
-            - --node=steadfast-0.steadfast-nodes.$(NAMESPACE).svc:7401
-            - --node=steadfast-1.steadfast-nodes.$(NAMESPACE).svc:7401
-            - --node=steadfast-2.steadfast-nodes.$(NAMESPACE).svc:7401
-          env:
-            - name: NAMESPACE
-              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - { name: STEADFAST_TOKEN_FILE, value: /etc/steadfast/token }
-            # TLS, with https in the endpoint above:
-            # - { name: STEADFAST_CA, value: /etc/steadfast/ca.pem }
-            # - { name: STEADFAST_CERT, value: /etc/steadfast/node.pem }
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
-          volumeMounts:
-            - { name: token, mountPath: /etc/steadfast, readOnly: true }
-      volumes:
-        - name: token
-          secret: { secretName: steadfast, defaultMode: 0440 }

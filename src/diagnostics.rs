@@ -8,6 +8,7 @@ use rustix::process::{Resource, getrlimit};
 use steadfast_client::api::diagnostics::{
     Diagnostics, DiskFacts, FileFacts, MachineFacts, MemoryFacts, PeerRoundTrip, SyncLatency, TimerSettings,
 };
+use steadfast_client::api::duration::duration_to_ms;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::status::diagnostics::MeasuredRoundTrip;
 use steadfast_raft::sys::clock::{Clock, SystemClock};
@@ -52,13 +53,16 @@ impl DiagnosticsSource {
 
     /// Returns the facts that the node has at hand, without those that take reading files.
     pub(crate) fn measured_by(&self, node: &Node) -> Diagnostics {
-        let measured = node.status().measurements();
+        let (measured, following) = (node.status().measurements(), node.status().conditions().following);
         Diagnostics {
             now_ms: SystemClock.wall_ms(),
             unoptimised: cfg!(debug_assertions),
             holds_upgrade: measured.holds_upgrade,
             unauthenticated: self.is_unauthenticated,
             last_backup_ms: measured.last_backup_at.map(|at| at.0),
+            last_mark_ms_ago: measured.time_since_last_mark.map(duration_to_ms),
+            follows_lag_ms: following.as_ref().and_then(|it| it.lag).map(duration_to_ms),
+            follows: following.map(|it| it.source.unwrap_or_else(|| "another store".to_owned())),
             machine: MachineFacts::default(),
             syncs: summarize_syncs(&measured.syncs),
             mount: None,

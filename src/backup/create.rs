@@ -92,7 +92,7 @@ impl BackupFlags {
             let (backup, sources) = back_up_directories(&StoppedCluster::open(&self.data, self.uncommitted)?, writer)?;
             (backup, Some(sources))
         };
-        let name = backup.file.as_deref().and_then(|file| ArchivedName::parse(file.rsplit('/').next()?));
+        let name = backup.file.as_deref().and_then(|file| ArchivedName::parse(file.file_name()?.to_str()?));
         let keep = self.keep.filter(|_| !backup.has_unfinished_restore);
         if let (Some(place), Some(name), Some(keep_ms)) = (&self.to, name, keep) {
             Archive::new(place, None).trim(name, keep_ms).map_err(|error| CliError::Failed {

@@ -18,8 +18,8 @@ Examples:
       --advertise-http db1.example:7301 --advertise-peer db1.example:7401 \\
       --token-file /etc/steadfast.token
 
-A new node waits for `steadfast cluster init`. Membership is then stored on disk, so the command
-never changes.
+A new node waits for `steadfast cluster init`, or with --cluster-size and --seeds forms or joins a
+cluster by itself. Membership is then stored on disk, so the command never changes.
 
 Every flag is also an environment variable and a settings file key: --memory-max 512MiB is
 STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags override the environment, which
@@ -28,8 +28,9 @@ election_ms_max (600), segment_bytes (64MiB), segments_max (32) or more with muc
 log_memory_bytes_max (192MiB), redis_timeout_ms (4000), redis_close_on_timeout (false),
 redis_split_multi_key (false), redis_lease_reads (false), order_per_shard (false),
 idempotency_ttl_ms (600000), scrub_interval_ms (3600000), hold_upgrade (false),
-correctness_probe (true), script_timeout_ms (5000), script_bytes_max (256MiB),
-script_writes_max (4000000), key_bytes_max (64KiB), value_bytes_max (32MiB),
+cluster_shards (automatic), correctness_probe (true), script_timeout_ms (5000),
+script_bytes_max (256MiB), script_writes_max (4000000),
+key_bytes_max (64KiB), value_bytes_max (32MiB),
 request_bytes_max (64MiB), command_args_max (1048576), transaction_commands_max (100000).
 STEADFAST_LOG sets the log filter, such as info,openraft=debug.
 

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::resp::{RedisPorts, RedisTotals};
 use crate::slow_request::{RequestTiming, SLOWLOG_LEN_DEFAULT};
-use crate::sys::resident_bytes;
+use crate::sys::{self, resident_bytes};
 
 pub(super) const SAMPLE_INTERVAL_MS: u64 = 2_000;
 const SAMPLES_MAX: usize = 1_800;
@@ -42,6 +42,9 @@ struct Totals {
     cache: NodeCacheStats,
     /// By shard: whether this node leads it, and its evictions.
     evicted: BTreeMap<ShardId, (bool, u64)>,
+    cpu_us: Option<u64>,
+    /// Received and sent.
+    network_bytes: Option<(u64, u64)>,
 }
 
 impl NodeActivity {
@@ -101,8 +104,11 @@ impl NodeActivity {
     }
 
     fn totals(&self, node: &Node) -> Totals {
-        let http = self.http.lock().clone();
+        let (http, is_real) = (self.http.lock().clone(), !node.status().is_simulated());
+        let cpu = is_real.then(sys::process_usage).flatten().map(|it| it.user_cpu + it.system_cpu);
         Totals {
+            cpu_us: cpu.and_then(|time| time.as_micros().try_into().ok()),
+            network_bytes: is_real.then(sys::network_bytes).flatten(),
             http,
             redis: self.redis_ports.totals(),
             cache: node.status().cache_stats(),
@@ -115,6 +121,7 @@ impl Totals {
     /// Returns the growth since `before`. A count that fell, as when statistics are reset or a replica leaves, gives 0.
     fn since(&self, before: &Self) -> ActivitySample {
         let growth = |count: fn(&Self) -> u64| count(self).saturating_sub(count(before));
+        let growth_if_known = |count: fn(&Self) -> Option<u64>| Some(count(self)?.saturating_sub(count(before)?));
         let mut latency = self.http.latency.since(&before.http.latency);
         let http_requests = latency.count();
         latency.add(&self.redis.latency.since(&before.redis.latency));
@@ -129,6 +136,9 @@ impl Totals {
             evicted: led
                 .map(|(shard, (_, count))| count.saturating_sub(before.evicted.get(shard).map_or(*count, |it| it.1)))
                 .sum(),
+            cpu_us: growth_if_known(|it| it.cpu_us),
+            received_bytes: growth_if_known(|it| Some(it.network_bytes?.0)),
+            sent_bytes: growth_if_known(|it| Some(it.network_bytes?.1)),
             ..ActivitySample::default()
         }
     }

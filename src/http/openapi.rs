@@ -355,6 +355,11 @@ fn openapi_list_and_bulk_params() -> Value {
         "export_db": db_query_param("Only this database; all by default."),
         "import_db": db_query_param("The database of lines that name none; 0 by default."),
         "prefix64": pattern_query_param("prefix64", BASE64URL_OR_NONE, "The key prefix, in base64url."),
+        "prefixes64": pattern_query_param(
+            "prefixes64",
+            "^(([A-Za-z0-9_-]{4})*([A-Za-z0-9_-][AQgw]|[A-Za-z0-9_-]{2}[AEIMQUYcgkosw048])?(,|$))*$",
+            "Key prefixes in base64url, between commas. The empty one is the default.",
+        ),
         "start": text_query_param("start", "The first key to list. Excludes `start64` and `cursor`."),
         "start64": pattern_query_param("start64", BASE64URL_OR_NONE, "The base64url of the first key to list."),
         "cursor": pattern_query_param("cursor", BASE64URL, "The cursor from the previous page."),

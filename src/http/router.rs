@@ -224,6 +224,7 @@ async fn authorize_and_dispatch(
     }
     let login = auth::authenticate(app, caller, route, request.headers()).await?;
     let Some(route) = route else { return Ok(resource.no_route_response(request.method(), request.uri())) };
+    caller.client.record_request((route.method, route.path), login.as_ref().and_then(|it| it.actor.user.as_deref()));
     let for_user =
         login.as_ref().map(|it| HttpSharedState { node: it.node.clone(), login: Some(Arc::clone(it)), ..app.clone() });
     let app = for_user.as_ref().unwrap_or(app);

@@ -8,7 +8,7 @@ use steadfast_client::api::backup::{
     StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::bulk::ImportAnswer;
-use steadfast_client::api::cache::{CacheView, TopKeys};
+use steadfast_client::api::cache::{CacheView, PrefixTotalsView, TopKeys};
 use steadfast_client::api::channel::{ChannelEvent, PublishAnswer};
 use steadfast_client::api::cluster::{
     ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardHash, ShardsView, SnapshotAnswer, TransferAnswer,
@@ -17,7 +17,7 @@ use steadfast_client::api::cluster::{
 use steadfast_client::api::command::{CommandAnswer, CommandRequest};
 use steadfast_client::api::dev::DevNodesView;
 use steadfast_client::api::diagnostics::Diagnostics;
-use steadfast_client::api::health::ClusterStatus;
+use steadfast_client::api::health::{ClusterStatus, Examination};
 use steadfast_client::api::incr::{IncrAnswer, IncrRequest};
 use steadfast_client::api::library::{LibraryAnswer, LibraryRequest};
 use steadfast_client::api::limits::Limits;
@@ -468,6 +468,10 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("The largest or most used keys in the shards this node leads.")
         .with_per_node_docs(&["by", "limit", "at_node"])
         .responses(&[ok_json_response::<TopKeys>("The keys.")]),
+    declare_route("GET", "/v1/cache/prefixes", "prefixTotals", per_node!(cache::handle_prefix_totals))
+        .summary("The number and size of the keys with some prefixes, in the shards this node leads.")
+        .with_per_node_docs(&["prefixes64", "db", "at_node"])
+        .responses(&[ok_json_response::<PrefixTotalsView>("The totals.")]),
     declare_route("GET", "/v1/activity", "activity", per_node!(activity::show_activity))
         .summary("This node's last hour: requests, latency, memory, elections and the correctness probe.")
         .with_metric_label_and_access("cluster", RequiredAccess::Login)
@@ -601,9 +605,13 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Who has logged in.")
         .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<Identity>("The user.")]),
-    declare_route("GET", "/v1/diagnostics", "diagnostics", call!(control::diagnostics::handle_diagnostics))
+    declare_route("GET", "/v1/diagnostics", "diagnostics", per_node!(control::diagnostics::handle_diagnostics))
         .summary("This node's facts about its disk, limits, clock, peers and settings.")
+        .with_per_node_docs(&["at_node"])
         .responses(&[ok_json_response::<Diagnostics>("The facts.")]),
+    declare_route("GET", "/v1/doctor", "doctor", call!(control::diagnostics::handle_doctor))
+        .summary("What `steadfast doctor` finds, from the facts of all nodes that this one reaches.")
+        .responses(&[ok_json_response::<Examination>("The checks and their findings.")]),
     declare_route("GET", "/v1/users", "users", View(users::handle_list_users))
         .summary("Users, their tokens, and roles.")
         .responses(USERS)

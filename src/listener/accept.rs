@@ -251,6 +251,8 @@ async fn accept_simulated<P: ClientProtocolServer>(
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::{TcpListener, TcpStream};
+
     use std::future::pending;
 
     use super::*;

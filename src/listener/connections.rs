@@ -86,6 +86,15 @@ pub(crate) struct ConnectionTableEntry {
     response_bytes: AtomicUsize,
     is_cut: AtomicBool,
     evicted: Notify,
+    last_request: Mutex<LastRequest>,
+}
+
+/// The last request of an HTTP connection that was let in.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LastRequest {
+    /// Its method, and the pattern of its path.
+    pub(crate) route: Option<(&'static str, &'static str)>,
+    pub(crate) user: Option<String>,
 }
 
 /// A connection's place within the limit, released on drop.
@@ -140,12 +149,13 @@ impl ConnectionTable {
         self.rejected_count.load(Relaxed)
     }
 
-    /// Returns the address and age of each connection, and for how long it has been idle, if it is.
-    pub(crate) fn list(&self) -> Vec<(IpAddr, Duration, Option<Duration>)> {
+    /// Returns the address and age of each connection, for how long it has been idle, if it is, and its last request.
+    pub(crate) fn list(&self) -> Vec<(IpAddr, Duration, Option<Duration>, LastRequest)> {
         let now = self.micros_since_start();
         let since = |at: u64| Duration::from_micros(now.saturating_sub(at));
         let describe = |it: &Arc<ConnectionTableEntry>| {
-            (it.address, since(it.connected_at), Some(it.idle_since.load(Relaxed)).filter(|at| *at != UNSET).map(since))
+            let idle = Some(it.idle_since.load(Relaxed)).filter(|at| *at != UNSET).map(since);
+            (it.address, since(it.connected_at), idle, it.last_request.lock().clone())
         };
         self.idle_index.lock().by_idle_since.values().map(describe).collect()
     }
@@ -176,6 +186,7 @@ impl ConnectionTable {
             response_bytes: AtomicUsize::new(0),
             is_cut: AtomicBool::new(false),
             evicted: Notify::new(),
+            last_request: Mutex::default(),
         });
         index.by_idle_since.insert((now, number), Arc::clone(&state));
         ConnectionSlot { state, _permit: permit }
@@ -241,6 +252,14 @@ impl ConnectionTable {
 impl ConnectionTableEntry {
     pub(crate) fn begin_request(&self) {
         self.idle_since.store(UNSET, Relaxed);
+    }
+
+    pub(crate) fn record_request(&self, route: (&'static str, &'static str), user: Option<&str>) {
+        let mut last = self.last_request.lock();
+        last.route = Some(route);
+        if last.user.as_deref() != user {
+            last.user = user.map(str::to_owned);
+        }
     }
 
     pub(crate) fn end_request(&self) {

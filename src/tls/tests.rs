@@ -197,4 +197,8 @@ fn common_mistakes_in_certificate_files_are_accepted_or_explained() {
     let is_explained = |result: Result<u64, String>, words| result.is_err_and(|why| why.contains(words));
     assert!(is_explained(load(&[&root, &by_root.key().serialize_pem()], &root), "CA:TRUE"));
     assert!(is_explained(load(&[&leaf, &key.replace("PRIVATE", "ENCRYPTED PRIVATE")], &root), "passphrase"));
+    let ed448 = [&b"\x30\x47\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x71\x04\x3b\x04\x39"[..], &[7; 57]].concat();
+    let ed448 = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, ed448);
+    let ed448 = key.lines().take(1).chain([&*ed448]).chain(key.lines().last()).collect::<Vec<_>>().join("\n");
+    assert!(is_explained(load(&[&leaf, &middle, &ed448], &root), "of a type that TLS here cannot use"));
 }

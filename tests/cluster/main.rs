@@ -40,6 +40,7 @@ mod directories;
 mod doctor;
 mod documents;
 mod events;
+mod formation;
 mod harness;
 mod http;
 mod input;

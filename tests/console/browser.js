@@ -7,11 +7,15 @@ const { Cluster, DEADLINE_MS } = require("./cluster.js");
 
 const PAGES = [
   "overview",
+  "overview/doctor",
+  "overview/backups",
   "topology",
+  "topology/node",
   "keys",
   "keys/big",
   "keys/hot",
   "keys/namespaces",
+  "keys/commands",
   "clients",
   "clients/slow",
   "clients/sessions",
@@ -76,6 +80,12 @@ class Tab {
   panel = (title) => this.page.locator(`section[aria-label="${title}"]`);
   dialog = () => this.page.locator("dialog");
   click = (name, within = this.page) => within.getByRole("button", { name, exact: true }).click();
+
+  async type(label, text) {
+    const field = this.page.getByLabel(label, { exact: true });
+    await field.fill(text);
+    await field.press("Enter");
+  }
 
   /** Waits until a panel, or any locator, has this text. */
   async sees(where, text) {

@@ -109,6 +109,7 @@ test("folders are skipped rather than listed, and the keyboard browses them", as
   await tab.sees("Keys", "lone/a");
   assert.deepEqual(await names(tab), ["big:", "few/", "lone/a"]);
   assert.ok(lists <= 4, `${lists} lists`);
+  await tab.sees("Keys", /All keys903 keys, .*big:900 keys, [\d.]+ KiB/);
 
   await keyboard.press("/");
   await keyboard.type("big:");
@@ -124,6 +125,44 @@ test("folders are skipped rather than listed, and the keyboard browses them", as
   await keyboard.press("Enter");
   await tab.sees("Key", "value of big:001");
   assert.match(tab.page.url(), /#\/keys\?db=3&prefix=big:&key=big:001$/);
+});
+
+test("keys are found by pattern and by type", async (t) => {
+  for (const key of ["a:1", "a:<i>2", "b:1", "b:*", "b:12"]) await fixture.cluster.put(key, "1", "&db=5");
+  await fixture.cluster.send("POST", "/v1/command?db=5&timeout=30s", ["SADD", "a:set", "1"]);
+  const tab = await fixture.sharedTab(t);
+  for (const [search, expected] of [
+    ["match=*1", ["a:1", "b:1"]],
+    ["match=?:*2", ["a:<i>2", "b:12"]],
+    ["match=[^a]:[9-0]*", ["b:1", "b:12"]],
+    ["match=b:\\*", ["b:*"]],
+    ["match=*1*&prefix=b", ["b:1", "b:12"]],
+    ["type=set", ["a:set"]],
+    ["match=a&type=set", []],
+  ]) {
+    await tab.visit(`keys?db=5&${search}`);
+    assert.deepEqual(await names(tab), expected, search);
+  }
+});
+
+test("commands are split as in redis-cli, and their replies are shown as text", async (t) => {
+  const tab = await fixture.openTab(t);
+  await tab.visit("keys/commands");
+  await tab.type("Command", String.raw`RPUSH <b>list "a \"b\"\xff" '<img src=x onerror=alert(1)>\n'`);
+  await tab.sees("Commands", "(integer) 2");
+  await tab.type("Command", "LRANGE <b>list 0 -1");
+  await tab.sees(tab.page.locator(".reply li").first(), String.raw`a "b"\xff`);
+  const [, markup] = await fixture.cluster.command("LRANGE", "<b>list", 0, -1);
+  assert.equal(markup, String.raw`<img src=x onerror=alert(1)>\n`);
+  await tab.sees(tab.page.locator(".reply li").last(), markup);
+  await tab.type("Command", 'GET "open');
+  await tab.sees("Commands", "A quote is not closed");
+  tab.expectedFailures = [/status of 4/];
+  await tab.type("Command", "GET <b>list");
+  await tab.sees(tab.page.locator(".reply .note").first(), /list|type/i);
+  await tab.page.keyboard.press("ArrowUp");
+  assert.equal(await tab.page.getByLabel("Command", { exact: true }).inputValue(), "GET <b>list");
+  await fixture.cluster.command("DEL", "<b>list");
 });
 
 test("an edit keeps the TTL, and every byte that it does not change", async (t) => {

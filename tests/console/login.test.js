@@ -47,7 +47,7 @@ test("a confined user sees and changes only their prefix, and is told why", asyn
   // No page asks for what would be refused.
   for (const view of PAGES) {
     await tab.visit(view);
-    const isForAdmins = ["keys/big", "keys/hot", "keys/namespaces", "clients", "clients/slow"].includes(view);
+    const isForAdmins = /^(overview\/|topology\/|keys\/(big|hot|namespaces)|clients(\/slow)?$)/.test(view);
     assert.equal(
       (await tab.page.locator("main").innerText()).includes("Only administrators may see this"),
       isForAdmins,
@@ -73,6 +73,11 @@ test("a confined user sees and changes only their prefix, and is told why", asyn
   await tab.visit("keys?key=payroll/bob");
   await tab.sees("Key", "You do not have permission");
   assert.doesNotMatch(await tab.page.locator("main").innerText(), /value of payroll/);
+  await tab.visit("keys/commands");
+  await tab.type("Command", "GET payroll/bob");
+  await tab.sees("Commands", /permissions of ann.*You do not have permission/);
+  await tab.type("Command", "GET shop/cart/1");
+  await tab.sees("Commands", "edited");
 
   tab.expectedFailures.push(/status of 401/);
   await cluster.send("DELETE", "/v1/users/ann?timeout=30s");

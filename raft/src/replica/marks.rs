@@ -62,6 +62,10 @@ impl MarkedStates {
         self.0.lock().iter().filter(|it| it.mark.id == mark).map(|it| (it.shard, it.state.clone())).collect()
     }
 
+    pub(crate) fn time_since_last(&self) -> Option<Duration> {
+        self.0.lock().last().map(|it| it.kept_at.elapsed())
+    }
+
     /// Takes out the states that are too old or too costly, for the caller to free.
     pub(crate) fn take_expired(&self, headroom: MemoryHeadroom) -> Vec<MarkedState> {
         let mut kept = self.0.lock();

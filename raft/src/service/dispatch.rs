@@ -34,7 +34,7 @@ use crate::replica::scrub::STATE_HASH;
 use crate::replica::snapshots::fetch::{FETCH_CHUNK, FETCH_MANIFEST};
 use crate::routing::confirm::CONFIRM_LEADERSHIP;
 use crate::routing::final_outcome::FINAL_OUTCOME;
-use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, JOIN, MEMORY_LIMIT, UNCLAIM};
+use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM};
 use crate::transport::call::RawBody;
 use crate::transport::call::Repeated;
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
@@ -119,6 +119,7 @@ impl NodeInner {
             Kind::InitMetaShard => {
                 INIT_META_SHARD.serve(body, async move |cluster| self.bootstrap.handle_init_meta_shard(cluster).await)
             }
+            Kind::IsAbandoned => IS_ABANDONED.serve(body, move |it| ready(Ok(self.bootstrap.handle_is_abandoned(it)))),
             Kind::Join => JOIN.serve(body, async move |peer| Ok(Node::new(self).admin().handle_join(peer).await)),
             Kind::PinRelease => {
                 PIN_RELEASE.serve(body, async move |release| self.membership.handle_pin_release(release).await)

@@ -19,6 +19,8 @@ pub(crate) const MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerReq
 /// "Add the node at this address, or let it replace the one that was there": `2 | address text`. Done means that the
 /// change has begun, and a refusal may be temporary. A release before 0.4 refuses the question.
 pub(crate) const JOIN: BootstrapCall<PeerAddress> = PeerCall::new(PeerRequestKind::Join).version(2);
+/// "Is the bootstrap of this cluster abandoned, as far as you know?": `2 | cluster u128`. Done means yes.
+pub(crate) const IS_ABANDONED: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::IsAbandoned).version(2);
 
 /// "Be this node of this cluster": `2 | cluster u128 | node u32 | count u16 | (node u32, address
 /// text) ... | shards u32 | replicas u32`.

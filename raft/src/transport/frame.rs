@@ -130,10 +130,12 @@ pub enum PeerRequestKind {
     KeyCounts = 56,
     /// A node of no cluster asks to be let in.
     Join = 57,
+    /// Bootstrap: may the others give up their claims?
+    IsAbandoned = 58,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -173,6 +175,7 @@ impl PeerRequestKind {
         Self::InitMetaShard,
         Self::MemoryLimit,
         Self::Join,
+        Self::IsAbandoned,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

@@ -400,6 +400,7 @@ impl InboundPeerConnection<'_> {
                 | PeerRequestKind::InitMetaShard
                 | PeerRequestKind::MemoryLimit
                 | PeerRequestKind::Join
+                | PeerRequestKind::IsAbandoned
         );
         let is_allowed = match self.remote.purpose {
             ConnectionPurpose::Bootstrap => bootstrap,

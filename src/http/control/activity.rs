@@ -2,8 +2,9 @@
 
 use axum::http::{StatusCode, Uri};
 use steadfast_client::api::activity::{
-    ActivityView, ClientProtocol, ClientView, ClientsView, Election, ProbeView, SlowlogView,
+    ActivityView, ClientProtocol, ClientView, ClientsView, Election, Outage, ProbeView, SlowlogView,
 };
+use steadfast_raft::cluster::status::outages::{OutageEvent, ShardList};
 use steadfast_raft::service::Node;
 
 use super::to_millis;
@@ -24,14 +25,27 @@ pub(in crate::http) async fn show_activity(app: &HttpSharedState, uri: &Uri) -> 
         term: term.to_string(),
         leader: term.leader.node().0,
     });
+    let outages = app.node.status().recent_outages().into_iter();
     let view = ActivityView {
         now_ms,
         interval_ms: SAMPLE_INTERVAL_MS,
         samples: app.activity.samples_after(after_ms.unwrap_or(0)),
         elections: latest.collect(),
+        outages: outages.map(|(at, it)| outage_to_wire(now_ms.saturating_sub(to_millis(at.elapsed())), &it)).collect(),
         probe: probe_view(&app.node),
     };
     Ok(json_response(StatusCode::OK, &view))
+}
+
+fn outage_to_wire(at_ms: u64, event: &OutageEvent) -> Outage {
+    let is_over = matches!(event, OutageEvent::PeerBack(_) | OutageEvent::MajorityBack(_));
+    let (peer, shards) = match event {
+        OutageEvent::PeerLost(peer, _) | OutageEvent::PeerBack(peer) => (Some(peer.0), Vec::new()),
+        OutageEvent::MajorityLost(ShardList(shards)) | OutageEvent::MajorityBack(ShardList(shards)) => {
+            (None, shards.iter().map(|shard| shard.0).collect())
+        }
+    };
+    Outage { at_ms, is_over, peer, shards }
 }
 
 fn probe_view(node: &Node) -> ProbeView {
@@ -49,15 +63,15 @@ fn probe_view(node: &Node) -> ProbeView {
 
 pub(in crate::http) async fn list_clients(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
     QueryParams::parse(uri, &[QueryParam::Node])?;
-    let http = app.capacity.connections.list().into_iter().map(|(address, age, idle)| ClientView {
+    let http = app.capacity.connections.list().into_iter().map(|(address, age, idle, last)| ClientView {
         protocol: ClientProtocol::Http,
         address: address.to_string(),
-        user: None,
+        user: last.user,
         name: None,
         db: None,
         age_ms: to_millis(age),
         idle_ms: idle.map(to_millis),
-        command: None,
+        command: last.route.map(|(method, path)| format!("{method} {path}")),
     });
     let mut clients: Vec<_> = http.chain(app.activity.redis_ports.clients()).collect();
     let total = clients.len() as u64;

@@ -3,8 +3,9 @@
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use steadfast_client::api::cache::{CacheView, TopKey, TopKeys};
+use steadfast_client::api::cache::{CacheView, PrefixTotals, PrefixTotalsView, TopKey, TopKeys};
 use steadfast_client::api::cluster::Eviction;
+use steadfast_client::api::key::from_key64;
 use steadfast_client::api::namespace::NamespaceStats;
 use steadfast_client::api::ops::text_or_base64;
 use steadfast_client::api::problem::Problem;
@@ -53,6 +54,22 @@ pub(in crate::http) async fn handle_top_keys(app: &HttpSharedState, uri: &Uri) -
         TopKey { key, key64, db: it.key.db().number(), bytes: it.bytes, uses: it.uses, recent_uses: it.recent_uses }
     };
     Ok(json_response(StatusCode::OK, &TopKeys { keys: top.iter().map(key).collect() }))
+}
+
+pub(in crate::http) async fn handle_prefix_totals(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
+    let query = QueryParams::parse(uri, &[QueryParam::Db, QueryParam::Node, QueryParam::Prefixes64])?;
+    let listed = query.get(QueryParam::Prefixes64).unwrap_or_default().split(',');
+    let prefixes: Option<Vec<_>> = listed.map(|it| from_key64(it.as_bytes())).collect();
+    let Some(prefixes) = prefixes.filter(|it| it.len() <= limits::PAGE_KEYS_MAX) else {
+        let detail = format!("prefixes64 is not a list of up to {} prefixes in base64url", limits::PAGE_KEYS_MAX);
+        return Err(ErrorCode::BadParameter.with_hint(detail, "prefixes64=Y2FydC8,dXNlcjo"));
+    };
+    let (shards, totals) = app.node.status().prefix_totals(query.db()?.unwrap_or_default(), &prefixes);
+    let view = PrefixTotalsView {
+        shards: shards.into_iter().map(|shard| shard.0).collect(),
+        prefixes: totals.into_iter().map(|(keys, bytes)| PrefixTotals { keys, bytes }).collect(),
+    };
+    Ok(json_response(StatusCode::OK, &view))
 }
 
 fn parse_top_keys_query(uri: &Uri) -> Result<(TopKeysMetric, usize), Box<Problem>> {

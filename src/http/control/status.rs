@@ -28,11 +28,16 @@ pub(in crate::http) async fn handle_verdict(
     request: Request,
 ) -> HttpHandlerResult {
     QueryParams::parse(request.uri(), &[])?;
-    let Ok(mut report) = survey_until_settled(|| survey(app).map(Ok::<_, Infallible>)).await;
+    let mut report = settled_report(app).await;
     report.add_operation_notices(
         &app.node.admin().membership_operations().iter().map(operation_to_wire).collect::<Vec<_>>(),
     );
     Ok(json_response(StatusCode::OK, &report.into_status(app.node.cluster_id().map(|_| app.node.id().0))))
+}
+
+pub(super) async fn settled_report(app: &HttpSharedState) -> ClusterReport {
+    let Ok(report) = survey_until_settled(|| survey(app).map(Ok::<_, Infallible>)).await;
+    report
 }
 
 async fn survey(app: &HttpSharedState) -> ClusterReport {

@@ -14,6 +14,9 @@ pub struct ActivityView {
     pub samples: Vec<ActivitySample>,
     /// The latest changes of leader that the node has seen, oldest first.
     pub elections: Vec<Election>,
+    /// The latest losses and returns of peers and majorities that the node has seen, oldest first.
+    #[serde(default)]
+    pub outages: Vec<Outage>,
     /// Its correctness probe.
     pub probe: ProbeView,
 }
@@ -41,6 +44,28 @@ pub struct ActivitySample {
     pub data_bytes: u64,
     /// The memory that its process uses.
     pub resident_bytes: u64,
+    /// The CPU time that its process has used. Null where the system does not say.
+    #[serde(default)]
+    pub cpu_us: Option<u64>,
+    /// Bytes that all interfaces of its machine or container have received. Null where the system does not say.
+    #[serde(default)]
+    pub received_bytes: Option<u64>,
+    /// Bytes that they have sent.
+    #[serde(default)]
+    pub sent_bytes: Option<u64>,
+}
+
+/// The beginning or end of an outage, which is of a peer or of the majority of some shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Outage {
+    /// When the node noticed it, in Unix milliseconds.
+    pub at_ms: u64,
+    /// Whether it has ended then, rather than begun.
+    pub is_over: bool,
+    /// The peer that could not be reached.
+    pub peer: Option<u32>,
+    /// The shards of which no majority could be reached.
+    pub shards: Vec<u32>,
 }
 
 /// A change of a shard's leader.
@@ -94,7 +119,7 @@ pub struct ClientsView {
     pub clients: Vec<ClientView>,
 }
 
-/// A connection. Over HTTP, user and database belong to each request, so they are null.
+/// A connection. Over HTTP, the user is that of the last request, the command is its route, and the database is null.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClientView {
     /// What it speaks.

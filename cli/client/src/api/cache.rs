@@ -7,6 +7,24 @@ use serde::{Deserialize, Serialize};
 
 use super::namespace::NamespaceStats;
 
+/// The response to `GET /v1/cache/prefixes`. Sum over all nodes for cluster totals.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PrefixTotalsView {
+    /// The data shards that the node leads, and has counted.
+    pub shards: Vec<u32>,
+    /// The totals of each prefix, in the order of the request.
+    pub prefixes: Vec<PrefixTotals>,
+}
+
+/// The keys with one prefix, including those that have expired and are yet to be removed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PrefixTotals {
+    /// Their number.
+    pub keys: u64,
+    /// Their size, as `memory_max` counts it.
+    pub bytes: u64,
+}
+
 /// The response to `GET /v1/cache`: one node's statistics. Sum over all nodes for cluster totals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CacheView {

@@ -85,6 +85,16 @@ impl ClusterBootstrapper {
         }
     }
 
+    /// The first founder holds its claim for as long as it may bootstrap. One with Raft state needs the others' votes.
+    pub(crate) fn handle_is_abandoned(&self, cluster: ClusterId) -> BootstrapClaimResponse {
+        match self.ctx.directory.member().filter(|member| member.cluster == cluster) {
+            Some(member) if member.node == NodeId(1) || self.ctx.directory.has_raft_state() => {
+                BootstrapClaimResponse::Refused(already_member_message(member.node, cluster))
+            }
+            Some(_) | None => BootstrapClaimResponse::Done,
+        }
+    }
+
     pub(crate) async fn handle_init_meta_shard(
         &self,
         cluster: ClusterId,

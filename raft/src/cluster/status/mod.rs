@@ -1,6 +1,7 @@
 //! Status, readiness, metrics and outages. [`StatusMonitor`] owns the peers' latest [`reports`]. All
 //! answers come from local knowledge, so they need no quorum and may be stale.
 
+use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -9,6 +10,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
+use steadfast_state::machine::meta::{NodePhase, NodeRecord};
 
 use self::health::ImportEvictionTracker;
 use self::reports::PeerReports;
@@ -25,7 +27,7 @@ use crate::transport::peer::PeerHandle;
 pub mod cache;
 pub mod health;
 pub(crate) mod metrics;
-pub(crate) mod outages;
+pub mod outages;
 pub(crate) mod reports;
 
 const DISK_FULL_REASON: &str = "its disk is full, so it takes no writes; free some space on the disk of its data \
@@ -41,14 +43,26 @@ pub(crate) struct StatusMonitor {
     /// Whether the plain Redis port has found that this node has lost its majority.
     pub(crate) is_cut_off: AtomicBool,
     imports: Mutex<ImportEvictionTracker>,
+    pub(crate) outages: Mutex<VecDeque<(tokio::time::Instant, outages::OutageEvent)>>,
     /// What a node that forms or joins its cluster by itself last waited for.
     pub(crate) formation_wait: Mutex<Option<String>>,
 }
 
 impl StatusMonitor {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
-        let (peer_reports, ports, redis_address, is_cut_off, imports, formation_wait) = Default::default();
-        Self { ctx, replicas, leaders, peer_reports, ports, redis_address, is_cut_off, imports, formation_wait }
+        let (peer_reports, ports, redis_address, is_cut_off, imports, outages, formation_wait) = Default::default();
+        Self {
+            ctx,
+            replicas,
+            leaders,
+            peer_reports,
+            ports,
+            redis_address,
+            is_cut_off,
+            imports,
+            outages,
+            formation_wait,
+        }
     }
 
     pub(crate) fn why_not_ready(&self) -> Option<String> {
@@ -62,6 +76,11 @@ impl StatusMonitor {
         }
         if !table.has_cluster_map() {
             return Some("it has not received the cluster map yet".into());
+        }
+        // An orchestrator that saw it ready would stop the next node, while the shards still lack a replica.
+        let is_replaced_by_me = |it: &NodeRecord| it.phase == NodePhase::Leaving { replacement: Some(me) };
+        if self.ctx.config.formation.is_some() && table.cluster_map().nodes().values().any(is_replaced_by_me) {
+            return Some("it is still taking over the replicas of the node that it replaces".into());
         }
         // Not the replicas that are being moved here: no quorum depends on them yet.
         let records = table.cluster_map().shards().values();

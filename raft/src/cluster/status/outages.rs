@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::types::{NodeId, ShardId};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::StatusMonitor;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Connectivity checks in a row, one a second, that a peer must miss to count as lost, rather than restarting.
 const MISSES_MIN: u32 = 3;
+const KEPT_EVENTS_MAX: usize = 100;
 const NAMED_SHARDS_MAX: usize = 12;
 
 #[derive(Clone, Debug)]
@@ -33,7 +34,7 @@ struct Outages {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum OutageEvent {
+pub enum OutageEvent {
     PeerLost(NodeId, String),
     PeerBack(NodeId),
     MajorityLost(ShardList),
@@ -41,7 +42,7 @@ enum OutageEvent {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct ShardList(BTreeSet<ShardId>);
+pub struct ShardList(pub BTreeSet<ShardId>);
 
 impl fmt::Display for ShardList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -62,8 +63,13 @@ pub(crate) async fn log_outages(monitor: Arc<StatusMonitor>) {
         if monitor.ctx.tasks.is_stopping() {
             return;
         }
-        for events in reported.update(monitor.connectivity()) {
-            events.log();
+        for event in reported.update(monitor.connectivity()) {
+            event.log();
+            let mut kept = monitor.outages.lock();
+            kept.push_back((Instant::now(), event));
+            if KEPT_EVENTS_MAX < kept.len() {
+                kept.pop_front();
+            }
         }
     }
 }

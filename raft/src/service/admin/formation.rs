@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use steadfast_codec::limits::{self, BOOTSTRAP_TIMEOUT};
-use steadfast_codec::types::{DirectoryId, NodeId, WalSequence};
+use steadfast_codec::types::{DirectoryId, NodeId};
 use steadfast_state::entry::membership::MembershipRequest;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -30,7 +30,7 @@ use crate::cluster::membership::changes::{MembershipChangeError, MembershipChang
 use crate::node::Formation;
 use crate::node::api::BootstrapRequest;
 use crate::sys::net::PeerAddress;
-use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, JOIN};
+use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, IS_ABANDONED, JOIN};
 use crate::transport::hello::HandshakeInfo;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -146,14 +146,11 @@ impl AdminHandle<'_> {
         format!("this node waits to join the cluster: {}", reasons[0])
     }
 
-    /// Releases this node's claim if the first founder, which bootstraps, no longer does. A running bootstrap holds a
-    /// lock that prevents the release. If another founder has Raft state, it may need this node's vote.
+    /// Releases this node's claim if it is the first founder, or all founders agree. A bootstrap that is running holds a
+    /// lock that prevents the release.
     async fn release_if_abandoned(self, claim: &BootstrapClaim) {
-        let agrees = async |(node, address): &(NodeId, PeerAddress)| {
-            self.describe_node_at(address).await.is_ok_and(|it| {
-                let is_claimed = it.member.is_some_and(|member| member.cluster == claim.cluster);
-                !is_claimed || *node != claim.nodes[0].0 && it.synced == WalSequence::default()
-            })
+        let agrees = async |(_, address): &(NodeId, PeerAddress)| {
+            self.inner.ctx.call_for_bootstrap(address, IS_ABANDONED, &claim.cluster).await == Ok(BootstrapClaimResponse::Done)
         };
         if claim.nodes[0].0 == claim.node || !join_all(claim.nodes.iter().map(agrees)).await.contains(&false) {
             let released = self.inner.bootstrap.handle_unclaim(claim.cluster).await;

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use steadfast_codec::types::{LogTime, NodeId};
+use tokio::time::Instant;
 
 use super::StatusHandle;
+use crate::cluster::status::outages::OutageEvent;
 use crate::replica::RaftTimers;
 use crate::transport::peer::PeerHandle;
 
@@ -21,6 +23,7 @@ pub struct NodeMeasurements {
     pub data_bytes: u64,
     pub round_trips: Vec<MeasuredRoundTrip>,
     pub last_backup_at: Option<LogTime>,
+    pub time_since_last_mark: Option<Duration>,
     pub holds_upgrade: bool,
 }
 
@@ -35,6 +38,16 @@ pub struct MeasuredRoundTrip {
 }
 
 impl StatusHandle<'_> {
+    /// Returns the latest outages that this node has logged, oldest first.
+    pub fn recent_outages(self) -> Vec<(Instant, OutageEvent)> {
+        self.inner.monitor.outages.lock().iter().cloned().collect()
+    }
+
+    /// Whether the node runs in a simulation, to which the real machine's figures do not belong.
+    pub fn is_simulated(self) -> bool {
+        self.inner.ctx.io.disk.simulated_sync_latency().is_some()
+    }
+
     pub fn measurements(self) -> NodeMeasurements {
         let ctx = &self.inner.ctx;
         let (wal, space) = (ctx.directory.wal(), ctx.directory.disk_space());
@@ -48,6 +61,7 @@ impl StatusHandle<'_> {
         };
         NodeMeasurements {
             syncs,
+            time_since_last_mark: self.inner.replicas.marks.time_since_last(),
             disk_free_bytes: space.free_bytes,
             disk_total_bytes: space.total_bytes,
             is_disk_full: wal.is_disk_full(),

@@ -40,6 +40,19 @@ impl StatusHandle<'_> {
         sums
     }
 
+    /// Returns the data shards that this node leads, and the number and bytes of their keys with each prefix.
+    pub fn prefix_totals(self, db: Database, prefixes: &[Vec<u8>]) -> (Vec<ShardId>, Vec<(u64, u64)>) {
+        let (mut shards, mut sums) = (Vec::new(), vec![(0, 0); prefixes.len()]);
+        for shard in self.node.local_data_shards().into_iter().filter(Shard::is_leader) {
+            shards.push(shard.group().shard);
+            for (sum, prefix) in sums.iter_mut().zip(prefixes) {
+                let totals = shard.read_applied_state().state.keyspace().prefix_totals(db, prefix);
+                *sum = (sum.0 + totals.keys as u64, sum.1 + totals.bytes);
+            }
+        }
+        (shards, sums)
+    }
+
     async fn key_counts_of(self, shard: ShardId) -> Option<Vec<KeyCounts>> {
         let local = self.inner.replicas.get(shard);
         if self.node.forwarding != ForwardingMode::Proxy {

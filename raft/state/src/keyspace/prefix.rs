@@ -26,7 +26,12 @@ impl Keyspace {
 
     /// Returns the totals of a database, keys past their deadline and not yet removed included.
     pub fn db_totals(&self, db: Database) -> KeyTotals {
-        let range = db.sort_key_range(b"");
+        self.prefix_totals(db, b"")
+    }
+
+    /// Returns the same for the keys with a prefix, in two descents of the tree.
+    pub fn prefix_totals(&self, db: Database, prefix: &[u8]) -> KeyTotals {
+        let range = db.sort_key_range(prefix);
         self.stored.totals_of_keys_before(&range.end) - self.stored.totals_of_keys_before(&range.start)
     }
 

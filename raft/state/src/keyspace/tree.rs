@@ -587,10 +587,10 @@ impl KeyTreeLeaf {
         shrink_capacity(&mut self.items);
     }
 
-    fn append(&mut self, right: Self) {
+    fn append(&mut self, mut right: Self) {
         let count = right.items.len();
         self.hashes[self.items.len()..][..count].copy_from_slice(&right.hashes[..count]);
-        self.items.extend(right.items);
+        self.items.append(&mut right.items);
     }
 }
 

@@ -8,6 +8,8 @@ const POINTS_MAX = 180;
 /** By node, oldest first. Those of a node that has stopped stay. */
 const samplesOf = new Map();
 const elections = new Map();
+/** By the node that has seen them. Those of a node that has stopped stay. */
+const outagesOf = new Map();
 
 function recordElections(answers) {
   for (const election of gather(answers, "elections")) {
@@ -18,9 +20,10 @@ function recordElections(answers) {
   return [...elections.values()];
 }
 
-export async function loadElections(status) {
+export async function loadEvents(status) {
   const { answers } = await askEachNode(status, "/v1/activity", () => ({ after_ms: Number.MAX_SAFE_INTEGER }));
-  return recordElections(answers);
+  for (const { node, outages = [] } of answers) outagesOf.set(node, { node, outages });
+  return { elections: recordElections(answers), outages: gather([...outagesOf.values()], "outages") };
 }
 
 export async function loadActivity(status) {
@@ -46,12 +49,12 @@ export async function loadActivity(status) {
   };
 }
 
-/** Returns evenly spaced points of the whole cluster. Where no node has a sample, a point has only its time. */
-export function clusterPoints({ endMs, intervalMs }, rangeMs) {
+/** Returns evenly spaced points of one node, or of the whole cluster. Without a sample, a point has only its time. */
+export function clusterPoints({ endMs, intervalMs }, rangeMs, node = null) {
   const stepMs = Math.ceil(rangeMs / POINTS_MAX / intervalMs) * intervalMs;
   const [last, steps] = [Math.ceil(endMs / stepMs), Math.round(rangeMs / stepMs)];
   const buckets = Array.from({ length: steps + 1 }, () => []);
-  for (const samples of samplesOf.values()) {
+  for (const samples of node === null ? samplesOf.values() : [samplesOf.get(node) ?? []]) {
     for (const sample of samples)
       if (sample.at_ms <= endMs) buckets[Math.ceil(sample.at_ms / stepMs) - last + steps]?.push(sample);
   }
@@ -68,6 +71,8 @@ function combine(samples, intervalMs) {
     const values = samples.map((sample) => sample[field]).filter((value) => value !== null);
     return values.length ? Math.max(...values) : undefined;
   };
+  const rate = (field, unit = 1) =>
+    samples.some((sample) => Number.isFinite(sample[field])) ? sum(samples, field) / seconds / unit : undefined;
   const reads = sum(samples, "hits") + sum(samples, "misses");
   return {
     requests: sum(samples, "requests") / seconds,
@@ -78,5 +83,8 @@ function combine(samples, intervalMs) {
     p99Us: highest("latency_p99_us"),
     dataBytes: highest("data_bytes"),
     residentBytes: highest("resident_bytes"),
+    cores: rate("cpu_us", 1e6),
+    received: rate("received_bytes"),
+    sent: rate("sent_bytes"),
   };
 }

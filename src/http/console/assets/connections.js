@@ -18,7 +18,7 @@ const COLUMNS = [
   ["Address", (client) => client.address],
   ["User", (client) => text(client.user)],
   ["Name", (client) => text(client.name)],
-  ["Last command", (client) => text(client.command), "wide"],
+  ["Last request", (client) => text(client.command), "wide"],
   ["Database", (client) => count(client.db), "number"],
   ["Idle", (client) => (client.idle_ms === null ? "busy" : duration(client.idle_ms)), "number"],
   ["Age", (client) => duration(client.age_ms), "number"],

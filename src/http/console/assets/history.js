@@ -1,8 +1,8 @@
-// What happened to the cluster, newest first: elections, and the changes that operators asked for.
+// What happened to the cluster, newest first: outages, elections, and changes of its nodes and shards.
 
 import { h } from "./dom.js";
 import { showText } from "./escapes.js";
-import { duration, moment, plural, size } from "./format.js";
+import { duration, moment, nodeNames, plural, size } from "./format.js";
 import { badge, bar, prose, table } from "./widgets.js";
 
 const ROWS_MAX = 100;
@@ -54,7 +54,19 @@ function electionBursts(elections) {
   return bursts;
 }
 
-export function history({ elections, operations }) {
+/** Merges what several nodes have seen of one event. */
+function outageBursts(outages) {
+  const bursts = [];
+  for (const { at_ms: atMs, is_over: isOver, peer, shards, node } of outages.toSorted((a, b) => a.at_ms - b.at_ms)) {
+    const burst = bursts.findLast((it) => it.peer === peer);
+    if (burst?.isOver !== isOver || BURST_MS <= atMs - burst.atMs)
+      bursts.push({ atMs, isOver, peer, shards: new Set(shards), seenBy: new Set([node]) });
+    else Object.assign(burst, { shards: new Set([...burst.shards, ...shards]), seenBy: burst.seenBy.add(node) });
+  }
+  return bursts;
+}
+
+export function history({ elections, outages, operations }) {
   const names = (shards) =>
     [...shards]
       .sort((a, b) => a - b)
@@ -65,6 +77,16 @@ export function history({ elections, operations }) {
       atMs,
       kind: "election",
       what: [h("b", `n${leader}`), ` became leader of ${names(shards)}`],
+    })),
+    ...outageBursts(outages).map(({ atMs, isOver, peer, shards, seenBy }) => ({
+      atMs,
+      kind: "outage",
+      what: [
+        peer === null
+          ? badge(isOver ? "good" : "bad", `Quorum ${isOver ? "back" : "lost"} in ${names(shards)}`)
+          : badge(isOver ? "good" : "warn", `n${peer} ${isOver ? "came back" : "stopped answering"}`),
+        h("small", ` as seen by ${nodeNames([...seenBy].sort((a, b) => a - b))}`),
+      ],
     })),
     ...operations.map((operation) => ({
       atMs: operation.begun_ms,

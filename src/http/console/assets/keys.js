@@ -1,9 +1,10 @@
 // The Keys page: a prefix and a database, the keys under them, one key in detail, and live changes.
 
+import { fromText } from "./bytes.js";
 import { h } from "./dom.js";
 import { escapeBytes, unescapeBytes } from "./escapes.js";
 import { createString } from "./key-actions.js";
-import { keyHref, keyList } from "./key-list.js";
+import { keyHref, keyList, typeName } from "./key-list.js";
 import { keyView } from "./key-view.js";
 import { liveChanges } from "./live.js";
 import { bytesParams, hrefWith, readBytesParam, replaceParams } from "./route.js";
@@ -11,6 +12,7 @@ import { button, empty } from "./widgets.js";
 
 const DATABASES = 16;
 const TYPING_MS = 200;
+const TYPES = ["string", "hash", "list", "set", "zset", "stream", "MBbloom--"];
 
 /** A place on the page. `show(inputs, open)` calls `open(signal)` for a new view only if the inputs have changed. */
 function slot(pageSignal) {
@@ -43,8 +45,8 @@ function toolbar(signal, onNew) {
     clearTimeout(timer);
     timer = setTimeout(applyPrefix, TYPING_MS);
   };
-  const onsubmit = (event) => {
-    event.preventDefault();
+  const onkeydown = (event) => {
+    if (event.key !== "Enter") return;
     applyPrefix();
     if (prefix.value) location.assign(keyHref(unescapeBytes(prefix.value)));
   };
@@ -55,7 +57,22 @@ function toolbar(signal, onNew) {
     spellcheck: "false",
     autocapitalize: "off",
     oninput,
+    onkeydown,
   });
+  const pattern = h("input.pattern.data", {
+    type: "search",
+    "aria-label": "Pattern",
+    placeholder: "Pattern, as *:2026-??",
+    spellcheck: "false",
+    autocapitalize: "off",
+    oninput: () => replaceParams({ match: pattern.value || null }),
+  });
+  const type = h(
+    "select",
+    { "aria-label": "Type", onchange: () => replaceParams({ type: type.value || null }) },
+    h("option", { value: "" }, "any type"),
+    TYPES.map((value) => h("option", { value }, typeName(value))),
+  );
   const chooseDb = () =>
     location.assign(hrefWith({ db: Number(db.value) || null, ...bytesParams("key", null), at: null }));
   const db = h(
@@ -68,14 +85,19 @@ function toolbar(signal, onNew) {
   return {
     element: h(
       "form.toolbar",
-      { onsubmit },
+      { onsubmit: (event) => event.preventDefault() },
       db,
       prefix,
+      pattern,
+      type,
       h("label.check", folders, "Folders"),
       h("label.check", live, "Live changes"),
       button("New key", onNew),
     ),
-    show(scope, isLive) {
+    show(scope, isLive, typedPattern) {
+      // The URL lags behind fast typing.
+      if (document.activeElement !== pattern) pattern.value = typedPattern;
+      type.value = scope.type;
       if (!timer && unescapeBytes(prefix.value) !== scope.prefix) prefix.value = escapeBytes(scope.prefix);
       [db.value, folders.checked, live.checked] = [scope.db, !scope.isFlat, isLive];
     },
@@ -95,8 +117,9 @@ export function keysPage({ signal: pageSignal, params, status, me }) {
   const update = (next) => {
     const [db, prefix] = [Number(next.get("db")) || 0, readBytesParam(next, "prefix") ?? ""];
     const [name, at, isLive] = [readBytesParam(next, "key"), next.get("at"), next.has("live")];
-    scope = { db, prefix, isFlat: next.has("flat") };
-    tools.show(scope, isLive);
+    const [pattern, type] = [next.get("match") ?? "", next.get("type") ?? ""];
+    scope = { db, prefix, pattern: fromText(pattern), type, isFlat: next.has("flat") };
+    tools.show(scope, isLive, pattern);
     browser.classList.toggle("has-key", name !== null);
     list.show(scope, (signal) => keyList(scope, { signal, status, me }));
     detail.show([db, name, at], (signal) =>

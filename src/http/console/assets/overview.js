@@ -59,17 +59,23 @@ async function loadMemoryLimit(status) {
   return limits.length ? Math.min(...limits) : null;
 }
 
-function probeResults(probes) {
+function probeResults(probes, status) {
   const [operations, failures, violations] = ["operations", "failures", "violations"].map((field) =>
     sum(probes, field),
   );
   if (!violations && !probes.some((probe) => probe.enabled)) return empty("The probe is off.");
   if (!operations) return empty("No operations yet.");
-  const tone = violations ? "bad" : "good";
+  // Without answers there can be no violations either, which is no good news.
+  const isIdle = Boolean(status.error) || status.data?.verdict === "unavailable";
+  const [tone, verdict] = violations
+    ? ["bad", plural(violations, "violation")]
+    : isIdle
+      ? ["warn", "Cannot check now"]
+      : ["good", "No violations"];
   // Rounded down, so that only no failure at all is 100%.
   const answered = Math.floor(10_000 * Math.max(0, 1 - failures / operations)) / 100;
   return [
-    h(`div.headline.${tone}`, icon(tone), h("p", violations ? plural(violations, "violation") : "No violations")),
+    h(`div.headline.${tone}`, icon(tone), h("p", verdict)),
     h(
       "p.muted",
       "Nodes keep writing and reading a hidden counter in each shard, and check for stale reads and lost writes.",
@@ -89,12 +95,12 @@ const violationNotes = (probes) =>
       note("bad", h("b", `The probe on n${probe.node} found a violation: `), showText(probe.last_violation)),
     );
 
-const probeTile = (probes) =>
+const probeTile = (probes, status) =>
   h(
     "figure.tile.probe",
     { "aria-label": "Correctness probe" },
     h("figcaption", h("h3", "Correctness probe"), h("small", "since each node started")),
-    probeResults(probes),
+    probeResults(probes, status),
   );
 
 /** Returns the times of elections, without those too close to another to tell apart. */
@@ -133,11 +139,11 @@ export function overviewPage({ signal, params, status, me }) {
     const charts = chartSpecs(limit.data).map((spec) => chart(spec, { points, marksMs, cursorMs, moveCursor }));
     return [
       h("div", violationNotes(data.probes), missingNote(data.missing)),
-      h("div.tiles", charts, probeTile(data.probes)),
+      h("div.tiles", charts, probeTile(data.probes, status)),
       h("p.footnote", "Dotted vertical lines mark elections."),
     ];
   };
-  const activity = panel("Activity", feed, render, { tools: ranges, also: [limit] });
+  const activity = panel("Activity", feed, render, { tools: ranges, also: [limit, status] });
   return {
     element: h("div.stack", verdictPanel(status, signal), devPanel({ signal, status, me }), activity.element),
     update(next) {

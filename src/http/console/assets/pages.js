@@ -1,10 +1,14 @@
 // The pages, by section. `open({signal, params, status, me})` returns `{element, update}`. The signal aborts when the
 // user leaves. `update(params)` follows the URL; a page without it is opened again.
 
+import { backupsPage } from "./backups.js";
+import { commandsPage } from "./commands.js";
 import { connectionsPage } from "./connections.js";
+import { doctorPage } from "./doctor.js";
 import { h } from "./dom.js";
 import { keysPage } from "./keys.js";
 import { namespacesPage } from "./namespaces.js";
+import { nodePage } from "./node.js";
 import { overviewPage } from "./overview.js";
 import { href } from "./route.js";
 import { sessionsPage } from "./sessions.js";
@@ -13,8 +17,21 @@ import { topKeysPage } from "./top-keys.js";
 import { topologyPage } from "./topology.js";
 
 export const SECTIONS = [
-  { name: "Overview", pages: [{ path: "overview", title: "Overview", open: overviewPage }] },
-  { name: "Topology", pages: [{ path: "topology", title: "Topology", open: topologyPage }] },
+  {
+    name: "Overview",
+    pages: [
+      { path: "overview", title: "Overview", open: overviewPage },
+      { path: "overview/doctor", title: "Doctor", open: doctorPage },
+      { path: "overview/backups", title: "Backups and streams", open: backupsPage },
+    ],
+  },
+  {
+    name: "Topology",
+    pages: [
+      { path: "topology", title: "Topology", open: topologyPage },
+      { path: "topology/node", title: "Node", open: nodePage },
+    ],
+  },
   {
     name: "Keys",
     pages: [
@@ -22,6 +39,7 @@ export const SECTIONS = [
       { path: "keys/big", title: "Big keys", open: (context) => topKeysPage(context, "bytes") },
       { path: "keys/hot", title: "Hot keys", open: (context) => topKeysPage(context, "uses") },
       { path: "keys/namespaces", title: "Namespaces", open: namespacesPage },
+      { path: "keys/commands", title: "Commands", open: commandsPage },
     ],
   },
   {

@@ -1,6 +1,6 @@
 // The Topology page: where each shard's replicas are, the nodes, and what happened to them.
 
-import { loadElections } from "./activity.js";
+import { loadEvents } from "./activity.js";
 import { get } from "./api.js";
 import { devPanel } from "./dev.js";
 import { h } from "./dom.js";
@@ -9,7 +9,7 @@ import { count, duration, NONE, plural, size } from "./format.js";
 import { history, moves } from "./history.js";
 import { matrix, replicaLabel, replicaState } from "./matrix.js";
 import { panel } from "./panel.js";
-import { hrefWith } from "./route.js";
+import { href, hrefWith } from "./route.js";
 import { badge, empty, prose, table } from "./widgets.js";
 
 function shardDetails(shard, nodes) {
@@ -55,7 +55,7 @@ function nodeTable(nodes, detailsOf) {
     ];
   };
   const columns = [
-    ["Node", (node) => h("b", `n${node.id}`)],
+    ["Node", (node) => h("a", { href: href("topology/node", { id: node.id }) }, h("b", `n${node.id}`))],
     ["State", state, "wide"],
     ["Zone", (node) => detailsOf(node.id).zone ?? NONE, "extra"],
     ["Leads", (node) => count(node.leads), "number"],
@@ -74,14 +74,14 @@ function nodeTable(nodes, detailsOf) {
   return table(columns, nodes, "This node belongs to no cluster yet.");
 }
 
-async function loadEvents(status) {
-  const [listed, elections] = await Promise.all([get("/v1/operations"), loadElections(status)]);
-  return { operations: [...listed.operations, ...(listed.shard_operations ?? [])], elections };
+async function loadHistory(status) {
+  const [listed, events] = await Promise.all([get("/v1/operations"), loadEvents(status)]);
+  return { operations: [...listed.operations, ...(listed.shard_operations ?? [])], ...events };
 }
 
 export function topologyPage({ signal, params, status, me }) {
   const details = new Feed(signal, () => get("/v1/cluster/nodes"));
-  const events = new Feed(signal, () => loadEvents(status));
+  const events = new Feed(signal, () => loadHistory(status));
   const detailsOf = (id) => details.data?.nodes.find((node) => node.id === id) ?? {};
   const renderShards = (report) => {
     if (!report.shards.length) return empty("No shard is known.");

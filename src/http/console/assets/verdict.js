@@ -16,12 +16,13 @@ export function verdictOf(status) {
 }
 
 /** `next` is advice, a command, or both: "start it; if that fails: steadfast doctor". */
-function advice(tone, { what, next }) {
+export function advice(tone, { what, next, evidence = [] }) {
   const parts = next.split(/(?<=^|[:;] )(steadfast [^`;,]*);?/);
   const steps = parts.map((part, index) =>
     index % 2 ? commandLine(part) : part.trim() && h("span", prose(capitalize(part.trim()))),
   );
-  return h("li", note(tone, h("b", prose(capitalize(what))), h("div.steps", steps)));
+  const seen = evidence.map((text) => h("p.muted", prose(text)));
+  return h("li", note(tone, h("b", prose(capitalize(what))), seen, h("div.steps", steps)));
 }
 
 function render(status) {
@@ -38,7 +39,7 @@ function render(status) {
         icon(status.error ? "info" : tone),
         h(
           "div",
-          h("p", status.error ? `Last known: ${headline}` : prose(capitalize(headline))),
+          h("p", status.error ? prose(`Last known: ${headline}`) : prose(capitalize(headline))),
           node && h("small", `as n${node} sees it`),
         ),
       ),

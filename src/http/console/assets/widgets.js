@@ -29,8 +29,12 @@ export const button = (label, onclick, attributes = {}) =>
 /** Names such as n1 and memory_max stay as they are. */
 export const capitalize = (text) => text.replace(/^[a-z](?![a-z]*[\d_])/, (letter) => letter.toUpperCase());
 
-/** The server quotes commands in backticks. */
-export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
+/** The server quotes commands in backticks. The number after a system's error says nothing that its words do not. */
+export const prose = (text) =>
+  text
+    .replaceAll(/ \(os error \d+\)/g, "")
+    .split("`")
+    .map((part, index) => (index % 2 ? h("code", part) : part));
 
 export function errorText(error) {
   const sentence = (text) => [prose(capitalize(text).replace(/\.?$/, ".")), " "];

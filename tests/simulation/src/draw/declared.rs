@@ -12,7 +12,7 @@ use crate::script::{CLUSTER, SETTINGS, Script};
 
 const SEEDS_MAX: u64 = 1_500;
 /// What is never drawn, by its beginning.
-const EXEMPT: [&str; 24] = [
+const EXEMPT: [&str; 25] = [
     // The audit sends these when it restores a backup.
     "route POST /v1/restore/check",
     "route POST /v1/restore/finish",
@@ -23,6 +23,7 @@ const EXEMPT: [&str; 24] = [
     "route GET /v1/dev/",
     "route POST /v1/dev/",
     "route GET /v1/diagnostics",
+    "route GET /v1/doctor",
     "setting audit_log",
     "setting log_format",
     "setting threads",

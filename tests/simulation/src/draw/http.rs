@@ -34,8 +34,8 @@ pub(super) static ROUTES: LazyLock<Vec<DeclaredRoute>> = LazyLock::new(|| {
 });
 
 /// The beginnings of the paths that are not drawn at random: the model follows them, or they read the real machine.
-const NOT_AT_RANDOM: [&str; 7] =
-    ["/v1/kv", "/v1/sessions", "/v1/locks", "/v1/export", "/v1/backup", "/v1/dev", "/v1/diagnostics"];
+const NOT_AT_RANDOM: [&str; 8] =
+    ["/v1/kv", "/v1/sessions", "/v1/locks", "/v1/export", "/v1/backup", "/v1/dev", "/v1/diagnostics", "/v1/doctor"];
 
 /// Puts a request together. Each of the `options` is a query parameter, or else a header.
 fn request(start: &str, options: &str, body: &str) -> String {

@@ -11,6 +11,7 @@
 
 use std::cmp::Reverse;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::facts::{
@@ -34,9 +35,9 @@ mod status;
 mod verdict;
 
 /// What `steadfast doctor` concludes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Examination {
-    /// Each check, in the order of [`CHECKS`].
+    /// Each check, in a fixed order.
     pub checks: Vec<CheckResult>,
     /// The worst first.
     pub findings: Vec<Finding>,
@@ -45,13 +46,13 @@ pub struct Examination {
 }
 
 /// The summary of one check.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct CheckResult {
     /// The check's name.
     pub name: &'static str,
     /// The severity of the check's worst finding.
     pub severity: Option<Severity>,
-    /// What the check saw. `None`: it had no facts.
+    /// What the check saw. Null if it had no facts.
     pub measured: Option<String>,
 }
 

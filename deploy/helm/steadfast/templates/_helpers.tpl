@@ -1,0 +1,93 @@
+{{/* All names begin with the release's, so that the release `steadfast` has those of the plain manifest. */}}
+
+{{- define "steadfast.image" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end }}
+
+{{- define "steadfast.tokenSecret" -}}
+{{ .Values.token.existingSecret | default .Release.Name }}
+{{- end }}
+
+{{/* Empty without TLS. */}}
+{{- define "steadfast.tlsSecret" -}}
+{{- $tls := .Values.tls }}
+{{- if and $tls.existingSecret $tls.certManager.issuerRef }}
+{{- fail "set tls.existingSecret or tls.certManager.issuerRef, not both" }}
+{{- else if $tls.certManager.issuerRef }}
+{{- .Release.Name }}-tls
+{{- else if $tls.existingSecret }}
+{{- $tls.existingSecret }}
+{{- else if $tls.requireClientCerts }}
+{{- fail "tls.requireClientCerts needs tls.existingSecret or tls.certManager.issuerRef" }}
+{{- end }}
+{{- end }}
+
+{{- define "steadfast.clientPorts" -}}
+{ http: 7301, redis: 7501, redis-cluster: 7601, memcached: 7701, sentinel: 7801 }
+{{- end }}
+
+{{/* The addresses of all pods, between commas. It takes the root, and what follows a pod's name and service. */}}
+{{- define "steadfast.addresses" -}}
+{{- $name := (first .).Release.Name }}
+{{- $suffix := last . }}
+{{- range until (int (first .).Values.replicas) }}{{ if . }},{{ end }}{{ $name }}-{{ . }}.{{ $name }}-nodes{{ $suffix }}{{ end }}
+{{- end }}
+
+{{/* What the pods of nodes and of jobs share. */}}
+{{- define "steadfast.pod" -}}
+enableServiceLinks: false
+automountServiceAccountToken: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 7301
+  runAsGroup: 7301
+  fsGroup: 7301
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets: {{ toJson . }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ . | quote }}
+{{- end }}
+volumes:
+  - name: token
+    secret: { secretName: {{ include "steadfast.tokenSecret" . | quote }}, defaultMode: 288 }
+  {{- with include "steadfast.tlsSecret" . }}
+  - name: tls
+    secret: { secretName: {{ . | quote }}, defaultMode: 288 }
+  {{- end }}
+{{- end }}
+
+{{- define "steadfast.container" -}}
+{{ include "steadfast.image" . }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+volumeMounts:
+  - { name: token, mountPath: /etc/steadfast, readOnly: true }
+  {{- if include "steadfast.tlsSecret" . }}
+  - { name: tls, mountPath: /etc/steadfast-tls, readOnly: true }
+  {{- end }}
+{{- end }}
+
+{{/* The variables with which `steadfast` logs in. */}}
+{{- define "steadfast.login" -}}
+- name: NAMESPACE
+  valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+- { name: STEADFAST_TOKEN_FILE, value: /etc/steadfast/token }
+{{- if include "steadfast.tlsSecret" . }}
+- { name: STEADFAST_CA, value: "/etc/steadfast-tls/{{ .Values.tls.files.ca }}" }
+{{- end }}
+{{- if .Values.tls.requireClientCerts }}
+- { name: STEADFAST_CERT, value: "/etc/steadfast-tls/{{ .Values.tls.files.combined }}" }
+{{- end }}
+{{- end }}

@@ -1,0 +1,54 @@
+{{- with .Values.backup }}
+{{- if .to }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $.Release.Name }}-backup
+spec:
+  schedule: {{ .schedule | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      template:
+        {{- with .publicKey }}
+        metadata:
+          annotations: { public-key: {{ . }} }
+        {{- end }}
+        spec:
+          {{- include "steadfast.pod" $ | nindent 10 }}
+            # A backup is written here before it is uploaded.
+            - { name: scratch, emptyDir: {} }
+            {{- if .publicKey }}
+            - name: key
+              downwardAPI:
+                items: [{ path: public, fieldRef: { fieldPath: "metadata.annotations['public-key']" } }]
+            {{- end }}
+          restartPolicy: OnFailure
+          {{- with .serviceAccountName }}
+          serviceAccountName: {{ . | quote }}
+          {{- end }}
+          containers:
+            - name: backup
+              {{- include "steadfast.container" $ | nindent 14 }}
+                - { name: scratch, mountPath: /tmp }
+                {{- if .publicKey }}
+                - { name: key, mountPath: /etc/steadfast-key, readOnly: true }
+                {{- end }}
+              args:
+                - backup
+                - {{ print "--to=" .to | quote }}
+                - {{ print "--keep=" .keep | quote }}
+                {{- if .publicKey }}
+                - --key=/etc/steadfast-key/public
+                {{- end }}
+              {{- with .credentialsSecret }}
+              envFrom:
+                - secretRef: { name: {{ . | quote }} }
+              {{- end }}
+              env:
+                {{- include "steadfast.login" $ | nindent 16 }}
+                - { name: STEADFAST_ENDPOINTS, value: "{{ $.Release.Name }}.$(NAMESPACE).svc:7301" }
+              resources:
+                requests: { cpu: 100m, memory: 128Mi }
+{{- end }}
+{{- end }}

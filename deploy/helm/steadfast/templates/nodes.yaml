@@ -1,0 +1,125 @@
+{{- $name := .Release.Name }}
+{{- $ports := include "steadfast.clientPorts" . | fromYaml }}
+{{- $host := printf "$(POD).%s-nodes.$(NAMESPACE).svc" $name }}
+{{- $settings := dict "advertise_http" (print $host ":7301") "advertise_peer" (print $host ":7401") }}
+{{- range $port, $number := set (deepCopy $ports) "peer" 7401 }}
+{{- $_ := set $settings (replace "-" "_" $port) (print "0.0.0.0:" $number) }}
+{{- end }}
+{{- if include "steadfast.tlsSecret" . }}
+{{- range list "cert" "key" "ca" }}
+{{- $_ := set $settings (print "tls_" .) (print "/etc/steadfast-tls/" (get $.Values.tls.files .)) }}
+{{- end }}
+{{- $_ := set $settings "tls_client_certs" .Values.tls.requireClientCerts }}
+{{- end }}
+{{- range $setting, $value := .Values.settings }}
+{{- $_ := set $settings $setting (kindIs "float64" $value | ternary (int64 $value) $value) }}
+{{- end -}}
+# Only a node with an empty volume needs these, so they are kept out of the pods' template: scaling restarts no pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: { app: {{ $name }} }
+data:
+  STEADFAST_CLUSTER_SIZE: {{ .Values.replicas | quote }}
+  STEADFAST_SEEDS: "{{ $name }}-nodes:7401,{{ include "steadfast.addresses" (list . ":7401") }}"
+  {{- if ne (toString .Values.shards) "auto" }}
+  STEADFAST_CLUSTER_SHARDS: {{ .Values.shards | quote }}
+  {{- end }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: { app: {{ $name }} }
+spec:
+  serviceName: {{ $name }}-nodes
+  replicas: {{ .Values.replicas }}
+  # Start all pods together: a node is not ready without a quorum.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: { app: {{ $name }} }
+  template:
+    metadata:
+      labels: { app: {{ $name }} }
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
+    spec:
+      {{- include "steadfast.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: 20
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app: {{ $name }} }
+      {{- if .Values.zones }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: { app: {{ $name }} }
+      {{- end }}
+      containers:
+        - name: steadfast
+          {{- include "steadfast.container" . | nindent 10 }}
+            - { name: data, mountPath: /data }
+          envFrom:
+            - configMapRef: { name: {{ $name }} }
+          env:
+            - name: POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            {{- include "steadfast.login" . | nindent 12 }}
+            - { name: STEADFAST_ENDPOINTS, value: "{{ $host }}:7301" }
+            {{- if .Values.zones }}
+            - name: STEADFAST_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            {{- end }}
+            {{- range $setting, $value := $settings }}
+            - { name: STEADFAST_{{ upper $setting }}, value: {{ $value | quote }} }
+            {{- end }}
+          ports:
+            - { name: peer, containerPort: 7401 }
+            {{- range $port, $number := $ports }}
+            - { name: {{ $port }}, containerPort: {{ $number }} }
+            {{- end }}
+          # A node responds only after it has loaded its data. Probes stay plain HTTP with TLS, too.
+          startupProbe:
+            httpGet: { path: /livez, port: http }
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: { path: /livez, port: http }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 2
+          # The service keeps routing to a terminating pod for a moment.
+          lifecycle:
+            preStop: { exec: { command: [sleep, "3"] } }
+          resources: {{ toJson .Values.resources }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ .Values.persistence.size }} }
+---
+# Disrupt one node at a time, to keep quorum.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: {{ $name }} }

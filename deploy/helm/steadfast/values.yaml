@@ -1,0 +1,76 @@
+# The number of nodes: 1, or at least 3. Lowering it first moves the data off the pods that go.
+replicas: 3
+# The shards of a new cluster: auto, or a fixed number.
+shards: auto
+
+image:
+  repository: steadfast
+  # Empty for the chart's own version.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+token:
+  # A secret with the cluster token under the key `token`. If empty, the chart makes one. Tools that render the chart
+  # without a cluster, such as Argo CD, would make a new token each time, so name a secret there.
+  existingSecret: ""
+
+# TLS on all ports, with one certificate for all pods. Set either existingSecret or certManager.issuerRef.
+tls:
+  existingSecret: ""
+  certManager:
+    # Such as {name: internal-ca, kind: ClusterIssuer}. Every certificate of this CA can reach the peer port.
+    issuerRef: {}
+    # Names beside those of the services and the pods.
+    dnsNames: []
+  requireClientCerts: false
+  # The keys of the secret. The chart's jobs present `combined`, a certificate with its key, if clients must.
+  files: { cert: tls.crt, key: tls.key, ca: ca.crt, combined: tls-combined.pem }
+
+# Spreads the pods evenly over zones, and tells each node its zone.
+zones: false
+
+persistence:
+  size: 10Gi
+  # Empty for the default class.
+  storageClass: ""
+
+# The memory limit is the node's memory_limit, of which about half holds data.
+resources:
+  requests: { cpu: 500m, memory: 1Gi }
+  limits: { memory: 1Gi }
+
+# Any settings of a node by name, such as {log_format: json, hold_upgrade: true}.
+settings: {}
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+# How long a scale-down may take to move the data. Give helm a --timeout that is at least as long.
+shrinkTimeoutSeconds: 3600
+
+# A ServiceMonitor and a PrometheusRule with the alerts, for the Prometheus operator.
+monitoring:
+  enabled: false
+  # The labels by which your Prometheus selects them.
+  labels: {}
+  # A secret with a user's token under the key `token`. If empty, Prometheus gets the cluster token.
+  tokenSecret: ""
+
+backup:
+  # Such as s3://backups/cache. If empty, there are no backups.
+  to: ""
+  schedule: "17 * * * *"
+  keep: 30d
+  # A secret whose keys become variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT.
+  credentialsSecret: ""
+  # An account with rights in the store, in place of credentials.
+  serviceAccountName: ""
+  # A public key of age, which begins with age1, to encrypt the backups.
+  publicKey: ""

@@ -1,0 +1,68 @@
+// How much a loss of the cluster would cost: its last backup, its change streams, and the store that it follows.
+
+import { h } from "./dom.js";
+import { showText } from "./escapes.js";
+import { Feed } from "./feed.js";
+import { duration, moment } from "./format.js";
+import { askEachNode, missingNote } from "./nodes.js";
+import { adminsOnly, panel } from "./panel.js";
+import { commandLine, empty, icon } from "./widgets.js";
+
+/** As in the alert BackupTooOld. */
+const BACKUP_AGE_MS_MAX = 3 * 3_600_000;
+/** Twice the longest time between two marks of a stream. */
+const MARK_AGE_MS_MAX = 60_000;
+
+const headline = (tone, text, detail) => h(`div.headline.${tone}`, icon(tone), h("div", h("p", text), h("small", detail)));
+const known = (answers, field) => answers.filter((answer) => (answer[field] ?? null) !== null);
+
+function backups({ answers, missing }) {
+  const [latest] = known(answers, "last_backup_ms").sort((a, b) => b.last_backup_ms - a.last_backup_ms);
+  const ageMs = latest && latest.now_ms - latest.last_backup_ms;
+  return [
+    h("div", missingNote(missing)),
+    latest
+      ? headline(
+          ageMs < BACKUP_AGE_MS_MAX ? "good" : "warn",
+          `The last backup is ${duration(ageMs)} old`,
+          `as of ${moment(latest.last_backup_ms)}; a stream to files counts as one`,
+        )
+      : headline("warn", "No backup has been stored", "To store one in a directory or in S3:"),
+    commandLine("steadfast backup --to /backups/cache --keep 30d"),
+  ];
+}
+
+function streams({ answers }) {
+  const ageMs = Math.min(...known(answers, "last_mark_ms_ago").map((answer) => answer.last_mark_ms_ago));
+  const last = `its last mark was ${duration(ageMs)} ago`;
+  if (ageMs < MARK_AGE_MS_MAX) return headline("good", "A stream is running", last);
+  return [
+    ageMs < Infinity
+      ? headline("warn", "A stream has stopped", last)
+      : headline("info", "No stream is running", "With one, you can restore any point in time:"),
+    commandLine("steadfast stream --to /backups/cache --keep 7d"),
+  ];
+}
+
+function source({ answers }) {
+  const [answer] = known(answers, "follows");
+  if (!answer) return empty("This cluster follows no Redis, and is no standby.");
+  const lagMs = answer.follows_lag_ms;
+  return headline(
+    lagMs !== null && lagMs < MARK_AGE_MS_MAX ? "info" : "warn",
+    ["This cluster follows ", showText(answer.follows)],
+    `${lagMs === null ? "it has no whole copy yet" : `${duration(lagMs)} behind`}, and refuses writes`,
+  );
+}
+
+export function backupsPage({ signal, status, me }) {
+  if (!me.admin) return adminsOnly("Backups", me);
+  const feed = new Feed(signal, () => askEachNode(status, "/v1/diagnostics"));
+  const panels = [panel("Backups", feed, backups), panel("Streams", feed, streams), panel("Source", feed, source)];
+  return {
+    element: h(
+      "div.stack.protection",
+      panels.map((it) => it.element),
+    ),
+  };
+}

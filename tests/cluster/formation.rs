@@ -1,0 +1,94 @@
+//! Nodes as an orchestrator runs them: they form their cluster, leave it and return, and log JSON.
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use serde_json::Value;
+
+use crate::eventually;
+use crate::harness::{ProcessCluster, SMALL};
+use crate::process::{NodeProcess, PROGRAM, free_address};
+
+/// Returns nodes of which the first `size` form a cluster.
+fn forming_nodes(root: &Path, count: usize, size: usize) -> Vec<NodeProcess> {
+    let settings = format!("{SMALL}\ncluster_size = {size}\nlog_format = \"json\"");
+    let mut nodes: Vec<_> = (1..=count).map(|n| NodeProcess::new(root, &format!("n{n}"), &settings)).collect();
+    let seeds = nodes[..size].iter().map(|it| it.peer.to_string()).collect::<Vec<_>>().join(",");
+    nodes.iter_mut().for_each(|node| node.environment.push(("STEADFAST_SEEDS", seeds.clone().into())));
+    nodes
+}
+
+fn run_at(node: &NodeProcess, words: &str) -> Output {
+    let mut command = Command::new(PROGRAM);
+    command.env_clear().env("STEADFAST_ENDPOINTS", node.http.to_string());
+    command.args(words.split(' ')).output().expect("the program starts")
+}
+
+/// Waits until the node at `index` is ready under an id above `earlier`, and no change of members runs.
+fn wait_for_new_id(cluster: &ProcessCluster, index: usize, earlier: u64) -> u64 {
+    eventually("the node has joined", || {
+        let id = cluster.cluster_view(index)?["node"].as_u64().filter(|id| earlier < *id)?;
+        let history = cluster.client(index).send("GET", "/v1/operations", &[], b"").ok()?.text();
+        (cluster.nodes[index].responds_ok("/readyz") && !history.contains("running")).then_some(id)
+    })
+}
+
+#[test]
+fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
+    let mut cluster = ProcessCluster::start_with_nodes(|root| forming_nodes(root, 4, 3));
+    let id = wait_for_new_id(&cluster, 3, 3);
+    cluster.put(0, "k", b"v");
+    let left = run_at(&cluster.nodes[3], "node leave --yes");
+    assert!(left.status.success(), "{left:?}");
+    let node = &mut cluster.nodes[3];
+    eventually("it says that it has left", || {
+        node.client().send("GET", "/readyz", &[], b"").ok().filter(|it| it.text().contains("has left the cluster"))
+    });
+    assert!(node.responds_ok("/livez"));
+    node.stop();
+    node.start();
+    let id = wait_for_new_id(&cluster, 3, id);
+
+    // It is removed while it is away, and learns of that at its next start.
+    cluster.nodes[3].stop();
+    let peers = cluster.peer_addresses();
+    let shrink =
+        |kept: usize| run_at(&cluster.nodes[0], &format!("node shrink --yes --keep {}", peers[..kept].join(",")));
+    assert_eq!(shrink(2).status.code(), Some(9));
+    eventually("the cluster has shrunk", || shrink(3).status.success().then_some(()));
+    cluster.nodes[3].start();
+    wait_for_new_id(&cluster, 3, id);
+    assert_eq!(cluster.get(3, "k").as_deref(), Some(&b"v"[..]));
+    for line in cluster.nodes[3].log_output().lines() {
+        let event: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
+        assert!(event["level"].is_string() && event["timestamp"].is_string(), "{line}");
+    }
+}
+
+#[test]
+fn redis_is_served_at_a_unix_socket_that_survives_a_kill() {
+    let mut cluster = ProcessCluster::start_with_nodes(|root| {
+        let mut nodes = forming_nodes(root, 1, 1);
+        let redis = ("STEADFAST_REDIS", free_address().to_string().into());
+        nodes[0].environment.extend([redis, ("STEADFAST_REDIS_SOCKET", root.join("redis.sock"))]);
+        nodes
+    });
+    let path = cluster.root.path().join("redis.sock");
+    for expected in [b":1\r\n", b":2\r\n"] {
+        cluster.wait_ready();
+        let (mut socket, mut reply) = (UnixStream::connect(&path).expect("it listens"), [0; 4]);
+        socket.write_all(b"INCR n\r\n").and_then(|()| socket.read_exact(&mut reply)).expect("it answers");
+        assert_eq!(&reply, expected);
+        cluster.nodes[0].kill();
+        cluster.nodes[0].start();
+    }
+    cluster.wait_ready();
+    let mut second = NodeProcess::new(cluster.root.path(), "second", SMALL);
+    second.environment =
+        vec![("STEADFAST_REDIS", free_address().to_string().into()), ("STEADFAST_REDIS_SOCKET", path.clone())];
+    second.assert_start_fails(&["redis.sock", "--redis-socket"]);
+    cluster.nodes[0].stop();
+    assert!(!path.exists());
+}

@@ -1,0 +1,179 @@
+"""Stands in for the scheduler, the kubelet and DNS: runs each pod as a process with a network namespace and a root of
+its own, as its spec says. It knows only what the chart uses, and applies no resource limits."""
+
+import base64
+import contextlib
+import itertools
+import re
+import shlex
+import shutil
+import subprocess
+import threading
+import time
+import urllib.error
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from control_plane import ControlPlane
+
+API = "/api/v1/namespaces/default"
+DOCKERFILE = Path(__file__).resolve().parents[2] / "deploy/Dockerfile"
+IMAGE_VARIABLES = dict(word.split("=") for line in re.findall(r"(?m)^ENV (.*)", DOCKERFILE.read_text()) for word in line.split())
+HOSTS_BYTES = 4096
+
+
+def shell(script: str) -> None:
+    subprocess.run(["sh", "-ec", script], check=True)
+
+
+def answers(address: str, path: str) -> bool:
+    with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{address}:7301{path}", timeout=2):
+        return True
+    return False
+
+
+class Pod:
+    def __init__(self, kubelet: "Kubelet", spec: Any, number: int):
+        self.kubelet, self.plane, self.metadata, self.spec = kubelet, kubelet.plane, spec["metadata"], spec["spec"]
+        self.name, self.number, self.address = self.metadata["name"], number, f"10.73.{number // 200 + 1}.{number % 200 + 1}"
+        [self.container] = self.spec["containers"]
+        self.root, self.log = (self.plane.folder / f"pod-{number}-{self.name}{suffix}" for suffix in ("", ".log"))
+        self.is_ready, self.restarts, self.deleted = False, 0, threading.Event()
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def data_of(self, kind: str, name: str) -> dict[str, str]:
+        data = self.plane.call("GET", f"{API}/{kind}/{name}")["data"]
+        return {key: base64.b64decode(value).decode() for key, value in data.items()} if kind == "secrets" else data
+
+    def field(self, reference: Any) -> str:
+        _, name, key = re.split(r"\.|\['", reference["fieldRef"]["fieldPath"].removesuffix("']") + ".", maxsplit=2)
+        return str(self.metadata.get(name, {}).get(key[:-1], "") if key else self.metadata[name])
+
+    def variables(self) -> dict[str, str]:
+        found = dict(IMAGE_VARIABLES)
+        for source in self.container.get("envFrom", []):
+            [(kind, reference)] = source.items()
+            found |= self.data_of({"configMapRef": "configmaps", "secretRef": "secrets"}[kind], reference["name"])
+        for it in self.container.get("env", []):
+            found[it["name"]] = self.field(it["valueFrom"]) if "valueFrom" in it else expand(it.get("value", ""), found)
+        return found
+
+    def volume(self, name: str) -> Path:
+        [volume] = [it for it in self.spec["volumes"] if it["name"] == name]
+        folder, files = self.root.with_name(f"{self.root.name}-{name}"), {}
+        if claim := volume.get("persistentVolumeClaim"):
+            metadata = self.plane.call("GET", f"{API}/persistentvolumeclaims/{claim['claimName']}")["metadata"]
+            if "deletionTimestamp" in metadata:
+                raise FileNotFoundError("the claim is being deleted")
+            folder = self.plane.folder / f"volume-{metadata['uid']}"
+        elif secret := volume.get("secret"):
+            files = self.data_of("secrets", secret["secretName"])
+        elif downward := volume.get("downwardAPI"):
+            files = {it["path"]: self.field(it) for it in downward["items"]}
+        folder.mkdir(exist_ok=True)
+        for file, text in files.items():
+            (folder / file).write_text(text)
+            (folder / file).chmod(0o440)
+        for path in folder, *(folder / file for file in files):
+            shutil.chown(path, group=self.spec["securityContext"]["fsGroup"])
+        folder.chmod(0o2775)
+        return folder
+
+    def create_network(self) -> None:
+        name = f"pod{self.number}"
+        shell(f"ip netns add {name}; ip link add {name} type veth peer name eth0 netns {name}; ip link set {name} master pods up\n"
+              f"ip -n {name} address add {self.address}/16 dev eth0; ip -n {name} link set eth0 up; ip -n {name} link set lo up")
+
+    def start(self, mounts: dict[str, Path]) -> None:
+        variables, security = self.variables(), self.spec["securityContext"]
+        mounts = {name: Path(name) for name in ("/usr", "/lib", "/lib64", "/proc", "/dev") if Path(name).exists()} | mounts
+        mounts["/image"] = self.kubelet.images[self.container["image"]]
+        script = [f"mkdir -p {self.root}{at}; mount --rbind {source} {self.root}{at}" for at, source in mounts.items()]
+        script += [f"touch {self.root}/etc/hosts; mount --bind {self.kubelet.hosts} {self.root}/etc/hosts",
+                   f"echo multi on >{self.root}/etc/host.conf"]
+        words = ["env", "-i", *(f"{name}={value}" for name, value in variables.items()), shutil.which("chroot") or "chroot",
+                 f"--userspec={security['runAsUser']}:{security['runAsGroup']}", str(self.root), "/image/steadfast",
+                 *(expand(word, variables) for word in self.container.get("args", ["start"]))]
+        with open(self.log, "a") as log:
+            command = ["ip", "netns", "exec", f"pod{self.number}", "sh", "-ec", "\n".join([*script, f"exec {shlex.join(words)}"])]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def report(self, phase: str) -> None:
+        conditions = [{"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": time.strftime("%FT%TZ", time.gmtime())}]
+        self.plane.call("PATCH", f"{API}/pods/{self.name}/status", {"status": {"phase": phase, "conditions": conditions}})
+
+    def run(self) -> None:
+        mounts = None
+        while mounts is None and not self.deleted.wait(0.2):
+            # A pod is not scheduled before its volumes exist.
+            with contextlib.suppress(OSError):
+                if self.name not in self.kubelet.held:
+                    mounts = {it["mountPath"]: self.volume(it["name"]) for it in self.container["volumeMounts"]}
+        if mounts is not None:
+            binding = {"metadata": {"name": self.name}, "target": {"kind": "Node", "name": "test"}}
+            self.plane.call("POST", f"{API}/pods/{self.name}/binding", binding)
+            self.create_network()
+            self.start(mounts)
+            self.report("Running")
+            self.supervise(mounts)
+            self.deleted.wait()
+            shell(f"ip link delete pod{self.number}; ip netns delete pod{self.number}")
+        with contextlib.suppress(urllib.error.HTTPError):
+            self.plane.call("DELETE", f"{API}/pods/{self.name}", {"gracePeriodSeconds": 0, "preconditions": {"uid": self.metadata["uid"]}})
+
+    def supervise(self, mounts: dict[str, Path]) -> None:
+        while not self.deleted.wait(0.5):
+            assert self.process
+            if (code := self.process.poll()) is not None:
+                if self.spec["restartPolicy"] == "Never" or self.spec["restartPolicy"] == "OnFailure" and code == 0:
+                    return self.report("Failed" if code else "Succeeded")
+                self.restarts += 1
+                self.start(mounts)
+            if (probe := self.container.get("readinessProbe")) and answers(self.address, probe["httpGet"]["path"]) != self.is_ready:
+                self.is_ready = not self.is_ready
+                self.report("Running")
+        self.is_ready = False
+        assert self.process
+        if hook := self.container.get("lifecycle", {}).get("preStop"):
+            subprocess.run(hook["exec"]["command"], check=True)
+        self.process.terminate()
+        self.process.wait(self.spec["terminationGracePeriodSeconds"])
+
+
+def expand(text: str, variables: dict[str, str]) -> str:
+    return re.sub(r"\$\((\w+)\)", lambda it: variables.get(it[1], it[0]), text)
+
+
+class Kubelet:
+    def __init__(self, plane: ControlPlane, images: dict[str, Path]):
+        self.plane, self.images, self.hosts = plane, images, plane.folder / "hosts"
+        self.pods: dict[str, Pod] = {}
+        # The names of the pods that are not to start yet.
+        self.held: set[str] = set()
+        self.hosts.write_text("\n" * HOSTS_BYTES)
+
+    def nodes(self) -> dict[str, Pod]:
+        return {it.name: it for it in list(self.pods.values()) if "subdomain" in it.spec and it.process and it.process.poll() is None}
+
+    def publish_names(self) -> None:
+        lines = []
+        for pod in self.nodes().values():
+            names = [f"{pod.name}.{pod.spec['subdomain']}", pod.spec["subdomain"], *[pod.metadata["labels"]["app"]] * pod.is_ready]
+            lines.append(" ".join([pod.address, *names, *(f"{name}.default.svc" for name in names)]))
+        # In place and of one length, because the pods have this very file, and may be reading it.
+        with open(self.hosts, "r+") as file:
+            file.write("\n".join(lines).ljust(HOSTS_BYTES, "\n"))
+
+    def run(self) -> None:
+        numbers = itertools.count()
+        while True:
+            listed = {it["metadata"]["uid"]: it for it in self.plane.call("GET", f"{API}/pods")["items"]}
+            for uid in listed.keys() - self.pods.keys():
+                self.pods[uid] = Pod(self, listed[uid], next(numbers))
+                threading.Thread(target=self.pods[uid].run, daemon=True).start()
+            for uid, pod in self.pods.items():
+                if uid not in listed or "deletionTimestamp" in listed[uid]["metadata"]:
+                    pod.deleted.set()
+            self.publish_names()
+            time.sleep(0.3)
