@@ -95,7 +95,8 @@ class Deployment:
         page = self.get("/v1/kv")
         found = {item["key"] for item in page["items"]}
         while page.get("cursor"):
-            found |= {item["key"] for item in (page := self.get(f"/v1/kv?cursor={page['cursor']}"))["items"]}
+            page = self.get(f"/v1/kv?cursor={page['cursor']}")
+            found |= {item["key"] for item in page["items"]}
         assert self.acknowledged <= found, f"lost: {self.acknowledged - found}"
         print(f"all {len(self.acknowledged)} acknowledged writes are there; {len(failures)} failed {set(failures) or ''}", flush=True)
 

@@ -302,7 +302,10 @@ fn node_to_forget(map: &ClusterMap) -> Option<MembershipOperationStep> {
     map.nodes().iter().find_map(|(node, record)| {
         let is_left = match record.phase {
             NodePhase::Joining => !is_awaited(node),
-            NodePhase::Leaving { .. } => true,
+            // Its going ends the operation, and with that the join of its heir.
+            NodePhase::Leaving { replacement } => {
+                replacement.and_then(|heir| map.nodes().get(&heir)).is_none_or(|heir| heir.phase != NodePhase::Joining)
+            }
             NodePhase::Active | NodePhase::Draining => false,
         };
         let forget = MembershipOperationStep::RemoveNode { node: *node };
