@@ -5,6 +5,7 @@ declare -A inputs=(
     [benchmark_scripts]="bench .ci/bench-scripts"
     [browser]="tests/console src/http/console"
     [generated_clients]="docs/openapi.json .ci/clients"
+    [kubernetes]="deploy/helm deploy/kubernetes.yaml tests/kubernetes raft/src/service/admin/formation.rs raft/src/service/admin/joins.rs"
     [manual_clients]="docs/use/connect.md docs/use/lock-clients.md tests/manual"
     [moves]="tests/moves src/follow src/backup storage raft/state/src/commands/following"
     [mutants]="raft/src/mutant.rs jepsen/src/mutants.rs jepsen/src/checker"
@@ -47,6 +48,21 @@ run_browser() {
 
 run_generated_clients() {
     .ci/clients
+}
+
+run_kubernetes() {
+    local previous=()
+    if [[ -v STEADFAST_TEST_RELEASED ]]; then
+        xz --decompress --stdout "$STEADFAST_TEST_RELEASED/9d04e47-binary.xz" >"$target/steadfast-0.3"
+        chmod +x "$target/steadfast-0.3"
+        previous=(--previous "$target/steadfast-0.3")
+    else
+        printf '\n== SKIPPED the upgrades on Kubernetes: STEADFAST_TEST_RELEASED is not set\n'
+        previous=(chart orders life tls-and-backups)
+    fi
+    cargo build --manifest-path storage/Cargo.toml --locked --target-dir "$target/storage"
+    PATH=$(realpath "$target/storage/debug"):$tools/kubernetes/bin:$tools/minio-server/bin:$PATH \
+        tests/kubernetes/run "$steadfast" "${previous[@]}"
 }
 
 run_manual_clients() {

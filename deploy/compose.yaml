@@ -5,6 +5,12 @@
 # inside a container: docker compose -f deploy/compose.yaml exec n1 steadfast cluster status
 name: steadfast
 
+x-settings: &settings
+  STEADFAST_INSECURE: "yes"
+  STEADFAST_SENTINEL: 0.0.0.0:7801
+  STEADFAST_SEEDS: n1:7401,n2:7401,n3:7401
+  STEADFAST_CLUSTER_SIZE: "3"
+
 x-node: &node
   image: steadfast:0.4.0
   build: { context: .., dockerfile: deploy/Dockerfile }
@@ -18,36 +24,26 @@ services:
   n1:
     <<: *node
     environment:
-      STEADFAST_INSECURE: "yes"
+      <<: *settings
       STEADFAST_ADVERTISE_HTTP: n1:7301
       STEADFAST_ADVERTISE_PEER: n1:7401
-      STEADFAST_SENTINEL: 0.0.0.0:7801
     ports: ["127.0.0.1:7301:7301", "127.0.0.1:7501:7501"]
     volumes: ["n1:/data"]
   n2:
     <<: *node
     environment:
-      STEADFAST_INSECURE: "yes"
+      <<: *settings
       STEADFAST_ADVERTISE_HTTP: n2:7301
       STEADFAST_ADVERTISE_PEER: n2:7401
-      STEADFAST_SENTINEL: 0.0.0.0:7801
     ports: ["127.0.0.1:7302:7301", "127.0.0.1:7502:7501"]
     volumes: ["n2:/data"]
   n3:
     <<: *node
     environment:
-      STEADFAST_INSECURE: "yes"
+      <<: *settings
       STEADFAST_ADVERTISE_HTTP: n3:7301
       STEADFAST_ADVERTISE_PEER: n3:7401
-      STEADFAST_SENTINEL: 0.0.0.0:7801
     ports: ["127.0.0.1:7303:7301", "127.0.0.1:7503:7501"]
     volumes: ["n3:/data"]
-  # Bootstraps the cluster. Idempotent.
-  init:
-    image: steadfast:0.4.0
-    command:
-      [cluster, init, --shards, auto, --endpoint, "http://n1:7301", --node, n1:7401, --node, n2:7401, --node, n3:7401]
-    depends_on: [n1, n2, n3]
-    restart: on-failure
 
 volumes: { n1: {}, n2: {}, n3: {} }

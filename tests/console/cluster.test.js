@@ -74,6 +74,7 @@ test("each page shows a healthy cluster", async (t) => {
   await tab.sees(tab.page.getByRole("figure", { name: "Network" }), /B in.*B out/);
   await tab.visit("overview/doctor");
   await tab.sees("Checks", /Disk/);
+  assert.doesNotMatch(await tab.panel("Findings").innerText(), /does not respond/);
   await tab.visit("overview/backups");
   await tab.sees("Backups", "No backup has been stored");
   await tab.sees("Streams", "No stream is running");

@@ -87,7 +87,7 @@ class Pod:
 
     def start(self, mounts: dict[str, Path]) -> None:
         variables, security = self.variables(), self.spec["securityContext"]
-        mounts = {name: Path(name) for name in ("/usr", "/lib", "/lib64", "/proc", "/dev") if Path(name).exists()} | mounts
+        mounts = {name: Path(name) for name in ("/usr", "/lib", "/lib64", "/proc", "/dev", "/etc/ssl") if Path(name).exists()} | mounts
         mounts["/image"] = self.kubelet.images[self.container["image"]]
         script = [f"mkdir -p {self.root}{at}; mount --rbind {source} {self.root}{at}" for at, source in mounts.items()]
         script += [f"touch {self.root}/etc/hosts; mount --bind {self.kubelet.hosts} {self.root}/etc/hosts",

@@ -141,6 +141,12 @@ fn docker_image_tags_match_this_release() {
 }
 
 #[test]
+fn helm_chart_is_of_this_release() {
+    let chart = read_repo_file(&repo_root().join("deploy/helm/steadfast/Chart.yaml")).text;
+    assert!(chart.contains(&format!("\nversion: {0}\nappVersion: {0}\n", env!("CARGO_PKG_VERSION"))), "{chart}");
+}
+
+#[test]
 fn documentation_lint_catches_planted_violations() {
     let exists = |path: &str| path == "docs/http.md" || path == "docs/formats.md";
     let http = [RepoFile::new("docs/http.md", "# H\n## The `y`, of 2")];

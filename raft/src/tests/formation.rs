@@ -109,7 +109,10 @@ fn node_that_loses_its_disk_again_while_it_catches_up_is_replaced_again() {
             sleep(QUIET_TIME).await;
         }
         assert_eq!(
-            members_seen_by(&hosts[0]), [1, 2, 3, 5].map(NodeId).into(), "{:?}", hosts[2].node.status().why_not_ready()
+            members_seen_by(&hosts[0]),
+            [1, 2, 3, 5].map(NodeId).into(),
+            "{:?}",
+            hosts[2].node.status().why_not_ready()
         );
         hosts[0].run_change(&MembershipChangeRequest::Resume).await;
         assert_eq!(wait_for_cluster_of(&hosts).await, cluster);

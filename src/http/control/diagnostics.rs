@@ -47,7 +47,10 @@ pub(in crate::http) async fn handle_doctor(
         ..HealthFacts::default()
     };
     facts.is_production = !facts.is_on_loopback();
-    Ok(json_response(StatusCode::OK, &facts.examine()))
+    let mut examination = facts.examine();
+    // Only a client can tell whether clients reach the nodes.
+    examination.checks.retain(|check| check.name != "reachability");
+    Ok(json_response(StatusCode::OK, &examination))
 }
 
 async fn facts_of(app: &HttpSharedState, node: &NodeView, began: Instant) -> Option<NodeFacts> {
@@ -60,7 +63,7 @@ async fn facts_of(app: &HttpSharedState, node: &NodeView, began: Instant) -> Opt
         fetch_json(app, node, "/v1/diagnostics").await
     };
     Some(NodeFacts {
-        endpoint: node.peer.clone(),
+        endpoint: node.http.clone().unwrap_or_else(|| node.peer.clone()),
         view,
         diagnostics: diagnostics.map_err(MissingDiagnostics::Failed),
         asked_ms: sent_ms..=to_millis(began.elapsed()) + 1,

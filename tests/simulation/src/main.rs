@@ -109,7 +109,8 @@ impl Campaign {
         let wanted = std::env::var("SIM_ONLY").unwrap_or_default();
         let scripts = (self.next_seed..).take(SKIPPED_SEEDS_MAX).map(|seed| (seed, draw::draw_script(seed)));
         let is_wanted = |line: &Line| {
-            wanted.is_empty() || wanted.split(',').any(|kind| line.words.first().is_some_and(|word| word == kind))
+            let first = line.words.first().and_then(|word| word.split('=').next());
+            wanted.is_empty() || wanted.split(',').any(|kind| first == Some(kind))
         };
         let scripts = scripts.filter(|(_, script)| script.lines.iter().any(is_wanted));
         let scripts: Vec<_> = scripts.take(if self.deadline.is_some() { CANDIDATES } else { 1 }).collect();

@@ -150,7 +150,8 @@ impl AdminHandle<'_> {
     /// lock that prevents the release.
     async fn release_if_abandoned(self, claim: &BootstrapClaim) {
         let agrees = async |(_, address): &(NodeId, PeerAddress)| {
-            self.inner.ctx.call_for_bootstrap(address, IS_ABANDONED, &claim.cluster).await == Ok(BootstrapClaimResponse::Done)
+            self.inner.ctx.call_for_bootstrap(address, IS_ABANDONED, &claim.cluster).await
+                == Ok(BootstrapClaimResponse::Done)
         };
         if claim.nodes[0].0 == claim.node || !join_all(claim.nodes.iter().map(agrees)).await.contains(&false) {
             let released = self.inner.bootstrap.handle_unclaim(claim.cluster).await;

@@ -44,8 +44,9 @@ async function run(line, db) {
     const { body } = await request("/v1/command", { ...options, body: JSON.stringify(words.map(toWord)) });
     return showReply(body.result);
   } catch (error) {
-    // The hint is about JSON, which the user has not written.
-    if (error.code === "bad-command") error.hint = null;
+    // The server's hint is about JSON, which the user has not written.
+    if (error.code === "bad-command")
+      error.hint = /unknown command/.test(error.message) && "commands on the server or a connection need redis-cli";
     return note("bad", errorText(error), error.outcome === "unknown" && "The command may have taken effect.");
   }
 }

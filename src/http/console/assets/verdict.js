@@ -21,7 +21,7 @@ export function advice(tone, { what, next, evidence = [] }) {
   const steps = parts.map((part, index) =>
     index % 2 ? commandLine(part) : part.trim() && h("span", prose(capitalize(part.trim()))),
   );
-  const seen = evidence.map((text) => h("p.muted", prose(text)));
+  const seen = evidence.map((text) => h("div.steps.muted", h("span", prose(text))));
   return h("li", note(tone, h("b", prose(capitalize(what))), seen, h("div.steps", steps)));
 }
 
