@@ -73,7 +73,7 @@ spec:
     matchLabels: { app: steadfast }
   template:
     metadata:
-      labels: { app: steadfast }
+      labels: {"app":"steadfast"}
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -92,10 +92,7 @@ spec:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: { app: steadfast }
+              podAffinityTerm: { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: "steadfast" } } }
       containers:
         - name: steadfast
           image: "steadfast:0.4.0"

@@ -35,7 +35,6 @@ async fn answer(request: hyper::Request<Incoming>) -> Result<Response, Infallibl
     if request.uri().path() == "/livez" {
         return Ok("alive\n".into_response());
     }
-    let (detail, hint) =
-        ("this node has left the cluster", "ask another node; to have this one join again, restart it");
-    Ok(problem_response(&ErrorCode::Stopping.with_hint(detail.to_owned(), hint)))
+    let (detail, hint) = ("this node has left the cluster", "stop this node, or restart it to have it join again");
+    Ok(problem_response(&ErrorCode::NoCluster.with_hint(detail.to_owned(), hint)))
 }

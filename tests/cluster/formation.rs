@@ -46,7 +46,7 @@ fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
     eventually("it says that it has left", || {
         node.client().send("GET", "/readyz", &[], b"").ok().filter(|it| it.text().contains("has left the cluster"))
     });
-    assert!(node.responds_ok("/livez"));
+    assert!(node.responds_ok("/livez") && run_at(node, "node leave --yes").status.success());
     node.stop();
     node.start();
     let id = wait_for_new_id(&cluster, 3, id);
@@ -56,8 +56,13 @@ fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
     let peers = cluster.peer_addresses();
     let shrink =
         |kept: usize| run_at(&cluster.nodes[0], &format!("node shrink --yes --keep {}", peers[..kept].join(",")));
-    assert_eq!(shrink(2).status.code(), Some(9));
+    let mistyped = run_at(&cluster.nodes[0], &format!("node shrink --yes --keep {},a:1", peers[..3].join(",")));
+    assert_eq!([shrink(2).status.code(), mistyped.status.code()], [Some(9); 2]);
     eventually("the cluster has shrunk", || shrink(3).status.success().then_some(()));
+    let mut empty = NodeProcess::new(cluster.root.path(), "empty", SMALL);
+    empty.start();
+    eventually("it lives", || empty.responds_ok("/livez").then_some(()));
+    assert_eq!(run_at(&empty, "node shrink --yes --keep a:1,b:1,c:1").status.code(), Some(9));
     cluster.nodes[3].start();
     wait_for_new_id(&cluster, 3, id);
     assert_eq!(cluster.get(3, "k").as_deref(), Some(&b"v"[..]));

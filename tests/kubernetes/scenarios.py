@@ -120,9 +120,10 @@ def chart(it: Deployment) -> None:
     it.run(f"helm lint --strict {CHART}")
     assert it.run(f"{ROOT}/deploy/helm/manifest") == (ROOT / "deploy/kubernetes.yaml").read_text(), "regenerate deploy/kubernetes.yaml"
     everything = ("--set=zones=true,monitoring.enabled=true,tls.certManager.issuerRef.name=ca,tls.requireClientCerts=true"
-                  ",backup.to=s3://a/b,backup.publicKey=age1abc,settings.memory_max=536870912,shards=6")
+                  ",backup.to=s3://a/b,backup.publicKey=age1abc,settings.memory_max=536870912,shards=6"
+                  ",requireDistinctHosts=true,podLabels.team=a,image.pullSecrets={registry}")
     documents = it.run(f"helm template cache {CHART} {everything}").split("\n---\n")
-    assert any('job="cache"' in text for text in documents) and any('"536870912"' in text for text in documents)
+    assert any('steadfast_shard_leads{job="cache",namespace="default"}' in text for text in documents) and any('"536870912"' in text for text in documents)
     # The server does not know the kinds of cert-manager and the Prometheus operator.
     built_in = [text for text in documents if "cert-manager.io/v1" not in text and "monitoring.coreos.com/v1" not in text]
     assert len(documents) - len(built_in) == 3
@@ -209,7 +210,7 @@ def tls_and_backups(it: Deployment) -> None:
 
     (folder / "store/backups").mkdir(parents=True)
     it.plane.spawn("minio server --address=10.73.0.1:9000 store", MINIO_ROOT_USER="tester", MINIO_ROOT_PASSWORD="for-this-test")
-    variables = "ACCESS_KEY_ID=tester SECRET_ACCESS_KEY=for-this-test ENDPOINT=http://10.73.0.1:9000 ALLOW_HTTP=true REGION=us-east-1"
+    variables = "ACCESS_KEY_ID=tester SECRET_ACCESS_KEY=for-this-test ENDPOINT_URL=http://10.73.0.1:9000 ALLOW_HTTP=true REGION=us-east-1"
     it.run("kubectl create secret generic store " + " ".join(f"--from-literal=AWS_{word}" for word in variables.split()))
     public_key = it.run(f"{programs}/steadfast-storage keygen backup.key").split()[-1]
     it.helm("replicas=4 tls.existingSecret=certificate tls.requireClientCerts=true"

@@ -5,11 +5,13 @@ use super::change::{AwaitedChangeFlags, ChangeFlags};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
 use super::stderr::print_stderr;
-use crate::api::cluster::REPLICAS_DEFAULT;
+use crate::api::cluster::{NodesView, REPLICAS_DEFAULT};
+use crate::api::membership::Already;
 use crate::client::membership::Change;
 use crate::client::{Client, ENDPOINTS_DEFAULT};
 use crate::exit::Exit;
 use crate::output::CliCommandResult;
+use crate::output::membership::MembershipCliOutput;
 
 pub(super) const HELP: &str = "\
 Lists, adds, removes, replaces and drains nodes while the cluster stays online.
@@ -79,8 +81,8 @@ Removes all nodes but the listed ones, one at a time, and returns once they have
 Examples:
   steadfast node shrink --keep a:7401,b:7401,c:7401 --yes
 
-The nodes that go may be dead, and the list may name nodes that have yet to join. With nothing to
-remove, the command succeeds even without a quorum, so a deployment can run it before every change.";
+The nodes that go may be dead. At least three must stay. With nothing to remove, the command succeeds
+even without a quorum, and if some listed nodes have yet to join, so it can run before every change.";
 
 const REPLACE_HELP: &str = "\
 Moves a node's replicas to a new node, then removes the old one.
@@ -195,12 +197,16 @@ async fn leave(globals: &GlobalCliOptions, options: AwaitedChangeFlags) -> Resul
         first = first.trim_start_matches("http://");
     }
     let client_of = |endpoints| GlobalCliOptions { endpoints, ..globals.clone() }.build_client();
-    let view = client_of(vec![first.to_owned()])?.nodes().await?;
-    let Some(node) = view.node else {
-        return Err(CliError::NoShardsReported { headline: "the local node belongs to no cluster".to_owned() });
+    let view = match client_of(vec![first.to_owned()])?.nodes().await {
+        Err(error) if error.has_code("no-cluster") => None,
+        view => Some(view?),
+    };
+    let Some(NodesView { node: Some(node), nodes, .. }) = view else {
+        let already = Already { why: "the local node is in no cluster".to_owned(), operation: None };
+        return Ok(CliCommandResult::Membership(MembershipCliOutput::AlreadyDone(already)));
     };
     // Only the others can tell how it ends.
-    let others = view.nodes.into_iter().filter(|it| it.view.id != node).filter_map(|it| it.view.http);
+    let others = nodes.into_iter().filter(|it| it.view.id != node).filter_map(|it| it.view.http);
     let client = client_of(others.chain([first.to_owned()]).collect())?;
     options.plan_and_execute(Change::Remove { node }, &client, globals.quiet).await
 }
@@ -211,14 +217,25 @@ async fn shrink(
     options: AwaitedChangeFlags,
     quiet: bool,
 ) -> Result<CliCommandResult, CliError> {
-    let view = client.nodes().await?;
+    let view = nodes_as_a_member_sees_them(client).await?;
     let (kept, surplus): (Vec<_>, Vec<_>) =
         view.nodes.iter().map(|it| &it.view).partition(|it| keep.contains(&it.peer));
     let Some(first) = surplus.first() else { return Ok(CliCommandResult::Nodes(view)) };
-    if kept.len() < REPLICAS_DEFAULT as usize {
+    // A mistyped address must not cost the node that was meant.
+    if let Some(unknown) = keep.iter().find(|peer| kept.iter().all(|it| it.peer != **peer)) {
         return Err(CliError::Refused {
-            what: format!("only {} of the cluster's nodes would stay, and three must; nothing was changed", kept.len()),
-            advice: format!("list the peer addresses as `steadfast node list` shows them, such as {}", first.peer),
+            what: format!("{unknown} is to stay, but is no node of the cluster"),
+            advice: format!(
+                "let it join first, or list peer addresses as the nodes advertise them, such as {}",
+                first.peer
+            ),
+        });
+    }
+    if keep.len() < REPLICAS_DEFAULT as usize {
+        let what = "a cluster does not shrink below three nodes".to_owned();
+        return Err(CliError::Refused {
+            what,
+            advice: "keep three, or restore a backup into a single node".to_owned(),
         });
     }
     for node in surplus {
@@ -230,7 +247,23 @@ async fn shrink(
             print_stderr(&format!("n{} at {} has left", node.id, node.peer.escape_debug()));
         }
     }
-    list_nodes(client).await
+    nodes_as_a_member_sees_them(client).await.map(CliCommandResult::Nodes)
+}
+
+/// A node that has lost its disk would answer that there is nothing to remove.
+async fn nodes_as_a_member_sees_them(client: &Client) -> Result<NodesView, CliError> {
+    let first = client.nodes().await;
+    if first.as_ref().is_ok_and(|view| view.cluster.is_some()) {
+        return Ok(first?);
+    }
+    for endpoint in client.endpoints() {
+        if let Ok(view @ NodesView { cluster: Some(_), .. }) = client.get_json_at(endpoint, "/v1/cluster/nodes").await {
+            return Ok(view);
+        }
+    }
+    first?;
+    let what = "no node that answers is in a cluster, so it is not known which nodes would go".to_owned();
+    Err(CliError::Refused { what, advice: "give a member's address with --endpoint".to_owned() })
 }
 
 async fn list_nodes(client: &Client) -> Result<CliCommandResult, CliError> {

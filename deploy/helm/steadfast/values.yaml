@@ -1,4 +1,4 @@
-# The number of nodes: 1, or at least 3. Lowering it first moves the data off the pods that go.
+# The number of nodes: 1, or at least 3. Lowering it, to no less than 3, first moves the data off the pods that go.
 replicas: 3
 # The shards of a new cluster: auto, or a fixed number.
 shards: auto
@@ -8,6 +8,7 @@ image:
   # Empty for the chart's own version.
   tag: ""
   pullPolicy: IfNotPresent
+  # The names of secrets.
   pullSecrets: []
 
 token:
@@ -48,12 +49,19 @@ service:
   annotations: {}
 
 podAnnotations: {}
+podLabels: {}
+# Whether two nodes must be on different hosts, rather than should.
+requireDistinctHosts: false
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 
-# How long a scale-down may take to move the data. Give helm a --timeout that is at least as long.
-shrinkTimeoutSeconds: 3600
+# The job that moves the data off pods before they go.
+shrink:
+  # Argo CD runs it before every sync, and it fails unless a node answers. Never lower `replicas` without it.
+  enabled: true
+  # Give helm a --timeout that is at least as long.
+  timeoutSeconds: 3600
 
 # A ServiceMonitor and a PrometheusRule with the alerts, for the Prometheus operator.
 monitoring:
@@ -62,13 +70,15 @@ monitoring:
   labels: {}
   # A secret with a user's token under the key `token`. If empty, Prometheus gets the cluster token.
   tokenSecret: ""
+  # Such as [DataNearMemoryMax] for a cluster that evicts, or [BackupTooOld] for one without backups.
+  disabledAlerts: []
 
 backup:
   # Such as s3://backups/cache. If empty, there are no backups.
   to: ""
   schedule: "17 * * * *"
   keep: 30d
-  # A secret whose keys become variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT.
+  # A secret whose keys become variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL.
   credentialsSecret: ""
   # An account with rights in the store, in place of credentials.
   serviceAccountName: ""

@@ -36,6 +36,9 @@ pub(crate) const BUILD_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Appended to the version that a node announces, while the node holds back the upgrade to that version.
 pub(crate) const HELD_UPGRADE_SUFFIX: &str = "+held";
 
+/// Ends the address of a leaving node whose own a new node has taken. No such name resolves (RFC 2606).
+pub(crate) const DISPLACED_SUFFIX: &str = ".invalid:1";
+
 /// A node's configuration. Membership is not part of it: that is replicated state.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {

@@ -80,7 +80,7 @@ impl Node {
             inner.membership.connect_and_open_meta_replica().await.map_err(NodeStartError)?;
         }
         if let Some(formation) = inner.ctx.config.formation {
-            inner.spawn(async move |inner| Node::new(inner).admin().run_formation(formation).await);
+            inner.spawn(async move |inner| Self::new(inner).admin().run_formation(formation).await);
         }
         Ok(Self::new(inner))
     }

@@ -108,12 +108,8 @@ fn node_that_loses_its_disk_again_while_it_catches_up_is_replaced_again() {
             lose_disk(&mut hosts, &fabric, 2).await;
             sleep(QUIET_TIME).await;
         }
-        assert_eq!(
-            members_seen_by(&hosts[0]),
-            [1, 2, 3, 5].map(NodeId).into(),
-            "{:?}",
-            hosts[2].node.status().why_not_ready()
-        );
+        assert_eq!(members_seen_by(&hosts[0]), [1, 2, 3, 5].map(NodeId).into());
+        assert!(hosts[2].node.status().why_not_ready().is_some(), "the third node still has the replicas");
         hosts[0].run_change(&MembershipChangeRequest::Resume).await;
         assert_eq!(wait_for_cluster_of(&hosts).await, cluster);
         assert!(get_value(&hosts[2], "key 1").await.is_some());
@@ -137,6 +133,8 @@ fn new_nodes_wait_beside_a_survivor_whether_they_reach_it_or_not() {
             fabric.heal_all();
             sleep(QUIET_TIME).await;
             lost().for_each(|host| assert_waits(&hosts[host], "steadfast cluster recover"));
+            let empty = lost().next().expect("there are two");
+            assert!(matches!(hosts[empty].bootstrap(&[empty]).await, Err(BootstrapError::Conflict(_))));
         });
     }
 }
@@ -168,6 +166,23 @@ fn abandoned_bootstrap_begins_anew() {
                 hosts.push(start_on(&fabric, index, host.crash().await).await);
             }
             assert_ne!(wait_for_cluster_of(&hosts).await, ClusterId(7));
+        });
+    }
+}
+
+#[test]
+fn shards_begin_although_their_first_replica_is_lost_before_that() {
+    for lost in 0..3 {
+        with_hosts(0, |_, fabric| async move {
+            let options = SimHostOptions { formation: Some(Formation { size: 3, shards: Some(3) }), ..forming() };
+            let mut hosts = start_fresh_hosts(&fabric, 3, options).await;
+            while !hosts.iter().any(|it| it.node.inner.ctx.routing_table().has_cluster_map()) {
+                sleep(Duration::from_micros(100)).await;
+            }
+            fabric.crash_host(&format!("m{lost}"));
+            lose_disk(&mut hosts, &fabric, lost).await;
+            wait_for_cluster_of(&hosts).await;
+            assert_every_shard_serves(&hosts, 3).await;
         });
     }
 }

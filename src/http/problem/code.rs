@@ -355,7 +355,8 @@ error_codes! {
     /// the node belongs to no cluster
     NoCluster = "no-cluster", 503, "The node is not in a cluster yet",
         advice: "run `cluster init`, or check the data directory",
-        hint: "bootstrap one with `steadfast cluster init --node PEER_HOST:PORT`, with a --node for each node";
+        hint: "bootstrap one with `steadfast cluster init --node PEER_HOST:PORT`, with a --node for each node; a node \
+               with the setting cluster_size instead says at /readyz what it waits for";
     /// the shard has no leader confirmed by a quorum
     NoLeader = "no-leader", 503, "The shard has no leader",
         advice: "check quorum and peer connectivity with `steadfast cluster status`",

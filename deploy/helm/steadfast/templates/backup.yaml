@@ -9,6 +9,9 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      # A job that hangs would hold up all later ones.
+      activeDeadlineSeconds: 21600
+      backoffLimit: 2
       template:
         {{- with .publicKey }}
         metadata:
@@ -23,7 +26,7 @@ spec:
               downwardAPI:
                 items: [{ path: public, fieldRef: { fieldPath: "metadata.annotations['public-key']" } }]
             {{- end }}
-          restartPolicy: OnFailure
+          restartPolicy: Never
           {{- with .serviceAccountName }}
           serviceAccountName: {{ . | quote }}
           {{- end }}

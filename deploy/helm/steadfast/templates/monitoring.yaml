@@ -33,5 +33,15 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{ toJson $labels }}
 spec:
-  {{- .Files.Get "alerts.yaml" | replace "job=\"steadfast\"" (printf "job=%q" .Release.Name) | nindent 2 }}
+  {{- /* Each metric gets the release's labels, or else a healthy cluster would hide the faults of another. */}}
+  {{- $own := printf "job=%q,namespace=%q" .Release.Name .Release.Namespace }}
+  groups:
+    - name: {{ .Release.Name }}
+      rules:
+        {{- range (first (.Files.Get "alerts.yaml" | fromYaml).groups).rules }}
+        {{- if not (has .alert $.Values.monitoring.disabledAlerts) }}
+        {{- $expr := regexReplaceAll `\b(up|(steadfast|process)_\w+)\b` (replace `{job="steadfast"}` "" .expr) (printf "${1}{%s}" $own) }}
+        - {{ set . "expr" (replace "}{" "," $expr) | toYaml | nindent 10 | trim }}
+        {{- end }}
+        {{- end }}
 {{- end }}

@@ -41,7 +41,7 @@ spec:
     matchLabels: { app: {{ $name }} }
   template:
     metadata:
-      labels: { app: {{ $name }} }
+      labels: {{ merge (dict "app" $name) .Values.podLabels | toJson }}
       {{- with .Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
@@ -50,12 +50,15 @@ spec:
       terminationGracePeriodSeconds: 20
       affinity:
         podAntiAffinity:
+          {{- $sameHost := printf "{ topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: %q } } }" $name }}
+          {{- if .Values.requireDistinctHosts }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {{ $sameHost }}
+          {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: { app: {{ $name }} }
+              podAffinityTerm: {{ $sameHost }}
+          {{- end }}
       {{- if .Values.zones }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone

@@ -4,7 +4,8 @@ afterwards, for one that has restarted and joined in between. An upgrade that is
 that it works on a cluster that is down. A rollback runs the hooks that were rendered for its target, so it always has it.
 */}}
 {{- $current := dig "spec" "replicas" 1000 (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
-{{- $mayShrink := lt (int .Values.replicas) (int $current) -}}
+{{- $mayShrink := lt (int .Values.replicas) (int $current) }}
+{{- if .Values.shrink.enabled }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -14,7 +15,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 4
-  activeDeadlineSeconds: {{ int .Values.shrinkTimeoutSeconds }}
+  activeDeadlineSeconds: {{ int .Values.shrink.timeoutSeconds }}
   template:
     spec:
       {{- include "steadfast.pod" . | nindent 6 }}
@@ -33,3 +34,4 @@ spec:
             - { name: STEADFAST_ENDPOINTS, value: "{{ include "steadfast.addresses" (list . ".$(NAMESPACE).svc:7301") }}" }
           resources:
             requests: { cpu: 10m, memory: 32Mi }
+{{- end }}

@@ -2,9 +2,9 @@
 //!
 //! # Activation
 //!
-//! The first listed replica initializes the group, if the newest map still says `creating`. The
-//! leader proposes `Own{slots, epoch}` to its group, then `Activate` to the meta shard. Each step
-//! is idempotent, and only one replica initializes, always with the same list, so crashes cannot
+//! The first listed replica whose node is not leaving initializes the group, if the newest map still says `creating`.
+//! The leader proposes `Own{slots, epoch}` to its group, then `Activate` to the meta shard. Each step
+//! is idempotent, and replicas always initialize with the same list, so crashes cannot
 //! make two groups.
 //!
 //! # Changing members
@@ -129,7 +129,10 @@ impl LocalMembershipReconciler {
             let activated = self.router.change_map(activate, deadline).await;
             return activated.map(drop).map_err(|error| error.to_string());
         }
-        if record.replicas.first() == Some(&shard.replica_id()) && shard.is_uninitialized() {
+        let table = self.ctx.routing_table();
+        let phase = |replica: &ReplicaId| table.cluster_map().nodes().get(&replica.node()).map(|it| it.phase);
+        let first = record.replicas.iter().find(|it| !matches!(phase(it), Some(NodePhase::Leaving { .. })));
+        if first == Some(&shard.replica_id()) && shard.is_uninitialized() {
             self.router.wait_for_newest_map(deadline).await?;
             if record_if_creating(&self.ctx.routing_table(), record.group) == Some(record) {
                 return shard.initialize_group(&record.replicas).await.map_err(|error| error.to_string());

@@ -16,9 +16,9 @@ use self::health::ImportEvictionTracker;
 use self::reports::PeerReports;
 use crate::node::api::{LocalShardStatus, NodeReachability, ShardRoute};
 use crate::node::context::NodeContext;
-use crate::node::is_age_within;
 use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::LocalReplicas;
+use crate::node::{DISPLACED_SUFFIX, is_age_within};
 use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
 use crate::transport::exchange::ClientPorts;
@@ -78,7 +78,10 @@ impl StatusMonitor {
             return Some("it has not received the cluster map yet".into());
         }
         // An orchestrator that saw it ready would stop the next node, while the shards still lack a replica.
-        let is_replaced_by_me = |it: &NodeRecord| it.phase == NodePhase::Leaving { replacement: Some(me) };
+        let is_replaced_by_me = |it: &NodeRecord| {
+            it.phase == NodePhase::Leaving { replacement: Some(me) }
+                || it.addresses.peer.ends_with(DISPLACED_SUFFIX) && table.cluster_map().last_node_id() == me
+        };
         if self.ctx.config.formation.is_some() && table.cluster_map().nodes().values().any(is_replaced_by_me) {
             return Some("it is still taking over the replicas of the node that it replaces".into());
         }

@@ -28,7 +28,7 @@ use super::AdminHandle;
 use super::joins::REQUESTER;
 use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 use crate::node::Formation;
-use crate::node::api::BootstrapRequest;
+use crate::node::api::{BootstrapError, BootstrapRequest};
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, IS_ABANDONED, JOIN};
 use crate::transport::hello::HandshakeInfo;
@@ -107,10 +107,26 @@ impl AdminHandle<'_> {
         }
         let request =
             BootstrapRequest { nodes: founders, shards: shards.unwrap_or(1), replicas: limits::REPLICAS_DEFAULT };
-        match self.init_cluster(request, Instant::now() + BOOTSTRAP_TIMEOUT).await {
+        match self.inner.bootstrap.init_cluster(request, Instant::now() + BOOTSTRAP_TIMEOUT).await {
             Ok(formed) => format!("this node is forming cluster {}", formed.cluster),
             Err(error) => format!("this node has not formed a cluster yet: {error}"),
         }
+    }
+
+    /// Holds an operator's bootstrap of a node that would form its cluster by itself to the same first invariant.
+    pub(super) async fn check_seeds_are_free(self) -> Result<(), BootstrapError> {
+        if self.inner.ctx.config.formation.is_none() || self.node.cluster_id().is_some() {
+            return Ok(());
+        }
+        let survey = self.survey_seeds().await;
+        let member =
+            survey.nodes.values().find_map(|it| Some(format!("{} is in cluster {}", it.peer, it.member?.cluster)));
+        member.or(survey.failures.into_iter().next()).map_or(Ok(()), |why| {
+            Err(BootstrapError::Conflict(format!(
+                "this node has the setting cluster_size, and not all its seeds are known to be new: {why}; nothing was \
+                 changed; its /readyz says what it waits for"
+            )))
+        })
     }
 
     async fn survey_seeds(self) -> SeedSurvey {
@@ -133,6 +149,9 @@ impl AdminHandle<'_> {
 
     async fn ask_to_join(self, members: impl Iterator<Item = &PeerAddress>) -> String {
         let (ctx, mut reasons) = (&self.inner.ctx, Vec::new());
+        if let Some(why) = self.inner.membership.advertised_address_conflict().await {
+            return why;
+        }
         // One of them may be cut off from the others, or run an older release.
         for member in members {
             match ctx.call_for_bootstrap(member, JOIN, &ctx.config.peer_advertise).await {

@@ -10,16 +10,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::AdminHandle;
 use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
+use crate::node::DISPLACED_SUFFIX;
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::BootstrapClaimResponse;
 use crate::transport::hello::HandshakeInfo;
 
 /// Who the history names for changes that nodes request by themselves.
-pub(super) const REQUESTER: &str = "the setting cluster_size";
+pub(super) const REQUESTER: &str = "cluster_size";
 /// Less than the asking node waits.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Ends the address of a leaving node whose own a new node has taken. No such name resolves (RFC 2606).
-const DISPLACED_SUFFIX: &str = ".invalid:1";
 const RECOVERY_ADVICE: &str = "start the missing nodes; if their disks are lost for good, stop all nodes, and run \
                                `steadfast cluster recover` on a surviving one";
 

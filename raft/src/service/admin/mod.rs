@@ -45,6 +45,7 @@ impl AdminHandle<'_> {
         request: BootstrapRequest,
         deadline: Instant,
     ) -> Result<BootstrappedCluster, BootstrapError> {
+        self.check_seeds_are_free().await?;
         self.inner.bootstrap.init_cluster(request, deadline).await
     }
 
