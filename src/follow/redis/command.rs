@@ -90,7 +90,10 @@ pub(super) fn translate(
     now_ms: u64,
 ) -> Result<SourceCommand, FollowError> {
     make_expiry_absolute(&mut words, now_ms);
-    remove_spent_stream_options(&mut words);
+    // A master names the id of each entry that it adds. A repeated XADD IDMP adds none, and is passed on as it came.
+    if remove_spent_stream_options(&mut words).is_some_and(|id| id == "*") {
+        return Ok(SourceCommand::Calls(Vec::new()));
+    }
     let (name, args) =
         words.split_first().map_or((Vec::new(), &[][..]), |(name, args)| (name.to_ascii_uppercase(), args));
     let refuse = |why: &str| {
@@ -160,12 +163,12 @@ fn make_expiry_absolute(words: &mut Vec<Bytes>, now_ms: u64) {
 }
 
 /// Removes the options that only a master's replicas take once it has rewritten a command: the `LIMIT` of a trim that
-/// is exact now, and the producer of an entry that has its id.
-fn remove_spent_stream_options(words: &mut Vec<Bytes>) {
+/// is exact now, and the producer of an entry that has its id. Returns the id of an `XADD`.
+fn remove_spent_stream_options(words: &mut Vec<Bytes>) -> Option<&Bytes> {
     static WARNING: Once = Once::new();
     let is = |word: &Bytes, names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
     if !words.first().is_some_and(|name| is(name, &["XADD", "XTRIM"])) {
-        return;
+        return None;
     }
     let mut at = 2;
     while let Some([option, next, ..]) = words.get(at..) {
@@ -177,7 +180,7 @@ fn remove_spent_stream_options(words: &mut Vec<Bytes>) {
                 WARNING.call_once(|| print_stderr("warning: left out the ids by which XADD IDMP detects repeats"));
                 (2 + usize::from(is(option, &["IDMP"])), true)
             }
-            _ => return,
+            _ => break,
         };
         if is_spent {
             words.drain(at..words.len().min(at + count));
@@ -185,6 +188,7 @@ fn remove_spent_stream_options(words: &mut Vec<Bytes>) {
             at += count;
         }
     }
+    words.get(at)
 }
 
 #[cfg(test)]
@@ -226,6 +230,13 @@ mod tests {
             remove_spent_stream_options(&mut command);
             assert_eq!(command, words(replayed));
         }
+    }
+
+    #[test]
+    fn repeated_idempotent_entry_is_not_added_again() {
+        let is_skipped = |text| translate(words(text), 0, &[], 0).unwrap() == SourceCommand::Calls(Vec::new());
+        assert!(is_skipped("XADD k IDMP p 1 * a b") && is_skipped("XADD k MAXLEN 5 IDMPAUTO p * a b"));
+        assert!(!is_skipped("XADD k IDMP p * 7-0 * *"));
     }
 
     #[test]
