@@ -300,13 +300,6 @@ impl StoredKeyValue {
     }
 
     /// Returns the shard's revision right after the key's last change.
-    pub(super) fn reference_count(&self) -> usize {
-        match self {
-            Self::Flat(flat) => Arc::strong_count(&flat.0),
-            Self::Collection(collected) => Arc::strong_count(collected),
-        }
-    }
-
     pub fn revision(&self) -> Revision {
         match self {
             Self::Flat(flat) => flat.revision(),

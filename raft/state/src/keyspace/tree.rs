@@ -104,6 +104,7 @@ pub(crate) enum KeyTreeNode {
 
 /// Stored items, and a short hash of each one's sort key. A lookup scans the hashes, which take two cache lines, and
 /// dereferences only items that match: a cache miss costs more than all the comparisons.
+#[derive(Clone)]
 pub(crate) struct KeyTreeLeaf {
     hashes: [u16; FANOUT],
     pub(crate) items: Vec<StoredKeyValue>,
@@ -522,26 +523,7 @@ impl KeyTreeChild {
     }
 }
 
-impl Clone for KeyTreeLeaf {
-    fn clone(&self) -> Self {
-        self.prefetch_counts();
-        Self { hashes: self.hashes, items: self.items.clone() }
-    }
-}
-
-impl Drop for KeyTreeLeaf {
-    fn drop(&mut self) {
-        self.prefetch_counts();
-    }
-}
-
 impl KeyTreeLeaf {
-    /// Brings the items' reference counts into the processor's cache. Plain loads miss it together, whereas each atomic
-    /// update waits for the one before.
-    fn prefetch_counts(&self) {
-        black_box(self.items.iter().map(StoredKeyValue::reference_count).sum::<usize>());
-    }
-
     fn new(hashes: &[u16], items: Vec<StoredKeyValue>) -> Self {
         let mut leaf = Self { hashes: [0; FANOUT], items };
         leaf.hashes[..hashes.len()].copy_from_slice(hashes);
@@ -587,10 +569,10 @@ impl KeyTreeLeaf {
         shrink_capacity(&mut self.items);
     }
 
-    fn append(&mut self, mut right: Self) {
+    fn append(&mut self, right: Self) {
         let count = right.items.len();
         self.hashes[self.items.len()..][..count].copy_from_slice(&right.hashes[..count]);
-        self.items.append(&mut right.items);
+        self.items.extend(right.items);
     }
 }
 
