@@ -22,7 +22,7 @@ const GROUP_OTHER_BITS: u32 = 0o077;
 /// the node must not start empty.
 pub(crate) fn prepare_data_dir(data: &Path) -> anyhow::Result<()> {
     // From here on, new files are private to this user.
-    umask(Mode::from_raw_mode(GROUP_OTHER_BITS));
+    umask(Mode::RWXG | Mode::RWXO);
     match fs::create_dir(data) {
         Ok(()) => tracing::info!(data = %data.display(), "created the data directory"),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

@@ -163,7 +163,7 @@ impl SupervisedChild {
         if has_own_group {
             command.process_group(0);
         }
-        kill_when_parent_dies(&mut command);
+        crate::sys::kill_when_parent_dies(&mut command);
         let child = command.spawn()?;
         let mut watchdog = Command::new("/bin/sh");
         // In the child's group, a signal that is passed on early would end it before its trap is set.
@@ -204,12 +204,4 @@ impl SupervisedChild {
         let status = self.child.wait().expect("it is a child of this process");
         status.signal().map(exit_code_for_signal).or_else(|| status.code()?.try_into().ok()).unwrap_or(u8::MAX)
     }
-}
-
-/// Has the child killed when this process dies: nothing would keep the child's session alive then, or stop it in time.
-#[expect(unsafe_code, reason = "only the child can ask for that")]
-fn kill_when_parent_dies(command: &mut Command) {
-    let ask = || Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?);
-    // SAFETY: it makes one system call, and neither allocates nor locks.
-    unsafe { command.pre_exec(ask) };
 }
