@@ -291,7 +291,7 @@ impl Draw {
             ),
             12 if self.uses("lock values", 50) => {
                 let options = join_chosen([(true, format!("session=$holder({lock}) fence=$fence({lock})")), keyed]);
-                request(&format!("PUT /v1/locks/{lock}"), &options, "b")
+                request(&format!("PUT /v1/locks/{lock}"), &options, "=b")
             }
             13 if self.uses("lock lists", 40) => "GET /v1/locks?prefix=k".to_owned(),
             12 | 13 => on_lock(
