@@ -7,6 +7,7 @@ use super::globals::GlobalCliOptions;
 use super::stderr::print_stderr;
 use crate::api::cluster::{NodesView, REPLICAS_DEFAULT};
 use crate::api::membership::Already;
+use crate::api::problem::code;
 use crate::client::membership::Change;
 use crate::client::{Client, ENDPOINTS_DEFAULT};
 use crate::exit::Exit;
@@ -198,7 +199,7 @@ async fn leave(globals: &GlobalCliOptions, options: AwaitedChangeFlags) -> Resul
     }
     let client_of = |endpoints| GlobalCliOptions { endpoints, ..globals.clone() }.build_client();
     let view = match client_of(vec![first.to_owned()])?.nodes().await {
-        Err(error) if error.has_code("no-cluster") => None,
+        Err(error) if error.has_code(code::NO_CLUSTER) => None,
         view => Some(view?),
     };
     let Some(NodesView { node: Some(node), nodes, .. }) = view else {
