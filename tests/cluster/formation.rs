@@ -42,11 +42,15 @@ fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
     cluster.put(0, "k", b"v");
     let left = run_at(&cluster.nodes[3], "node leave --yes");
     assert!(left.status.success(), "{left:?}");
-    let node = &mut cluster.nodes[3];
+    let node = &cluster.nodes[3];
     eventually("it says that it has left", || {
         node.client().send("GET", "/readyz", &[], b"").ok().filter(|it| it.text().contains("has left the cluster"))
     });
     assert!(node.responds_ok("/livez") && run_at(node, "node leave --yes").status.success());
+    let endpoints = format!("{},{}", node.http, cluster.nodes[0].http);
+    let node = &mut cluster.nodes[3];
+    let passed_on = run_at(node, &format!("incr n --endpoint {endpoints}"));
+    assert_eq!(passed_on.stdout, b"1\n", "{passed_on:?}");
     node.stop();
     node.start();
     let id = wait_for_new_id(&cluster, 3, id);
@@ -62,7 +66,9 @@ fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
     let mut empty = NodeProcess::new(cluster.root.path(), "empty", SMALL);
     empty.start();
     eventually("it lives", || empty.responds_ok("/livez").then_some(()));
-    assert_eq!(run_at(&empty, "node shrink --yes --keep a:1,b:1,c:1").status.code(), Some(9));
+    for command in ["node shrink --yes --keep a:1,b:1,c:1", "node leave --yes"] {
+        assert_eq!(run_at(&empty, command).status.code(), Some(9), "{command}");
+    }
     cluster.nodes[3].start();
     wait_for_new_id(&cluster, 3, id);
     assert_eq!(cluster.get(3, "k").as_deref(), Some(&b"v"[..]));

@@ -1,4 +1,4 @@
-"""What an operator does with helm and kubectl. No scenario types a command of steadfast that changes the cluster."""
+"""What an operator does with helm and kubectl. Only a recovery takes a command of steadfast that changes the cluster."""
 
 import base64
 import contextlib
@@ -92,13 +92,26 @@ class Deployment:
         yield
         is_over.set()
         writer.join()
+        self.check_keys()
+        print(f"all {len(self.acknowledged)} acknowledged writes are there; {len(failures)} failed {set(failures) or ''}", flush=True)
+
+    def check_keys(self) -> None:
         page = self.get("/v1/kv")
         found = {item["key"] for item in page["items"]}
         while page.get("cursor"):
             page = self.get(f"/v1/kv?cursor={page['cursor']}")
             found |= {item["key"] for item in page["items"]}
         assert self.acknowledged <= found, f"lost: {self.acknowledged - found}"
-        print(f"all {len(self.acknowledged)} acknowledged writes are there; {len(failures)} failed {set(failures) or ''}", flush=True)
+
+    def recover(self, cluster: str) -> None:
+        """Follows the manual, except that the pod runs the command itself, since this kubelet has no `exec`."""
+        self.run("kubectl scale statefulset steadfast --replicas=0")
+        self.run("kubectl wait pod --selector=app=steadfast --for=delete")
+        pod = (ROOT / "deploy/kubernetes-recover.yaml").read_text()
+        self.run("kubectl apply -f -", pod.replace('command: [sleep, "86400"]', f'args: [cluster, recover, --data, /data/node, --confirm, "{cluster}"]'))
+        self.run("kubectl wait pod steadfast-recover --for=jsonpath={.status.phase}=Succeeded")
+        self.run("kubectl delete pod steadfast-recover")
+        self.run("kubectl scale statefulset steadfast --replicas=3")
 
     def remove(self) -> None:
         self.run("helm uninstall steadfast --ignore-not-found")
@@ -121,9 +134,12 @@ def chart(it: Deployment) -> None:
     assert it.run(f"{ROOT}/deploy/helm/manifest") == (ROOT / "deploy/kubernetes.yaml").read_text(), "regenerate deploy/kubernetes.yaml"
     everything = ("--set=zones=true,monitoring.enabled=true,tls.certManager.issuerRef.name=ca,tls.requireClientCerts=true"
                   ",backup.to=s3://a/b,backup.publicKey=age1abc,settings.memory_max=536870912,shards=6"
-                  ",requireDistinctHosts=true,podLabels.team=a,image.pullSecrets={registry}")
+                  ",requireDistinctHosts=true,podLabels.team=a,image.pullSecrets={registry},userId=null"
+                  ",extraVolumes[0].name=ca,extraVolumes[0].configMap.name=ca,extraVolumeMounts[0].name=ca,extraVolumeMounts[0].mountPath=/ca")
     documents = it.run(f"helm template cache {CHART} {everything}").split("\n---\n")
     assert any('steadfast_shard_leads{job="cache",namespace="default"}' in text for text in documents) and any('"536870912"' in text for text in documents)
+    pods = [text for text in documents if "containers:" in text]
+    assert len(pods) == 3 and all('"mountPath":"/ca"' in text and "runAsUser" not in text for text in pods)
     # The server does not know the kinds of cert-manager and the Prometheus operator.
     built_in = [text for text in documents if "cert-manager.io/v1" not in text and "monitoring.coreos.com/v1" not in text]
     assert len(documents) - len(built_in) == 3
@@ -166,6 +182,7 @@ def life(it: Deployment) -> None:
         assert it.await_cluster("grown on the old volumes", 5)["steadfast-4"] > max(nodes.values())
         it.run("helm rollback steadfast")
         it.await_cluster("rolled back", 3)
+    cluster = it.get("/v1/cluster")["cluster"]
     it.lose_volumes(0, 1)
 
     def waits(name: str) -> bool:
@@ -178,6 +195,9 @@ def life(it: Deployment) -> None:
         await_condition(f"{name} to name the recovery", lambda: waits(name) and "cluster recover" in it.kubelet.nodes()[name].log.read_text())
         assert json.loads(it.send(it.kubelet.nodes()[name].address, "GET", "/v1/cluster"))["cluster"] is None
     print("two of three volumes lost: the empty nodes wait, and name `cluster recover`")
+    it.recover(cluster)
+    it.await_cluster("recovered", 3)
+    it.check_keys()
 
 
 def upgrade_by_helm(it: Deployment) -> None:
@@ -213,7 +233,7 @@ def tls_and_backups(it: Deployment) -> None:
     variables = "ACCESS_KEY_ID=tester SECRET_ACCESS_KEY=for-this-test ENDPOINT_URL=http://10.73.0.1:9000 ALLOW_HTTP=true REGION=us-east-1"
     it.run("kubectl create secret generic store " + " ".join(f"--from-literal=AWS_{word}" for word in variables.split()))
     public_key = it.run(f"{programs}/steadfast-storage keygen backup.key").split()[-1]
-    it.helm("replicas=4 tls.existingSecret=certificate tls.requireClientCerts=true"
+    it.helm("replicas=4 userId=1000660000 tls.existingSecret=certificate tls.requireClientCerts=true"
             f" backup.to=s3://backups/cache backup.credentialsSecret=store backup.publicKey={public_key}")
     it.await_cluster("installed with TLS", 4)
     with it.load():

@@ -128,6 +128,7 @@ fn docker_image_tags_match_this_release() {
         "deploy/Dockerfile",
         "deploy/compose.yaml",
         "deploy/kubernetes.yaml",
+        "deploy/kubernetes-recover.yaml",
         "docs/operate/kubernetes.md",
         "docs/start/install.md",
     ];

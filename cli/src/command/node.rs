@@ -199,12 +199,18 @@ async fn leave(globals: &GlobalCliOptions, options: AwaitedChangeFlags) -> Resul
     }
     let client_of = |endpoints| GlobalCliOptions { endpoints, ..globals.clone() }.build_client();
     let view = match client_of(vec![first.to_owned()])?.nodes().await {
-        Err(error) if error.has_code(code::NO_CLUSTER) => None,
-        view => Some(view?),
+        Err(error) if error.has_code(code::NO_CLUSTER) => {
+            let already = Already { why: "the local node has left its cluster".to_owned(), operation: None };
+            return Ok(CliCommandResult::Membership(MembershipCliOutput::AlreadyDone(already)));
+        }
+        view => view?,
     };
-    let Some(NodesView { node: Some(node), nodes, .. }) = view else {
-        let already = Already { why: "the local node is in no cluster".to_owned(), operation: None };
-        return Ok(CliCommandResult::Membership(MembershipCliOutput::AlreadyDone(already)));
+    let NodesView { node: Some(node), nodes, .. } = view else {
+        return Err(CliError::Refused {
+            what: "the local node is in no cluster, but may have been a member before it lost its disk".to_owned(),
+            advice: "stop it; if `steadfast node list` at a member shows its address: steadfast node remove ID"
+                .to_owned(),
+        });
     };
     // Only the others can tell how it ends.
     let others = nodes.into_iter().filter(|it| it.view.id != node).filter_map(|it| it.view.http);

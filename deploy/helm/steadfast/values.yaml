@@ -55,6 +55,11 @@ requireDistinctHosts: false
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# The user and the group of all pods. Set it to null where the platform assigns them, as OpenShift does.
+userId: 7301
+# For the pods of nodes and of jobs, as in a pod's spec: for an audit log, say, or the CA of an object store.
+extraVolumes: []
+extraVolumeMounts: []
 
 # The job that moves the data off pods before they go.
 shrink:

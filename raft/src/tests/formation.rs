@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::join_all;
+
 use super::*;
 use crate::cluster::membership::changes::MembershipChangeRequest;
 
@@ -137,6 +139,38 @@ fn new_nodes_wait_beside_a_survivor_whether_they_reach_it_or_not() {
             assert!(matches!(hosts[empty].bootstrap(&[empty]).await, Err(BootstrapError::Conflict(_))));
         });
     }
+}
+
+#[test]
+fn third_node_is_not_ready_while_the_first_has_the_only_copy() {
+    with_hosts(1, |mut hosts, fabric| async move {
+        hosts[0].bootstrap(&[0]).await.expect("it is free");
+        hosts.extend([start_fresh_host(&fabric, 1, forming()).await, start_fresh_host(&fabric, 2, forming()).await]);
+        let is_ready = |host: &SimHost| host.node.status().why_not_ready().is_none();
+        let all_ready = async {
+            while !hosts.iter().all(is_ready) {
+                sleep(Duration::from_micros(100)).await;
+            }
+        };
+        timeout(QUIET_TIME, all_ready).await.expect("they join");
+        let table = hosts[0].node.inner.ctx.routing_table();
+        assert!(table.cluster_map().shards().values().all(|it| it.replicas.len() == 3), "{:?}", table.cluster_map());
+    });
+}
+
+#[test]
+fn node_whose_seeds_have_become_another_cluster_keeps_its_data_and_says_how_to_join() {
+    with_hosts(0, |_, fabric| async move {
+        let (hosts, cluster) = form_with_a_key(&fabric).await;
+        let disk = join_all(hosts.into_iter().map(SimHost::crash)).await.remove(2);
+        let recovered = start_host(&fabric, 0).await;
+        recovered.bootstrap(&[0]).await.expect("it is free");
+        let outdated = start_on(&fabric, 2, disk).await;
+        sleep(QUIET_TIME).await;
+        let why = outdated.node.admin().explain_wait().await.unwrap_or_default();
+        assert!(why.contains("move its data directory away"), "{why}");
+        assert_eq!(outdated.node.cluster_id(), Some(cluster));
+    });
 }
 
 #[test]

@@ -117,6 +117,28 @@ fn release_0_3_and_this_build_apply_all_writes_identically() {
     check_mixed_cluster(cluster, V0_3, |session| session.memcached("flush_all 86400|") == "OK|");
 }
 
+#[test]
+#[ignore = "needs release 0.3.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
+fn node_that_loses_its_disk_beside_release_0_3_replaces_itself_once_a_member_is_upgraded() {
+    let mut cluster = ProcessCluster::start_with_binary(&V0_3.binary_path(), SMALL).into_bootstrapped(SHARDS_MIXED);
+    cluster.put(0, "k", b"v");
+    let seeds = cluster.peer_addresses().join(",");
+    let lost = &mut cluster.nodes[2];
+    lost.kill();
+    fs::remove_dir_all(&lost.data).expect("the node has made it");
+    lost.program = PROGRAM.into();
+    lost.environment.extend([("STEADFAST_SEEDS", seeds.into()), ("STEADFAST_CLUSTER_SIZE", "3".into())]);
+    lost.start();
+    let why = eventually("it has asked the members", || {
+        Some(lost.client().send("GET", "/readyz", &[], b"").ok()?.text()).filter(|it| it.contains("waits to join"))
+    });
+    println!("{why}");
+    assert_eq!(cluster.get(0, "k").as_deref(), Some(&b"v"[..]));
+    restart_as_build(&mut cluster, 0, Path::new(PROGRAM));
+    assert_eq!(cluster.cluster_view(2).expect("it is ready")["node"], 4);
+    assert_eq!(cluster.get(2, "k").as_deref(), Some(&b"v"[..]));
+}
+
 /// Starts three nodes of a release, and replaces one with this build. Leaders then stay where they are put.
 fn start_mixed_cluster(release: PastRelease) -> ProcessCluster {
     let (old, new) = (&release.binary_path(), Path::new(PROGRAM));

@@ -40,9 +40,11 @@ enableServiceLinks: false
 automountServiceAccountToken: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 7301
-  runAsGroup: 7301
-  fsGroup: 7301
+  {{- if .Values.userId }}
+  runAsUser: {{ int64 .Values.userId }}
+  runAsGroup: {{ int64 .Values.userId }}
+  fsGroup: {{ int64 .Values.userId }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
 {{- with .Values.image.pullSecrets }}
@@ -67,6 +69,9 @@ volumes:
   - name: tls
     secret: { secretName: {{ . | quote }}, defaultMode: 288 }
   {{- end }}
+  {{- range .Values.extraVolumes }}
+  - {{ toJson . }}
+  {{- end }}
 {{- end }}
 
 {{- define "steadfast.container" -}}
@@ -79,6 +84,9 @@ volumeMounts:
   - { name: token, mountPath: /etc/steadfast, readOnly: true }
   {{- if include "steadfast.tlsSecret" . }}
   - { name: tls, mountPath: /etc/steadfast-tls, readOnly: true }
+  {{- end }}
+  {{- range .Values.extraVolumeMounts }}
+  - {{ toJson . }}
   {{- end }}
 {{- end }}
 

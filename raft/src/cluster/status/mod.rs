@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
-use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
-use steadfast_state::machine::meta::{NodePhase, NodeRecord};
+use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
 
 use self::health::ImportEvictionTracker;
 use self::reports::PeerReports;
@@ -78,12 +78,8 @@ impl StatusMonitor {
             return Some("it has not received the cluster map yet".into());
         }
         // An orchestrator that saw it ready would stop the next node, while the shards still lack a replica.
-        let is_replaced_by_me = |it: &NodeRecord| {
-            it.phase == NodePhase::Leaving { replacement: Some(me) }
-                || it.addresses.peer.ends_with(DISPLACED_SUFFIX) && table.cluster_map().last_node_id() == me
-        };
-        if self.ctx.config.formation.is_some() && table.cluster_map().nodes().values().any(is_replaced_by_me) {
-            return Some("it is still taking over the replicas of the node that it replaces".into());
+        if let Some(why) = self.ctx.config.formation.and_then(|_| why_shards_wait_for(me, table.cluster_map())) {
+            return Some(why.into());
         }
         // Not the replicas that are being moved here: no quorum depends on them yet.
         let records = table.cluster_map().shards().values();
@@ -237,6 +233,24 @@ impl StatusMonitor {
             confirmed_ms_ago: shard.ms_since_quorum_ack(),
         }
     }
+}
+
+/// Says why shards have too few replicas until a new node has received its own.
+fn why_shards_wait_for(node: NodeId, map: &ClusterMap) -> Option<&'static str> {
+    let is_replaced_by_it = |it: &NodeRecord| {
+        it.phase == NodePhase::Leaving { replacement: Some(node) }
+            || it.addresses.peer.ends_with(DISPLACED_SUFFIX) && map.last_node_id() == node
+    };
+    if map.nodes().values().any(is_replaced_by_it) {
+        return Some("it is still taking over the replicas of the node that it replaces");
+    }
+    let adds_it = |it: &MembershipOperationRecord| {
+        it.node == Some(node) && it.ended.is_none() && matches!(it.request, MembershipRequest::Add { .. })
+    };
+    let least = limits::REPLICAS_MIN as usize;
+    let lacks_replicas = least <= map.nodes().len() && map.shards().values().any(|it| it.replicas.len() < least);
+    (lacks_replicas && map.operations().values().any(adds_it))
+        .then_some("it is still receiving replicas of shards that have only one")
 }
 
 fn unopened_replica_status(shard: ShardId, voters: Vec<NodeId>) -> LocalShardStatus {

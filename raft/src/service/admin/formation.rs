@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use steadfast_codec::limits::{self, BOOTSTRAP_TIMEOUT};
-use steadfast_codec::types::{DirectoryId, NodeId};
+use steadfast_codec::types::{ClusterId, DirectoryId, NodeId};
 use steadfast_state::entry::membership::MembershipRequest;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -49,20 +49,46 @@ struct SeedSurvey {
 impl AdminHandle<'_> {
     /// Brings this node into a cluster, and then tidies up after lost nodes, for ever.
     pub(crate) async fn run_formation(self, formation: Formation) {
-        let mut warned_at = Instant::now();
-        while let Err(why) = self.step_toward_cluster(formation).await {
-            if WARNING_INTERVAL < warned_at.elapsed() {
-                tracing::warn!("{why}");
-                warned_at = Instant::now();
+        let enter = async {
+            while let Err(why) = self.step_toward_cluster(formation).await {
+                *self.inner.monitor.formation_wait.lock() = Some(why);
+                sleep(STEP_INTERVAL).await;
             }
-            *self.inner.monitor.formation_wait.lock() = Some(why);
-            sleep(STEP_INTERVAL).await;
+        };
+        tokio::select! {
+            biased;
+            () = enter => {}
+            () = self.warn_of_waiting() => {}
         }
         self.inner.monitor.formation_wait.lock().take();
-        while formation.shards.is_none() && !self.make_first_shard_automatic().await {
-            sleep(STEP_INTERVAL).await;
+        // This lasts for as long as an upgrade is held open.
+        let choose_shards = async {
+            while formation.shards.is_none() && !self.make_first_shard_automatic().await {
+                sleep(STEP_INTERVAL).await;
+            }
+        };
+        tokio::join!(biased; choose_shards, self.remove_displaced_nodes());
+    }
+
+    async fn warn_of_waiting(self) {
+        loop {
+            sleep(WARNING_INTERVAL).await;
+            if let Some(why) = self.explain_wait().await {
+                tracing::warn!("{why}");
+            }
         }
-        self.remove_displaced_nodes().await;
+    }
+
+    /// Says what this node waits for, and whether its seeds have left it behind, as after a recovery.
+    pub(crate) async fn explain_wait(self) -> Option<String> {
+        let why = self.inner.monitor.formation_wait.lock().clone()?;
+        let Some(own) = self.node.cluster_id() else { return Some(why) };
+        let survey = self.survey_seeds().await;
+        let Some((other, at)) = survey.members().find(|(cluster, _)| *cluster != own) else { return Some(why) };
+        Some(format!(
+            "{why}; its seed {at} is in another cluster, {other}; if that was recovered from this one, stop this node, \
+             move its data directory away, and start it again to have it join; otherwise correct `seeds`"
+        ))
     }
 
     /// Succeeds once a quorum has confirmed that this node is a member. The error says what the node waits for.
@@ -88,7 +114,7 @@ impl AdminHandle<'_> {
     /// Returns what this node waits for after the attempt.
     async fn join_or_form(self, Formation { size, shards }: Formation) -> String {
         let (ctx, survey) = (&self.inner.ctx, self.survey_seeds().await);
-        let members: Vec<_> = survey.nodes.values().filter_map(|it| Some((it.member?.cluster, &it.peer))).collect();
+        let members: Vec<_> = survey.members().collect();
         if let [(one, at), ..] = members[..] {
             return match members.iter().find(|(cluster, _)| *cluster != one) {
                 None => self.ask_to_join(members.iter().map(|(_, peer)| *peer)).await,
@@ -119,8 +145,7 @@ impl AdminHandle<'_> {
             return Ok(());
         }
         let survey = self.survey_seeds().await;
-        let member =
-            survey.nodes.values().find_map(|it| Some(format!("{} is in cluster {}", it.peer, it.member?.cluster)));
+        let member = survey.members().next().map(|(cluster, at)| format!("{at} is in cluster {cluster}"));
         member.or(survey.failures.into_iter().next()).map_or(Ok(()), |why| {
             Err(BootstrapError::Conflict(format!(
                 "this node has the setting cluster_size, and not all its seeds are known to be new: {why}; nothing was \
@@ -196,6 +221,11 @@ impl AdminHandle<'_> {
 }
 
 impl SeedSurvey {
+    /// Returns the cluster and the address of each node that is in one.
+    fn members(&self) -> impl Iterator<Item = (ClusterId, &PeerAddress)> {
+        self.nodes.values().filter_map(|it| Some((it.member?.cluster, &it.peer)))
+    }
+
     /// Returns the nodes that form the cluster, in the order of their ids. None of the nodes is in a cluster.
     fn founders(&self, size: usize, own: &PeerAddress) -> Result<Vec<PeerAddress>, String> {
         let mut founders: Vec<_> = self.nodes.values().map(|it| it.peer.clone()).collect();

@@ -66,7 +66,8 @@ impl ClusterReport {
                 format!("unavailable: {counts}; a shard without a leader serves no keys")
             }
             ClusterHealthVerdict::NotFounded => "not founded: the nodes that responded belong to no cluster yet; run \
-                 `steadfast cluster init --node PEER_HOST:PORT`, with a --node for each"
+                 `steadfast cluster init --node PEER_HOST:PORT`, with a --node for each; a node with the setting \
+                 cluster_size instead says at /readyz what it waits for"
                 .to_owned(),
             ClusterHealthVerdict::Mixed => {
                 "mixed: the endpoints belong to different clusters; choose one cluster with --endpoint".to_owned()

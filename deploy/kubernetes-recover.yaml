@@ -1,0 +1,30 @@
+# A pod in which to run `steadfast cluster recover` on a surviving volume. Name your image and that volume's claim.
+apiVersion: v1
+kind: Pod
+metadata:
+  name: steadfast-recover
+spec:
+  restartPolicy: Never
+  terminationGracePeriodSeconds: 1
+  enableServiceLinks: false
+  automountServiceAccountToken: false
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 7301
+    runAsGroup: 7301
+    fsGroup: 7301
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: { type: RuntimeDefault }
+  containers:
+    - name: recover
+      image: steadfast:0.4.0
+      command: [sleep, "86400"]
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities: { drop: [ALL] }
+      volumeMounts:
+        - { name: data, mountPath: /data }
+  volumes:
+    - name: data
+      persistentVolumeClaim: { claimName: data-steadfast-2 }
