@@ -19,6 +19,9 @@ spec:
     - name: recover
       image: steadfast:0.4.0
       command: [sleep, "86400"]
+      env:
+        # The command works on a copy of each snapshot.
+        - { name: TMPDIR, value: /data }
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
