@@ -1,4 +1,5 @@
-# A pod in which to run `steadfast cluster recover` on a surviving volume. Name your image and that volume's claim.
+# A pod in which to run `steadfast cluster recover` on a surviving volume. Name your image and that volume's claim,
+# and the chart's userId if you have changed it.
 apiVersion: v1
 kind: Pod
 metadata:

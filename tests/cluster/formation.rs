@@ -79,6 +79,31 @@ fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
 }
 
 #[test]
+fn node_of_a_former_cluster_removes_nobody_from_the_one_at_its_peers_addresses() {
+    let mut cluster = ProcessCluster::start_with_nodes(|root| forming_nodes(root, 3, 3));
+    cluster.wait_ready();
+    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    let mut former = cluster.nodes.remove(2);
+    cluster.nodes.iter().for_each(|node| std::fs::remove_dir_all(&node.data).expect("the node has made it"));
+    cluster.nodes.extend(["n4", "n5"].map(|name| NodeProcess::new(cluster.root.path(), name, SMALL)));
+    let seeds = cluster.peer_addresses().join(",");
+    for node in &mut cluster.nodes {
+        node.environment = vec![("STEADFAST_SEEDS", seeds.clone().into()), ("STEADFAST_CLUSTER_SIZE", "4".into())];
+        node.start();
+    }
+    cluster.wait_ready();
+    former.start();
+    eventually("it knows its peers", || {
+        let nodes = former.client().send("GET", "/v1/cluster/nodes", &[], b"").ok()?.text();
+        nodes.contains(&cluster.nodes[0].http.to_string()).then_some(())
+    });
+    let refused = run_at(&former, "node leave --yes --timeout 2s");
+    assert!(!refused.status.success(), "{refused:?}");
+    let history = cluster.client(0).send("GET", "/v1/operations", &[], b"").expect("it answers").text();
+    assert!(!history.contains("remove"), "{history}");
+}
+
+#[test]
 fn redis_is_served_at_a_unix_socket_that_survives_a_kill() {
     let mut cluster = ProcessCluster::start_with_nodes(|root| {
         let mut nodes = forming_nodes(root, 1, 1);

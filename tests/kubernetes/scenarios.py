@@ -134,12 +134,15 @@ def chart(it: Deployment) -> None:
     assert it.run(f"{ROOT}/deploy/helm/manifest") == (ROOT / "deploy/kubernetes.yaml").read_text(), "regenerate deploy/kubernetes.yaml"
     everything = ("--set=zones=true,monitoring.enabled=true,tls.certManager.issuerRef.name=ca,tls.requireClientCerts=true"
                   ",backup.to=s3://a/b,backup.publicKey=age1abc,settings.memory_max=536870912,shards=6"
-                  ",requireDistinctHosts=true,podLabels.team=a,image.pullSecrets={registry},userId=null"
-                  ",extraVolumes[0].name=ca,extraVolumes[0].configMap.name=ca,extraVolumeMounts[0].name=ca,extraVolumeMounts[0].mountPath=/ca")
+                  ",requireDistinctHosts=true,podLabels.team=a,image.pullSecrets={registry},userId=auto"
+                  ",extraVolumes[0].name=logs,extraVolumes[0].emptyDir.medium=Memory,extraVolumeMounts[0].name=data,extraVolumeMounts[0].mountPath=/audit"
+                  ",backup.extraVolumes[0].name=ca,backup.extraVolumes[0].configMap.name=ca"
+                  ",backup.extraVolumeMounts[0].name=ca,backup.extraVolumeMounts[0].mountPath=/ca")
     documents = it.run(f"helm template cache {CHART} {everything}").split("\n---\n")
     assert any('steadfast_shard_leads{job="cache",namespace="default"}' in text for text in documents) and any('"536870912"' in text for text in documents)
     pods = [text for text in documents if "containers:" in text]
-    assert len(pods) == 3 and all('"mountPath":"/ca"' in text and "runAsUser" not in text for text in pods)
+    assert len(pods) == 3 and not any("runAsUser" in text for text in pods)
+    assert all(sum(part in text for text in pods) == 1 for part in ('"logs"', '"/audit"', '"configMap"', '"/ca"'))
     # The server does not know the kinds of cert-manager and the Prometheus operator.
     built_in = [text for text in documents if "cert-manager.io/v1" not in text and "monitoring.coreos.com/v1" not in text]
     assert len(documents) - len(built_in) == 3

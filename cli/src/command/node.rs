@@ -1,5 +1,7 @@
 //! `steadfast node` and `steadfast placement`
 
+use futures_util::future::join_all;
+
 use super::args::parse_node_id;
 use super::change::{AwaitedChangeFlags, ChangeFlags};
 use super::error::CliError;
@@ -13,6 +15,8 @@ use crate::client::{Client, ENDPOINTS_DEFAULT};
 use crate::exit::Exit;
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
+
+const NODES_PATH: &str = "/v1/cluster/nodes";
 
 pub(super) const HELP: &str = "\
 Lists, adds, removes, replaces and drains nodes while the cluster stays online.
@@ -177,7 +181,7 @@ impl NodeSubcommand {
         let (change, options) = match self {
             Self::Leave(options) => return leave(globals, AwaitedChangeFlags { wait: true, ..options }).await,
             Self::Shrink { keep, options } => {
-                return shrink(client, &keep, AwaitedChangeFlags { wait: true, ..options }, globals.quiet).await;
+                return shrink(client, &keep, AwaitedChangeFlags { wait: true, ..options }, globals).await;
             }
             Self::List => return list_nodes(client).await,
             Self::Add { peer, options } => (Change::Add { peer }, options),
@@ -197,15 +201,14 @@ async fn leave(globals: &GlobalCliOptions, options: AwaitedChangeFlags) -> Resul
         // Without its scheme, it uses TLS if the options ask for that.
         first = first.trim_start_matches("http://");
     }
-    let client_of = |endpoints| GlobalCliOptions { endpoints, ..globals.clone() }.build_client();
-    let view = match client_of(vec![first.to_owned()])?.nodes().await {
+    let view = match client_for(globals, vec![first.to_owned()])?.nodes().await {
         Err(error) if error.has_code(code::NO_CLUSTER) => {
             let already = Already { why: "the local node has left its cluster".to_owned(), operation: None };
             return Ok(CliCommandResult::Membership(MembershipCliOutput::AlreadyDone(already)));
         }
         view => view?,
     };
-    let NodesView { node: Some(node), nodes, .. } = view else {
+    let Some(node) = view.node else {
         return Err(CliError::Refused {
             what: "the local node is in no cluster, but may have been a member before it lost its disk".to_owned(),
             advice: "stop it; if `steadfast node list` at a member shows its address: steadfast node remove ID"
@@ -213,16 +216,37 @@ async fn leave(globals: &GlobalCliOptions, options: AwaitedChangeFlags) -> Resul
         });
     };
     // Only the others can tell how it ends.
-    let others = nodes.into_iter().filter(|it| it.view.id != node).filter_map(|it| it.view.http);
-    let client = client_of(others.chain([first.to_owned()]).collect())?;
+    let others = view.nodes.iter().filter(|it| it.view.id != node).filter_map(|it| it.view.http.clone());
+    let client = client_within_cluster(globals, others.chain([first.to_owned()]).collect(), &view).await?;
     options.plan_and_execute(Change::Remove { node }, &client, globals.quiet).await
+}
+
+fn client_for(globals: &GlobalCliOptions, endpoints: Vec<String>) -> Result<Client, CliError> {
+    GlobalCliOptions { endpoints, ..globals.clone() }.build_client()
+}
+
+/// Returns a client of those endpoints that are in the cluster of `view`: in another, its ids mean other nodes.
+async fn client_within_cluster(
+    globals: &GlobalCliOptions,
+    mut endpoints: Vec<String>,
+    view: &NodesView,
+) -> Result<Client, CliError> {
+    let all = client_for(globals, endpoints.clone())?;
+    let mut answers =
+        join_all(endpoints.iter().map(|it| all.get_json_at::<NodesView>(it, NODES_PATH))).await.into_iter();
+    endpoints.retain(|_| matches!(answers.next(), Some(Ok(it)) if it.cluster == view.cluster));
+    if endpoints.is_empty() {
+        let what = "no node of the cluster answers any more".to_owned();
+        return Err(CliError::Refused { what, advice: "steadfast cluster status".to_owned() });
+    }
+    client_for(globals, endpoints)
 }
 
 async fn shrink(
     client: &Client,
     keep: &[String],
     options: AwaitedChangeFlags,
-    quiet: bool,
+    globals: &GlobalCliOptions,
 ) -> Result<CliCommandResult, CliError> {
     let view = nodes_as_a_member_sees_them(client).await?;
     let (kept, surplus): (Vec<_>, Vec<_>) =
@@ -245,6 +269,7 @@ async fn shrink(
             advice: "keep three, or restore a backup into a single node".to_owned(),
         });
     }
+    let (client, quiet) = (&client_within_cluster(globals, client.endpoints().to_vec(), &view).await?, globals.quiet);
     for node in surplus {
         let ended = options.clone().plan_and_execute(Change::Remove { node: node.id }, client, quiet).await?;
         if options.ask.dry_run || ended.exit_code() != Exit::Done {
@@ -264,7 +289,7 @@ async fn nodes_as_a_member_sees_them(client: &Client) -> Result<NodesView, CliEr
         return Ok(first?);
     }
     for endpoint in client.endpoints() {
-        if let Ok(view @ NodesView { cluster: Some(_), .. }) = client.get_json_at(endpoint, "/v1/cluster/nodes").await {
+        if let Ok(view @ NodesView { cluster: Some(_), .. }) = client.get_json_at(endpoint, NODES_PATH).await {
             return Ok(view);
         }
     }

@@ -55,9 +55,9 @@ requireDistinctHosts: false
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# The user and the group of all pods. Set it to null where the platform assigns them, as OpenShift does.
+# The user and the group of all pods. `auto` leaves them to a platform that assigns them, as OpenShift does.
 userId: 7301
-# For the pods of nodes and of jobs, as in a pod's spec: for an audit log, say, or the CA of an object store.
+# For the nodes' pods, as in a pod's spec, such as for an audit log.
 extraVolumes: []
 extraVolumeMounts: []
 
@@ -89,3 +89,6 @@ backup:
   serviceAccountName: ""
   # A public key of age, which begins with age1, to encrypt the backups.
   publicKey: ""
+  # For the job's pod, such as for the CA of the store.
+  extraVolumes: []
+  extraVolumeMounts: []

@@ -142,20 +142,32 @@ fn new_nodes_wait_beside_a_survivor_whether_they_reach_it_or_not() {
 }
 
 #[test]
-fn third_node_is_not_ready_while_the_first_has_the_only_copy() {
-    with_hosts(1, |mut hosts, fabric| async move {
-        hosts[0].bootstrap(&[0]).await.expect("it is free");
-        hosts.extend([start_fresh_host(&fabric, 1, forming()).await, start_fresh_host(&fabric, 2, forming()).await]);
-        let is_ready = |host: &SimHost| host.node.status().why_not_ready().is_none();
-        let all_ready = async {
-            while !hosts.iter().all(is_ready) {
-                sleep(Duration::from_micros(100)).await;
+fn three_nodes_are_never_all_ready_while_the_first_has_the_only_copy() {
+    let is_ready = |host: &SimHost| host.node.status().why_not_ready().is_none();
+    let wait_until_ready = async move |hosts: &[SimHost]| {
+        let begun = Instant::now();
+        while !hosts.iter().all(is_ready) {
+            assert!(begun.elapsed() < 3 * QUIET_TIME, "the nodes do not become ready");
+            sleep(Duration::from_micros(100)).await;
+        }
+    };
+    for is_second_away in [false, true] {
+        with_hosts(1, |mut hosts, fabric| async move {
+            hosts[0].bootstrap(&[0]).await.expect("it is free");
+            hosts.push(start_fresh_host(&fabric, 1, forming()).await);
+            wait_for_cluster_of(&hosts).await;
+            let away = if is_second_away { Some(hosts.remove(1).crash().await) } else { None };
+            hosts.push(start_fresh_host(&fabric, 2, forming()).await);
+            if let Some(disk) = away {
+                sleep(QUIET_TIME).await;
+                assert!(is_ready(&hosts[0]) && !is_ready(&hosts[1]));
+                hosts.push(start_on(&fabric, 1, disk).await);
             }
-        };
-        timeout(QUIET_TIME, all_ready).await.expect("they join");
-        let table = hosts[0].node.inner.ctx.routing_table();
-        assert!(table.cluster_map().shards().values().all(|it| it.replicas.len() == 3), "{:?}", table.cluster_map());
-    });
+            wait_until_ready(&hosts).await;
+            let table = hosts[0].node.inner.ctx.routing_table();
+            assert!(table.cluster_map().shards().values().all(|it| it.replicas.len() == 3));
+        });
+    }
 }
 
 #[test]
@@ -168,7 +180,7 @@ fn node_whose_seeds_have_become_another_cluster_keeps_its_data_and_says_how_to_j
         let outdated = start_on(&fabric, 2, disk).await;
         sleep(QUIET_TIME).await;
         let why = outdated.node.admin().explain_wait().await.unwrap_or_default();
-        assert!(why.contains("move its data directory away"), "{why}");
+        assert!(why.contains(&format!("if cluster {cluster} is one that")), "{why}");
         assert_eq!(outdated.node.cluster_id(), Some(cluster));
     });
 }

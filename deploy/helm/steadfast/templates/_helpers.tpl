@@ -40,10 +40,11 @@ enableServiceLinks: false
 automountServiceAccountToken: false
 securityContext:
   runAsNonRoot: true
-  {{- if .Values.userId }}
-  runAsUser: {{ int64 .Values.userId }}
-  runAsGroup: {{ int64 .Values.userId }}
-  fsGroup: {{ int64 .Values.userId }}
+  {{- if ne (toString .Values.userId) "auto" }}
+  {{- $id := .Values.userId | default 7301 | int64 }}
+  runAsUser: {{ $id }}
+  runAsGroup: {{ $id }}
+  fsGroup: {{ $id }}
   {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
@@ -69,9 +70,6 @@ volumes:
   - name: tls
     secret: { secretName: {{ . | quote }}, defaultMode: 288 }
   {{- end }}
-  {{- range .Values.extraVolumes }}
-  - {{ toJson . }}
-  {{- end }}
 {{- end }}
 
 {{- define "steadfast.container" -}}
@@ -84,9 +82,6 @@ volumeMounts:
   - { name: token, mountPath: /etc/steadfast, readOnly: true }
   {{- if include "steadfast.tlsSecret" . }}
   - { name: tls, mountPath: /etc/steadfast-tls, readOnly: true }
-  {{- end }}
-  {{- range .Values.extraVolumeMounts }}
-  - {{ toJson . }}
   {{- end }}
 {{- end }}
 

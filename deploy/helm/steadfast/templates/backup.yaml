@@ -21,6 +21,9 @@ spec:
           {{- include "steadfast.pod" $ | nindent 10 }}
             # A backup is written here before it is uploaded.
             - { name: scratch, emptyDir: {} }
+            {{- range .extraVolumes }}
+            - {{ toJson . }}
+            {{- end }}
             {{- if .publicKey }}
             - name: key
               downwardAPI:
@@ -34,6 +37,9 @@ spec:
             - name: backup
               {{- include "steadfast.container" $ | nindent 14 }}
                 - { name: scratch, mountPath: /tmp }
+                {{- range .extraVolumeMounts }}
+                - {{ toJson . }}
+                {{- end }}
                 {{- if .publicKey }}
                 - { name: key, mountPath: /etc/steadfast-key, readOnly: true }
                 {{- end }}

@@ -47,6 +47,9 @@ spec:
       {{- end }}
     spec:
       {{- include "steadfast.pod" . | nindent 6 }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
       terminationGracePeriodSeconds: 20
       affinity:
         podAntiAffinity:
@@ -71,6 +74,9 @@ spec:
         - name: steadfast
           {{- include "steadfast.container" . | nindent 10 }}
             - { name: data, mountPath: /data }
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
           envFrom:
             - configMapRef: { name: {{ $name }} }
           env:

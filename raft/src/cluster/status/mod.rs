@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
-use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
+use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
-use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
+use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
 
 use self::health::ImportEvictionTracker;
 use self::reports::PeerReports;
@@ -237,6 +237,9 @@ impl StatusMonitor {
 
 /// Says why shards have too few replicas until a new node has received its own.
 fn why_shards_wait_for(node: NodeId, map: &ClusterMap) -> Option<&'static str> {
+    if !map.nodes().contains_key(&node) {
+        return Some("it has not received the newest cluster map yet");
+    }
     let is_replaced_by_it = |it: &NodeRecord| {
         it.phase == NodePhase::Leaving { replacement: Some(node) }
             || it.addresses.peer.ends_with(DISPLACED_SUFFIX) && map.last_node_id() == node
@@ -244,13 +247,10 @@ fn why_shards_wait_for(node: NodeId, map: &ClusterMap) -> Option<&'static str> {
     if map.nodes().values().any(is_replaced_by_it) {
         return Some("it is still taking over the replicas of the node that it replaces");
     }
-    let adds_it = |it: &MembershipOperationRecord| {
-        it.node == Some(node) && it.ended.is_none() && matches!(it.request, MembershipRequest::Add { .. })
-    };
     let least = limits::REPLICAS_MIN as usize;
-    let lacks_replicas = least <= map.nodes().len() && map.shards().values().any(|it| it.replicas.len() < least);
-    (lacks_replicas && map.operations().values().any(adds_it))
-        .then_some("it is still receiving replicas of shards that have only one")
+    let lacks_it = |it: &ShardRecord| it.replicas.len() < least && it.replicas.iter().all(|it| it.node() != node);
+    (least <= map.nodes().len() && map.shards().values().any(lacks_it))
+        .then_some("it waits for replicas of shards that have only one; that takes three running nodes")
 }
 
 fn unopened_replica_status(shard: ShardId, voters: Vec<NodeId>) -> LocalShardStatus {

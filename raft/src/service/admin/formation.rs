@@ -86,8 +86,9 @@ impl AdminHandle<'_> {
         let survey = self.survey_seeds().await;
         let Some((other, at)) = survey.members().find(|(cluster, _)| *cluster != own) else { return Some(why) };
         Some(format!(
-            "{why}; its seed {at} is in another cluster, {other}; if that was recovered from this one, stop this node, \
-             move its data directory away, and start it again to have it join; otherwise correct `seeds`"
+            "{why}; its seed {at} is in another cluster, {other}; if cluster {own} is one that \
+             `steadfast cluster recover` has replaced, stop this node, move its data directory to a safe place, since it \
+             may hold keys that the recovery lacked, and start it again to have it join"
         ))
     }
 
@@ -120,7 +121,7 @@ impl AdminHandle<'_> {
                 None => self.ask_to_join(members.iter().map(|(_, peer)| *peer)).await,
                 Some((other, there)) => format!(
                     "this node joins no cluster, because its seeds are in two: {at} in {one}, and {there} in {other}; \
-                     empty the data directories of the one that is out of date, or correct `seeds`"
+                     move the data directories of the one that is out of date to a safe place, or correct `seeds`"
                 ),
             };
         }

@@ -21,7 +21,8 @@ pub(super) const HEALTH: Check = Check {
             severity: Severity::Serious,
             when: "the node belongs to no cluster",
             what: "this node belongs to no cluster yet",
-            fix: "bootstrap one, with a --node for each node: steadfast cluster init --node PEER_HOST:PORT",
+            fix: "bootstrap one, with a --node for each node: steadfast cluster init --node PEER_HOST:PORT; \
+                  a node with the setting cluster_size instead says at /readyz what it waits for",
             examine: |facts| Vec::from_iter((facts.status.verdict == NotFounded).then(Evidence::default)),
         },
         LEADERLESS,
