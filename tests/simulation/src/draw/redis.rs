@@ -247,7 +247,8 @@ impl Draw {
         let extras = [
             ("databases", &*other),
             ("all keys", "redis.call('DBSIZE')"),
-            ("publishing", "redis.call('PUBLISH', 'knews', 'a')"),
+            // The model does not know which bystanders listen.
+            ("publishing", "math.min(redis.call('PUBLISH', 'knews', 'a'), 0)"),
         ];
         for (_, call) in extras.iter().filter(|(feature, _)| self.uses(feature, 5)).collect::<Vec<_>>() {
             calls.insert(calls.len() - 1, (*call).to_owned());
