@@ -68,8 +68,12 @@ class Deployment:
 
     def lose_volumes(self, *numbers: int) -> None:
         pods = [self.kubelet.nodes()[f"steadfast-{number}"] for number in numbers]
+        # Or the first pod might have replaced itself before the second is gone.
+        self.kubelet.held = {pod.name for pod in pods}
         self.run("kubectl delete pvc --wait=false " + " ".join(f"data-{pod.name}" for pod in pods))
-        self.run("kubectl delete pod " + " ".join(pod.name for pod in pods))
+        self.run("kubectl delete pod --wait=false " + " ".join(pod.name for pod in pods))
+        await_condition("the pods to stop", lambda: not set(pods) & set(self.kubelet.nodes().values()))
+        self.kubelet.held = set()
 
     @contextlib.contextmanager
     def load(self) -> Iterator[None]:

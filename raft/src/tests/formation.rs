@@ -186,6 +186,29 @@ fn node_whose_seeds_have_become_another_cluster_keeps_its_data_and_says_how_to_j
 }
 
 #[test]
+fn second_lost_disk_names_the_recovery_although_the_meta_shard_has_survived() {
+    with_hosts(0, |_, fabric| async move {
+        let options = SimHostOptions { formation: Some(Formation { size: 3, shards: Some(6) }), ..forming() };
+        let mut hosts = start_fresh_hosts(&fabric, 3, options).await;
+        wait_for_cluster_of(&hosts).await;
+        lose_disk(&mut hosts, &fabric, 0).await;
+        let is_heir_in_meta = || {
+            let table = hosts[2].node.inner.ctx.routing_table();
+            table.cluster_map().shards()[&ShardId::META].replicas.iter().any(|it| it.node() == NodeId(4))
+        };
+        while !is_heir_in_meta() {
+            sleep(Duration::from_micros(100)).await;
+        }
+        fabric.crash_host("m1");
+        lose_disk(&mut hosts, &fabric, 1).await;
+        sleep(QUIET_TIME).await;
+        let why = hosts[1].node.status().why_not_ready().unwrap_or_default();
+        assert!(why.contains("steadfast cluster recover"), "{why}");
+        println!("{why}");
+    });
+}
+
+#[test]
 fn repeated_bootstrap_gives_no_old_id_to_an_empty_disk() {
     with_hosts(3, |mut hosts, fabric| async move {
         hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");

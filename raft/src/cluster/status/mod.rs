@@ -245,12 +245,28 @@ fn why_shards_wait_for(node: NodeId, map: &ClusterMap) -> Option<&'static str> {
             || it.addresses.peer.ends_with(DISPLACED_SUFFIX) && map.last_node_id() == node
     };
     if map.nodes().values().any(is_replaced_by_it) {
+        // The meta shard can outlive two losses in a row that a data shard does not, and then lets both heirs in.
+        if map.shards().values().any(|it| has_lost_most_disks(it, map)) {
+            return Some(
+                "a shard has lost most of its disks; if this lasts, stop all nodes, and run `steadfast cluster \
+                 recover` on a surviving one",
+            );
+        }
         return Some("it is still taking over the replicas of the node that it replaces");
     }
     let least = limits::REPLICAS_MIN as usize;
     let lacks_it = |it: &ShardRecord| it.replicas.len() < least && it.replicas.iter().all(|it| it.node() != node);
     (least <= map.nodes().len() && map.shards().values().any(lacks_it))
         .then_some("it waits for replicas of shards that have only one; that takes three running nodes")
+}
+
+/// Whether most replicas of a shard are on nodes whose addresses later nodes have taken.
+fn has_lost_most_disks(shard: &ShardRecord, map: &ClusterMap) -> bool {
+    let is_lost = |node: NodeId| {
+        let Some(peer) = map.nodes().get(&node).map(|it| &it.addresses.peer) else { return false };
+        peer.ends_with(DISPLACED_SUFFIX) || map.nodes().iter().any(|(id, it)| node < *id && it.addresses.peer == *peer)
+    };
+    shard.replicas.len() / 2 < shard.replicas.iter().filter(|it| is_lost(it.node())).count()
 }
 
 fn unopened_replica_status(shard: ShardId, voters: Vec<NodeId>) -> LocalShardStatus {
