@@ -27,13 +27,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
-use rustix::time::{ClockId, clock_gettime};
 use sha1::{Digest, Sha1};
 use steadfast_codec::limits::ScriptLimits;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
@@ -44,12 +42,15 @@ use steadfast_state::limit;
 use steadfast_state::limit::NEEDS_FULL_RUN;
 use steadfast_state::limit::NO_SCRIPT;
 
+pub use self::time::{CpuTimeBudget, ScriptInterrupt};
+
 mod bits;
 mod json;
 pub mod library;
 mod msgpack;
 mod pattern;
 mod struct_pack;
+mod time;
 mod value;
 
 #[cfg(test)]
@@ -89,14 +90,14 @@ pub fn run_script(
     script: &ScriptInvocation<'_>,
     stage: ScriptScratchKeyspace,
 ) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace) {
-    run_killable_script(script, stage, None)
+    run_interruptible_script(script, stage, None)
 }
 
-/// Like [`run_script`], and ends the script once `is_killed` is set.
-pub fn run_killable_script(
+/// Like [`run_script`], and ends the script once `interrupt` says so.
+pub fn run_interruptible_script(
     script: &ScriptInvocation<'_>,
     mut stage: ScriptScratchKeyspace,
-    is_killed: Option<Arc<AtomicBool>>,
+    interrupt: Option<Arc<ScriptInterrupt>>,
 ) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace) {
     if script.is_hash {
         return (Err(NO_SCRIPT), stage);
@@ -109,10 +110,10 @@ pub fn run_killable_script(
     }
     INTERPRETER.with_borrow_mut(|kept| {
         let interpreter = kept.get_or_insert_with(|| LuaInterpreter::new().expect("Lua starts"));
-        interpreter.running.is_killed.replace(is_killed);
+        interpreter.running.interrupt.replace(interrupt);
         let bytes_before = interpreter.lua.used_memory();
         let ran = interpreter.run_script(script, stage);
-        interpreter.running.is_killed.take();
+        interpreter.running.interrupt.take();
         if interpreter.is_memory_high_after_gc(bytes_before) {
             *kept = None;
         }
@@ -146,7 +147,7 @@ struct ScriptRunState {
     /// The limits of `stage`, which is borrowed during a Redis call.
     limits: Cell<ScriptLimits>,
     budget: Cell<CpuTimeBudget>,
-    is_killed: RefCell<Option<Arc<AtomicBool>>>,
+    interrupt: RefCell<Option<Arc<ScriptInterrupt>>>,
     /// Whether the script's time is up, or it was killed.
     is_timed_out: Cell<bool>,
     /// The error of the first limit that the script exceeded, other than its time limit.
@@ -205,7 +206,7 @@ impl ScriptRunState {
             return Err(Error::MemoryError(NO_MEMORY.to_owned()));
         }
         let mut budget = self.budget.get();
-        if budget.is_exhausted() || self.is_killed() {
+        if budget.is_exhausted() || self.interrupt.borrow().as_ref().is_some_and(|it| it.is_raised()) {
             self.is_timed_out.set(true);
             return Err(Error::runtime("time is up"));
         }
@@ -213,51 +214,13 @@ impl ScriptRunState {
         Ok(())
     }
 
-    fn is_killed(&self) -> bool {
-        self.is_killed.borrow().as_ref().is_some_and(|is_killed| is_killed.load(Ordering::Relaxed))
-    }
-
     /// Returns the failure of a script that was interrupted.
     fn interruption(&self) -> Failure {
         match () {
-            () if self.is_killed() => KILLED,
+            () if self.interrupt.borrow().as_ref().is_some_and(|it| it.is_killed()) => KILLED,
             () if self.stage.borrow().has_brief_time_limit() => NEEDS_FULL_RUN,
             () => timeout_error(self.limits.get()),
         }
-    }
-}
-
-/// A budget of this thread's CPU time, so that a busy machine aborts no script. Reading CPU time takes a system call,
-/// so the first millisecond is free, and it is reread only when the budget could be spent.
-#[derive(Clone, Copy, Debug)]
-pub struct CpuTimeBudget {
-    allowed: Duration,
-    /// The thread's CPU time at which the budget is spent, once measured.
-    end: Option<Duration>,
-    check_at: Instant,
-}
-
-impl CpuTimeBudget {
-    pub(crate) fn new(allowed: Duration) -> Self {
-        Self { allowed, end: None, check_at: now() + Duration::from_millis(1) }
-    }
-
-    /// Starts a budget whose first millisecond counts too, for callers that check seldom.
-    pub fn start_immediately(allowed: Duration) -> Self {
-        Self { allowed, end: Some(thread_cpu_time() + allowed), check_at: now() + allowed }
-    }
-
-    pub fn is_exhausted(&mut self) -> bool {
-        let now = now();
-        if now < self.check_at {
-            return false;
-        }
-        let used = thread_cpu_time();
-        // What ran before the first reading is charged by the wall clock, but a stalled thread keeps half.
-        let unseen = (now - self.check_at).min(self.allowed / 2);
-        let left = self.end.get_or_insert(used + self.allowed - unseen).saturating_sub(used);
-        self.check_at = now + left;
-        left.is_zero()
     }
 }
 
@@ -285,7 +248,7 @@ impl LuaInterpreter {
             stage: RefCell::default(),
             limits: Cell::default(),
             budget: Cell::new(CpuTimeBudget::new(Duration::ZERO)),
-            is_killed: RefCell::default(),
+            interrupt: RefCell::default(),
             is_timed_out: Cell::new(false),
             limit_error: RefCell::default(),
             failed_call: RefCell::default(),
@@ -389,15 +352,6 @@ impl LuaInterpreter {
         }
         Ok(&self.compiled[&hash])
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "scripts run in real time, also in simulations")]
-fn now() -> Instant {
-    Instant::now()
-}
-
-fn thread_cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 /// Compiles a script. Also returns whether the script declares that it does not write.

@@ -204,7 +204,18 @@ fn similar_long_strings_take_linear_time() {
 #[test]
 fn killed_script_ends_whatever_it_catches() {
     let text = "while true do pcall(function() while true do end end) end";
-    assert_eq!(run_within(text, ScriptLimits::DEFAULT, Some(Arc::new(true.into()))), Err(KILLED));
+    let interrupt = ScriptInterrupt::default();
+    assert!(interrupt.kill());
+    assert_eq!(run_within(text, ScriptLimits::DEFAULT, Some(interrupt)), Err(KILLED));
+}
+
+#[test]
+fn expired_script_is_out_of_time_and_cannot_be_killed() {
+    let interrupt = ScriptInterrupt::default();
+    interrupt.expire();
+    assert!(!interrupt.kill());
+    let result = run_within("for _ = 1, 1000 do end", ScriptLimits::DEFAULT, Some(interrupt));
+    assert_eq!(result, Err(timeout_error(ScriptLimits::DEFAULT)));
 }
 
 #[test]
@@ -215,13 +226,13 @@ fn time_limit_interrupts_the_conversion_of_a_long_reply() {
     assert!(value::reply_to_lua(lua, &reply, running).is_err() && running.is_timed_out.get());
 }
 
-fn run_within(text: &str, limits: ScriptLimits, is_killed: Option<Arc<AtomicBool>>) -> Result<RedisReply, Failure> {
+fn run_within(text: &str, limits: ScriptLimits, interrupt: Option<ScriptInterrupt>) -> Result<RedisReply, Failure> {
     let LogCommand::Write(batch) = eval_command(text, &["0"]) else { unreachable!("scripts are calls") };
     let script = batch.calls().next().and_then(RedisCall::as_script).expect("it is one");
     let keyspace = state_with_all_slots().keyspace().clone();
     let mut stage = ScriptScratchKeyspace::new(keyspace, batch.batch_options().expect("it is a batch"));
     stage.set_script_limits(limits);
-    run_killable_script(&script, stage, is_killed).0
+    run_interruptible_script(&script, stage, interrupt.map(Arc::new)).0
 }
 
 #[test]

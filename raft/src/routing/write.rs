@@ -27,6 +27,7 @@ use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::write::propose::{AppliedProposal, ProposalError};
 use crate::replica::write::script_runner::TrialVerdict;
+use crate::replica::write::scripts::TrialError;
 use crate::replica::write::tags::TermTag;
 use crate::wal::{WalFullError, WalReservation};
 
@@ -215,9 +216,10 @@ impl RequestRouter {
             let response = self.write(shard, attempt, tag, deadline).await?;
             if response.body.was_undone_by(FailureKind::Slow) {
                 match shard.try_slow_scripts(request, deadline).await {
-                    Some(TrialVerdict::Run(time)) => script_time = time,
-                    Some(TrialVerdict::Answer(body)) => return Ok(ShardResponse { body, ..response }),
-                    None => return Err(overloaded_error(InflightLimitKind::Proposals)),
+                    Ok(TrialVerdict::Run(time)) => script_time = time,
+                    Ok(TrialVerdict::Answer(body)) => return Ok(ShardResponse { body, ..response }),
+                    Err(TrialError::NoTurn) => return Err(overloaded_error(InflightLimitKind::Proposals)),
+                    Err(TrialError::Deposed) => return Err(ServeAttemptError::Retry(None)),
                 }
             } else if response.body.was_undone_by(FailureKind::Locked) {
                 has_met_lock = true;

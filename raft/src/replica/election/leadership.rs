@@ -124,6 +124,13 @@ impl Shard {
         }
     }
 
+    /// Waits until this replica does not lead.
+    pub(crate) async fn wait_until_deposed(&self) {
+        while let view @ LeadershipView { state: ServerState::Leader, .. } = self.leadership() {
+            self.wait_leadership_change_from(&view).await;
+        }
+    }
+
     /// Wakes those who wait for a change of leadership, until the replica stops. openraft's own channel changes with
     /// every message from the leader, and would wake them all each time.
     pub(crate) async fn announce_leadership_changes(self) {

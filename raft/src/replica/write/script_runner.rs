@@ -6,21 +6,21 @@
 //!                                                      +--> too slow for the request's deadline: the sender extends that
 //! ```
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use steadfast_codec::limits::{self, ScriptLimits};
 use steadfast_codec::types::ReleaseVersion;
-use steadfast_lua::CpuTimeBudget;
+use steadfast_lua::{CpuTimeBudget, ScriptInterrupt};
 use steadfast_state::commands::script::ScriptRunnerFn;
 use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::{Failure, FailureKind};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::headroom::MemoryHeadroom;
 
@@ -41,8 +41,8 @@ pub(crate) struct ScriptRunner {
     headroom: MemoryHeadroom,
     host: Arc<ScriptHost>,
     running: Arc<RunningScripts>,
-    /// For each script that has outlasted its brief run, the flag that kills it.
-    killable: Arc<Mutex<Vec<Weak<AtomicBool>>>>,
+    /// For each script that has outlasted its brief run, what kills it.
+    killable: Arc<Mutex<Vec<Weak<ScriptInterrupt>>>>,
 }
 
 /// Each running script holds a clone of the reference.
@@ -53,8 +53,15 @@ struct RunningScripts(Arc<()>);
 #[derive(Debug)]
 pub(crate) struct ScriptTrial {
     pub(crate) batch: WriteRequest,
-    /// The time for each script, if the request's deadline leaves less than the full time.
-    pub(crate) short_time: Option<Duration>,
+    pub(crate) control: TrialControl,
+}
+
+/// What ends the scripts of a trial early. Clones share state.
+#[derive(Clone, Debug)]
+pub(crate) struct TrialControl {
+    /// The trial's time, if the request's deadline leaves less than the full time.
+    short_time: Option<Duration>,
+    interrupt: Arc<ScriptInterrupt>,
 }
 
 /// What follows the trial of a batch's scripts.
@@ -76,8 +83,7 @@ impl ScriptRunner {
     }
 
     /// Returns what runs the scripts of one entry or commit, on the calling thread. They share a budget of time.
-    /// `short_time` is that of a [`ScriptTrial`].
-    pub(crate) fn for_batch(&self, short_time: Option<Duration>) -> Box<ScriptRunnerFn<'static>> {
+    pub(crate) fn for_batch(&self, trial: Option<TrialControl>) -> Box<ScriptRunnerFn<'static>> {
         let (runner, mut budget) = (self.clone(), CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX));
         Box::new(move |script, mut stage| {
             if budget.is_exhausted() {
@@ -86,22 +92,24 @@ impl ScriptRunner {
             let (limits, running) = (runner.limits_at(stage.release()), Arc::clone(&runner.running.0));
             // The runner's own reference leaves a share to all else that the node does.
             let share_bytes = runner.headroom.script_bytes_max(Arc::strong_count(&running));
+            let short_time = trial.as_ref().and_then(|trial| trial.short_time);
             stage.set_script_limits(ScriptLimits {
-                brief_time_max: short_time.unwrap_or(limits.brief_time_max),
+                brief_time_max: short_time.map_or(limits.brief_time_max, |time| time.min(limits.time_max)),
                 bytes_max: limits.bytes_max.min(share_bytes),
                 ..limits
             });
             stage.set_host(&runner.host);
-            let is_slow = short_time.is_some() || !stage.has_brief_time_limit();
-            steadfast_lua::run_killable_script(script, stage, is_slow.then(|| runner.register()))
+            let interrupt = match &trial {
+                Some(trial) => Some(Arc::clone(&trial.interrupt)),
+                None => (!stage.has_brief_time_limit()).then(|| runner.register()),
+            };
+            steadfast_lua::run_interruptible_script(script, stage, interrupt)
         })
     }
 
     /// Ends the scripts that have outlasted their brief run. Returns whether there was one.
     pub(crate) fn kill_slow_scripts(&self) -> bool {
-        let running: Vec<_> = self.killable.lock().iter().filter_map(Weak::upgrade).collect();
-        running.iter().for_each(|is_killed| is_killed.store(true, Relaxed));
-        !running.is_empty()
+        0 < self.killable.lock().iter().filter_map(Weak::upgrade).filter(|interrupt| interrupt.kill()).count()
     }
 
     /// Plans the trial of a batch. Unless the batch runs only there, the trial is no transaction, whose one reply would
@@ -113,18 +121,41 @@ impl ScriptRunner {
         let is_short = ReleaseVersion::V0_4 <= options.release && left < 2 * time_max + COMMIT_TIME;
         options.script_time = if is_short { ScriptTimeLimit::Brief } else { ScriptTimeLimit::Full };
         options.is_transaction &= is_answer;
-        ScriptTrial { batch, short_time: is_short.then(|| time_max.min(left / SHORT_TRIAL_DIVISOR)) }
+        let short_time = is_short.then(|| left / SHORT_TRIAL_DIVISOR);
+        ScriptTrial { batch, control: TrialControl { short_time, interrupt: self.register() } }
     }
 
     fn limits_at(&self, release: ReleaseVersion) -> ScriptLimits {
         if release < ReleaseVersion::V0_4 { ScriptLimits::V0_3 } else { self.limits }
     }
 
-    fn register(&self) -> Arc<AtomicBool> {
-        let (is_killed, mut killable) = (Arc::default(), self.killable.lock());
-        killable.retain(|flag| 0 < flag.strong_count());
-        killable.push(Arc::downgrade(&is_killed));
-        is_killed
+    fn register(&self) -> Arc<ScriptInterrupt> {
+        let (interrupt, mut killable) = (Arc::default(), self.killable.lock());
+        killable.retain(|other| 0 < other.strong_count());
+        killable.push(Arc::downgrade(&interrupt));
+        interrupt
+    }
+}
+
+impl TrialControl {
+    /// Waits for a trial. A short one ends by the wall clock, as its request does, however little CPU time it has had.
+    ///
+    /// `None`: this node was `deposed`, which ends the trial too. The request goes to the next leader, and a
+    /// `SCRIPT KILL` that hit the trial here would report a script as ended that is about to run there.
+    pub(crate) async fn supervise<T>(
+        self,
+        trial: impl Future<Output = T>,
+        deposed: impl Future<Output = ()>,
+    ) -> Option<T> {
+        let (mut trial, mut is_leader) = (pin!(trial), true);
+        tokio::select! {
+            biased;
+            result = &mut trial => return Some(result),
+            () = deposed => is_leader = false,
+            () = sleep(self.short_time.unwrap_or_default()), if self.short_time.is_some() => {}
+        }
+        self.interrupt.expire();
+        Some(trial.await).filter(|_| is_leader)
     }
 }
 
@@ -150,5 +181,39 @@ impl TrialVerdict {
                 Self::Run(ScriptTimeLimit::AfterTrial(failed.collect()))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Supervises a trial that gets no CPU time, and would end after a minute. Returns whether it was interrupted,
+    /// and the seconds that it took.
+    async fn starve(short_time: Option<Duration>, deposed: impl Future<Output = ()>) -> (Option<bool>, u64) {
+        let (started, interrupt) = (Instant::now(), Arc::<ScriptInterrupt>::default());
+        let trial = async {
+            while !interrupt.is_raised() && started.elapsed() < 60 * SECOND {
+                sleep(SECOND / 100).await;
+            }
+            interrupt.is_raised()
+        };
+        let control = TrialControl { short_time, interrupt: Arc::clone(&interrupt) };
+        (control.supervise(trial, deposed).await, started.elapsed().as_secs())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_short_trial_ends_by_the_wall_clock() {
+        assert_eq!(starve(Some(SECOND), pending()).await, (Some(true), 1));
+        assert_eq!(starve(None, pending()).await, (Some(false), 60));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn trial_ends_without_a_result_when_its_leader_is_deposed() {
+        assert_eq!(starve(None, sleep(2 * SECOND)).await, (None, 2));
     }
 }

@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::growth::GrowthReservation;
 use super::propose::ProposeLoop;
-use super::script_runner::{ScriptTrial, TrialVerdict};
+use super::script_runner::{ScriptTrial, TrialControl, TrialVerdict};
 use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::replica::machine::SharedReplicaState;
@@ -93,22 +93,37 @@ impl ProposeLoop {
     }
 }
 
+/// Why a trial has no verdict.
+#[derive(Debug)]
+pub(crate) enum TrialError {
+    /// Other trials took until the deadline.
+    NoTurn,
+    Deposed,
+}
+
 impl Shard {
     /// Tries a batch whose brief run was too short on a copy of the state, while writes go on. That run was logged, so
-    /// the copy has all that was acknowledged before the batch came. `None`: other trials took until the deadline.
-    pub(crate) async fn try_slow_scripts(&self, batch: &WriteRequest, deadline: Instant) -> Option<TrialVerdict> {
-        let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned()).await.ok()?;
+    /// the copy has all that was acknowledged before the batch came.
+    pub(crate) async fn try_slow_scripts(
+        &self,
+        batch: &WriteRequest,
+        deadline: Instant,
+    ) -> Result<TrialVerdict, TrialError> {
+        let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned()).await;
+        let turn = turn.map_err(|_elapsed| TrialError::NoTurn)?;
         let (replica, state) = (Arc::clone(&self.inner.replica), self.read_applied_state().state.clone());
-        let ScriptTrial { batch: tried, short_time } = replica.script_runner.trial_of(batch, deadline);
+        let ScriptTrial { batch: tried, control } = replica.script_runner.trial_of(batch, deadline);
         let commands = vec![LogCommand::Write(tried)];
         let entry = TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands };
+        let of_scripts = Some(control.clone());
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
             let _turn = turn;
-            let outcome = replica.expand_scripts(state, entry, short_time).0.script_replies.pop().flatten();
+            let outcome = replica.expand_scripts(state, entry, of_scripts).0.script_replies.pop().flatten();
             Ok::<_, io::Error>(outcome.as_ref().and_then(ScriptOutcome::write_result).cloned())
         });
-        Some(TrialVerdict::of(batch, trial.await.expect("a panic in a trial is one of its request")))
+        let result = control.supervise(trial, self.wait_until_deposed()).await.ok_or(TrialError::Deposed)?;
+        Ok(TrialVerdict::of(batch, result.expect("a panic in a trial is one of its request")))
     }
 }
 
@@ -118,13 +133,12 @@ impl SharedReplicaState {
         &self,
         mut state: ShardStateMachine,
         entry: TimestampedLogCommands,
-        short_time: Option<Duration>,
+        trial: Option<TrialControl>,
     ) -> (ResolvedEntry, Vec<GrowthReservation>) {
         let (capacity, cursors, bytes) = (self.capacity.clone(), Arc::clone(&self.cursors), state.bytes());
         let (evictable_bytes, bytes_max) =
             (capacity.evictable_bytes(&state), bytes.saturating_add(capacity.trial_growth_max()));
-        let (mut within_budget, mut reservations, mut own_bytes) =
-            (self.script_runner.for_batch(short_time), Vec::new(), 0);
+        let (mut within_budget, mut reservations, mut own_bytes) = (self.script_runner.for_batch(trial), Vec::new(), 0);
         let mut run = |script: &ScriptInvocation<'_>, mut stage: ScriptScratchKeyspace| {
             stage.limit_data_bytes(bytes_max);
             let (result, stage) = within_budget(script, stage.with_cursors(&cursors));

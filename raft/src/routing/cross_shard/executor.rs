@@ -23,7 +23,7 @@ use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::workspaces::{HoldGrant, HoldOptions};
-use crate::replica::write::script_runner::ScriptRunner;
+use crate::replica::write::script_runner::{ScriptRunner, TrialControl};
 use crate::routing::RequestRouter;
 use crate::sys::job::{Job, JobCaller, JobEvent};
 
@@ -46,8 +46,8 @@ pub(super) struct BatchExecutor<'a> {
     began: Instant,
     /// Until when workspaces on other nodes are asked.
     deadline: Instant,
-    /// The time for each script of a trial that cannot have the full time.
-    pub(super) short_script_time: Option<Duration>,
+    /// Set if the batch is the trial of a slow script.
+    pub(super) trial: Option<TrialControl>,
     pub(super) held: BTreeMap<ShardId, HoldGrant>,
 }
 
@@ -128,7 +128,7 @@ impl<'a> BatchExecutor<'a> {
             options: HoldOptions { coordinator: term, release, hold_time },
             began: Instant::now(),
             deadline,
-            short_script_time: None,
+            trial: None,
             held: BTreeMap::new(),
         }
     }
@@ -172,14 +172,14 @@ impl<'a> BatchExecutor<'a> {
     ) -> Option<ExecutedBatch> {
         let RequestRouter { ctx, replicas, coordinator, .. } = self.router;
         let shards = table.data_shards();
-        let (runner, short_time, growth_max) =
-            (replicas.script_runner.clone(), self.short_script_time, replicas.trial_growth_max());
+        let (runner, trial, growth_max) =
+            (replicas.script_runner.clone(), self.trial.clone(), replicas.trial_growth_max());
         let cursors = ShardScanCursors::new(Arc::clone(&replicas.cursors), table.cluster_map().cluster(), &shards);
         let (release, now) = (self.options.release, meta.time().current_log_time()?);
         let mut job = Job::start(ctx.io.disk.io_thread_mode(), move |caller| {
             let client = Box::new(WorkerClient { table, opened, caller });
             let shards = CrossShardKeyspace::new(client, cursors.into(), release, now).with_growth_max(growth_max);
-            run_requests(shards, &requests, &runner, short_time)
+            run_requests(shards, &requests, &runner, trial.as_ref())
         });
         loop {
             let answer = match job.next_event().await? {
@@ -268,13 +268,13 @@ fn run_requests(
     mut shards: CrossShardKeyspace,
     requests: &[Arc<WriteRequest>],
     runner: &ScriptRunner,
-    short_script_time: Option<Duration>,
+    trial: Option<&TrialControl>,
 ) -> ExecutedBatch {
     let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(BATCH_TIME_MAX);
     let (mut results, mut reply_bytes) = (Vec::with_capacity(requests.len()), 0);
     for request in requests {
         let before = shards.written_bytes();
-        let result = shards.run_request(request, &mut runner.for_batch(short_script_time));
+        let result = shards.run_request(request, &mut runner.for_batch(trial.cloned()));
         reply_bytes += result.as_ref().map_or(0, WriteResult::approx_bytes);
         let executed = ExecutedRequest { result, has_written: before < shards.written_bytes() };
         let is_lost = executed.has_lost_workspace();

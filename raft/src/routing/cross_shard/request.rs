@@ -205,14 +205,26 @@ impl RequestRouter {
         tag: TermTag,
         deadline: Instant,
     ) -> AttemptResult<(TrialVerdict, Duration)> {
-        let overloaded = || overloaded_error(InflightLimitKind::Commits);
-        let _turn = timeout_at(deadline, self.coordinator.trial.lock()).await.map_err(|_elapsed| overloaded())?;
-        let ScriptTrial { batch, short_time } = self.replicas.script_runner.trial_of(request, deadline);
+        let turn = timeout_at(deadline, self.coordinator.trial.lock()).await;
+        let _turn = turn.map_err(|_elapsed| overloaded_error(InflightLimitKind::Commits))?;
+        let trial = self.replicas.script_runner.trial_of(request, deadline);
+        let (control, run) = (trial.control.clone(), self.run_trial(meta, request, trial, tag, deadline));
+        control.supervise(Box::pin(run), meta.wait_until_deposed()).await.unwrap_or(Err(ServeAttemptError::Retry(None)))
+    }
+
+    async fn run_trial(
+        &self,
+        meta: &Shard,
+        request: &WriteRequest,
+        ScriptTrial { batch, control }: ScriptTrial,
+        tag: TermTag,
+        deadline: Instant,
+    ) -> AttemptResult<(TrialVerdict, Duration)> {
         let (batch, is_answer) = (Arc::new(batch), can_answer_by_trial(request));
         let mut hold_time = if is_answer { HOLD_TIME_MIN } else { Duration::ZERO };
         while Instant::now() < deadline {
             let (started, mut run) = (Instant::now(), BatchExecutor::new(self, tag.term, hold_time, deadline));
-            run.short_script_time = short_time;
+            run.trial = Some(control.clone());
             let ran = if is_answer {
                 run.execute_on_views(meta, Arc::clone(&batch)).await
             } else {
@@ -241,6 +253,6 @@ impl RequestRouter {
             };
             return Ok((TrialVerdict::of(request, result), started.elapsed()));
         }
-        Err(overloaded())
+        Err(overloaded_error(InflightLimitKind::Commits))
     }
 }
