@@ -266,10 +266,13 @@ impl LeaderBalancer {
         cause: LeaderTransferCause,
         deadline: Instant,
     ) -> Result<(), LocalLeaderTransferError> {
+        let term = shard.leadership().term;
         if to == self.ctx.node_id() && shard.is_leader() {
+            if cause == LeaderTransferCause::Operator {
+                self.state.lock().transfers.confirm((shard.group(), to), term, Instant::now());
+            }
             return Ok(());
         }
-        let term = shard.leadership().term;
         let done = shard.transfer_leadership(to, deadline).await;
         if matches!(done, Ok(()) | Err(LocalLeaderTransferError::TimedOut { .. })) {
             self.state.lock().transfers.record((shard.group(), to), term, cause, Instant::now());
@@ -380,6 +383,13 @@ impl RecentLeaderTransfers {
     /// Records a transfer that was requested in `term`.
     fn record(&mut self, (group, to): (GroupId, NodeId), term: LeaderTerm, cause: LeaderTransferCause, now: Instant) {
         self.add(LeaderTransferRecord { group, to, term: term.number, cause, age_ms: 0 }, now);
+    }
+
+    /// Records that an operator has chosen the node that already leads in `term`, as if that had made it the leader.
+    fn confirm(&mut self, (group, to): (GroupId, NodeId), term: LeaderTerm, now: Instant) {
+        let term = term.number.saturating_sub(1);
+        self.entries.retain(|it| (it.transfer.group, it.transfer.to, it.transfer.term) != (group, to, term));
+        self.add(LeaderTransferRecord { group, to, term, cause: LeaderTransferCause::Operator, age_ms: 0 }, now);
     }
 
     fn merge_from_peer(&mut self, told: &[LeaderTransferRecord], now: Instant) {

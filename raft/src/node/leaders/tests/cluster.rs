@@ -72,6 +72,19 @@ fn operator_transfer_works_via_any_node_and_is_not_rebalanced() {
 }
 
 #[test]
+fn operator_choice_of_the_current_leader_is_not_rebalanced() {
+    with_stable_cluster(|hosts, _fabric| async move {
+        let preferred = known_leader(&hosts[0]).expect("somebody leads");
+        let (shard, wish) = (hosts[preferred as usize - 1].node.inner.replicas.get(SHARD), preferred % 3 + 1);
+        let given = shard.expect("it is open").hand_over_leadership(NodeId(wish), Instant::now() + PATIENCE).await;
+        given.expect("it is up");
+        assert_eq!(transfer_leader(&hosts[0], wish).await, Ok(()));
+        sleep(4 * limits::LEADER_STABLE_MIN).await;
+        assert_eq!(known_leader(&hosts[0]), Some(wish));
+    });
+}
+
+#[test]
 fn leadership_returns_to_the_preferred_node_without_an_operator_choice() {
     with_stable_cluster(|hosts, _fabric| async move {
         let preferred = known_leader(&hosts[0]).expect("somebody leads");

@@ -206,6 +206,11 @@ fn operator_chosen_leader_is_kept_until_its_term_ends() {
     let mut preferred = RecentLeaderTransfers::default();
     preferred.record((GROUP, TO), term(5), LeaderTransferCause::Preference, now);
     assert!(!preferred.is_operator_choice((GROUP, TO), term(6), now));
+    let told = preferred.prune_and_report(now);
+    preferred.confirm((GROUP, TO), term(6), now);
+    preferred.merge_from_peer(&told, now);
+    assert!(preferred.is_operator_choice((GROUP, TO), term(6), now), "an operator chose it later");
+    assert_eq!(preferred.recent_count(GROUP, now), 1);
 }
 
 #[test]
