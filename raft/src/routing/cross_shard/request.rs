@@ -208,19 +208,21 @@ impl RequestRouter {
         let turn = timeout_at(deadline, self.coordinator.trial.lock()).await;
         let _turn = turn.map_err(|_elapsed| overloaded_error(InflightLimitKind::Commits))?;
         let trial = self.replicas.script_runner.trial_of(request, deadline);
-        let (control, run) = (trial.control.clone(), self.run_trial(meta, request, trial, tag, deadline));
-        control.supervise(Box::pin(run), meta.wait_until_deposed()).await.unwrap_or(Err(ServeAttemptError::Retry(None)))
+        let (control, run) = (trial.control.clone(), Box::pin(self.run_trial(meta, trial, tag, deadline)));
+        let ran = control.supervise(run, meta.wait_until_deposed()).await;
+        let (result, took) = ran.ok_or(ServeAttemptError::Retry(None))??;
+        Ok((TrialVerdict::of(request, result), took))
     }
 
+    /// Returns a trial's result, if it has one, and how long its last run took.
     async fn run_trial(
         &self,
         meta: &Shard,
-        request: &WriteRequest,
         ScriptTrial { batch, control }: ScriptTrial,
         tag: TermTag,
         deadline: Instant,
-    ) -> AttemptResult<(TrialVerdict, Duration)> {
-        let (batch, is_answer) = (Arc::new(batch), can_answer_by_trial(request));
+    ) -> AttemptResult<(Option<WriteResult>, Duration)> {
+        let (is_answer, batch) = (can_answer_by_trial(&batch), Arc::new(batch));
         let mut hold_time = if is_answer { HOLD_TIME_MIN } else { Duration::ZERO };
         while Instant::now() < deadline {
             let (started, mut run) = (Instant::now(), BatchExecutor::new(self, tag.term, hold_time, deadline));
@@ -251,7 +253,7 @@ impl RequestRouter {
                 }
                 None => break,
             };
-            return Ok((TrialVerdict::of(request, result), started.elapsed()));
+            return Ok((result, started.elapsed()));
         }
         Err(overloaded_error(InflightLimitKind::Commits))
     }
