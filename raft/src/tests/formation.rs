@@ -204,7 +204,6 @@ fn second_lost_disk_names_the_recovery_although_the_meta_shard_has_survived() {
         sleep(QUIET_TIME).await;
         let why = hosts[1].node.status().why_not_ready().unwrap_or_default();
         assert!(why.contains("steadfast cluster recover"), "{why}");
-        println!("{why}");
     });
 }
 
