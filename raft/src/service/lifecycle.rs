@@ -154,7 +154,7 @@ impl Node {
     pub async fn forget_cluster(&self) -> io::Result<bool> {
         assert!(self.is_removed(), "only a removed node's data is elsewhere");
         self.inner.ctx.directory.mark_for_erasure().await?;
-        Ok(self.inner.was_member.load(Ordering::Relaxed))
+        Ok(self.inner.monitor.was_not_removed_at_start.load(Ordering::Relaxed))
     }
 }
 
@@ -211,7 +211,6 @@ impl NodeInner {
             inspection_handlers: Default::default(),
             upload_bytes: Semaphore::new(ctx().config.settings.request_limits.request_bytes_max),
             writer: Mutex::default(),
-            was_member: Default::default(),
         }
     }
 

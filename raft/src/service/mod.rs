@@ -29,7 +29,7 @@ pub mod status;
 pub(crate) mod waiter;
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -96,8 +96,6 @@ pub(crate) struct NodeInner {
     /// A permit for each byte that this node may upload at once.
     pub(crate) upload_bytes: Semaphore,
     pub(crate) writer: Mutex<Option<WalWriterHandle>>,
-    /// Whether a quorum has confirmed to this process that it is a member. Only a node that forms its cluster asks.
-    pub(crate) was_member: AtomicBool,
 }
 
 impl Node {

@@ -255,6 +255,42 @@ fn shards_begin_although_their_first_replica_is_lost_before_that() {
     }
 }
 
+/// Removes a node, which must know that it has just left, or it would join again.
+async fn remove_while_it_runs(leaving: &SimHost, other: &SimHost) {
+    other.run_change(&MembershipChangeRequest::Remove { node: leaving.node.id() }).await;
+    timeout(PATIENCE, leaving.node.wait_for_failure()).await.expect("it hears that it has left");
+    assert!(leaving.node.forget_cluster().await.expect("the disk works"), "it was removed while it ran");
+}
+
+#[test]
+fn node_that_is_removed_as_soon_as_it_has_joined_stays_away() {
+    with_hosts(0, |_, fabric| async move {
+        let (mut hosts, _) = form_with_a_key(&fabric).await;
+        hosts.push(start_fresh_host(&fabric, 3, forming()).await);
+        wait_for_cluster_of(&hosts).await;
+        remove_while_it_runs(&hosts[3], &hosts[0]).await;
+    });
+}
+
+#[test]
+fn restarted_node_that_is_removed_as_soon_as_it_reaches_its_cluster_stays_away() {
+    // The links return at about the time when the node's first request for the cluster map gives up.
+    for cut_ms in (4700..5400).step_by(100) {
+        with_hosts(0, |_, fabric| async move {
+            let (mut hosts, _) = form_with_a_key(&fabric).await;
+            hosts.push(start_fresh_host(&fabric, 3, forming()).await);
+            wait_for_cluster_of(&hosts).await;
+            let disk = hosts.remove(3).crash().await;
+            (0..3).for_each(|other| fabric.partition("m3", &format!("m{other}")));
+            hosts.push(start_on(&fabric, 3, disk).await);
+            sleep(Duration::from_millis(cut_ms)).await;
+            fabric.heal_all();
+            wait_for_cluster_of(&hosts).await;
+            remove_while_it_runs(&hosts[3], &hosts[0]).await;
+        });
+    }
+}
+
 #[test]
 fn removed_node_returns_on_its_old_disk_but_founds_nothing() {
     with_hosts(0, |_, fabric| async move {
@@ -262,10 +298,7 @@ fn removed_node_returns_on_its_old_disk_but_founds_nothing() {
         hosts.push(start_fresh_host(&fabric, 3, forming()).await);
         wait_for_cluster_of(&hosts).await;
         let leave = async |hosts: &mut Vec<SimHost>| {
-            sleep(Duration::from_secs(1)).await;
-            hosts[1].run_change(&MembershipChangeRequest::Remove { node: hosts[0].node.id() }).await;
-            timeout(PATIENCE, hosts[0].node.wait_for_failure()).await.expect("it hears that it has left");
-            assert!(hosts[0].node.forget_cluster().await.expect("the disk works"), "it was removed while it ran");
+            remove_while_it_runs(&hosts[0], &hosts[1]).await;
             hosts.remove(0).crash().await
         };
         let disk = leave(&mut hosts).await;

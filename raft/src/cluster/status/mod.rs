@@ -2,7 +2,7 @@
 //! answers come from local knowledge, so they need no quorum and may be stale.
 
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -46,12 +46,16 @@ pub(crate) struct StatusMonitor {
     pub(crate) outages: Mutex<VecDeque<(tokio::time::Instant, outages::OutageEvent)>>,
     /// What a node that forms or joins its cluster by itself last waited for.
     pub(crate) formation_wait: Mutex<Option<String>>,
+    /// Set if this process began outside any cluster, or once a quorum has confirmed to it that it is a member. Only a
+    /// node that forms its cluster by itself asks.
+    pub(crate) was_not_removed_at_start: AtomicBool,
 }
 
 impl StatusMonitor {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
         let (peer_reports, ports, redis_address, is_cut_off, imports, outages, formation_wait) = Default::default();
         Self {
+            was_not_removed_at_start: ctx.directory.current_claim().is_none().into(),
             ctx,
             replicas,
             leaders,
@@ -86,7 +90,16 @@ impl StatusMonitor {
         let needed = records.filter(|record| record.replicas.iter().any(|it| it.node() == me));
         let unserved = needed.clone().find_map(|record| self.why_shard_unavailable(record));
         let is_full = self.ctx.directory.wal().is_disk_full();
-        unserved.or_else(|| is_full.then(|| DISK_FULL_REASON.into())).or_else(|| self.why_catching_up(needed))
+        unserved
+            .or_else(|| is_full.then(|| DISK_FULL_REASON.into()))
+            .or_else(|| self.why_catching_up(needed))
+            .or_else(|| self.why_unconfirmed())
+    }
+
+    /// A node that was removed now would believe that this happened while it was away, and would join again.
+    fn why_unconfirmed(&self) -> Option<String> {
+        let is_unsure = self.ctx.config.formation.is_some() && !self.was_not_removed_at_start.load(Ordering::Relaxed);
+        is_unsure.then(|| "it waits for a majority to confirm that it is still a member".into())
     }
 
     /// Says which replicas are still catching up. Until they have, writes would wait for them if another node stopped.

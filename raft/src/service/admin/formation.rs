@@ -108,7 +108,7 @@ impl AdminHandle<'_> {
         if !ctx.routing_table().cluster_map().nodes().contains_key(&claim.node) {
             return Err(waits("the cluster map does not list it".to_owned()));
         }
-        self.inner.was_member.store(true, Ordering::Relaxed);
+        self.inner.monitor.was_not_removed_at_start.store(true, Ordering::Relaxed);
         Ok(())
     }
 
