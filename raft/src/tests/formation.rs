@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
+use steadfast_state::machine::meta::NodePhase;
 
 use super::*;
 use crate::cluster::membership::changes::MembershipChangeRequest;
@@ -255,20 +256,26 @@ fn shards_begin_although_their_first_replica_is_lost_before_that() {
     }
 }
 
-/// Removes a node, which must know that it has just left, or it would join again.
-async fn remove_while_it_runs(leaving: &SimHost, other: &SimHost) {
-    other.run_change(&MembershipChangeRequest::Remove { node: leaving.node.id() }).await;
-    timeout(PATIENCE, leaving.node.wait_for_failure()).await.expect("it hears that it has left");
-    assert!(leaving.node.forget_cluster().await.expect("the disk works"), "it was removed while it ran");
+/// A node that believed it was removed before its start would join again.
+async fn assert_has_just_left(host: &SimHost) {
+    timeout(PATIENCE, host.node.wait_for_failure()).await.expect("it hears that it has left");
+    assert!(host.node.forget_cluster().await.expect("the disk works"), "it was removed while it ran");
 }
 
 #[test]
-fn node_that_is_removed_as_soon_as_it_has_joined_stays_away() {
+fn node_that_is_removed_while_it_joins_stays_away() {
     with_hosts(0, |_, fabric| async move {
         let (mut hosts, _) = form_with_a_key(&fabric).await;
         hosts.push(start_fresh_host(&fabric, 3, forming()).await);
-        wait_for_cluster_of(&hosts).await;
-        remove_while_it_runs(&hosts[3], &hosts[0]).await;
+        let mut tables = hosts[0].node.inner.ctx.watch_routing_table();
+        let joined = tables
+            .wait_for(|it| it.cluster_map().nodes().get(&NodeId(4)).is_some_and(|it| it.phase == NodePhase::Active));
+        drop(timeout(PATIENCE, joined).await.expect("it joins"));
+        // So no quorum confirms its membership to it.
+        (0..3).for_each(|other| fabric.partition("m3", &format!("m{other}")));
+        hosts[0].run_change(&MembershipChangeRequest::Remove { node: hosts[3].node.id() }).await;
+        fabric.heal_all();
+        assert_has_just_left(&hosts[3]).await;
     });
 }
 
@@ -286,7 +293,8 @@ fn restarted_node_that_is_removed_as_soon_as_it_reaches_its_cluster_stays_away()
             sleep(Duration::from_millis(cut_ms)).await;
             fabric.heal_all();
             wait_for_cluster_of(&hosts).await;
-            remove_while_it_runs(&hosts[3], &hosts[0]).await;
+            hosts[0].run_change(&MembershipChangeRequest::Remove { node: hosts[3].node.id() }).await;
+            assert_has_just_left(&hosts[3]).await;
         });
     }
 }
@@ -298,7 +306,8 @@ fn removed_node_returns_on_its_old_disk_but_founds_nothing() {
         hosts.push(start_fresh_host(&fabric, 3, forming()).await);
         wait_for_cluster_of(&hosts).await;
         let leave = async |hosts: &mut Vec<SimHost>| {
-            remove_while_it_runs(&hosts[0], &hosts[1]).await;
+            hosts[1].run_change(&MembershipChangeRequest::Remove { node: hosts[0].node.id() }).await;
+            assert_has_just_left(&hosts[0]).await;
             hosts.remove(0).crash().await
         };
         let disk = leave(&mut hosts).await;
