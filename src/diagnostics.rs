@@ -12,6 +12,7 @@ use steadfast_client::api::duration::duration_to_ms;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::status::diagnostics::MeasuredRoundTrip;
 use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_raft::sys::runtime::spawn_blocking;
 use steadfast_state::entry::eviction::EvictionPolicy;
 
 use crate::config::ValidatedConfig;
@@ -40,7 +41,7 @@ impl DiagnosticsSource {
 
     pub(crate) async fn gather(&self, node: &Node) -> Diagnostics {
         let directory = self.log_directory.clone();
-        let from_disk = tokio::task::spawn_blocking(move || (sys::find_mount(&directory), free_inodes(&directory)));
+        let from_disk = spawn_blocking(move || (sys::find_mount(&directory), free_inodes(&directory)));
         // It is cancelled only if the runtime shuts down.
         let (mount, free_inodes) = from_disk.await.unwrap_or_default();
         let mut facts = self.measured_by(node);

@@ -18,6 +18,7 @@ use steadfast_raft::node::NodeTuning;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::events::pubsub::PubSubMemoryBudget;
 use steadfast_raft::sys::memory::ProcessMemory;
+use steadfast_raft::sys::runtime::spawn_blocking;
 use tokio::sync::Semaphore;
 
 use crate::sys::resident_bytes;
@@ -230,9 +231,7 @@ pub(crate) async fn release_freed_pages_near_limit(limit_bytes: u64) {
         tokio::time::sleep(RELEASE_INTERVAL).await;
         let left_bytes = limit_bytes.saturating_sub(resident_bytes());
         allocator::set_prompt_release(left_bytes < PROMPT_RELEASE_BYTES);
-        if left_bytes < limit_bytes / RELEASE_DIVISOR
-            && tokio::task::spawn_blocking(allocator::release_freed_pages).await.is_err()
-        {
+        if left_bytes < limit_bytes / RELEASE_DIVISOR && spawn_blocking(allocator::release_freed_pages).await.is_err() {
             // The runtime is shutting down.
             return;
         }

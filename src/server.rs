@@ -16,6 +16,7 @@ use steadfast_raft::snapshot::SledSnapshotStore;
 use steadfast_raft::sys::clock::SystemClock;
 use steadfast_raft::sys::disk::RealDisk;
 use steadfast_raft::sys::net::{PeerAddress, TcpNetwork};
+use steadfast_raft::sys::runtime::spawn_blocking;
 use steadfast_raft::sys::runtime::{RuntimeHandlePool, spawn, with_seed};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
@@ -166,7 +167,7 @@ async fn start_node(
     threads: RuntimeHandlePool,
 ) -> anyhow::Result<Node> {
     let (place, limit_bytes) = (config.data.clone(), config.memory_limit);
-    let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
+    let seams = spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
     let loading = limit_bytes.map(|limit_bytes| spawn(memory::warn_if_loading_nears(limit_bytes)));
     let node = Node::start(node_config(config.clone()), seams).await;
     let node = node.with_context(|| format!("the node on {} did not start", config.data.display()))?;

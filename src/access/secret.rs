@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
+use steadfast_raft::sys::runtime::spawn_blocking;
 use steadfast_state::entry::access::SecretHash;
 use tokio::sync::Semaphore;
 
@@ -36,7 +37,7 @@ impl PasswordHasher {
     pub(super) async fn hash(&self, salt: [u8; 16], password: &[u8]) -> SecretHash {
         let permit = Arc::clone(&self.hashing).acquire_owned().await.expect("it is never closed");
         let password = password.to_vec();
-        let hashing = tokio::task::spawn_blocking(move || {
+        let hashing = spawn_blocking(move || {
             // Held until the hash is done, even if the client disconnects.
             let _permit = permit;
             let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("they are in bounds");

@@ -83,7 +83,7 @@ pub(super) async fn acquire(
     let (wait, keeps_place) = (parse_wait(&query, timeout)?, query.parse_bool_param(KeepPlace)?);
     let value = read_value(request, timeout).await?;
     let (request, mut draining) = (LockRequest { lock, session, permits, value }, caller.draining.clone());
-    let state = node.sessions().acquire_lock(request, wait, keeps_place, draining.wait_for_end()).await;
+    let state = node.sessions().acquire_lock(request, wait, keeps_place, Box::pin(draining.wait_for_end())).await;
     match state.map_err(write_problem(app))? {
         ClaimState::Granted { token } => Ok(json_response(StatusCode::OK, &LockGrant { fence: token })),
         ClaimState::Waiting { .. } => Ok(empty_response(StatusCode::ACCEPTED)),
@@ -138,7 +138,7 @@ pub(super) async fn release(
     let (lock, session) = (parse_lock_name(request.uri())?, parse_session(&query)?);
     let (deadline, mut draining) = (Instant::now() + timeout, caller.draining.clone());
     node.sessions()
-        .release_lock(LockRelease { lock, session, token }, deadline, draining.wait_for_end())
+        .release_lock(LockRelease { lock, session, token }, deadline, Box::pin(draining.wait_for_end()))
         .await
         .map_err(write_problem(app))?;
     Ok(empty_response(StatusCode::NO_CONTENT))
@@ -149,7 +149,7 @@ pub(super) async fn show(app: &HttpSharedState, caller: &HttpConnectionContext, 
     let (lock, token) = (parse_lock_name(request.uri())?, query.number(QueryParam::After)?.unwrap_or(0));
     let known = KnownHolder { token, value: query.get(QueryParam::AfterValue).map(str::to_owned) };
     let (wait, mut draining) = (parse_wait(&query, timeout)?, caller.draining.clone());
-    let info = app.node.sessions().wait_for_new_holder(lock, known, wait, draining.wait_for_end()).await;
+    let info = app.node.sessions().wait_for_new_holder(lock, known, wait, Box::pin(draining.wait_for_end())).await;
     let LockInfo { holder_count, waiter_count, holders, waiters } = info.map_err(read_problem(app))?;
     let [holders, waiters] = [holders, waiters].map(|claims| claims.into_iter().map(claim_view).collect());
     Ok(json_response(StatusCode::OK, &LockView { holders, waiters, holder_count, waiter_count }))

@@ -285,7 +285,7 @@ fn namespace_limits_hold_for_values_and_touches() {
             value_bytes_max: Some(600),
         };
         let deadline = Instant::now() + Duration::from_secs(10);
-        node.settings().edit_namespaces(|table| table.set(namespace.clone()), deadline).await.unwrap().unwrap();
+        node.settings().edit_namespaces(&|table| table.set(namespace.clone()), deadline).await.unwrap().unwrap();
         let mut client = MemcachedTestClient::connect(&open_port(&node, None));
         client.check("ma n:count N0 t|md n:count q|ms n:a 1|v|mg n:a t|", "HD t100|HD|HD t100|").await;
         let store = |key, bytes| format!("ms {key} {bytes}|{}|", "v".repeat(bytes));

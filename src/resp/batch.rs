@@ -166,9 +166,9 @@ impl ShardBatch {
         let result = if self.commands[0].is_killed {
             Ok(Ok(vec![KILLED.into()]))
         } else if shares_limits && !has_overflow {
-            Box::pin(node.keys().run_calls_or_undo(calls.clone(), deadline)).await.map(replies_unless_undone)
+            node.keys().run_calls_or_undo(calls.clone(), deadline).await.map(replies_unless_undone)
         } else if has_overflow {
-            Box::pin(node.keys().exec_transaction(Vec::new(), calls.clone(), deadline)).await.map(replies_unless_undone)
+            node.keys().exec_transaction(Vec::new(), calls.clone(), deadline).await.map(replies_unless_undone)
         } else {
             node.keys().run_calls(calls, consistency, deadline).await.map(|response| {
                 stages = response.stages;

@@ -121,7 +121,7 @@ impl RedisSession {
             Box::pin(self.finish_tracking(wire)).await;
         }
         if self.subscriptions.take_changed() {
-            Box::pin(self.port.node.events().wait_until_subscriptions_are_counted()).await;
+            self.port.node.events().wait_until_subscriptions_are_counted().await;
         }
         Ok(())
     }
@@ -224,7 +224,7 @@ impl RedisSession {
             && !self.port.node.commands().has_script(hash)
             && fetched.insert(hash.clone())
         {
-            Box::pin(self.port.node.commands().fetch_scripts(std::slice::from_ref(hash))).await;
+            self.port.node.commands().fetch_scripts(std::slice::from_ref(hash)).await;
         }
     }
 
@@ -359,7 +359,7 @@ impl RedisSession {
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             if runs_now.is_some_and(|it| it.name == "KEYS") && reply.is_too_large() {
                 let deadline = Instant::now() + limits::TIMEOUT_MAX;
-                let open = Box::pin(self.login.node.keys().stream_keys(self.db, args[1].clone(), deadline));
+                let open = self.login.node.keys().stream_keys(self.db, args[1].clone(), deadline);
                 Box::pin(send_streamed(open, self.protocol, 0, wire)).await?;
                 RedisReply::Done
             } else if runs_now.is_some_and(|it| it.name == "SYNC") && reply == RedisReply::Done {

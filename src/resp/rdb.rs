@@ -7,6 +7,7 @@ use anyhow::Context;
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::admin::backup::{BackupKind, BackupStream};
+use steadfast_raft::sys::runtime::spawn_blocking;
 use steadfast_state::commands::key::dump::serialize::FieldDeadlines;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
@@ -49,7 +50,7 @@ async fn send_converted(
             converter.feed(&chunk, &mut |piece| pieces.push(piece)).map(|()| (converter, pieces))
         };
         let pieces;
-        (converter, pieces) = tokio::task::spawn_blocking(convert).await??;
+        (converter, pieces) = spawn_blocking(convert).await??;
         for piece in pieces {
             wire.replies.put_shared(piece.into());
             wire.send_replies(0).await.ok().context("the client has left")?;

@@ -18,9 +18,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use steadfast_raft::sys::net::MovableSocket;
-use steadfast_raft::sys::runtime::spawn;
+use steadfast_raft::sys::runtime::{spawn, spawn_blocking};
 use tokio::net::TcpStream;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 

@@ -4,7 +4,7 @@
 //! - *Determinism*: the state machine uses nothing of `std` that differs between machines.
 //! - *Names*: no three types share one.
 //! - *Randomness*: simulations are deterministic, because nothing in `raft/` uses an unseeded generator.
-//! - *Crates*: who depends on whom.
+//! - *Crates*: who depends on whom, and that futures cross the border of `raft` boxed.
 //! - *Sizes*: lines of a file and of a function.
 //! - *Left-overs*: nothing unfinished, nothing that is not ASCII, no test that is ignored without saying what it needs.
 //! - *Documents*: see [`documents`].
@@ -175,6 +175,19 @@ fn check_wall_clock_use(source: &RepoFile) -> Vec<String> {
     }
     let reads = source.code_lines().filter(|(_, line)| has_word(line, "SystemTime"));
     reads.map(|(number, _)| format!("{}:{number}: take a Clock", source.path)).collect()
+}
+
+/// An `async fn` is compiled in each crate that awaits it, with all that it awaits. One that is generic has to be.
+fn check_boxed_border(source: &RepoFile) -> Vec<String> {
+    if !source.path.starts_with("raft/src/service/") {
+        return Vec::new();
+    }
+    let is_unboxed = |line: &str| {
+        let name = line.trim_start().strip_prefix("pub async fn ");
+        name.is_some_and(|name| !name.trim_start_matches(is_identifier_char).starts_with("<T"))
+    };
+    let unboxed = source.code_lines().filter(|(_, line)| is_unboxed(line));
+    unboxed.map(|(number, _)| format!("{}:{number}: return a `BoxFuture`", source.path)).collect()
 }
 
 /// A file is short enough to be read at one go.
@@ -360,6 +373,11 @@ fn randomness_is_seeded_outside_the_runtime() {
 }
 
 #[test]
+fn futures_leave_the_raft_crate_boxed() {
+    assert_no_violations(files_with_suffix(".rs").iter().flat_map(check_boxed_border));
+}
+
+#[test]
 fn files_and_functions_are_short() {
     let sources = files_with_suffix(".rs");
     assert_no_violations(
@@ -403,6 +421,13 @@ mod bite {
         assert_rule_catches(check_confined_crates, server, "use sled::Db;", "use steadfast_raft::snapshot::sled::X;");
         assert_rule_catches(check_confined_crates, server, "use axum;", "let filter = \"axum=warn\";");
         assert_rule_catches(check_confined_crates, "raft/src/wal/mod.rs", "x(openraft::Y)", "// openraft::Y");
+    }
+
+    #[test]
+    fn boxed_border_rule_catches_violations() {
+        let keys = "raft/src/service/keys/mod.rs";
+        assert_rule_catches(check_boxed_border, keys, "    pub async fn get(", "    pub(crate) async fn get(");
+        assert_rule_catches(check_boxed_border, keys, "    pub async fn get<'a>(", "    pub async fn run<T>(");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use reqwest::{Method, StatusCode};
 use tokio::time::timeout;
 
@@ -54,24 +55,30 @@ impl Client {
     }
 
     /// Sends a call whose answer is read piece by piece.
-    pub(super) async fn open_response_stream(&self, endpoint: &str, call: &ApiRequest) -> Result<Export, ClientError> {
-        let sending = self.build_http_request(endpoint, call, self.timeout).send();
-        let silent = || stalled_export_error(endpoint);
-        let sent = timeout(self.export_start_timeout(), sending).await.map_err(|_elapsed| silent())?;
-        let response = sent.map_err(|error| ClientError::from_send_error(endpoint, false, &error))?;
-        let endpoint = endpoint.to_owned();
-        if response.status() == StatusCode::OK {
-            return Ok(Export { response, endpoint });
-        }
-        let (status, headers) = (response.status(), response.headers().clone());
-        let body = timeout(self.export_start_timeout(), read_limited_body(response)).await;
-        let body = body.map_err(|_elapsed| silent())?;
-        let broken = |why| ClientError::NoAnswer { endpoint: endpoint.clone(), why, mutates: false };
-        let body = body.map_err(broken)?;
-        let answer = ApiResponse { endpoint: endpoint.clone(), status, headers, body };
-        answer.error_for_status(false).and_then(|_success| {
-            let why = format!("returned {status} instead of a stream");
-            Err(ClientError::Strange { endpoint, why, mutates: false })
+    pub(super) fn open_response_stream<'a>(
+        &'a self,
+        endpoint: &'a str,
+        call: &'a ApiRequest,
+    ) -> BoxFuture<'a, Result<Export, ClientError>> {
+        Box::pin(async move {
+            let sending = self.build_http_request(endpoint, call, self.timeout).send();
+            let silent = || stalled_export_error(endpoint);
+            let sent = timeout(self.export_start_timeout(), sending).await.map_err(|_elapsed| silent())?;
+            let response = sent.map_err(|error| ClientError::from_send_error(endpoint, false, &error))?;
+            let endpoint = endpoint.to_owned();
+            if response.status() == StatusCode::OK {
+                return Ok(Export { response, endpoint });
+            }
+            let (status, headers) = (response.status(), response.headers().clone());
+            let body = timeout(self.export_start_timeout(), read_limited_body(response)).await;
+            let body = body.map_err(|_elapsed| silent())?;
+            let broken = |why| ClientError::NoAnswer { endpoint: endpoint.clone(), why, mutates: false };
+            let body = body.map_err(broken)?;
+            let answer = ApiResponse { endpoint: endpoint.clone(), status, headers, body };
+            answer.error_for_status(false).and_then(|_success| {
+                let why = format!("returned {status} instead of a stream");
+                Err(ClientError::Strange { endpoint, why, mutates: false })
+            })
         })
     }
 

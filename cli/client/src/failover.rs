@@ -16,6 +16,7 @@
 use std::pin::pin;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
 
@@ -30,19 +31,21 @@ impl Client {
     }
 
     /// Sends `call` to the preferred node, or to another if the preferred node does not answer.
-    pub(super) async fn send_preferring(
-        &self,
+    pub(super) fn send_preferring<'a>(
+        &'a self,
         best: Option<String>,
-        call: &ApiRequest,
+        call: &'a ApiRequest,
         deadline: Instant,
-    ) -> Result<ApiResponse, ClientError> {
-        let writes_keys = call.mutates && call.takes_db();
-        let _write = writes_keys.then(|| self.near_caches.begin_write(call.written_keys.as_deref()));
-        if call.takes_modifiers() {
-            Box::pin(self.send_write_once(best, call, deadline)).await
-        } else {
-            self.send_to_responsive_node(best, call, deadline).await
-        }
+    ) -> BoxFuture<'a, Result<ApiResponse, ClientError>> {
+        Box::pin(async move {
+            let writes_keys = call.mutates && call.takes_db();
+            let _write = writes_keys.then(|| self.near_caches.begin_write(call.written_keys.as_deref()));
+            if call.takes_modifiers() {
+                Box::pin(self.send_write_once(best, call, deadline)).await
+            } else {
+                self.send_to_responsive_node(best, call, deadline).await
+            }
+        })
     }
 
     pub(super) async fn send_to_responsive_node(
@@ -137,18 +140,24 @@ impl Client {
     }
 
     /// Returns a node that answers: one that is ready, if there is any.
-    async fn find_responsive_node(&self, endpoints: &[String], deadline: Instant) -> Result<String, ClientError> {
-        let question = &ApiRequest::get_node_local(READY_PATH);
-        let ask = |endpoint: String| async move {
-            match self.send_following_redirects(&endpoint, question, deadline).await {
-                Err(error) if may_fail_over(&error) => Err(error),
-                Ok(_) | Err(_) => Ok(endpoint),
+    fn find_responsive_node<'a>(
+        &'a self,
+        endpoints: &'a [String],
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<String, ClientError>> {
+        Box::pin(async move {
+            let question = &ApiRequest::get_node_local(READY_PATH);
+            let ask = |endpoint: String| async move {
+                match self.send_following_redirects(&endpoint, question, deadline).await {
+                    Err(error) if may_fail_over(&error) => Err(error),
+                    Ok(_) | Err(_) => Ok(endpoint),
+                }
+            };
+            match self.send_hedged(endpoints, ask).await {
+                Err(ClientError::Problem { endpoint, .. }) => Ok(endpoint),
+                answered => answered,
             }
-        };
-        match self.send_hedged(endpoints, ask).await {
-            Err(ClientError::Problem { endpoint, .. }) => Ok(endpoint),
-            answered => answered,
-        }
+        })
     }
 
     /// Returns the nodes in the order in which to ask them: `best`, the client's configured endpoints, and those that

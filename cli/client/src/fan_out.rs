@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 
 use super::{ApiRequest, ApiResponse, Client, ClientError};
@@ -60,29 +61,32 @@ impl BatchRoute {
 
 impl Client {
     /// Sends as many requests as these items need. The answer has an item for each, in order.
-    pub(super) async fn send_in_batches(
-        &self,
-        frame: &BatchRoute,
-        pieces: &[EncodedBatchItem],
-    ) -> Result<ManyAnswer, ClientError> {
-        let (mut results, mut rest) = (Vec::with_capacity(pieces.len()), pieces);
-        loop {
-            let (now, later) = rest.split_at(items_fitting_one_request(rest));
-            match self.fan_out_to_leaders(frame, now).await {
-                Ok(response) => results.extend(response.results),
-                Err(error) if results.is_empty() => return Err(error),
-                Err(error) => {
-                    results.extend(now.iter().map(|piece| batch_item_for_failed_request(&error, piece.is_read_only)));
-                    results.extend(later.iter().map(|_| unsent_batch_item_result(&error)));
+    pub(super) fn send_in_batches<'a>(
+        &'a self,
+        frame: &'a BatchRoute,
+        pieces: &'a [EncodedBatchItem],
+    ) -> BoxFuture<'a, Result<ManyAnswer, ClientError>> {
+        Box::pin(async move {
+            let (mut results, mut rest) = (Vec::with_capacity(pieces.len()), pieces);
+            loop {
+                let (now, later) = rest.split_at(items_fitting_one_request(rest));
+                match self.fan_out_to_leaders(frame, now).await {
+                    Ok(response) => results.extend(response.results),
+                    Err(error) if results.is_empty() => return Err(error),
+                    Err(error) => {
+                        results
+                            .extend(now.iter().map(|piece| batch_item_for_failed_request(&error, piece.is_read_only)));
+                        results.extend(later.iter().map(|_| unsent_batch_item_result(&error)));
+                        break;
+                    }
+                }
+                rest = later;
+                if rest.is_empty() {
                     break;
                 }
             }
-            rest = later;
-            if rest.is_empty() {
-                break;
-            }
-        }
-        Ok(ManyAnswer { results })
+            Ok(ManyAnswer { results })
+        })
     }
 
     /// Sends items to their leaders concurrently, if this client routes.

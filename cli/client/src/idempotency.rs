@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -56,15 +57,17 @@ impl RequestOrder {
         Self { client: client.clone(), key: None }
     }
 
-    pub(super) async fn send(&mut self, call: ApiRequest) -> Result<ApiResponse, ClientError> {
-        if let Some((_, key)) = &mut self.key {
-            key.sequence += 1;
-            let result = self.client.send(call.with_idempotency_key(key.clone())).await;
-            if !result.as_ref().is_err_and(refuses_keys) {
-                return result;
+    pub(super) fn send(&mut self, call: ApiRequest) -> BoxFuture<'_, Result<ApiResponse, ClientError>> {
+        Box::pin(async move {
+            if let Some((_, key)) = &mut self.key {
+                key.sequence += 1;
+                let result = self.client.send(call.with_idempotency_key(key.clone())).await;
+                if !result.as_ref().is_err_and(refuses_keys) {
+                    return result;
+                }
             }
-        }
-        self.client.send(call).await
+            self.client.send(call).await
+        })
     }
 }
 

@@ -28,6 +28,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use reqwest::StatusCode;
 use reqwest::header::AUTHORIZATION;
 use serde::de::DeserializeOwned;
@@ -272,32 +273,34 @@ impl Client {
     }
 
     /// Sends `call` to this endpoint alone.
-    async fn send_once(
-        &self,
-        endpoint: &str,
-        call: &ApiRequest,
+    fn send_once<'a>(
+        &'a self,
+        endpoint: &'a str,
+        call: &'a ApiRequest,
         deadline: Instant,
-    ) -> Result<ApiResponse, ClientError> {
-        let (mutates, begun) = (call.mutates, Instant::now());
-        let left = deadline.saturating_duration_since(begun);
-        // After a failover, pass on only the remaining time.
-        let told = self.timeout.is_some() || self.router.is_some();
-        let told = told.then_some(left.saturating_sub(call.long_poll_wait));
-        let sent = self.build_http_request(endpoint, call, told).timeout(left + RESPONSE_GRACE).send().await;
-        let response = sent.map_err(|error| {
-            self.health.mark_unresponsive(endpoint);
-            ClientError::from_send_error(endpoint, mutates, &error)
-        })?;
-        let at_once = !mutates && call.long_poll_wait.is_zero();
-        self.health.record_response(endpoint, at_once.then(|| begun.elapsed()));
-        let (status, headers) = (response.status(), response.headers().clone());
-        tracing::debug!(endpoint, call.target, status = status.as_u16(), "answered");
-        let body = read_limited_body(response).await.map_err(|why| ClientError::NoAnswer {
-            endpoint: endpoint.to_owned(),
-            why,
-            mutates,
-        })?;
-        Ok(ApiResponse { endpoint: endpoint.to_owned(), status, headers, body })
+    ) -> BoxFuture<'a, Result<ApiResponse, ClientError>> {
+        Box::pin(async move {
+            let (mutates, begun) = (call.mutates, Instant::now());
+            let left = deadline.saturating_duration_since(begun);
+            // After a failover, pass on only the remaining time.
+            let told = self.timeout.is_some() || self.router.is_some();
+            let told = told.then_some(left.saturating_sub(call.long_poll_wait));
+            let sent = self.build_http_request(endpoint, call, told).timeout(left + RESPONSE_GRACE).send().await;
+            let response = sent.map_err(|error| {
+                self.health.mark_unresponsive(endpoint);
+                ClientError::from_send_error(endpoint, mutates, &error)
+            })?;
+            let at_once = !mutates && call.long_poll_wait.is_zero();
+            self.health.record_response(endpoint, at_once.then(|| begun.elapsed()));
+            let (status, headers) = (response.status(), response.headers().clone());
+            tracing::debug!(endpoint, call.target, status = status.as_u16(), "answered");
+            let body = read_limited_body(response).await.map_err(|why| ClientError::NoAnswer {
+                endpoint: endpoint.to_owned(),
+                why,
+                mutates,
+            })?;
+            Ok(ApiResponse { endpoint: endpoint.to_owned(), status, headers, body })
+        })
     }
 
     /// Returns `call` as a request to this endpoint, which may take `timeout`.

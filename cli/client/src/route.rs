@@ -13,6 +13,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use super::routing_table::ClientRouter;
@@ -34,23 +35,35 @@ impl Client {
     }
 
     /// Sends `call` to the leader of `key`, if known.
-    pub(super) async fn send_routed(&self, key: &[u8], call: ApiRequest) -> Result<ApiResponse, ClientError> {
-        let Some(router) = self.router.as_deref() else { return self.send(call).await };
-        let deadline = self.deadline(&call);
-        self.refresh_table_if_stale(router, None).await;
-        let answered = self.send_preferring(router.leader_for_slot(slot::of(key)), &call, deadline).await;
-        match &answered {
-            Ok(ApiResponse { headers, .. }) => router.update_from_headers(headers),
-            Err(ClientError::Problem { headers, .. }) => router.update_from_headers(headers),
-            Err(_) => router.invalidate(),
-        }
-        answered
+    pub(super) fn send_routed<'a>(
+        &'a self,
+        key: &'a [u8],
+        call: ApiRequest,
+    ) -> BoxFuture<'a, Result<ApiResponse, ClientError>> {
+        Box::pin(async move {
+            let Some(router) = self.router.as_deref() else { return self.send(call).await };
+            let deadline = self.deadline(&call);
+            self.refresh_table_if_stale(router, None).await;
+            let answered = self.send_preferring(router.leader_for_slot(slot::of(key)), &call, deadline).await;
+            match &answered {
+                Ok(ApiResponse { headers, .. }) => router.update_from_headers(headers),
+                Err(ClientError::Problem { headers, .. }) => router.update_from_headers(headers),
+                Err(_) => router.invalidate(),
+            }
+            answered
+        })
     }
 
-    pub(super) async fn refresh_table_if_stale(&self, router: &ClientRouter, age_max: Option<Duration>) {
-        if router.claim_refresh_if_due(age_max) {
-            self.fetch_routing_table(router).await;
-        }
+    pub(super) fn refresh_table_if_stale<'a>(
+        &'a self,
+        router: &'a ClientRouter,
+        age_max: Option<Duration>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if router.claim_refresh_if_due(age_max) {
+                self.fetch_routing_table(router).await;
+            }
+        })
     }
 
     /// Fetches the routing table from the first up-to-date node, or else from any.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
@@ -55,93 +56,105 @@ impl Node {
     /// Opens the data directory and starts to serve peers.
     ///
     /// Call this inside [`crate::sys::runtime::with_seed`].
-    pub async fn start(config: NodeConfig, seams: NodeIo) -> Result<Self, NodeStartError> {
-        for address in [&config.peer_advertise.0, &config.http_advertise] {
-            if limits::TEXT_BYTES_MAX < address.len() {
-                let (bytes, most) = (address.len(), limits::TEXT_BYTES_MAX);
-                return Err(NodeStartError(format!("an advertised address has {bytes} bytes; the limit is {most}")));
+    pub fn start(config: NodeConfig, seams: NodeIo) -> BoxFuture<'static, Result<Self, NodeStartError>> {
+        Box::pin(async move {
+            for address in [&config.peer_advertise.0, &config.http_advertise] {
+                if limits::TEXT_BYTES_MAX < address.len() {
+                    let (bytes, most) = (address.len(), limits::TEXT_BYTES_MAX);
+                    return Err(NodeStartError(format!(
+                        "an advertised address has {bytes} bytes; the limit is {most}"
+                    )));
+                }
             }
-        }
-        let (directory, log_owners, writer) = open_data_files(&config, &seams).await?;
-        let inner = Arc::new(NodeInner::new(NodeContext::new(config, seams, directory), log_owners));
-        inner.spawn_wal_writer(writer);
-        let (net, threads) = (Arc::clone(&inner.ctx.io.net), inner.ctx.io.threads.clone());
-        let listen = &inner.ctx.config.peer_listen;
-        let (token, callbacks) = (inner.ctx.config.token.clone(), dispatch::transport_callbacks(&inner));
-        let transport = PeerTransport::start(net, threads, listen, token, callbacks).await.map_err(|error| {
-            NodeStartError(format!(
-                "cannot listen for peers at {listen}: {error}; choose another address with \
+            let (directory, log_owners, writer) = open_data_files(&config, &seams).await?;
+            let inner = Arc::new(NodeInner::new(NodeContext::new(config, seams, directory), log_owners));
+            inner.spawn_wal_writer(writer);
+            let (net, threads) = (Arc::clone(&inner.ctx.io.net), inner.ctx.io.threads.clone());
+            let listen = &inner.ctx.config.peer_listen;
+            let (token, callbacks) = (inner.ctx.config.token.clone(), dispatch::transport_callbacks(&inner));
+            let transport = PeerTransport::start(net, threads, listen, token, callbacks).await.map_err(|error| {
+                NodeStartError(format!(
+                    "cannot listen for peers at {listen}: {error}; choose another address with \
                      --peer"
-            ))
-        })?;
-        inner.ctx.set_transport(transport);
-        inner.spawn_tasks();
-        if inner.ctx.directory.member().is_some() {
-            inner.membership.connect_and_open_meta_replica().await.map_err(NodeStartError)?;
-        }
-        if let Some(formation) = inner.ctx.config.formation {
-            inner.spawn(async move |inner| Self::new(inner).admin().run_formation(formation).await);
-        }
-        Ok(Self::new(inner))
+                ))
+            })?;
+            inner.ctx.set_transport(transport);
+            inner.spawn_tasks();
+            if inner.ctx.directory.member().is_some() {
+                inner.membership.connect_and_open_meta_replica().await.map_err(NodeStartError)?;
+            }
+            if let Some(formation) = inner.ctx.config.formation {
+                inner.spawn(async move |inner| Self::new(inner).admin().run_formation(formation).await);
+            }
+            Ok(Self::new(inner))
+        })
     }
 
     /// Stops gracefully: hands over leadership and serves forwarded requests until `deadline`. A hung disk is not
     /// waited for, since nothing acknowledged depends on it.
-    pub async fn shutdown(&self, deadline: Instant) {
-        self.hand_over_leadership(deadline).await;
-        // The next leader commits entries in flight, and needs the connections to tell this node.
-        self.inner.replicas.wait_for_proposals(deadline).await;
-        // Forwarded requests are answered or refused while the replicas are still open.
-        self.inner.ctx.transport().drain_inbound(deadline).await;
-        if timeout(HALT_TIMEOUT, self.stop_without_handover()).await.is_err() {
-            tracing::warn!("the disk is not responding; its pending writes were never acknowledged");
-        }
+    pub fn shutdown(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.hand_over_leadership(deadline).await;
+            // The next leader commits entries in flight, and needs the connections to tell this node.
+            self.inner.replicas.wait_for_proposals(deadline).await;
+            // Forwarded requests are answered or refused while the replicas are still open.
+            self.inner.ctx.transport().drain_inbound(deadline).await;
+            if timeout(HALT_TIMEOUT, self.stop_without_handover()).await.is_err() {
+                tracing::warn!("the disk is not responding; its pending writes were never acknowledged");
+            }
+        })
     }
 
     /// Hands over leadership until `deadline` and declines it from now on. Requests are still
     /// served.
-    pub async fn hand_over_leadership(&self, deadline: Instant) {
-        self.inner.ctx.tasks.set_stopping();
-        self.inner.ctx.transport().trigger_status_exchange();
-        let is_alone = self.inner.ctx.routing_table().cluster_map().nodes().len() <= 1;
-        if !self.inner.leaders.hand_over_all(deadline).await && !is_alone {
-            tracing::warn!("leadership could not be transferred");
-        }
+    pub fn hand_over_leadership(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.inner.ctx.tasks.set_stopping();
+            self.inner.ctx.transport().trigger_status_exchange();
+            let is_alone = self.inner.ctx.routing_table().cluster_map().nodes().len() <= 1;
+            if !self.inner.leaders.hand_over_all(deadline).await && !is_alone {
+                tracing::warn!("leadership could not be transferred");
+            }
+        })
     }
 
     /// Stops at once without a handover. Waits for queued disk writes, however long they take.
-    pub async fn stop_without_handover(&self) {
-        self.inner.ctx.tasks.set_stopping();
-        self.inner.ctx.tasks.abort_all();
-        self.inner.replicas.stop_all().await;
-        self.inner.ctx.transport().shutdown().await;
-        if let Err(error) = self.inner.ctx.directory.save_peer_history().await {
-            tracing::warn!(%error, "the peer state could not be saved");
-        }
-        self.inner.ctx.directory.wal().close().await;
-        let writer = self.inner.writer.lock().take();
-        match writer {
-            Some(WalWriterHandle::Thread(thread)) => {
-                // It ends once what is queued is on disk; a panic of its own has aborted already.
-                drop(tokio::task::spawn_blocking(|| thread.join()).await);
+    pub fn stop_without_handover(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.inner.ctx.tasks.set_stopping();
+            self.inner.ctx.tasks.abort_all();
+            self.inner.replicas.stop_all().await;
+            self.inner.ctx.transport().shutdown().await;
+            if let Err(error) = self.inner.ctx.directory.save_peer_history().await {
+                tracing::warn!(%error, "the peer state could not be saved");
             }
-            Some(WalWriterHandle::Task(task)) => drop(task.await),
-            None => {}
-        }
+            self.inner.ctx.directory.wal().close().await;
+            let writer = self.inner.writer.lock().take();
+            match writer {
+                Some(WalWriterHandle::Thread(thread)) => {
+                    // It ends once what is queued is on disk; a panic of its own has aborted already.
+                    drop(runtime::spawn_blocking(|| thread.join()).await);
+                }
+                Some(WalWriterHandle::Task(task)) => drop(task.await),
+                None => {}
+            }
+        })
     }
 
     /// Resolves when the node must stop: its disk failed, its peers found its directory out of
     /// date, a replica halted or a task panicked. Also when it was removed from the cluster: see [`Node::is_removed`].
-    pub async fn wait_for_failure(&self) -> String {
-        let mut failed = self.inner.ctx.tasks.watch_failure();
-        loop {
-            self.inner.check_for_failures();
-            match timeout(TASK_CHECK_INTERVAL, failed.wait_for(Option::is_some)).await {
-                Ok(Ok(reason)) => return reason.unwrap_or_default(),
-                Ok(Err(_closed)) => std::future::pending().await,
-                Err(_elapsed) => {}
+    pub fn wait_for_failure(&self) -> BoxFuture<'_, String> {
+        Box::pin(async move {
+            let mut failed = self.inner.ctx.tasks.watch_failure();
+            loop {
+                self.inner.check_for_failures();
+                match timeout(TASK_CHECK_INTERVAL, failed.wait_for(Option::is_some)).await {
+                    Ok(Ok(reason)) => return reason.unwrap_or_default(),
+                    Ok(Err(_closed)) => std::future::pending().await,
+                    Err(_elapsed) => {}
+                }
             }
-        }
+        })
     }
 
     /// Whether the node has learnt that it was removed from the cluster, which is no error.
@@ -151,10 +164,12 @@ impl Node {
 
     /// Has the next start of a removed node erase its data directory, so that it can join as a new one. Returns whether
     /// the node was removed while this process ran, rather than before.
-    pub async fn forget_cluster(&self) -> io::Result<bool> {
-        assert!(self.is_removed(), "only a removed node's data is elsewhere");
-        self.inner.ctx.directory.mark_for_erasure().await?;
-        Ok(self.inner.monitor.was_not_removed_at_start.load(Ordering::Relaxed))
+    pub fn forget_cluster(&self) -> BoxFuture<'_, io::Result<bool>> {
+        Box::pin(async move {
+            assert!(self.is_removed(), "only a removed node's data is elsewhere");
+            self.inner.ctx.directory.mark_for_erasure().await?;
+            Ok(self.inner.monitor.was_not_removed_at_start.load(Ordering::Relaxed))
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the cluster may do, given the oldest release among its nodes (decision 7).
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Database, ReleaseVersion};
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::Instant;
@@ -15,12 +16,14 @@ impl Node {
 
     /// Fails until all nodes run release 0.3 or later. Guards what 0.2 lacks, such as long keys, databases and requests
     /// across shards (decision 7).
-    pub async fn check_release_0_3(&self, deadline: Instant) -> Result<(), RequestError> {
-        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-        if self.cluster_release() < ReleaseVersion::V0_3 {
-            return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
-        }
-        Ok(())
+    pub fn check_release_0_3(&self, deadline: Instant) -> BoxFuture<'_, Result<(), RequestError>> {
+        Box::pin(async move {
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            if self.cluster_release() < ReleaseVersion::V0_3 {
+                return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+            }
+            Ok(())
+        })
     }
 
     pub(super) fn has_release_0_4(&self) -> bool {

@@ -5,6 +5,7 @@ use std::sync::{Arc, mpsc};
 use tokio::sync::Notify;
 
 use super::disk::DiskIoThreadMode;
+use crate::sys::runtime::spawn_blocking;
 
 /// The runtime's handle on blocking work that asks it questions. Dropping the handle makes those questions fail.
 #[derive(Debug)]
@@ -45,7 +46,7 @@ impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static> J
         drop(event_sender);
         let run = move || done.send(JobEvent::Done(work(caller)));
         match mode {
-            DiskIoThreadMode::Blocking => drop(tokio::task::spawn_blocking(run)),
+            DiskIoThreadMode::Blocking => drop(spawn_blocking(run)),
             DiskIoThreadMode::Runtime => drop(std::thread::spawn(run)),
         }
         Self { mode, events, has_event, answers }

@@ -29,7 +29,7 @@ fn format_watch_item(item: WatchItem) -> String {
 async fn drain_watch(watch: &mut PrefixWatch) -> Vec<String> {
     let mut items = Vec::new();
     for _ in 0..2 {
-        while let Some(item) = watch.next().await.expect("it follows") {
+        while let Some(item) = watch.next_item().await.expect("it follows") {
             items.push(format_watch_item(item));
         }
     }
@@ -58,7 +58,7 @@ fn watch_resumes_after_every_event_at_any_node() {
         let mut resumed = Vec::new();
         for host in hosts.iter().cycle().take(written.len()) {
             let mut watch = open_watch(host, Some(&position)).await;
-            resumed.extend(watch.next().await.unwrap().map(format_watch_item));
+            resumed.extend(watch.next_item().await.unwrap().map(format_watch_item));
             position = watch.resume_token();
         }
         for mut seen in [resumed, drain_watch(&mut live).await] {
@@ -96,9 +96,9 @@ fn watch_fails_at_a_partitioned_node_and_resumes_elsewhere() {
             fabric.partition(&format!("m{follower}"), &format!("m{other}"));
         }
         let written = write_key(&hosts[leader], "w/a").await;
-        let idle = async { while watch.next().await == Ok(None) {} };
+        let idle = async { while watch.next_item().await == Ok(None) {} };
         timeout(3 * limits::WATCH_STALENESS_MAX, idle).await.expect("it notices");
-        assert_eq!(watch.next().await, Err(WatchStalledError(SHARD)));
+        assert_eq!(watch.next_item().await, Err(WatchStalledError(SHARD)));
         let mut resumed = open_watch(&hosts[leader], Some(&watch.resume_token())).await;
         assert_eq!(drain_watch(&mut resumed).await, [written]);
     });
@@ -124,10 +124,10 @@ fn tail_reports_all_keys_as_changed_while_its_node_is_cut_off() {
             let taken = || std::mem::take(&mut *reports.lock());
             let test = async {
                 write_key(&hosts[0], "before").await;
-                assert!(tail.catch_up(|_| true).await);
+                assert!(tail.catch_up(&|_| true).await);
                 taken();
                 write_key(&hosts[0], "a").await;
-                assert!(tail.catch_up(|_| true).await);
+                assert!(tail.catch_up(&|_| true).await);
                 assert_eq!(taken(), ["a"]);
                 sleep(3 * SILENCE_MAX).await;
                 assert_eq!(taken(), [""; 0], "an idle shard is not out of reach");
@@ -138,11 +138,11 @@ fn tail_reports_all_keys_as_changed_while_its_node_is_cut_off() {
                     sleep(SILENCE_MAX + Duration::from_millis(5)).await;
                     assert!(taken().contains(&"all".into()));
                 }
-                assert!(!tail.catch_up(|_| true).await);
+                assert!(!tail.catch_up(&|_| true).await);
             };
             tokio::select! {
                 biased;
-                () = tail.run(report) => unreachable!("it never returns"),
+                () = tail.run(&report) => unreachable!("it never returns"),
                 () = test => {}
             }
         });
@@ -181,7 +181,7 @@ fn watches_wake_up_less_often_when_they_are_many() {
         let started = Instant::now();
         for _ in 0..3 {
             let written = write_key(&hosts[0], "w/a").await;
-            assert_eq!(watches[0].next().await.unwrap().map(format_watch_item), Some(written));
+            assert_eq!(watches[0].next_item().await.unwrap().map(format_watch_item), Some(written));
         }
         assert!(2 * 1_000 * limits::WAKE_INTERVAL_PER_WATCH <= started.elapsed());
     });

@@ -24,9 +24,8 @@ fn forwarded_writes_are_proposed_in_order() {
         for round in 0..10 {
             let deadline = Instant::now() + PATIENCE;
             let node = &hosts[follower].node;
-            let mut writes: Vec<_> = (0..100)
-                .map(|number| Box::pin(node.keys().write(put_command("k", 100 * round + number), deadline)))
-                .collect();
+            let mut writes: Vec<_> =
+                (0..100).map(|number| node.keys().write(put_command("k", 100 * round + number), deadline)).collect();
             for write in &mut writes {
                 // The first poll sends it.
                 assert!(futures_util::poll!(write).is_pending());
@@ -95,7 +94,7 @@ fn queued_write_is_withdrawn_when_its_client_disconnects() {
         tokio::pin!(proposed);
         // By then its entry is in flight, and what follows waits for it.
         drop(timeout(Duration::from_millis(50), &mut proposed).await);
-        let mut queued = Box::pin(node.keys().write(put_command("queued", 1), deadline));
+        let mut queued = node.keys().write(put_command("queued", 1), deadline);
         assert!(futures_util::poll!(&mut queued).is_pending());
         drop(queued);
         let stays = node.keys().write(put_command("stays", 1), deadline);

@@ -69,7 +69,7 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
         let done = host.node.keys().delete_prefix(None, &Bytes::new(), deadline).await.unwrap();
         assert_eq!((done.deleted, done.complete, index()), (keys as u64, true, before + 1));
         assert_eq!(host.node.inner.replicas.state_bytes(), 0);
-        let item = watch.next().await;
+        let item = watch.next_item().await;
         assert!(matches!(item, Ok(Some(WatchItem::Gap(ShardId(1))))), "{item:?}");
         assert_eq!(changes(Some(&position)).await.unwrap().keys, None);
     });

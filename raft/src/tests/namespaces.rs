@@ -26,7 +26,7 @@ fn test_namespace(name: &str, quota_bytes: Option<u64>, policy: EvictionPolicy) 
 
 async fn set_namespace(host: &SimHost, namespace: NamespaceConfig) {
     let deadline = Instant::now() + PATIENCE;
-    host.node.settings().edit_namespaces(|all| all.set(namespace.clone()), deadline).await.unwrap().unwrap();
+    host.node.settings().edit_namespaces(&|all| all.set(namespace.clone()), deadline).await.unwrap().unwrap();
 }
 
 /// Has a script write `key` twice, the second time with a long value, and returns the answer.

@@ -88,7 +88,7 @@ fn writes_count_once_and_a_watch_misses_none_through_splits_and_merges() {
         assert_eq!(shards_of(&hosts[0]), [ShardId(10)]);
         let mut revisions = std::collections::BTreeMap::new();
         for _ in 0..4 * sum {
-            let Ok(Some(WatchItem::Event(_, event))) = watch.next().await else { panic!("an event is missing") };
+            let Ok(Some(WatchItem::Event(_, event))) = watch.next_item().await else { panic!("an event is missing") };
             assert!(revisions.insert(event.key.clone(), event.revision) < Some(event.revision));
         }
         wait_until(|| hosts.iter().all(|host| host.node.inner.replicas.all().len() == 2)).await;
@@ -233,7 +233,7 @@ fn watch_that_is_behind_gets_the_events_of_both_parents_before_those_of_their_ch
             hosts[0].run_change(&Merge { shards: [ShardId(1), ShardId(2)] }).await;
             assert_eq!(call(&hosts[0], &increment).await, Ok(RedisReply::Integer(1_001)));
             for is_of_child in std::iter::repeat_n(false, 1_000).chain([true]) {
-                let next = timeout(PATIENCE, watch.next()).await;
+                let next = timeout(PATIENCE, watch.next_item()).await;
                 let Ok(Ok(Some(WatchItem::Event(from, _)))) = next else { panic!("an event is missing") };
                 assert_eq!(from == ShardId(3), is_of_child);
             }

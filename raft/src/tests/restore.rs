@@ -21,12 +21,12 @@ const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restor
 
 async fn start(host: &SimHost, holder: u64, is_renewal: bool) -> Result<u64, RestoreError> {
     let start = RestoreStart { backup: BACKUP, revision: Revision(0), holder, is_renewal };
-    Box::pin(host.node.admin().start_restore(start, deadline())).await
+    host.node.admin().start_restore(start, deadline()).await
 }
 
 async fn finish(host: &SimHost, attempt: u64) -> Result<(), RestoreError> {
     let settings = ClusterSettings::of(host.node.inner.ctx.routing_table().cluster_map());
-    Box::pin(host.node.admin().finish_restore(BACKUP, Some(attempt), &settings, deadline())).await
+    host.node.admin().finish_restore(BACKUP, Some(attempt), &settings, deadline()).await
 }
 
 async fn push(host: &SimHost, attempt: Option<u64>, key: &str) -> Result<RedisReply, RequestError> {

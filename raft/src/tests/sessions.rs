@@ -41,13 +41,16 @@ async fn open(host: &SimHost, ttl: Duration) -> SessionId {
 
 async fn acquire(host: &SimHost, session: SessionId, wait_max: Duration) -> Result<ClaimState, RequestError> {
     let request = LockRequest { lock: lock_name(), session, permits: 1, value: String::new() };
-    host.node.sessions().acquire_lock(request, LockWait { wait_max, timeout: PATIENCE }, false, pending()).await
+    host.node
+        .sessions()
+        .acquire_lock(request, LockWait { wait_max, timeout: PATIENCE }, false, Box::pin(pending()))
+        .await
 }
 
 async fn release(host: &SimHost, session: SessionId) -> Result<(), RequestError> {
     host.node
         .sessions()
-        .release_lock(LockRelease { lock: lock_name(), session, token: None }, deadline(), pending())
+        .release_lock(LockRelease { lock: lock_name(), session, token: None }, deadline(), Box::pin(pending()))
         .await
 }
 
@@ -121,12 +124,12 @@ fn reading_sessions_and_waiting_for_a_lock_log_nothing() {
             }
             let request = LockRequest { lock: lock_name(), session: waiter, permits: 1, value: String::new() };
             let (claim, lock) = tokio::join!(
-                sessions.acquire_lock(request, wait, true, pending()),
+                sessions.acquire_lock(request, wait, true, Box::pin(pending())),
                 sessions.wait_for_new_holder(
                     lock_name(),
                     crate::service::sessions::KnownHolder { token, value: None },
                     wait,
-                    pending()
+                    Box::pin(pending())
                 )
             );
             assert!(matches!(claim, Ok(ClaimState::Waiting { .. })) && lock.unwrap().first_token() == token);
@@ -221,12 +224,16 @@ fn requests_that_a_client_gave_up_at_a_node_that_was_cut_off_leave_later_grants_
             let late = async {
                 if is_release {
                     node.sessions()
-                        .release_lock(LockRelease { lock: lock_name(), session, token: None }, deadline(), left)
+                        .release_lock(
+                            LockRelease { lock: lock_name(), session, token: None },
+                            deadline(),
+                            Box::pin(left),
+                        )
                         .await
                 } else {
                     let request = LockRequest { lock: lock_name(), session, permits: 1, value: String::new() };
                     let wait = LockWait { wait_max: Duration::ZERO, timeout: PATIENCE };
-                    node.sessions().acquire_lock(request, wait, false, left).await.map(drop)
+                    node.sessions().acquire_lock(request, wait, false, Box::pin(left)).await.map(drop)
                 }
             };
             let going_on = async {

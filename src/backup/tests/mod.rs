@@ -188,7 +188,7 @@ fn what_does_not_fit_or_will_be_evicted_is_said_beforehand() {
     run_test_without_token(1, async |connection, node| {
         let (name, prefix, policy) = ("cart".to_owned(), "cart:".to_owned(), Some(EvictionPolicy::AllKeysLru));
         let cart = NamespaceConfig { name, prefix, quota_bytes: Some(2 << 20), policy, ..NamespaceConfig::default() };
-        node.settings().edit_namespaces(|table| table.set(cart.clone()), deadline()).await.unwrap().unwrap();
+        node.settings().edit_namespaces(&|table| table.set(cart.clone()), deadline()).await.unwrap().unwrap();
         node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, deadline()).await.unwrap();
         post(connection, "/v1/command", json!(["SETRANGE", "cart:1", 3 << 19, "x"])).await;
         let mut surveyed = survey(&mut &request(connection, "GET /v1/backup", "").await[..], LogTime(0)).unwrap();

@@ -104,7 +104,7 @@ pub(super) async fn run(node: &Node, seed: u64) {
         all.by_name.insert(name.clone(), library.clone());
         Ok(())
     };
-    node.settings().edit_libraries(load, deadline()).await.unwrap().unwrap();
+    node.settings().edit_libraries(&load, deadline()).await.unwrap().unwrap();
     let mut drawing = Drawing {
         node,
         random: StdRng::seed_from_u64(seed),
@@ -277,6 +277,6 @@ impl Drawing<'_> {
 
     async fn write(&self, calls: Vec<RedisCall>) -> Vec<RedisReply> {
         let batch = WriteRequest::batch(Vec::new(), calls, BatchExecutionContext::default());
-        Box::pin(self.node.keys().write(batch, deadline())).await.unwrap().body.into_call_replies().unwrap()
+        self.node.keys().write(batch, deadline()).await.unwrap().body.into_call_replies().unwrap()
     }
 }

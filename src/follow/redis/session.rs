@@ -13,6 +13,7 @@ use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::format_size;
 use steadfast_raft::service::admin::follow::FollowRequest;
 use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_raft::sys::runtime::spawn_blocking;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::library::FunctionLibraries;
 use tokio::sync::mpsc;
@@ -152,8 +153,7 @@ impl FollowSession {
         let mut outage = Outage::default();
         let reply = loop {
             let mut source = self.source.clone();
-            let dump =
-                tokio::task::spawn_blocking(move || connect(&source.masters()?[0].url)?.ask(&[b"FUNCTION", b"DUMP"]));
+            let dump = spawn_blocking(move || connect(&source.masters()?[0].url)?.ask(&[b"FUNCTION", b"DUMP"]));
             match replayer.beat_during(dump).await?.map_err(io::Error::from).flatten() {
                 Ok(reply) => break reply,
                 Err(error) => outage.pause(&format!("the source's functions cannot be read: {error}")).await,

@@ -70,12 +70,12 @@ pub(in crate::http) async fn serve_follower(
     })?;
     let routine = matches!(step, FollowRequest::Read(_) | FollowRequest::Replay(_) | FollowRequest::Report(_));
     let routine = routine.then_some(Extension(RoutineStep));
-    let reply = Box::pin(app.node.admin().follow(step, deadline)).await.map_err(|error| to_problem(app, &error))?;
+    let reply = app.node.admin().follow(step, deadline).await.map_err(|error| to_problem(app, &error))?;
     Ok((routine, [(CONTENT_TYPE, "application/octet-stream")], reply.to_bytes()).into_response())
 }
 
 async fn respond_with_backup(app: &HttpSharedState, kind: BackupKind, deadline: Instant) -> HttpHandlerResult {
-    let backup = Box::pin(app.node.admin().begin_backup(kind, deadline)).await;
+    let backup = app.node.admin().begin_backup(kind, deadline).await;
     let backup =
         backup.map_err(|error| request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster()))?;
     let chunks = stream::try_unfold(backup, async |mut backup: BackupStream| {
@@ -108,7 +108,7 @@ pub(in crate::http) async fn begin_restore(
     let (revision, holder) = (parse_revision(revision)?, RestoreFence::UNNAMED_HOLDER);
     check_settings(needs, app.node.tuning())?;
     let start = RestoreStart { backup, revision, holder, is_renewal: false };
-    no_content(app, Box::pin(app.node.admin().start_unnamed_restore(start, bytes, deadline)).await)
+    no_content(app, app.node.admin().start_unnamed_restore(start, bytes, deadline).await)
 }
 
 pub(in crate::http) async fn check_restore(
@@ -137,8 +137,7 @@ pub(in crate::http) async fn start_restore(
         setting::read_json_request(app, request, EXAMPLE).await?;
     // Even numbers are for other holders of the fence.
     let start = RestoreStart { backup, revision: parse_revision(revision)?, holder: holder.get() | 1, is_renewal };
-    let attempt =
-        Box::pin(app.node.admin().start_restore(start, deadline)).await.map_err(|error| to_problem(app, &error))?;
+    let attempt = app.node.admin().start_restore(start, deadline).await.map_err(|error| to_problem(app, &error))?;
     Ok(json_response(StatusCode::OK, &StartedRestore { attempt }))
 }
 
@@ -148,8 +147,7 @@ pub(in crate::http) async fn abandon_restore(
     request: Request,
 ) -> HttpHandlerResult {
     let deadline = setting::check_head_and_get_deadline(app, request.uri(), request.headers())?;
-    let abandoned =
-        Box::pin(app.node.admin().abandon_restore(deadline)).await.map_err(|error| to_problem(app, &error.into()))?;
+    let abandoned = app.node.admin().abandon_restore(deadline).await.map_err(|error| to_problem(app, &error.into()))?;
     Ok(json_response(StatusCode::OK, &AbandonedRestore { abandoned }))
 }
 
@@ -190,10 +188,7 @@ pub(in crate::http) async fn finish_restore(
 ) -> HttpHandlerResult {
     let (FinishRestoreRequest { backup, settings64, attempt }, deadline) =
         setting::read_json_request_up_to(app, request, EXAMPLE, SETTINGS_BYTES_MAX).await?;
-    no_content(
-        app,
-        Box::pin(app.node.admin().finish_restore(backup, attempt, &parse_settings(&settings64)?, deadline)).await,
-    )
+    no_content(app, app.node.admin().finish_restore(backup, attempt, &parse_settings(&settings64)?, deadline).await)
 }
 
 fn parse_settings(settings64: &str) -> Result<ClusterSettings, Box<Problem>> {

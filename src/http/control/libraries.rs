@@ -35,7 +35,7 @@ pub(in crate::http) async fn handle_load_library(
         stored.store(!keeps, Relaxed);
         if keeps { Ok(()) } else { all.add(&name, &library, true) }
     };
-    let edited = app.node.settings().edit_libraries(add, deadline).await;
+    let edited = app.node.settings().edit_libraries(&add, deadline).await;
     edited
         .map_err(|error| request_error_to_problem(&error, RequestKind::Write, &app.node.status().cluster()))?
         .map_err(refuse)?;

@@ -38,7 +38,7 @@ pub(in crate::http) async fn handle_set_namespace(
     let [name, _] = names_from_path(&request);
     let (asked, deadline) = setting::read_json_request(app, request, EXAMPLE).await?;
     let namespace = parse_namespace(name, &asked)?;
-    let edited = app.node.settings().edit_namespaces(|all| all.set(namespace.clone()), deadline).await;
+    let edited = app.node.settings().edit_namespaces(&|all| all.set(namespace.clone()), deadline).await;
     Ok(with_audit_detail(edit_result_to_response(app, edited)?, serde_json::json!(asked).to_string()))
 }
 
@@ -49,7 +49,7 @@ pub(in crate::http) async fn handle_delete_namespace(
 ) -> HttpHandlerResult {
     let [name, _] = names_from_path(&request);
     let deadline = setting::check_head_and_get_deadline(app, request.uri(), request.headers())?;
-    edit_result_to_response(app, app.node.settings().edit_namespaces(|all| all.delete(&name), deadline).await)
+    edit_result_to_response(app, app.node.settings().edit_namespaces(&|all| all.delete(&name), deadline).await)
 }
 
 fn parse_namespace(name: String, asked: &NamespaceRequest) -> Result<NamespaceConfig, Box<Problem>> {

@@ -63,8 +63,11 @@ impl LeaderEventProducer {
 
 impl HttpEventStreamProducer for LeaderEventProducer {
     async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
-        let info =
-            self.node.sessions().wait_for_new_holder(self.lock.clone(), self.known.clone(), self.wait, pending()).await;
+        let info = self
+            .node
+            .sessions()
+            .wait_for_new_holder(self.lock.clone(), self.known.clone(), self.wait, Box::pin(pending()))
+            .await;
         let info = info.map_err(|error| error.to_string())?;
         if self.known.differs_from(&info) {
             return Ok(self.leader_event(info));

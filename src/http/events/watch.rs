@@ -104,7 +104,7 @@ impl WatchEventProducer {
 impl HttpEventStreamProducer for WatchEventProducer {
     async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
         self.watch.authorize().map_err(|denied| denied.to_string())?;
-        let first = self.watch.next().await.map_err(|stalled| stalled.to_string())?;
+        let first = self.watch.next_item().await.map_err(|stalled| stalled.to_string())?;
         let mut chunk = self.render(first);
         while chunk.len() < limits::EVENT_CHUNK_BYTES
             && let Some(item) = self.watch.next_buffered()

@@ -87,11 +87,11 @@ pub(super) async fn authorize_and_parse_call(
     }
     // Parsing copies the function's code from this node, which may have missed a replacement.
     if [&b"FCALL"[..], b"FCALL_RO"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
-        let synced = Box::pin(node.settings().confirm_latest(deadline)).await;
+        let synced = node.settings().confirm_latest(deadline).await;
         synced.map_err(|error| request_error_to_problem(&error, RequestKind::Read, &node.status().cluster()))?;
     }
     if is_evalsha(&words[0]) {
-        Box::pin(node.commands().fetch_scripts(rest.get(..1).unwrap_or_default())).await;
+        node.commands().fetch_scripts(rest.get(..1).unwrap_or_default()).await;
     }
     node.commands().parse_call(db, &words[0], rest).map_err(|why| bad_command_error(why.to_string()))
 }

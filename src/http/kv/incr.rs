@@ -92,7 +92,7 @@ pub(in crate::http) async fn write_and_get_ttl_if_bound_hit(
         return Ok((written, None));
     };
     // The response is correct without it.
-    let read = Box::pin(node.keys().get(key, ReadConsistency::Lease, deadline)).await.ok();
+    let read = node.keys().get(key, ReadConsistency::Lease, deadline).await.ok();
     let ends_in = read.and_then(|read| read.body?.expires_in);
     Ok((written, ends_in.map(|ttl| ttl.0)))
 }

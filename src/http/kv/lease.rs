@@ -20,7 +20,9 @@ pub(super) async fn get_or_acquire_fill_lease(
     fetch: &LeaseParams,
     mut draining: DrainSignal,
 ) -> Result<FillRead, LongPollReadError> {
-    node.keys().get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, draining.wait_for_drain_or_client_eof()).await
+    node.keys()
+        .get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, Box::pin(draining.wait_for_drain_or_client_eof()))
+        .await
 }
 
 #[cfg(test)]

@@ -153,7 +153,7 @@ pub(super) async fn handle_command(
         let mut calls = vec![call];
         match node.keys().run_calls(&mut calls, asked.consistency, deadline).await {
             Ok(answered) if !calls[0].is_write() && answered.body[0].needs_paged_read() => {
-                let streamed = Box::pin(node.keys().stream_reply(calls.remove(0), asked.consistency, deadline)).await;
+                let streamed = node.keys().stream_reply(calls.remove(0), asked.consistency, deadline).await;
                 Ok(response::streamed_command_response(streamed, &answered.header))
             }
             Ok(answered) => Ok(with_stages(response::command_response(&answered), answered.stages)),

@@ -37,5 +37,5 @@ pub(super) async fn wait_and_read(
         (Some(known), Some(found)) => !known.matches(found.revision),
         (known, found) => known.is_some() || found.is_some(),
     };
-    node.keys().get_when(wait.as_blocking_read(), has_changed, draining.wait_for_drain_or_client_eof()).await
+    node.keys().get_when(wait.as_blocking_read(), &has_changed, Box::pin(draining.wait_for_drain_or_client_eof())).await
 }

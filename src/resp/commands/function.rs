@@ -94,9 +94,9 @@ async fn function_load(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 async fn edit_libraries(
     port: &RedisPortState,
     reply: RedisReply,
-    edit: impl Fn(&mut FunctionLibraries) -> Result<(), Failure>,
+    edit: impl Fn(&mut FunctionLibraries) -> Result<(), Failure> + Send + Sync,
 ) -> Result<RedisReply, Failure> {
-    match port.node.settings().edit_libraries(edit, port.deadline()).await {
+    match port.node.settings().edit_libraries(&edit, port.deadline()).await {
         Ok(edited) => edited.map(|()| reply),
         Err(error) => Err(port.request_error_to_redis_error(&error, None, true)),
     }

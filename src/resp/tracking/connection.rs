@@ -114,7 +114,7 @@ impl ConnectionTracking {
                     written,
                 }));
                 // Only so that earlier writes cause no invalidations: a shard out of reach invalidates everything.
-                on.tail.catch_up(|_| true).await;
+                on.tail.catch_up(&|_| true).await;
                 on
             }
         };
@@ -284,7 +284,7 @@ impl ActiveTracking {
         let has_any_of =
             |slots: &RangeInclusive<Slot>| written.range(Some(*slots.start())..=Some(*slots.end())).next().is_some();
         let has_caught_up =
-            self.tail.catch_up(|shard| written.contains(&None) || shard.slots.iter().any(has_any_of)).await;
+            self.tail.catch_up(&|shard| written.contains(&None) || shard.slots.iter().any(has_any_of)).await;
         let mut table = self.port.tracking.lock();
         if !has_caught_up {
             table.invalidate_all();

@@ -185,7 +185,7 @@ impl TrackingTable {
             }
         };
         // Only a panic ends it. Clients drop their caches when they lose their connections.
-        drop(AssertUnwindSafe(join(tail.run(invalidate), check_rights)).catch_unwind().await);
+        drop(AssertUnwindSafe(join(tail.run(&invalidate), check_rights)).catch_unwind().await);
         let mut table = self.lock();
         table.tail = None;
         table.trackers.values().for_each(|tracker| tracker.client.abort());

@@ -10,6 +10,7 @@
 //! it.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, LIST32, layout};
 use steadfast_state::commands::validate_call_within;
@@ -81,32 +82,36 @@ impl FollowRequest {
     }
 }
 
-impl AdminHandle<'_> {
+impl<'a> AdminHandle<'a> {
     /// Serves a follower, who must be an administrator.
-    pub async fn follow(self, request: FollowRequest, deadline: Instant) -> Result<RedisReply, RestoreError> {
-        self.node.check_release_0_3(deadline).await?;
-        self.inner.ctx.with_cluster_map(check_has_fences)?;
-        let settings = self.node.settings();
-        match request {
-            FollowRequest::Begin => Box::pin(self.begin_following(deadline)).await?,
-            FollowRequest::Read(calls) => return Ok(self.read_for_follower(calls, deadline).await?),
-            FollowRequest::Replay(calls) => return Ok(Box::pin(self.replay(calls, deadline)).await?),
-            FollowRequest::Report(progress) => {
-                self.inner.router.change_map(MetaCommand::Followed(progress), deadline).await?;
+    pub fn follow(self, request: FollowRequest, deadline: Instant) -> BoxFuture<'a, Result<RedisReply, RestoreError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            self.inner.ctx.with_cluster_map(check_has_fences)?;
+            let settings = self.node.settings();
+            match request {
+                FollowRequest::Begin => Box::pin(self.begin_following(deadline)).await?,
+                FollowRequest::Read(calls) => return Ok(self.read_for_follower(calls, deadline).await?),
+                FollowRequest::Replay(calls) => return Ok(Box::pin(self.replay(calls, deadline)).await?),
+                FollowRequest::Report(progress) => {
+                    self.inner.router.change_map(MetaCommand::Followed(progress), deadline).await?;
+                }
+                FollowRequest::Settings(new) => {
+                    let table = settings.routing_table_linearizable(deadline).await?;
+                    let node = self.node.for_restore(Some(following_number(table.cluster_map())?));
+                    Box::pin(node.admin().replace_settings(&new, table.cluster_map(), deadline)).await?;
+                }
+                FollowRequest::Libraries(codes) => return Ok(self.replace_libraries(codes, deadline).await?),
+                FollowRequest::CountKeys => {
+                    let counts = self.count_keys_by_database(deadline).await?.into_iter();
+                    return Ok(RedisReply::List(
+                        counts.map(|count| RedisReply::Integer(count.cast_signed())).collect(),
+                    ));
+                }
+                FollowRequest::End(revision) => self.end_following(revision, deadline).await?,
             }
-            FollowRequest::Settings(new) => {
-                let table = settings.routing_table_linearizable(deadline).await?;
-                let node = self.node.for_restore(Some(following_number(table.cluster_map())?));
-                Box::pin(node.admin().replace_settings(&new, table.cluster_map(), deadline)).await?;
-            }
-            FollowRequest::Libraries(codes) => return Ok(self.replace_libraries(codes, deadline).await?),
-            FollowRequest::CountKeys => {
-                let counts = self.count_keys_by_database(deadline).await?.into_iter();
-                return Ok(RedisReply::List(counts.map(|count| RedisReply::Integer(count.cast_signed())).collect()));
-            }
-            FollowRequest::End(revision) => self.end_following(revision, deadline).await?,
-        }
-        Ok(RedisReply::Done)
+            Ok(RedisReply::Done)
+        })
     }
 
     async fn begin_following(self, deadline: Instant) -> Result<(), RestoreError> {
@@ -228,7 +233,7 @@ impl AdminHandle<'_> {
         };
         Ok(node
             .settings()
-            .edit_libraries(replace, deadline)
+            .edit_libraries(&replace, deadline)
             .await?
             .map_or_else(RedisReply::from, |()| RedisReply::Done))
     }

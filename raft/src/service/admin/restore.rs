@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use steadfast_codec::types::{Database, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_codec::{Encode, layout, limits};
 use steadfast_state::entry::access::UserDirectory;
@@ -92,7 +92,7 @@ pub enum RestoreError {
     Request(#[from] RequestError),
 }
 
-impl AdminHandle<'_> {
+impl<'a> AdminHandle<'a> {
     /// Returns the attempt number of a restore begun by release 0.3's command, if such a restore holds the restore
     /// fence.
     pub fn unnamed_restore_attempt(self) -> Option<u64> {
@@ -101,11 +101,13 @@ impl AdminHandle<'_> {
     }
 
     /// Checks, without a change, that [`Self::start_restore`] would accept this backup.
-    pub async fn check_restore(self, backup: u64, deadline: Instant) -> Result<(), RestoreError> {
-        self.node.check_release_0_3(deadline).await?;
-        let table = self.node.settings().routing_table_linearizable(deadline).await?;
-        check_has_fences(table.cluster_map())?;
-        self.check_empty(table.cluster_map(), backup, deadline).await
+    pub fn check_restore(self, backup: u64, deadline: Instant) -> BoxFuture<'a, Result<(), RestoreError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            check_has_fences(table.cluster_map())?;
+            self.check_empty(table.cluster_map(), backup, deadline).await
+        })
     }
 
     /// Returns the `memory_max` of each node that has one. A node that has not reported gets the lowest reported limit.
@@ -118,55 +120,60 @@ impl AdminHandle<'_> {
 
     /// Closes a cluster that is empty, or has only a part of this backup, to all but a new attempt to restore it.
     /// Returns that attempt's number.
-    pub async fn start_restore(self, start: RestoreStart, deadline: Instant) -> Result<u64, RestoreError> {
-        self.node.check_release_0_3(deadline).await?;
-        let (before, fence) = loop {
+    pub fn start_restore(self, start: RestoreStart, deadline: Instant) -> BoxFuture<'a, Result<u64, RestoreError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            let (before, fence) = loop {
+                let table = self.node.settings().routing_table_linearizable(deadline).await?;
+                let (map, before) = (table.cluster_map(), table.cluster_map().restore_fence());
+                check_has_fences(map)?;
+                if before.is_following() {
+                    return Err(RestoreError::Following);
+                }
+                if start.is_renewal && before.holder != Some(start.holder) {
+                    return Err(SUPERSEDED.into());
+                }
+                // A mistake neither closes a cluster that serves, nor stops another restore. But a fence that a failed start or
+                // finish has left must come down.
+                if !before.is_up() || map.restore().is_some_and(|record| !record.is_complete) {
+                    self.check_empty(map, start.backup, deadline).await?;
+                }
+                if self.replace_fence(before.next(Some(start.holder)), deadline).await? {
+                    break (before, before.next(Some(start.holder)));
+                }
+            };
+            // Only now can no write come after the check.
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
-            let (map, before) = (table.cluster_map(), table.cluster_map().restore_fence());
-            check_has_fences(map)?;
-            if before.is_following() {
-                return Err(RestoreError::Following);
+            if let Err(refusal) = self.check_empty(table.cluster_map(), start.backup, deadline).await {
+                let holder = before
+                    .holder
+                    .filter(|_| !matches!(refusal, RestoreError::NotEmpty(_) | RestoreError::AlreadyRestored));
+                self.replace_fence(fence.next(holder), deadline).await?;
+                return Err(refusal);
             }
-            if start.is_renewal && before.holder != Some(start.holder) {
-                return Err(SUPERSEDED.into());
-            }
-            // A mistake neither closes a cluster that serves, nor stops another restore. But a fence that a failed start or
-            // finish has left must come down.
-            if !before.is_up() || map.restore().is_some_and(|record| !record.is_complete) {
-                self.check_empty(map, start.backup, deadline).await?;
-            }
-            if self.replace_fence(before.next(Some(start.holder)), deadline).await? {
-                break (before, before.next(Some(start.holder)));
-            }
-        };
-        // Only now can no write come after the check.
-        let table = self.node.settings().routing_table_linearizable(deadline).await?;
-        if let Err(refusal) = self.check_empty(table.cluster_map(), start.backup, deadline).await {
-            let holder =
-                before.holder.filter(|_| !matches!(refusal, RestoreError::NotEmpty(_) | RestoreError::AlreadyRestored));
-            self.replace_fence(fence.next(holder), deadline).await?;
-            return Err(refusal);
-        }
-        self.node.for_restore(Some(fence.number)).admin().record_start(start, deadline).await?;
-        Ok(fence.number)
+            self.node.for_restore(Some(fence.number)).admin().record_start(start, deadline).await?;
+            Ok(fence.number)
+        })
     }
 
     /// Starts a restore for release 0.3's command, which knows only the `bytes` of all keys together. Until all nodes
     /// know restore fences, the restore has no fence.
-    pub async fn start_unnamed_restore(
+    pub fn start_unnamed_restore(
         self,
         start: RestoreStart,
         bytes: u64,
         deadline: Instant,
-    ) -> Result<(), RestoreError> {
-        self.node.check_release_0_3(deadline).await?;
-        let table = self.node.settings().routing_table_linearizable(deadline).await?;
-        self.check_empty(table.cluster_map(), start.backup, deadline).await?;
-        self.check_fits(table.cluster_map(), bytes)?;
-        if check_has_fences(table.cluster_map()).is_ok() {
-            return self.start_restore(start, deadline).await.map(drop);
-        }
-        Ok(self.record_start(start, deadline).await?)
+    ) -> BoxFuture<'a, Result<(), RestoreError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            self.check_empty(table.cluster_map(), start.backup, deadline).await?;
+            self.check_fits(table.cluster_map(), bytes)?;
+            if check_has_fences(table.cluster_map()).is_ok() {
+                return self.start_restore(start, deadline).await.map(drop);
+            }
+            Ok(self.record_start(start, deadline).await?)
+        })
     }
 
     async fn record_start(self, start: RestoreStart, deadline: Instant) -> Result<(), RequestError> {
@@ -179,61 +186,65 @@ impl AdminHandle<'_> {
     }
 
     /// Replaces the cluster's settings by the backup's, and opens the cluster to clients. Idempotent.
-    pub async fn finish_restore(
+    pub fn finish_restore(
         self,
         backup: u64,
         attempt: Option<u64>,
-        settings: &ClusterSettings,
+        settings: &'a ClusterSettings,
         deadline: Instant,
-    ) -> Result<(), RestoreError> {
-        let table = self.node.settings().routing_table_linearizable(deadline).await?;
-        let (map, attempt) = (table.cluster_map(), attempt.or_else(|| self.unnamed_restore_attempt()));
-        let Some(record) = map.restore().filter(|it| it.backup == backup) else {
-            return Err(if attempt.is_some() { SUPERSEDED.into() } else { RestoreError::NotBegun });
-        };
-        if !record.is_complete {
-            let node = self.node.for_restore(attempt);
-            node.admin().replace_settings(settings, map, deadline).await?;
-            let complete = MetaCommand::Restore(RestoreRecord { backup, is_complete: true });
-            node.settings().commit_meta_command_and_wait(complete, deadline).await?;
-        }
-        // If this repeats a finish, the fence is down already, but some shard may not have heard.
-        if let Some(number) = attempt.filter(|attempt| *attempt <= map.restore_fence().number) {
-            self.replace_fence(RestoreFence { number: number + 1, holder: None }, deadline).await?;
-            self.node.settings().wait_for_map_propagation(deadline).await;
-        }
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), RestoreError>> {
+        Box::pin(async move {
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            let (map, attempt) = (table.cluster_map(), attempt.or_else(|| self.unnamed_restore_attempt()));
+            let Some(record) = map.restore().filter(|it| it.backup == backup) else {
+                return Err(if attempt.is_some() { SUPERSEDED.into() } else { RestoreError::NotBegun });
+            };
+            if !record.is_complete {
+                let node = self.node.for_restore(attempt);
+                node.admin().replace_settings(settings, map, deadline).await?;
+                let complete = MetaCommand::Restore(RestoreRecord { backup, is_complete: true });
+                node.settings().commit_meta_command_and_wait(complete, deadline).await?;
+            }
+            // If this repeats a finish, the fence is down already, but some shard may not have heard.
+            if let Some(number) = attempt.filter(|attempt| *attempt <= map.restore_fence().number) {
+                self.replace_fence(RestoreFence { number: number + 1, holder: None }, deadline).await?;
+                self.node.settings().wait_for_map_propagation(deadline).await;
+            }
+            Ok(())
+        })
     }
 
     /// Opens a cluster whose restore has not ended, with the keys restored so far. Returns whether a restore was
     /// unfinished.
-    pub async fn abandon_restore(self, deadline: Instant) -> Result<bool, RequestError> {
-        let attempt = loop {
-            let table = self.node.settings().routing_table_linearizable(deadline).await?;
-            let fence = table.cluster_map().restore_fence();
-            if !table.cluster_map().has_unfinished_restore() {
-                return Ok(false);
+    pub fn abandon_restore(self, deadline: Instant) -> BoxFuture<'a, Result<bool, RequestError>> {
+        Box::pin(async move {
+            let attempt = loop {
+                let table = self.node.settings().routing_table_linearizable(deadline).await?;
+                let fence = table.cluster_map().restore_fence();
+                if !table.cluster_map().has_unfinished_restore() {
+                    return Ok(false);
+                }
+                // A restore that release 0.3 has left has no fence.
+                if !fence.is_up() {
+                    break None;
+                }
+                if self.replace_fence(fence.next(Some(ABANDONING_HOLDER)), deadline).await? {
+                    break Some(fence.number + 1);
+                }
+            };
+            self.node
+                .for_restore(attempt)
+                .settings()
+                .commit_meta_command_and_wait(MetaCommand::Restore(ABANDONED), deadline)
+                .await?;
+            if let Some(number) = attempt {
+                if !self.replace_fence(RestoreFence { number: number + 1, holder: None }, deadline).await? {
+                    return Err(SUPERSEDED);
+                }
+                self.node.settings().wait_for_map_propagation(deadline).await;
             }
-            // A restore that release 0.3 has left has no fence.
-            if !fence.is_up() {
-                break None;
-            }
-            if self.replace_fence(fence.next(Some(ABANDONING_HOLDER)), deadline).await? {
-                break Some(fence.number + 1);
-            }
-        };
-        self.node
-            .for_restore(attempt)
-            .settings()
-            .commit_meta_command_and_wait(MetaCommand::Restore(ABANDONED), deadline)
-            .await?;
-        if let Some(number) = attempt {
-            if !self.replace_fence(RestoreFence { number: number + 1, holder: None }, deadline).await? {
-                return Err(SUPERSEDED);
-            }
-            self.node.settings().wait_for_map_propagation(deadline).await;
-        }
-        Ok(true)
+            Ok(true)
+        })
     }
 
     /// Offers `fence`, which says which restore may write, to shard 0, and returns whether it was taken. Either way,
@@ -286,7 +297,7 @@ impl AdminHandle<'_> {
             table.version = version;
             Ok(())
         };
-        self.node.settings().edit_namespaces(replace, deadline).await?.expect("that edit cannot fail");
+        self.node.settings().edit_namespaces(&replace, deadline).await?.expect("that edit cannot fail");
         Ok(())
     }
 

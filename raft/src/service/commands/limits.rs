@@ -1,12 +1,13 @@
 //! The limits on the size of keys, values and requests that are in force.
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::types::{KeyError, ReleaseVersion};
 use tokio::time::Instant;
 
 use super::CommandsHandle;
 
-impl CommandsHandle<'_> {
+impl<'a> CommandsHandle<'a> {
     pub fn check_key_size(self, name: &[u8]) -> Result<(), KeyError> {
         if name.len() <= self.node.tuning().key_bytes_max {
             Ok(())
@@ -28,14 +29,17 @@ impl CommandsHandle<'_> {
 
     /// Returns the limits for a value of `bytes`. If only the configured limits allow the value, a new cluster gets
     /// time to record its release.
-    pub async fn request_limits_for(self, bytes: usize, deadline: Instant) -> RequestLimits {
-        if (limits::VALUE_BYTES_MAX + 1..=self.node.tuning().request_limits.import_line_bytes_max()).contains(&bytes)
-            && self.node.cluster_id().is_some()
-        {
-            // Without a release the lower limits hold, and their refusal says why.
-            drop(Box::pin(self.inner.router.wait_for_redis_capable_release(deadline)).await);
-        }
-        self.request_limits()
+    pub fn request_limits_for(self, bytes: usize, deadline: Instant) -> BoxFuture<'a, RequestLimits> {
+        Box::pin(async move {
+            if (limits::VALUE_BYTES_MAX + 1..=self.node.tuning().request_limits.import_line_bytes_max())
+                .contains(&bytes)
+                && self.node.cluster_id().is_some()
+            {
+                // Without a release the lower limits hold, and their refusal says why.
+                drop(Box::pin(self.inner.router.wait_for_redis_capable_release(deadline)).await);
+            }
+            self.request_limits()
+        })
     }
 
     pub(super) fn request_limits_at(self, release: ReleaseVersion) -> RequestLimits {

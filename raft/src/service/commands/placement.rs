@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use steadfast_codec::types::{ReleaseVersion, ShardId, Slot};
 use steadfast_state::entry::call::RedisCall;
@@ -40,7 +40,7 @@ pub(crate) fn owners(table: Arc<RoutingTable>) -> impl Fn(&[u8]) -> ShardId {
     move |key| table.shard_for_slot(Slot::for_key_bytes(key)).unwrap_or(ShardId::META)
 }
 
-impl CommandsHandle<'_> {
+impl<'a> CommandsHandle<'a> {
     /// Returns a function that says which shard should own a slot, as of now: none while the slot map is not known.
     pub fn slot_to_shard_fn(self) -> impl Fn(Slot) -> Option<ShardId> + use<> {
         let table = self.inner.ctx.routing_table();
@@ -89,18 +89,20 @@ impl CommandsHandle<'_> {
     }
 
     /// Returns the shards, shard 0 among them, that cannot serve by the deadline.
-    pub async fn unavailable_shards(self, deadline: Instant) -> BTreeSet<ShardId> {
-        let shards: Vec<_> = self.inner.ctx.with_cluster_map(|map| map.shards().keys().copied().collect());
-        let probes = join_all(shards.iter().map(|shard| self.inner.router.probe_shard(*shard, deadline))).await;
-        shards.into_iter().zip(probes).filter(|(_, probe)| probe.is_err()).map(|(shard, _)| shard).collect()
+    pub fn unavailable_shards(self, deadline: Instant) -> BoxFuture<'a, BTreeSet<ShardId>> {
+        Box::pin(async move {
+            let shards: Vec<_> = self.inner.ctx.with_cluster_map(|map| map.shards().keys().copied().collect());
+            let probes = join_all(shards.iter().map(|shard| self.inner.router.probe_shard(*shard, deadline))).await;
+            shards.into_iter().zip(probes).filter(|(_, probe)| probe.is_err()).map(|(shard, _)| shard).collect()
+        })
     }
 
     /// Whether `keys` are on several shards, or the key patterns of `calls`, as in `SORT BY`, may name keys on several
     /// shards.
-    pub fn spans_shards<'a>(
+    pub fn spans_shards<'k>(
         self,
-        keys: impl Iterator<Item = &'a [u8]>,
-        calls: impl Iterator<Item = &'a RedisCall>,
+        keys: impl Iterator<Item = &'k [u8]>,
+        calls: impl Iterator<Item = &'k RedisCall>,
     ) -> bool {
         self.inner.ctx.with_routing_table(|table| table.spans_shards(keys, calls))
     }

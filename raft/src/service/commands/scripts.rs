@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::types::ReleaseVersion;
@@ -141,32 +142,38 @@ impl ScriptCache {
     }
 }
 
-impl CommandsHandle<'_> {
+impl<'a> CommandsHandle<'a> {
     /// Caches a script on all reachable nodes, and returns its hash.
-    pub async fn load_script(self, text: &Bytes) -> Result<Bytes, Failure> {
-        steadfast_lua::check_syntax(text)?;
-        let script = CachedScript { is_loaded: true, text: text.clone() };
-        let (hash, is_new) = self.inner.scripts.insert(&script);
-        // A known one is sent too, for peers that have restarted. Some clients load before every call, so no wait then.
-        let sent = self.send_to_peers(&ScriptRequest::Store(script));
-        if is_new {
-            sent.count().await;
-        }
-        Ok(hash)
+    pub fn load_script(self, text: &'a Bytes) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(async move {
+            steadfast_lua::check_syntax(text)?;
+            let script = CachedScript { is_loaded: true, text: text.clone() };
+            let (hash, is_new) = self.inner.scripts.insert(&script);
+            // A known one is sent too, for peers that have restarted. Some clients load before every call, so no wait then.
+            let sent = self.send_to_peers(&ScriptRequest::Store(script));
+            if is_new {
+                sent.count().await;
+            }
+            Ok(hash)
+        })
     }
 
     /// Empties the script cache on all reachable nodes.
-    pub async fn flush_scripts(self) {
-        self.send_to_peers(&ScriptRequest::Flush).count().await;
-        // Last, since it may have fetched from a peer meanwhile.
-        self.inner.scripts.clear();
+    pub fn flush_scripts(self) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.send_to_peers(&ScriptRequest::Flush).count().await;
+            // Last, since it may have fetched from a peer meanwhile.
+            self.inner.scripts.clear();
+        })
     }
 
     /// Ends the scripts that have outlasted their brief run, on all reachable nodes. They change nothing.
-    pub async fn kill_scripts(self) -> Result<(), Failure> {
-        let has_killed_here = self.inner.replicas.script_runner.kill_slow_scripts();
-        let responses: Vec<_> = self.inner.ctx.transport().call_all(SCRIPT_KILL, &()).collect().await;
-        if has_killed_here || responses.contains(&Ok(true)) { Ok(()) } else { Err(NOT_BUSY) }
+    pub fn kill_scripts(self) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let has_killed_here = self.inner.replicas.script_runner.kill_slow_scripts();
+            let responses: Vec<_> = self.inner.ctx.transport().call_all(SCRIPT_KILL, &()).collect().await;
+            if has_killed_here || responses.contains(&Ok(true)) { Ok(()) } else { Err(NOT_BUSY) }
+        })
     }
 
     /// Whether this node has the script with this hash.
@@ -175,22 +182,24 @@ impl CommandsHandle<'_> {
     }
 
     /// Copies from the peers each script in `hashes` that this node lacks. Call this before parsing an `EVALSHA`.
-    pub async fn fetch_scripts(self, hashes: &[Bytes]) {
-        let deadline = Instant::now() + PEER_TIMEOUT;
-        for hash in hashes.iter().filter(|hash| hash.len() == SHA1_HEX_BYTES) {
-            if self.has_script(hash) || deadline <= Instant::now() {
-                continue;
-            }
-            let mut responses = self.send_to_peers(&ScriptRequest::Fetch(hash.clone()));
-            while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
-                if let Ok(Repeated(found)) = response
-                    && let Some(script) = found.first()
-                {
-                    self.inner.scripts.insert(script);
-                    break;
+    pub fn fetch_scripts(self, hashes: &'a [Bytes]) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let deadline = Instant::now() + PEER_TIMEOUT;
+            for hash in hashes.iter().filter(|hash| hash.len() == SHA1_HEX_BYTES) {
+                if self.has_script(hash) || deadline <= Instant::now() {
+                    continue;
+                }
+                let mut responses = self.send_to_peers(&ScriptRequest::Fetch(hash.clone()));
+                while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
+                    if let Ok(Repeated(found)) = response
+                        && let Some(script) = found.first()
+                    {
+                        self.inner.scripts.insert(script);
+                        break;
+                    }
                 }
             }
-        }
+        })
     }
 
     fn send_to_peers(

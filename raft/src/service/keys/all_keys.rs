@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
 use rand::RngExt as _;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
@@ -42,26 +42,31 @@ pub enum DeletePrefixError {
     Interrupted(RequestError),
 }
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
     /// Deletes the keys with `prefix` in `db`, or in all databases if `db` is `None`, in one commit. While a node still
     /// runs 0.2, commits follow each other until no key is left or the deadline is near.
-    pub async fn delete_prefix(
+    pub fn delete_prefix(
         self,
         db: Option<Database>,
-        prefix: &Bytes,
+        prefix: &'a Bytes,
         deadline: Instant,
-    ) -> Result<DeletePrefixResult, DeletePrefixError> {
-        let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
-        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
-        self.node.check_db_supported(db.unwrap_or_default(), deadline).await.map_err(DeletePrefixError::NotApplied)?;
-        loop {
-            let epoch = self.inner.ctx.slot_map_epoch();
-            let shards = self.destinations_for_all_keys().await.map_err(refuse)?;
-            match self.delete_prefix_in(shards, db, prefix, deadline).await {
-                Err(DeletePrefixError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
-                deleted => return deleted,
+    ) -> BoxFuture<'a, Result<DeletePrefixResult, DeletePrefixError>> {
+        Box::pin(async move {
+            let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
+            self.node
+                .check_db_supported(db.unwrap_or_default(), deadline)
+                .await
+                .map_err(DeletePrefixError::NotApplied)?;
+            loop {
+                let epoch = self.inner.ctx.slot_map_epoch();
+                let shards = self.destinations_for_all_keys().await.map_err(refuse)?;
+                match self.delete_prefix_in(shards, db, prefix, deadline).await {
+                    Err(DeletePrefixError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
+                    deleted => return deleted,
+                }
             }
-        }
+        })
     }
 
     async fn delete_prefix_in(
@@ -157,58 +162,69 @@ impl KeysHandle<'_> {
     }
 
     /// Gives each of two databases the keys of the other, at one instant.
-    pub async fn swap_databases(self, dbs: [Database; 2], deadline: Instant) -> Result<RedisReply, RequestError> {
-        self.node.check_release_0_3(deadline).await?;
-        dbs.iter().try_for_each(|db| self.authorize_all_keys(*db, &SWAPDB))?;
-        let call = RedisCall::of(&SWAPDB, Database::ZERO, dbs.iter().map(|db| db.to_string().into()).collect());
-        self.node.commands().check_calls_supported([&call].into_iter())?;
-        let bytes_in = |shard: &Shard| {
-            let content = shard.read_applied_state();
-            dbs.iter().map(|db| content.state.keyspace().db_totals(*db).bytes).sum::<u64>()
-        };
-        if !MemoryHeadroom(self.inner.ctx.io.memory)
-            .has_room_for(self.node.local_data_shards().iter().map(bytes_in).sum())
-        {
-            let why = "a swap copies the keys of both databases, and memory_limit leaves no room for that".to_owned();
-            return Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }));
-        }
-        let swap = || async {
-            let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
-            let [shard] = shards[..] else { return Err(RequestError::NotApplied(RequestRefusal::OldRelease)) };
-            Ok(self.run_on_shard(shard, vec![call.clone()], deadline).await?.swap_remove(0))
-        };
-        loop {
-            let epoch = self.inner.ctx.slot_map_epoch();
-            match swap().await {
-                Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
-                swapped => return swapped,
+    pub fn swap_databases(
+        self,
+        dbs: [Database; 2],
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<RedisReply, RequestError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            dbs.iter().try_for_each(|db| self.authorize_all_keys(*db, &SWAPDB))?;
+            let call = RedisCall::of(&SWAPDB, Database::ZERO, dbs.iter().map(|db| db.to_string().into()).collect());
+            self.node.commands().check_calls_supported([&call].into_iter())?;
+            let bytes_in = |shard: &Shard| {
+                let content = shard.read_applied_state();
+                dbs.iter().map(|db| content.state.keyspace().db_totals(*db).bytes).sum::<u64>()
+            };
+            if !MemoryHeadroom(self.inner.ctx.io.memory)
+                .has_room_for(self.node.local_data_shards().iter().map(bytes_in).sum())
+            {
+                let why =
+                    "a swap copies the keys of both databases, and memory_limit leaves no room for that".to_owned();
+                return Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }));
             }
-        }
+            let swap = || async {
+                let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
+                let [shard] = shards[..] else { return Err(RequestError::NotApplied(RequestRefusal::OldRelease)) };
+                Ok(self.run_on_shard(shard, vec![call.clone()], deadline).await?.swap_remove(0))
+            };
+            loop {
+                let epoch = self.inner.ctx.slot_map_epoch();
+                match swap().await {
+                    Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
+                    swapped => return swapped,
+                }
+            }
+        })
     }
 
     /// Counts the keys of a database, those that have expired and are still to be removed included.
-    pub async fn count_keys(self, db: Database, deadline: Instant) -> Result<u64, RequestError> {
-        self.node.check_db_supported(db, deadline).await?;
-        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-        self.authorize_all_keys(db, &DBSIZE)?;
-        let count_all = || async {
-            let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
-            let count = |shard| self.run_on_shard(shard, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline);
-            try_join_all(shards.into_iter().map(count)).await
-        };
-        let counts = self.inner.ctx.place_again_if_resharded(count_all).await?;
-        let count = |output: &RedisReply| {
-            let RedisReply::Integer(count) = output else { unreachable!("it answers with a number") };
-            u64::try_from(*count).unwrap_or(0)
-        };
-        Ok(counts.iter().flatten().map(count).sum())
+    pub fn count_keys(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<u64, RequestError>> {
+        Box::pin(async move {
+            self.node.check_db_supported(db, deadline).await?;
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.authorize_all_keys(db, &DBSIZE)?;
+            let count_all = || async {
+                let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
+                let count = |shard| self.run_on_shard(shard, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline);
+                try_join_all(shards.into_iter().map(count)).await
+            };
+            let counts = self.inner.ctx.place_again_if_resharded(count_all).await?;
+            let count = |output: &RedisReply| {
+                let RedisReply::Integer(count) = output else { unreachable!("it answers with a number") };
+                u64::try_from(*count).unwrap_or(0)
+            };
+            Ok(counts.iter().flatten().map(count).sum())
+        })
     }
 
-    pub async fn random_key(self, db: Database, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
-        self.node.check_db_supported(db, deadline).await?;
-        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-        self.authorize_all_keys(db, &RANDOMKEY)?;
-        self.inner.ctx.place_again_if_resharded(|| self.draw_key(db, deadline)).await
+    pub fn random_key(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<Option<Bytes>, RequestError>> {
+        Box::pin(async move {
+            self.node.check_db_supported(db, deadline).await?;
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.authorize_all_keys(db, &RANDOMKEY)?;
+            self.inner.ctx.place_again_if_resharded(|| self.draw_key(db, deadline)).await
+        })
     }
 
     async fn draw_key(self, db: Database, deadline: Instant) -> Result<Option<Bytes>, RequestError> {

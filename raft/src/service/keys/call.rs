@@ -1,5 +1,6 @@
 //! Operations called by name. Writes go through the log, reads do not.
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -11,28 +12,31 @@ use super::{KeysHandle, LargeReply};
 use crate::node::api::{ForwardingMode, ReadConsistency, RequestError, ShardResponse};
 use crate::routing::read::ReadRequest;
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
     /// Runs parsed calls atomically, leaving `calls` unchanged. If all are reads, `consistency` applies, and only the
     /// leading calls may run, at least one: as many as fit into one response and could be read at one instant.
-    pub async fn run_calls(
+    pub fn run_calls(
         self,
-        calls: &mut Vec<RedisCall>,
+        calls: &'a mut Vec<RedisCall>,
         consistency: ReadConsistency,
         deadline: Instant,
-    ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
-        if calls.iter().any(RedisCall::is_write) {
-            return self.log_calls(calls, deadline).await;
-        }
-        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-        self.node.commands().check_calls_supported(calls.iter())?;
-        self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
-        self.wait_for_due_flush_to_read(consistency, deadline).await?;
-        loop {
-            let (epoch, read) = (self.inner.ctx.slot_map_epoch(), self.read_calls(calls, consistency, deadline).await);
-            if read.is_ok() || !self.inner.ctx.has_resharded_since(epoch) {
-                return read;
+    ) -> BoxFuture<'a, Result<ShardResponse<Vec<RedisReply>>, RequestError>> {
+        Box::pin(async move {
+            if calls.iter().any(RedisCall::is_write) {
+                return self.log_calls(calls, deadline).await;
             }
-        }
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.node.commands().check_calls_supported(calls.iter())?;
+            self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
+            self.wait_for_due_flush_to_read(consistency, deadline).await?;
+            loop {
+                let epoch = self.inner.ctx.slot_map_epoch();
+                let read = self.read_calls(calls, consistency, deadline).await;
+                if read.is_ok() || !self.inner.ctx.has_resharded_since(epoch) {
+                    return read;
+                }
+            }
+        })
     }
 
     async fn read_calls(
@@ -68,38 +72,46 @@ impl KeysHandle<'_> {
         deadline: Instant,
     ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
         let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchExecutionContext::default());
-        let response = self.write(&mut batch, deadline).await;
+        let response = self.write_with(&mut batch, LargeReply::Allowed, deadline).await;
         calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
         Ok(response?.map(|it| it.into_call_replies().expect("it has no conditions")))
     }
 
     /// Reads a key linearizably, and returns the condition that the key stays as it is.
-    pub async fn read_unchanged_condition(self, key: Key, deadline: Instant) -> Result<Condition, RequestError> {
-        let read = self.get(key.clone(), ReadConsistency::Linearizable, deadline).await?;
-        let revision = read.body.map_or(Revision(0), |found| found.revision);
-        let since = Some(read.header.applied);
-        Ok(Condition { key, predicate: Predicate::Unchanged { revision, since } })
+    pub fn read_unchanged_condition(
+        self,
+        key: Key,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Condition, RequestError>> {
+        Box::pin(async move {
+            let read = self.get(key.clone(), ReadConsistency::Linearizable, deadline).await?;
+            let revision = read.body.map_or(Revision(0), |found| found.revision);
+            let since = Some(read.header.applied);
+            Ok(Condition { key, predicate: Predicate::Unchanged { revision, since } })
+        })
     }
 
     /// Runs calls as `EXEC` does: not at all if a watched key has changed, even if it was changed back. Exceeding a
     /// limit [undoes](WriteResult::Undone) all calls.
-    pub async fn exec_transaction(
+    pub fn exec_transaction(
         self,
         watched: Vec<Condition>,
         calls: Vec<RedisCall>,
         deadline: Instant,
-    ) -> Result<WriteResult, RequestError> {
-        Ok(self.write(transaction_of(watched, calls), deadline).await?.body)
+    ) -> BoxFuture<'a, Result<WriteResult, RequestError>> {
+        Box::pin(async move { Ok(self.write(transaction_of(watched, calls), deadline).await?.body) })
     }
 
     /// Runs calls atomically, and undoes them if their replies exceed the ordinary limit on a reply's size: the caller
     /// can then send the calls one by one.
-    pub async fn run_calls_or_undo(
+    pub fn run_calls_or_undo(
         self,
         calls: Vec<RedisCall>,
         deadline: Instant,
-    ) -> Result<WriteResult, RequestError> {
-        Ok(self.write_with(transaction_of(Vec::new(), calls), LargeReply::Refused, deadline).await?.body)
+    ) -> BoxFuture<'a, Result<WriteResult, RequestError>> {
+        Box::pin(async move {
+            Ok(self.write_with(&mut transaction_of(Vec::new(), calls), LargeReply::Refused, deadline).await?.body)
+        })
     }
 }
 

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Database, ReleaseVersion};
 use steadfast_codec::{KeyNameCodec, OptionalValueCodec, layout, limits};
 use steadfast_state::commands::key::cursors::ScanCursorCodec;
@@ -58,29 +59,31 @@ pub enum ScanCursorError {
     ReadFailed(#[from] RequestError),
 }
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
     /// Returns about `count` keys with `prefix`, and the next cursor. 0 is both the start and the end.
-    pub async fn scan(
+    pub fn scan(
         self,
         db: Database,
         cursor: u64,
-        prefix: &[u8],
+        prefix: &'a [u8],
         count: usize,
-    ) -> Result<(Vec<ListedKey>, u64), ScanCursorError> {
-        let mut walk = self.iterate_keys(db, prefix).await?;
-        let numbering = match cursor {
-            0 => self.numberings(&walk.shards).next().map(|(numbering, shards)| {
-                walk.shards = shards;
-                numbering
-            }),
-            _ => Box::pin(self.seek_to_cursor(&mut walk, cursor)).await?,
-        };
-        let numbering = numbering.ok_or(ScanCursorError::BadCursor)?;
-        let keys = walk.next_keys(count).await?;
-        let Some((shard, key)) = walk.position() else { return Ok((keys, 0)) };
-        let next = numbering.cursor_for(shard, key);
-        self.inner.replicas.cursors.remember_resume_key(next, key);
-        Ok((keys, next))
+    ) -> BoxFuture<'a, Result<(Vec<ListedKey>, u64), ScanCursorError>> {
+        Box::pin(async move {
+            let mut walk = self.iterate_keys(db, prefix).await?;
+            let numbering = match cursor {
+                0 => self.numberings(&walk.shards).next().map(|(numbering, shards)| {
+                    walk.shards = shards;
+                    numbering
+                }),
+                _ => Box::pin(self.seek_to_cursor(&mut walk, cursor)).await?,
+            };
+            let numbering = numbering.ok_or(ScanCursorError::BadCursor)?;
+            let keys = walk.next_keys(count).await?;
+            let Some((shard, key)) = walk.position() else { return Ok((keys, 0)) };
+            let next = numbering.cursor_for(shard, key);
+            self.inner.replicas.cursors.remember_resume_key(next, key);
+            Ok((keys, next))
+        })
     }
 
     /// Returns how a scan of the shards `walked` numbers its cursors, and how it did before each split or merge, latest

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, LogTime, ReleaseVersion, ShardId, Slot};
 use steadfast_state::entry::meta::MetaCommand;
@@ -29,7 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest sleep before a scheduled flush reads the log time again: log time may run faster than this node's clock.
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
     /// Returns the log time of shard 0 or, until this node has learnt that time, the wall clock.
     pub fn cluster_time(self) -> LogTime {
         let meta = self.inner.replicas.get(ShardId::META);
@@ -37,31 +38,35 @@ impl KeysHandle<'_> {
     }
 
     /// Has database 0 emptied at `time`, in place of any flush that is still to come.
-    pub async fn schedule_flush(self, time: LogTime, deadline: Instant) -> Result<(), RequestError> {
-        self.authorize_delete_prefix(Database::ZERO, b"")?;
-        self.node.check_release_0_3(deadline).await?;
-        if self.node.cluster_release() < ReleaseVersion::V0_4 {
-            return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
-        }
-        self.wait_for_due_flush(deadline).await?;
-        self.inner.router.change_map(MetaCommand::ScheduleFlush(time), deadline).await.map(drop)
+    pub fn schedule_flush(self, time: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            self.authorize_delete_prefix(Database::ZERO, b"")?;
+            self.node.check_release_0_3(deadline).await?;
+            if self.node.cluster_release() < ReleaseVersion::V0_4 {
+                return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+            }
+            self.wait_for_due_flush(deadline).await?;
+            self.inner.router.change_map(MetaCommand::ScheduleFlush(time), deadline).await.map(drop)
+        })
     }
 
     /// Returns the time of the flush that is still to come, at whichever node it was scheduled.
-    pub async fn scheduled_flush(self, deadline: Instant) -> Result<Option<LogTime>, RequestError> {
-        let started = Instant::now();
-        if ReleaseVersion::V0_4 <= self.node.cluster_release()
-            && self.inner.router.wait_for_newest_map(deadline).await.is_err()
-        {
-            let refusal = RequestRefusal::NoLeader { shard: ShardId::META, waited_ms: elapsed_ms(started) };
-            return Err(RequestError::NotApplied(refusal));
-        }
-        Ok(self.inner.ctx.with_cluster_map(ClusterMap::scheduled_flush))
+    pub fn scheduled_flush(self, deadline: Instant) -> BoxFuture<'a, Result<Option<LogTime>, RequestError>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            if ReleaseVersion::V0_4 <= self.node.cluster_release()
+                && self.inner.router.wait_for_newest_map(deadline).await.is_err()
+            {
+                let refusal = RequestRefusal::NoLeader { shard: ShardId::META, waited_ms: elapsed_ms(started) };
+                return Err(RequestError::NotApplied(refusal));
+            }
+            Ok(self.inner.ctx.with_cluster_map(ClusterMap::scheduled_flush))
+        })
     }
 
     /// Drops the flush that is scheduled for `time`, if there still is one.
-    pub async fn cancel_flush(self, time: LogTime, deadline: Instant) -> Result<(), RequestError> {
-        self.inner.router.change_map(MetaCommand::EndFlush(time), deadline).await.map(drop)
+    pub fn cancel_flush(self, time: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move { self.inner.router.change_map(MetaCommand::EndFlush(time), deadline).await.map(drop) })
     }
 
     /// Waits while a scheduled flush of database 0 is due and has not run.

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, ShardId, Slot};
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
@@ -114,14 +115,19 @@ impl<'a> KeysHandle<'a> {
     }
 
     /// Runs a read whose reply [was too large](RedisReply::is_too_large).
-    pub async fn stream_reply(
+    pub fn stream_reply(
         self,
         call: RedisCall,
         consistency: ReadConsistency,
         deadline: Instant,
-    ) -> Result<ShardResponse<ReplyStream>, Failure> {
-        self.node.authorize(|rights| rights.check_call(&call)).map_err(PagedReadError::from)?;
-        self.inner.ctx.place_again_if_resharded(|| self.open_reply_stream(call.clone(), consistency, deadline)).await
+    ) -> BoxFuture<'a, Result<ShardResponse<ReplyStream>, Failure>> {
+        Box::pin(async move {
+            self.node.authorize(|rights| rights.check_call(&call)).map_err(PagedReadError::from)?;
+            self.inner
+                .ctx
+                .place_again_if_resharded(|| self.open_reply_stream(call.clone(), consistency, deadline))
+                .await
+        })
     }
 
     async fn open_reply_stream(
@@ -179,14 +185,16 @@ impl<'a> KeysHandle<'a> {
     }
 
     /// Completes an `MGET`, of which `mget` is any part. The unread keys of a shard are read at one instant.
-    pub async fn stream_values(
+    pub fn stream_values(
         self,
         mget: RedisCall,
         items: Vec<MgetItem>,
         consistency: ReadConsistency,
         deadline: Instant,
-    ) -> Result<ReplyStream, Failure> {
-        self.inner.ctx.place_again_if_resharded(|| self.open_values(&mget, &items, consistency, deadline)).await
+    ) -> BoxFuture<'a, Result<ReplyStream, Failure>> {
+        Box::pin(async move {
+            self.inner.ctx.place_again_if_resharded(|| self.open_values(&mget, &items, consistency, deadline)).await
+        })
     }
 
     async fn open_values(
@@ -224,20 +232,29 @@ impl<'a> KeysHandle<'a> {
 
     /// Lists the keys that match a pattern, each shard as of one instant. Without forwarding, only the shards that this
     /// node leads are listed.
-    pub async fn stream_keys(self, db: Database, pattern: Bytes, deadline: Instant) -> Result<ReplyStream, Failure> {
-        let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, literal_prefix(&pattern));
-        let prefixes = prefixes.map_err(|denied| Failure::new(FailureKind::NoPermission, denied.to_string()))?;
-        let query = PagedQuery::Keys { db, prefixes, pattern };
-        let open = || async {
-            let shards =
-                self.all_or_locally_led_shards().await.map_err(|why| PagedReadError::Unavailable(why.to_string()))?;
-            let queries = shards.into_iter().map(|shard| PagedShardQuery { shard, query: query.clone() }).collect();
-            self.open_lists(queries, ReadConsistency::Linearizable, deadline).await
-        };
-        let (views, lens) = self.inner.ctx.place_again_if_resharded(open).await?;
-        let begin = ReplyPartSource::Part(ReplyPart::Begin { shape: ReplyShape::List, len: lens.iter().sum() });
-        let keys = lens.into_iter().enumerate().map(|(view, count)| ReplyPartSource::Copy { view, count });
-        Ok(ReplyStream::new(views, [begin].into_iter().chain(keys).chain([ReplyPartSource::Part(ReplyPart::End)])))
+    pub fn stream_keys(
+        self,
+        db: Database,
+        pattern: Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ReplyStream, Failure>> {
+        Box::pin(async move {
+            let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, literal_prefix(&pattern));
+            let prefixes = prefixes.map_err(|denied| Failure::new(FailureKind::NoPermission, denied.to_string()))?;
+            let query = PagedQuery::Keys { db, prefixes, pattern };
+            let open = || async {
+                let shards = self
+                    .all_or_locally_led_shards()
+                    .await
+                    .map_err(|why| PagedReadError::Unavailable(why.to_string()))?;
+                let queries = shards.into_iter().map(|shard| PagedShardQuery { shard, query: query.clone() }).collect();
+                self.open_lists(queries, ReadConsistency::Linearizable, deadline).await
+            };
+            let (views, lens) = self.inner.ctx.place_again_if_resharded(open).await?;
+            let begin = ReplyPartSource::Part(ReplyPart::Begin { shape: ReplyShape::List, len: lens.iter().sum() });
+            let keys = lens.into_iter().enumerate().map(|(view, count)| ReplyPartSource::Copy { view, count });
+            Ok(ReplyStream::new(views, [begin].into_iter().chain(keys).chain([ReplyPartSource::Part(ReplyPart::End)])))
+        })
     }
 
     /// Opens replies that are lists. Returns their readers, each at its first item, and the lengths of the lists.
@@ -274,27 +291,30 @@ impl ReplyStream {
     }
 
     /// Returns the next parts of the reply; none at its end. After an error the reply cannot be completed.
-    pub async fn next_page(&mut self) -> Result<Vec<ReplyPart>, PagedReadError> {
-        // A view on this node never waits.
-        tokio::task::yield_now().await;
-        let (mut page, mut bytes) = (Vec::new(), 0);
-        while bytes < limits::REPLY_PAGE_BYTES
-            && let Some(step) = self.steps.pop_front()
-        {
-            let part = match step {
-                ReplyPartSource::Part(part) => part,
-                ReplyPartSource::Copy { count: 0, .. } => continue,
-                ReplyPartSource::Copy { view, count } => {
-                    let part = self.views[view].next_part().await?;
-                    self.depth += usize::from(matches!(part, ReplyPart::Begin { .. }));
-                    self.depth -= usize::from(matches!(part, ReplyPart::End));
-                    self.steps.push_front(ReplyPartSource::Copy { view, count: count - u64::from(self.depth == 0) });
-                    part
-                }
-            };
-            bytes += part.memory_bytes();
-            page.push(part);
-        }
-        Ok(page)
+    pub fn next_page(&mut self) -> BoxFuture<'_, Result<Vec<ReplyPart>, PagedReadError>> {
+        Box::pin(async move {
+            // A view on this node never waits.
+            tokio::task::yield_now().await;
+            let (mut page, mut bytes) = (Vec::new(), 0);
+            while bytes < limits::REPLY_PAGE_BYTES
+                && let Some(step) = self.steps.pop_front()
+            {
+                let part = match step {
+                    ReplyPartSource::Part(part) => part,
+                    ReplyPartSource::Copy { count: 0, .. } => continue,
+                    ReplyPartSource::Copy { view, count } => {
+                        let part = self.views[view].next_part().await?;
+                        self.depth += usize::from(matches!(part, ReplyPart::Begin { .. }));
+                        self.depth -= usize::from(matches!(part, ReplyPart::End));
+                        self.steps
+                            .push_front(ReplyPartSource::Copy { view, count: count - u64::from(self.depth == 0) });
+                        part
+                    }
+                };
+                bytes += part.memory_bytes();
+                page.push(part);
+            }
+            Ok(page)
+        })
     }
 }

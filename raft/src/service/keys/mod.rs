@@ -3,6 +3,7 @@
 use std::borrow::BorrowMut;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use rand::RngExt as _;
 use steadfast_codec::types::{Key, LeaderTerm, ReleaseVersion, Revision, ShardId, TtlMs, Value};
 use steadfast_codec::{Encode, limits};
@@ -68,22 +69,24 @@ impl Node {
     }
 }
 
-impl KeysHandle<'_> {
-    pub async fn get(
+impl<'a> KeysHandle<'a> {
+    pub fn get(
         self,
         key: Key,
         consistency: ReadConsistency,
         deadline: Instant,
-    ) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
-        self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
-        if key.is_extended() {
-            Box::pin(self.node.check_release_0_3(deadline)).await?;
-        }
-        self.wait_for_due_flush_to_read(consistency, deadline).await?;
-        self.inner
-            .router
-            .route_and_serve_with_retries(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline)
-            .await
+    ) -> BoxFuture<'a, Result<ShardResponse<Option<FoundKey>>, RequestError>> {
+        Box::pin(async move {
+            self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
+            if key.is_extended() {
+                self.node.check_release_0_3(deadline).await?;
+            }
+            self.wait_for_due_flush_to_read(consistency, deadline).await?;
+            self.inner
+                .router
+                .route_and_serve_with_retries(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline)
+                .await
+        })
     }
 
     /// Runs a request, owned or borrowed, on the shards of its keys. Of a batch's options, the caller sets only
@@ -94,79 +97,81 @@ impl KeysHandle<'_> {
     /// If the request names no key.
     pub fn write(
         self,
-        request: impl BorrowMut<WriteRequest>,
+        mut request: impl BorrowMut<WriteRequest> + Send + 'a,
         deadline: Instant,
-    ) -> impl Future<Output = Result<ShardResponse<WriteResult>, RequestError>> {
-        self.write_with(request, LargeReply::Allowed, deadline)
+    ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
+        Box::pin(async move { self.write_with(request.borrow_mut(), LargeReply::Allowed, deadline).await })
     }
 
-    async fn write_with(
+    fn write_with(
         self,
-        mut request: impl BorrowMut<WriteRequest>,
+        request: &'a mut WriteRequest,
         large_reply: LargeReply,
         deadline: Instant,
-    ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        let request: &mut WriteRequest = request.borrow_mut();
-        if request.batch_options().is_some() {
-            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-            self.node.commands().check_calls_supported(request.calls())?;
-        }
-        if self.node.modifiers.is_some() || request.modifiers.is_some() {
-            Box::pin(self.node.add_modifiers(request, deadline)).await?;
-        }
-        if request.has_extended_key() || request.is_transaction_across_slots() {
-            Box::pin(self.node.check_release_0_3(deadline)).await?;
-        }
-        let script_rights = self.node.authorize(|rights| {
-            rights.check_request(request)?;
-            Ok(request.has_scripts().then(|| rights.clone()))
-        })?;
-        self.wait_for_due_flush(deadline).await?;
-        // Also on one shard, which may be split before the script runs.
-        let may_cross_shards = request.has_scripts()
-            && ReleaseVersion::V0_3 <= self.node.cluster_release()
-            && self.node.commands().allows_cross_slot();
-        let reports_reads = self.asks_for_script_reads(request);
-        if let Atomicity::Batch(options) = &mut request.mode {
-            let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
-            *options = BatchExecutionContext {
-                is_transaction,
-                script_rights,
-                may_cross_shards,
-                reports_reads,
-                ..self.new_batch_context()
-            };
-            // The log would not have these, and a leader must not run scripts by other rules than it logs.
-            if options.release < ReleaseVersion::V0_3 {
-                options.is_transaction = false;
-                for condition in &mut request.conditions {
-                    if let Predicate::Unchanged { since, .. } = &mut condition.predicate {
-                        *since = None;
+    ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
+        Box::pin(async move {
+            if request.batch_options().is_some() {
+                self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+                self.node.commands().check_calls_supported(request.calls())?;
+            }
+            if self.node.modifiers.is_some() || request.modifiers.is_some() {
+                Box::pin(self.node.add_modifiers(request, deadline)).await?;
+            }
+            if request.has_extended_key() || request.is_transaction_across_slots() {
+                self.node.check_release_0_3(deadline).await?;
+            }
+            let script_rights = self.node.authorize(|rights| {
+                rights.check_request(request)?;
+                Ok(request.has_scripts().then(|| rights.clone()))
+            })?;
+            self.wait_for_due_flush(deadline).await?;
+            // Also on one shard, which may be split before the script runs.
+            let may_cross_shards = request.has_scripts()
+                && ReleaseVersion::V0_3 <= self.node.cluster_release()
+                && self.node.commands().allows_cross_slot();
+            let reports_reads = self.asks_for_script_reads(request);
+            if let Atomicity::Batch(options) = &mut request.mode {
+                let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
+                *options = BatchExecutionContext {
+                    is_transaction,
+                    script_rights,
+                    may_cross_shards,
+                    reports_reads,
+                    ..self.new_batch_context()
+                };
+                // The log would not have these, and a leader must not run scripts by other rules than it logs.
+                if options.release < ReleaseVersion::V0_3 {
+                    options.is_transaction = false;
+                    for condition in &mut request.conditions {
+                        if let Predicate::Unchanged { since, .. } = &mut condition.predicate {
+                            *since = None;
+                        }
                     }
                 }
             }
-        }
-        let (mut response, spans_shards) = loop {
-            let epoch = self.inner.ctx.slot_map_epoch();
-            let spans_shards =
-                request.needs_coordinator() || self.node.commands().spans_shards(request.keys(), request.calls());
-            match self.send_until_final(request, spans_shards, large_reply, deadline).await {
-                Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
-                sent => break (sent?, spans_shards),
+            let (mut response, spans_shards) = loop {
+                let epoch = self.inner.ctx.slot_map_epoch();
+                let spans_shards =
+                    request.needs_coordinator() || self.node.commands().spans_shards(request.keys(), request.calls());
+                match self.send_until_final(request, spans_shards, large_reply, deadline).await {
+                    Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
+                    sent => break (sent?, spans_shards),
+                }
+            };
+            if request.has_scripts() {
+                self.report_script_reads(request, &mut response.body);
+                Box::pin(self.publish_script_messages(&mut response.body)).await;
             }
-        };
-        if request.has_scripts() {
-            self.report_script_reads(request, &mut response.body);
-            Box::pin(self.publish_script_messages(&mut response.body)).await;
-        }
-        self.node.count_idempotency_record(request, &response.body);
-        check_not_refused(&response.body)?;
-        // An idempotency record may be of a request that spanned shards before they were merged.
-        let is_of_coordinator = spans_shards || matches!(response.body.results(), [KeyCommandResult::OfShard { .. }]);
-        if is_of_coordinator && request.mode == Atomicity::Single {
-            self.restore_single_shard_response(request, &mut response);
-        }
-        Ok(response)
+            self.node.count_idempotency_record(request, &response.body);
+            check_not_refused(&response.body)?;
+            // An idempotency record may be of a request that spanned shards before they were merged.
+            let is_of_coordinator =
+                spans_shards || matches!(response.body.results(), [KeyCommandResult::OfShard { .. }]);
+            if is_of_coordinator && request.mode == Atomicity::Single {
+                self.restore_single_shard_response(request, &mut response);
+            }
+            Ok(response)
+        })
     }
 
     /// Sends a request, and again if it was [undone](WriteResult::Undone) for a reason that another attempt removes.
@@ -298,17 +303,19 @@ impl KeysHandle<'_> {
     }
 
     /// Stores a value under `prefix` and a number that is greater than any before. Returns that key and its revision.
-    pub async fn put_sequential(
+    pub fn put_sequential(
         self,
         prefix: Key,
         value: Value,
         ttl: Option<TtlMs>,
         deadline: Instant,
-    ) -> Result<(Key, Revision), RequestError> {
-        let modifiers = RequestModifiers { is_sequential: true, ..RequestModifiers::default() }.boxed();
-        let request = WriteRequest { modifiers, ..KeyCommand::Put { key: prefix.clone(), value, ttl }.into() };
-        let response = self.write(request, deadline).await?;
-        Ok((sequential_key(&prefix, session_reply(&response)?), response.header.applied))
+    ) -> BoxFuture<'a, Result<(Key, Revision), RequestError>> {
+        Box::pin(async move {
+            let modifiers = RequestModifiers { is_sequential: true, ..RequestModifiers::default() }.boxed();
+            let request = WriteRequest { modifiers, ..KeyCommand::Put { key: prefix.clone(), value, ttl }.into() };
+            let response = self.write(request, deadline).await?;
+            Ok((sequential_key(&prefix, session_reply(&response)?), response.header.applied))
+        })
     }
 }
 

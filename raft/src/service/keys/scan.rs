@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, ShardId};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
@@ -24,30 +24,32 @@ use crate::node::api::{FreshnessGuarantee, KeyListPage, ReadConsistency, Request
 use crate::replica::read::scan::{ListedKey, ScanRequest, ShardScanPage};
 use crate::routing::read::ShardKeyScanRequest;
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
     /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `scan.bytes_max` bytes. A stale page is no older than
     /// `seen`, the previous page's headers. A user's listing covers only the prefixes that the user may read, so that
     /// no cursor reveals other keys.
-    pub async fn list_keys(
+    pub fn list_keys(
         self,
         scan: ScanRequest,
         consistency: ReadConsistency,
-        seen: &[ResponseHeader],
+        seen: &'a [ResponseHeader],
         deadline: Instant,
-    ) -> Result<KeyListPage, RequestError> {
-        let permission = if scan.with_values { CommandPermission::DUMP } else { CommandPermission::SCAN };
-        let mut prefixes = self.permitted_prefixes(&permission, scan.db, &scan.prefix)?;
-        let last = prefixes.pop().expect("without a prefix the list is refused");
-        prefixes.retain(|prefix| scan.from <= prefix || scan.from.starts_with(prefix));
-        for prefix in prefixes {
-            let part = ScanRequest { prefix, ..scan.clone() };
-            let mut page = self.fetch_page(part, consistency, seen, deadline).await?;
-            page.covered_up_to = page.covered_up_to.or_else(|| page.keys.last().map(|listed| listed.key.clone()));
-            if page.covered_up_to.is_some() {
-                return Ok(page);
+    ) -> BoxFuture<'a, Result<KeyListPage, RequestError>> {
+        Box::pin(async move {
+            let permission = if scan.with_values { CommandPermission::DUMP } else { CommandPermission::SCAN };
+            let mut prefixes = self.permitted_prefixes(&permission, scan.db, &scan.prefix)?;
+            let last = prefixes.pop().expect("without a prefix the list is refused");
+            prefixes.retain(|prefix| scan.from <= prefix || scan.from.starts_with(prefix));
+            for prefix in prefixes {
+                let part = ScanRequest { prefix, ..scan.clone() };
+                let mut page = self.fetch_page(part, consistency, seen, deadline).await?;
+                page.covered_up_to = page.covered_up_to.or_else(|| page.keys.last().map(|listed| listed.key.clone()));
+                if page.covered_up_to.is_some() {
+                    return Ok(page);
+                }
             }
-        }
-        self.fetch_page(ScanRequest { prefix: last, ..scan }, consistency, seen, deadline).await
+            self.fetch_page(ScanRequest { prefix: last, ..scan }, consistency, seen, deadline).await
+        })
     }
 
     /// Whether the caller may read what all keys with `prefix` hold, in `db` or else in all databases.

@@ -26,6 +26,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot, TtlMs};
@@ -292,26 +293,28 @@ struct OpenedView<T> {
     round_trip: Duration,
 }
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
     /// Opens a view of a collection, no older than the read that `seen` describes. `None`: the key
     /// holds no collection any more.
-    pub async fn open_collection_view(
+    pub fn open_collection_view(
         self,
         key: Key,
-        seen: &ResponseHeader,
+        seen: &'a ResponseHeader,
         deadline: Instant,
-    ) -> Result<Option<CollectionView>, PagedReadError> {
-        self.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &key))?;
-        let request = |_| ViewRequest::Open { key: key.clone(), min_applied: seen.applied };
-        let open = || {
-            let owner = self.inner.ctx.routing_table().shard_for_slot(Slot::for_key(&key));
-            self.open_at_any_replica(owner.unwrap_or(seen.shard), seen.node, request, deadline)
-        };
-        let OpenedView { holder, answer, .. } = self.inner.ctx.place_again_if_resharded(open).await?;
-        Ok(Option::map(answer, |opened: OpenedCollection| {
-            let view = ViewHandle { node: self.node.clone(), holder, number: opened.view };
-            CollectionView { view, key, opened, next: Some(0) }
-        }))
+    ) -> BoxFuture<'a, Result<Option<CollectionView>, PagedReadError>> {
+        Box::pin(async move {
+            self.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &key))?;
+            let request = |_| ViewRequest::Open { key: key.clone(), min_applied: seen.applied };
+            let open = || {
+                let owner = self.inner.ctx.routing_table().shard_for_slot(Slot::for_key(&key));
+                self.open_at_any_replica(owner.unwrap_or(seen.shard), seen.node, request, deadline)
+            };
+            let OpenedView { holder, answer, .. } = self.inner.ctx.place_again_if_resharded(open).await?;
+            Ok(Option::map(answer, |opened: OpenedCollection| {
+                let view = ViewHandle { node: self.node.clone(), holder, number: opened.view };
+                CollectionView { view, key, opened, next: Some(0) }
+            }))
+        })
     }
 
     /// Runs a read at a replica, preferably this node's, which keeps the reply. `others` are the reader's open views.
@@ -515,13 +518,18 @@ impl CollectionView {
     }
 
     /// Returns the next items. `None`: there are no more.
-    pub async fn next_page(&mut self, deadline: Instant) -> Result<Option<CollectionItemPage>, PagedReadError> {
-        let Some(start) = self.next else { return Ok(None) };
-        self.view.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &self.key))?;
-        let request = ViewRequest::Read { view: self.view.number, start };
-        let page: CollectionItemPage = self.view.read(&request, deadline).await?;
-        self.next = page.next;
-        Ok(Some(page))
+    pub fn next_page(
+        &mut self,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Option<CollectionItemPage>, PagedReadError>> {
+        Box::pin(async move {
+            let Some(start) = self.next else { return Ok(None) };
+            self.view.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &self.key))?;
+            let request = ViewRequest::Read { view: self.view.number, start };
+            let page: CollectionItemPage = self.view.read(&request, deadline).await?;
+            self.next = page.next;
+            Ok(Some(page))
+        })
     }
 }
 

@@ -5,6 +5,7 @@
 //! one is split or merged, its slots are read from whichever shards have them.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, ShardId, Slot};
 use steadfast_state::entry::meta::ShardRecord;
@@ -31,23 +32,25 @@ pub struct KeyWalk {
     from: Bytes,
 }
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
     /// Starts to iterate over the keys with `prefix`. Without forwarding, only the shards that this node leads are
     /// covered.
-    pub async fn iterate_keys(self, db: Database, prefix: &[u8]) -> Result<KeyWalk, RequestError> {
-        let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, prefix)?;
-        if self.node.forwarding != ForwardingMode::Proxy {
-            self.wait_for_leaders().await.map_err(RequestError::NotApplied)?;
-        }
-        Ok(KeyWalk {
-            // A shard whose leader moves away during a page is still read.
-            node: self.node.with_forwarding(ForwardingMode::Proxy),
-            shards: self.all_or_locally_led_shards().await.map_err(RequestError::NotApplied)?,
-            db,
-            prefixes,
-            shard_index: 0,
-            prefix_index: 0,
-            from: Bytes::new(),
+    pub fn iterate_keys(self, db: Database, prefix: &'a [u8]) -> BoxFuture<'a, Result<KeyWalk, RequestError>> {
+        Box::pin(async move {
+            let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, prefix)?;
+            if self.node.forwarding != ForwardingMode::Proxy {
+                self.wait_for_leaders().await.map_err(RequestError::NotApplied)?;
+            }
+            Ok(KeyWalk {
+                // A shard whose leader moves away during a page is still read.
+                node: self.node.with_forwarding(ForwardingMode::Proxy),
+                shards: self.all_or_locally_led_shards().await.map_err(RequestError::NotApplied)?,
+                db,
+                prefixes,
+                shard_index: 0,
+                prefix_index: 0,
+                from: Bytes::new(),
+            })
         })
     }
 
@@ -77,39 +80,41 @@ impl KeyWalk {
 
     /// Returns up to `count` keys, and at most [`limits::PAGE_KEYS_MAX`]. A short or empty page is
     /// not the end. After an error the walk must not be used.
-    pub async fn next_keys(&mut self, count: usize) -> Result<Vec<ListedKey>, RequestError> {
-        let (count, mut keys) = (count.clamp(1, limits::PAGE_KEYS_MAX), Vec::new());
-        while let Some(&shard) = self.shards.get(self.shard_index) {
-            let Some(prefix) = self.prefixes.get(self.prefix_index) else {
-                self.seek(self.shard_index + 1, Bytes::new());
-                continue;
-            };
-            // One key more, to resume at: clients often delete the keys that they were given.
-            let asked = limits::PAGE_KEYS_MAX.min(count - keys.len() + 1);
-            let scan = ScanRequest {
-                db: self.db,
-                from: self.from.clone(),
-                prefix: prefix.clone(),
-                keys_max: u32::try_from(asked).expect("a page is small"),
-                bytes_max: u32::try_from(limits::SCAN_PAGE_BYTES_MAX).expect("a few MiB"),
-                with_values: false,
-            };
-            let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-            let read = || self.read_slots_of(shard, scan.clone(), deadline);
-            let (page, covered_up_to) = self.node.inner.ctx.place_again_if_resharded(read).await?;
-            let is_full = page.len() == asked;
-            keys.extend(page);
-            self.from = match covered_up_to {
-                None if keys.len() <= count => {
-                    self.prefix_index += 1;
+    pub fn next_keys(&mut self, count: usize) -> BoxFuture<'_, Result<Vec<ListedKey>, RequestError>> {
+        Box::pin(async move {
+            let (count, mut keys) = (count.clamp(1, limits::PAGE_KEYS_MAX), Vec::new());
+            while let Some(&shard) = self.shards.get(self.shard_index) {
+                let Some(prefix) = self.prefixes.get(self.prefix_index) else {
+                    self.seek(self.shard_index + 1, Bytes::new());
                     continue;
-                }
-                Some(upto) if !is_full => [&upto[..], b"\0"].concat().into(),
-                None | Some(_) => keys.pop().expect("the page is full").key,
-            };
-            break;
-        }
-        Ok(keys)
+                };
+                // One key more, to resume at: clients often delete the keys that they were given.
+                let asked = limits::PAGE_KEYS_MAX.min(count - keys.len() + 1);
+                let scan = ScanRequest {
+                    db: self.db,
+                    from: self.from.clone(),
+                    prefix: prefix.clone(),
+                    keys_max: u32::try_from(asked).expect("a page is small"),
+                    bytes_max: u32::try_from(limits::SCAN_PAGE_BYTES_MAX).expect("a few MiB"),
+                    with_values: false,
+                };
+                let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+                let read = || self.read_slots_of(shard, scan.clone(), deadline);
+                let (page, covered_up_to) = self.node.inner.ctx.place_again_if_resharded(read).await?;
+                let is_full = page.len() == asked;
+                keys.extend(page);
+                self.from = match covered_up_to {
+                    None if keys.len() <= count => {
+                        self.prefix_index += 1;
+                        continue;
+                    }
+                    Some(upto) if !is_full => [&upto[..], b"\0"].concat().into(),
+                    None | Some(_) => keys.pop().expect("the page is full").key,
+                };
+                break;
+            }
+            Ok(keys)
+        })
     }
 
     /// Returns the next keys in the slots that `shard` has or had, and the last key that they cover if there are more.

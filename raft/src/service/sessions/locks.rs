@@ -5,11 +5,11 @@
 //! [abandoned](ClaimStep::Abandon) its claim, unless it has asked to keep its place.
 
 use std::future::pending;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ShardId, Slot};
 use steadfast_state::entry::session::{
@@ -77,103 +77,110 @@ pub enum LockWaitAbort {
     ClientLeft,
 }
 
-impl SessionsHandle<'_> {
+impl<'a> SessionsHandle<'a> {
     /// Acquires a lock. Without `keeps_place`, the session leaves the queue when the time is up, when the client has
     /// left, and when this call is cancelled.
-    pub async fn acquire_lock(
+    pub fn acquire_lock(
         self,
         request: LockRequest,
         wait: LockWait,
         keeps_place: bool,
-        stop: impl Future<Output = LockWaitAbort> + Send,
-    ) -> Result<ClaimState, RequestError> {
-        let (lock, session, stop) = (request.lock.clone(), request.session, pin!(stop));
-        let mut timer = LockTimer::new(wait, stop);
-        self.node.check_release_0_3(Instant::now() + wait.timeout).await?;
-        // A lock that is free is granted even if no more requests may wait here.
-        let registration = self.register_lock_wait(&session_wakeup_key(session), wait);
-        let may_wait = registration.is_ok() && (keeps_place || !wait.wait_max.is_zero());
-        let (keep, kept) = oneshot::channel();
-        let mut keep = LockClaimGuard(Some(keep));
-        let mut state = self.unless_given_up(self.claim(request, may_wait, wait, kept), timer.client_left()).await?;
-        if let ClaimState::Granted { .. } = state {
+        stop: BoxFuture<'a, LockWaitAbort>,
+    ) -> BoxFuture<'a, Result<ClaimState, RequestError>> {
+        Box::pin(async move {
+            let (lock, session) = (request.lock.clone(), request.session);
+            let mut timer = LockTimer::new(wait, stop);
+            self.node.check_release_0_3(Instant::now() + wait.timeout).await?;
+            // A lock that is free is granted even if no more requests may wait here.
+            let registration = self.register_lock_wait(&session_wakeup_key(session), wait);
+            let may_wait = registration.is_ok() && (keeps_place || !wait.wait_max.is_zero());
+            let (keep, kept) = oneshot::channel();
+            let mut keep = LockClaimGuard(Some(keep));
+            let mut state =
+                self.unless_given_up(self.claim(request, may_wait, wait, kept), timer.client_left()).await?;
+            if let ClaimState::Granted { .. } = state {
+                keep.confirm();
+                return Ok(state);
+            }
+            let (registration, ClaimState::Waiting { token }) = (registration?, state) else { return Ok(state) };
+            if keeps_place {
+                keep.confirm();
+            }
+            if Mutant::WaiterGranted.is_enabled() {
+                keep.confirm();
+                return Ok(ClaimState::Granted { token });
+            }
+            let claim = ClaimId { lock, session, token };
+            if !wait.wait_max.is_zero() {
+                state =
+                    wait_for_key(LockGrantWaiter { node: self.node, claim: &claim, timer: &mut timer }, registration)
+                        .await?;
+            }
+            if !keeps_place && timer.client_left().now_or_never().is_some() {
+                return Ok(ClaimState::Waiting { token });
+            }
+            if matches!(state, ClaimState::Waiting { .. }) && !keeps_place && timer.deadline <= Instant::now() {
+                let leave = leave_request(claim, ClaimStep::StopWaiting, self.node.has_release_0_4());
+                // If this fails, the session may still be granted the lock, and the client must not be told otherwise.
+                let left = self.send(leave, Instant::now() + wait.timeout).await;
+                state = left.map_or(state, |now| if now.token() == Some(token) { now } else { ClaimState::NotQueued });
+            }
             keep.confirm();
-            return Ok(state);
-        }
-        let (registration, ClaimState::Waiting { token }) = (registration?, state) else { return Ok(state) };
-        if keeps_place {
-            keep.confirm();
-        }
-        if Mutant::WaiterGranted.is_enabled() {
-            keep.confirm();
-            return Ok(ClaimState::Granted { token });
-        }
-        let claim = ClaimId { lock, session, token };
-        if !wait.wait_max.is_zero() {
-            state = wait_for_key(LockGrantWaiter { node: self.node, claim: &claim, timer: &mut timer }, registration)
-                .await?;
-        }
-        if !keeps_place && timer.client_left().now_or_never().is_some() {
-            return Ok(ClaimState::Waiting { token });
-        }
-        if matches!(state, ClaimState::Waiting { .. }) && !keeps_place && timer.deadline <= Instant::now() {
-            let leave = leave_request(claim, ClaimStep::StopWaiting, self.node.has_release_0_4());
-            // If this fails, the session may still be granted the lock, and the client must not be told otherwise.
-            let left = self.send(leave, Instant::now() + wait.timeout).await;
-            state = left.map_or(state, |now| if now.token() == Some(token) { now } else { ClaimState::NotQueued });
-        }
-        keep.confirm();
-        Ok(state)
+            Ok(state)
+        })
     }
 
     /// Releases a lock, or leaves its queue.
-    pub async fn release_lock(
+    pub fn release_lock(
         self,
         LockRelease { lock, session, token }: LockRelease,
         deadline: Instant,
-        stop: impl Future<Output = LockWaitAbort> + Send,
-    ) -> Result<(), RequestError> {
-        self.node.check_release_0_3(deadline).await?;
-        let is_named = token.is_some() || self.node.modifiers.is_some();
-        let is_harmless_if_late = is_named && self.node.has_release_0_4();
-        let release = async {
-            if let Some(token) = token {
-                if self.node.has_release_0_4() {
-                    let claim = ClaimId { lock, session, token };
-                    return self.send(SessionRequest::step(claim, ClaimStep::Release), deadline).await.map(drop);
+        stop: BoxFuture<'a, LockWaitAbort>,
+    ) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            let is_named = token.is_some() || self.node.modifiers.is_some();
+            let is_harmless_if_late = is_named && self.node.has_release_0_4();
+            let release = async {
+                if let Some(token) = token {
+                    if self.node.has_release_0_4() {
+                        let claim = ClaimId { lock, session, token };
+                        return self.send(SessionRequest::step(claim, ClaimStep::Release), deadline).await.map(drop);
+                    }
+                    let state = self.send(SessionRequest::inspect_claim(lock.clone(), session), deadline).await?;
+                    if state.token() != Some(token) {
+                        return Err(not_queued());
+                    }
                 }
-                let state = self.send(SessionRequest::inspect_claim(lock.clone(), session), deadline).await?;
-                if state.token() != Some(token) {
-                    return Err(not_queued());
+                self.send(SessionRequest::release(lock, session), deadline).await
+            };
+            let client_left = async {
+                if is_harmless_if_late || stop.await != LockWaitAbort::ClientLeft {
+                    pending::<()>().await;
                 }
-            }
-            self.send(SessionRequest::release(lock, session), deadline).await
-        };
-        let client_left = async {
-            if is_harmless_if_late || stop.await != LockWaitAbort::ClientLeft {
-                pending::<()>().await;
-            }
-        };
-        self.unless_given_up(release, client_left).await
+            };
+            self.unless_given_up(release, client_left).await
+        })
     }
 
     /// Inspects a lock once its first holder is not the `known` one, or the time is up.
-    pub async fn wait_for_new_holder(
+    pub fn wait_for_new_holder(
         self,
         lock: LockName,
         known: KnownHolder,
         wait: LockWait,
-        stop: impl Future<Output = LockWaitAbort> + Send,
-    ) -> Result<LockInfo, RequestError> {
-        let stop = pin!(stop);
-        let timer = LockTimer::new(wait, stop);
-        self.node.check_release_0_3(Instant::now() + wait.timeout).await?;
-        let registration = self.register_lock_wait(&lock_wakeup_key(&lock), wait);
-        let mut waiter = LockHolderWaiter { node: self.node, lock, known, timer };
-        match waiter.check(false).await? {
-            Some(info) => Ok(info),
-            None => wait_for_key(waiter, registration?).await,
-        }
+        stop: BoxFuture<'a, LockWaitAbort>,
+    ) -> BoxFuture<'a, Result<LockInfo, RequestError>> {
+        Box::pin(async move {
+            let timer = LockTimer::new(wait, stop);
+            self.node.check_release_0_3(Instant::now() + wait.timeout).await?;
+            let registration = self.register_lock_wait(&lock_wakeup_key(&lock), wait);
+            let mut waiter = LockHolderWaiter { node: self.node, lock, known, timer };
+            match waiter.check(false).await? {
+                Some(info) => Ok(info),
+                None => wait_for_key(waiter, registration?).await,
+            }
+        })
     }
 
     fn register_lock_wait(self, key: &Key, wait: LockWait) -> Result<Option<KeyWaitRegistration>, RequestError> {
@@ -268,15 +275,15 @@ impl LockClaimGuard {
 }
 
 /// Tells a request that waits for a lock when to poll, and when to stop: at its deadline, or at a [`LockWaitAbort`].
-struct LockTimer<'a, S> {
+struct LockTimer<'a> {
     wait: LockWait,
     deadline: Instant,
-    stop: Pin<&'a mut S>,
+    stop: BoxFuture<'a, LockWaitAbort>,
     end: Option<LockWaitAbort>,
 }
 
-impl<'a, S: Future<Output = LockWaitAbort>> LockTimer<'a, S> {
-    fn new(wait: LockWait, stop: Pin<&'a mut S>) -> Self {
+impl<'a> LockTimer<'a> {
+    fn new(wait: LockWait, stop: BoxFuture<'a, LockWaitAbort>) -> Self {
         Self { wait, deadline: Instant::now() + wait.wait_max, stop, end: None }
     }
 
@@ -309,13 +316,13 @@ impl<'a, S: Future<Output = LockWaitAbort>> LockTimer<'a, S> {
 }
 
 /// Waits until a session's claim on a lock is granted.
-struct LockGrantWaiter<'a, 'b, S> {
+struct LockGrantWaiter<'a, 'b> {
     node: &'a Node,
     claim: &'a ClaimId,
-    timer: &'a mut LockTimer<'b, S>,
+    timer: &'a mut LockTimer<'b>,
 }
 
-impl<S: Future<Output = LockWaitAbort>> KeyWaiter for LockGrantWaiter<'_, '_, S> {
+impl KeyWaiter for LockGrantWaiter<'_, '_> {
     type WaitOutcome = ClaimState;
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {
@@ -345,14 +352,14 @@ impl<S: Future<Output = LockWaitAbort>> KeyWaiter for LockGrantWaiter<'_, '_, S>
 }
 
 /// Waits until a lock's first holder is not the `known` one.
-struct LockHolderWaiter<'a, S> {
+struct LockHolderWaiter<'a> {
     node: &'a Node,
     lock: LockName,
     known: KnownHolder,
-    timer: LockTimer<'a, S>,
+    timer: LockTimer<'a>,
 }
 
-impl<S: Future<Output = LockWaitAbort>> KeyWaiter for LockHolderWaiter<'_, S> {
+impl KeyWaiter for LockHolderWaiter<'_> {
     type WaitOutcome = LockInfo;
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {

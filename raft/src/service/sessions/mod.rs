@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Slot, TtlMs};
 use steadfast_state::entry::session::{
@@ -56,64 +57,81 @@ impl Node {
     }
 }
 
-impl SessionsHandle<'_> {
-    pub async fn open(self, SessionTtl(ttl): SessionTtl, deadline: Instant) -> Result<SessionInfo, RequestError> {
-        self.send(SessionRequest::open(ttl, self.node.caller_identity()?), deadline).await
+impl<'a> SessionsHandle<'a> {
+    pub fn open(
+        self,
+        SessionTtl(ttl): SessionTtl,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<SessionInfo, RequestError>> {
+        Box::pin(async move { self.send(SessionRequest::open(ttl, self.node.caller_identity()?), deadline).await })
     }
 
-    pub async fn keep_alive(self, id: SessionId, deadline: Instant) -> Result<SessionInfo, RequestError> {
-        self.send(SessionRequest::keep_alive(id), deadline).await
+    pub fn keep_alive(self, id: SessionId, deadline: Instant) -> BoxFuture<'a, Result<SessionInfo, RequestError>> {
+        Box::pin(async move { self.send(SessionRequest::keep_alive(id), deadline).await })
     }
 
     /// Lists only the locks and keys that the caller may read. An administrator can give any to a user's session.
-    pub async fn inspect(self, id: SessionId, deadline: Instant) -> Result<SessionInfo, RequestError> {
-        let mut info = self.send(SessionRequest::inspect(id), deadline).await?;
-        if let Some(rights) = self.node.caller_rights_if_restricted()? {
-            info.locks.retain(|lock| rights.has_prefix_for(RequiredAccess::Read, lock.as_str().as_bytes()));
-            info.keys.retain(|key| rights.in_db(key.db()).has_prefix_for(RequiredAccess::Read, key.as_bytes()));
-        }
-        Ok(info)
+    pub fn inspect(self, id: SessionId, deadline: Instant) -> BoxFuture<'a, Result<SessionInfo, RequestError>> {
+        Box::pin(async move {
+            let mut info = self.send(SessionRequest::inspect(id), deadline).await?;
+            if let Some(rights) = self.node.caller_rights_if_restricted()? {
+                info.locks.retain(|lock| rights.has_prefix_for(RequiredAccess::Read, lock.as_str().as_bytes()));
+                info.keys.retain(|key| rights.in_db(key.db()).has_prefix_for(RequiredAccess::Read, key.as_bytes()));
+            }
+            Ok(info)
+        })
     }
 
     /// Ends a session, releases its locks and deletes its ephemeral keys.
-    pub async fn close(self, id: SessionId, deadline: Instant) -> Result<(), RequestError> {
-        match self.send(SessionRequest::close(id), deadline).await {
-            Err(RequestError::NotApplied(RequestRefusal::Session(SessionError::HasKeys))) => {
-                self.commit_with_keys(SessionOperation::Close(id), deadline).await
+    pub fn close(self, id: SessionId, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            match self.send(SessionRequest::close(id), deadline).await {
+                Err(RequestError::NotApplied(RequestRefusal::Session(SessionError::HasKeys))) => {
+                    self.commit_with_keys(SessionOperation::Close(id), deadline).await
+                }
+                closed => closed,
             }
-            closed => closed,
-        }
+        })
     }
 
     /// Returns a page of the sessions that the caller may see, by id.
-    pub async fn list(self, after: SessionId, deadline: Instant) -> Result<Vec<SessionInfo>, RequestError> {
-        self.send(SessionRequest::list(after), deadline).await
+    pub fn list(self, after: SessionId, deadline: Instant) -> BoxFuture<'a, Result<Vec<SessionInfo>, RequestError>> {
+        Box::pin(async move { self.send(SessionRequest::list(after), deadline).await })
     }
 
-    pub async fn inspect_lock(self, lock: LockName, deadline: Instant) -> Result<LockInfo, RequestError> {
-        self.send(SessionRequest::inspect_lock(lock), deadline).await
+    pub fn inspect_lock(self, lock: LockName, deadline: Instant) -> BoxFuture<'a, Result<LockInfo, RequestError>> {
+        Box::pin(async move { self.send(SessionRequest::inspect_lock(lock), deadline).await })
     }
 
     /// Returns a page of the locks that have a holder, by name. Either text may be empty.
-    pub async fn list_locks(
+    pub fn list_locks(
         self,
-        prefix: &str,
-        after: &str,
+        prefix: &'a str,
+        after: &'a str,
         deadline: Instant,
-    ) -> Result<Vec<LockSummary>, RequestError> {
-        self.check_release_0_4(deadline).await?;
-        if limits::LOCK_NAME_BYTES_MAX < prefix.len() {
-            return Ok(Vec::new());
-        }
-        // No name lies between a longer text and this start of it.
-        let after = &after[..after.ceil_char_boundary(limits::LOCK_NAME_BYTES_MAX)];
-        self.send(SessionRequest::list_locks(prefix.to_owned(), after.to_owned()), deadline).await
+    ) -> BoxFuture<'a, Result<Vec<LockSummary>, RequestError>> {
+        Box::pin(async move {
+            self.check_release_0_4(deadline).await?;
+            if limits::LOCK_NAME_BYTES_MAX < prefix.len() {
+                return Ok(Vec::new());
+            }
+            // No name lies between a longer text and this start of it.
+            let after = &after[..after.ceil_char_boundary(limits::LOCK_NAME_BYTES_MAX)];
+            self.send(SessionRequest::list_locks(prefix.to_owned(), after.to_owned()), deadline).await
+        })
     }
 
     /// Changes the value of a grant, which keeps its fencing token. The value has at most `TEXT_BYTES_MAX` bytes.
-    pub async fn set_lock_value(self, grant: ClaimId, value: String, deadline: Instant) -> Result<(), RequestError> {
-        self.check_release_0_4(deadline).await?;
-        self.send(SessionRequest::set_value(grant, value), deadline).await
+    pub fn set_lock_value(
+        self,
+        grant: ClaimId,
+        value: String,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            self.check_release_0_4(deadline).await?;
+            self.send(SessionRequest::set_value(grant, value), deadline).await
+        })
     }
 
     async fn check_release_0_4(self, deadline: Instant) -> Result<(), RequestError> {

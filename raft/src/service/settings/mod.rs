@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_lua::library;
@@ -46,43 +46,45 @@ impl Node {
     }
 }
 
-impl SettingsHandle<'_> {
+impl<'a> SettingsHandle<'a> {
     pub fn namespaces(self) -> Arc<NamespaceTable> {
         Arc::clone(self.inner.ctx.routing_table().cluster_map().namespaces())
     }
 
     /// Changes the namespaces and waits until all shards enforce them. `edit` is retried on
     /// conflict.
-    pub async fn edit_namespaces(
+    pub fn edit_namespaces(
         self,
-        edit: impl Fn(&mut NamespaceTable) -> Result<(), NamespaceError>,
+        edit: &'a (dyn Fn(&mut NamespaceTable) -> Result<(), NamespaceError> + Sync),
         deadline: Instant,
-    ) -> Result<Result<NamespaceTable, NamespaceError>, RequestError> {
-        loop {
-            let table = self.routing_table_linearizable(deadline).await?;
-            let mut edited = NamespaceTable::clone(table.cluster_map().namespaces());
-            if let Err(error) = edit(&mut edited) {
-                return Ok(Err(error));
-            }
-            if edited != **table.cluster_map().namespaces() {
-                edited.version += 1;
-                let command = MetaCommand::Namespaces(edited.clone().into());
-                if !self.commit_meta_command_and_wait(command, deadline).await? {
-                    continue;
+    ) -> BoxFuture<'a, Result<Result<NamespaceTable, NamespaceError>, RequestError>> {
+        Box::pin(async move {
+            loop {
+                let table = self.routing_table_linearizable(deadline).await?;
+                let mut edited = NamespaceTable::clone(table.cluster_map().namespaces());
+                if let Err(error) = edit(&mut edited) {
+                    return Ok(Err(error));
                 }
+                if edited != **table.cluster_map().namespaces() {
+                    edited.version += 1;
+                    let command = MetaCommand::Namespaces(edited.clone().into());
+                    if !self.commit_meta_command_and_wait(command, deadline).await? {
+                        continue;
+                    }
+                }
+                // Even if nothing changed: this may repeat a request that failed midway.
+                let replicate = || {
+                    replicate_namespaces_to_shards(
+                        self.inner,
+                        &edited,
+                        self.inner.ctx.routing_table().data_shards(),
+                        deadline,
+                    )
+                };
+                self.inner.ctx.place_again_if_resharded(replicate).await?;
+                return Ok(Ok(edited));
             }
-            // Even if nothing changed: this may repeat a request that failed midway.
-            let replicate = || {
-                replicate_namespaces_to_shards(
-                    self.inner,
-                    &edited,
-                    self.inner.ctx.routing_table().data_shards(),
-                    deadline,
-                )
-            };
-            self.inner.ctx.place_again_if_resharded(replicate).await?;
-            return Ok(Ok(edited));
-        }
+        })
     }
 
     pub fn eviction_policy(self) -> EvictionPolicy {
@@ -90,8 +92,14 @@ impl SettingsHandle<'_> {
     }
 
     /// Sets the eviction policy of the cluster, and returns whether that was a change.
-    pub async fn set_eviction_policy(self, policy: EvictionPolicy, deadline: Instant) -> Result<bool, RequestError> {
-        self.commit_meta_command_and_wait(MetaCommand::SetEvictionPolicy(policy), deadline).await
+    pub fn set_eviction_policy(
+        self,
+        policy: EvictionPolicy,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<bool, RequestError>> {
+        Box::pin(
+            async move { self.commit_meta_command_and_wait(MetaCommand::SetEvictionPolicy(policy), deadline).await },
+        )
     }
 
     /// Returns users and roles as this node knows them, or why it knows none yet.
@@ -105,21 +113,23 @@ impl SettingsHandle<'_> {
     }
 
     /// Returns users and roles with every change that was acknowledged before the call.
-    pub async fn users_linearizable(self, deadline: Instant) -> Result<Arc<UserDirectory>, RequestError> {
-        Ok(Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().users()))
+    pub fn users_linearizable(self, deadline: Instant) -> BoxFuture<'a, Result<Arc<UserDirectory>, RequestError>> {
+        Box::pin(async move { Ok(Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().users())) })
     }
 
     /// Replaces users and roles by an edited copy. Returns `false` if they have changed since the copy was made.
-    pub async fn compare_and_set_users(
+    pub fn compare_and_set_users(
         self,
         mut edited: UserDirectory,
         deadline: Instant,
-    ) -> Result<bool, RequestError> {
-        if !self.node.has_release_0_4() {
-            edited.users.values_mut().for_each(|user| user.id = None);
-        }
-        let next = UserDirectory { version: edited.version + 1, ..edited };
-        self.commit_meta_command_and_wait(MetaCommand::Users(Arc::new(next)), deadline).await
+    ) -> BoxFuture<'a, Result<bool, RequestError>> {
+        Box::pin(async move {
+            if !self.node.has_release_0_4() {
+                edited.users.values_mut().for_each(|user| user.id = None);
+            }
+            let next = UserDirectory { version: edited.version + 1, ..edited };
+            self.commit_meta_command_and_wait(MetaCommand::Users(Arc::new(next)), deadline).await
+        })
     }
 
     pub fn libraries(self) -> Arc<FunctionLibraries> {
@@ -127,32 +137,36 @@ impl SettingsHandle<'_> {
     }
 
     /// Parses the code of a function library, off the thread that serves requests.
-    pub async fn parse_library(self, code: Bytes) -> Result<(String, FunctionLibrary), Failure> {
-        let read = self.inner.ctx.io.snapshots.io_thread_mode().run(move || Ok(library::load_library(&code))).await;
-        read.unwrap_or_else(|error: std::io::Error| Err(error.to_string().into()))
+    pub fn parse_library(self, code: Bytes) -> BoxFuture<'a, Result<(String, FunctionLibrary), Failure>> {
+        Box::pin(async move {
+            let read = self.inner.ctx.io.snapshots.io_thread_mode().run(move || Ok(library::load_library(&code))).await;
+            read.unwrap_or_else(|error: std::io::Error| Err(error.to_string().into()))
+        })
     }
 
     /// Changes the function libraries, unless `edit` fails. `edit` is retried on conflict.
-    pub async fn edit_libraries(
+    pub fn edit_libraries(
         self,
-        edit: impl Fn(&mut FunctionLibraries) -> Result<(), Failure>,
+        edit: &'a (dyn Fn(&mut FunctionLibraries) -> Result<(), Failure> + Sync),
         deadline: Instant,
-    ) -> Result<Result<(), Failure>, RequestError> {
-        loop {
-            let before = Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().libraries());
-            let mut after = FunctionLibraries::clone(&before);
-            let edited = edit(&mut after);
-            if edited.is_err() || after == *before {
-                return Ok(edited);
+    ) -> BoxFuture<'a, Result<Result<(), Failure>, RequestError>> {
+        Box::pin(async move {
+            loop {
+                let before = Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().libraries());
+                let mut after = FunctionLibraries::clone(&before);
+                let edited = edit(&mut after);
+                if edited.is_err() || after == *before {
+                    return Ok(edited);
+                }
+                if limits::LIBRARIES_BYTES_MAX < after.encoded_bytes() {
+                    return Ok(Err("all libraries together have 1 MiB at most".into()));
+                }
+                after.version += 1;
+                if self.commit_meta_command_and_wait(MetaCommand::Libraries(after.into()), deadline).await? {
+                    return Ok(Ok(()));
+                }
             }
-            if limits::LIBRARIES_BYTES_MAX < after.encoded_bytes() {
-                return Ok(Err("all libraries together have 1 MiB at most".into()));
-            }
-            after.version += 1;
-            if self.commit_meta_command_and_wait(MetaCommand::Libraries(after.into()), deadline).await? {
-                return Ok(Ok(()));
-            }
-        }
+        })
     }
 
     /// Returns a routing table whose cluster map has every change of settings that was acknowledged before the call.
@@ -204,8 +218,8 @@ impl SettingsHandle<'_> {
 
     /// Waits until a majority has confirmed that this node's cluster map has every change acknowledged before the call.
     /// A node that was paused or cut off may have older settings, such as the code that an `FCALL` is parsed with.
-    pub async fn confirm_latest(self, deadline: Instant) -> Result<(), RequestError> {
-        self.routing_table_linearizable(deadline).await.map(drop)
+    pub fn confirm_latest(self, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move { self.routing_table_linearizable(deadline).await.map(drop) })
     }
 }
 

@@ -35,29 +35,36 @@ pub enum InspectionTopic {
     RedisClients,
 }
 
-impl StatusHandle<'_> {
+impl<'a> StatusHandle<'a> {
     /// Sets the handler that answers the peers' questions on a topic. Only the first call for a topic counts.
     pub fn set_inspection_handler(self, topic: InspectionTopic, handler: InspectionHandler) {
         self.inner.inspection_handlers[topic as usize].get_or_init(|| handler);
     }
 
     /// Asks a peer about itself. Returns the answer, or why there is none.
-    pub async fn inspect_peer(self, node: NodeId, topic: InspectionTopic, question: Bytes) -> Result<Bytes, String> {
-        let call = match topic {
-            InspectionTopic::Http => INSPECT_HTTP,
-            InspectionTopic::RedisClients => INSPECT_REDIS_CLIENTS,
-        };
-        let peer = self.inner.ctx.transport().peer(node).ok_or("it is no member of this cluster")?;
-        let (mut answer, started) = (peer.call(call, GroupId::default(), &RawBody(question)), Instant::now());
-        while started.elapsed() < limits::TIMEOUT_MAX {
-            if let Ok(answer) = timeout(SILENCE_CHECK_INTERVAL, &mut answer).await {
-                return answer.map(|answer| answer.0).map_err(|error| error.to_string());
+    pub fn inspect_peer(
+        self,
+        node: NodeId,
+        topic: InspectionTopic,
+        question: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, String>> {
+        Box::pin(async move {
+            let call = match topic {
+                InspectionTopic::Http => INSPECT_HTTP,
+                InspectionTopic::RedisClients => INSPECT_REDIS_CLIENTS,
+            };
+            let peer = self.inner.ctx.transport().peer(node).ok_or("it is no member of this cluster")?;
+            let (mut answer, started) = (peer.call(call, GroupId::default(), &RawBody(question)), Instant::now());
+            while started.elapsed() < limits::TIMEOUT_MAX {
+                if let Ok(answer) = timeout(SILENCE_CHECK_INTERVAL, &mut answer).await {
+                    return answer.map(|answer| answer.0).map_err(|error| error.to_string());
+                }
+                if !is_age_within(peer.heard_ms_ago(), SILENCE_MAX) {
+                    break;
+                }
             }
-            if !is_age_within(peer.heard_ms_ago(), SILENCE_MAX) {
-                break;
-            }
-        }
-        Err("it does not respond".into())
+            Err("it does not respond".into())
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::layout;
 use steadfast_codec::types::{Database, GroupId, NodeId, ReleaseVersion, ShardId};
 
@@ -24,20 +24,22 @@ pub struct KeyCounts {
 
 layout!(struct KeyCounts { keys, expiring_keys });
 
-impl StatusHandle<'_> {
+impl<'a> StatusHandle<'a> {
     /// Returns the counts of all databases, in their order, without the shards of which no replica answers. A client
     /// that asks each node itself gets those of the shards that this node leads.
-    pub async fn key_counts(self) -> Vec<KeyCounts> {
-        let shards = self.inner.replicas.all_data_shard_ids_in_cluster().unwrap_or_default();
-        let of_shards = join_all(shards.into_iter().map(|shard| self.key_counts_of(shard))).await;
-        let mut sums: Vec<_> = Database::all().map(|_| KeyCounts::default()).collect();
-        for counts in of_shards.into_iter().flatten() {
-            for (sum, count) in sums.iter_mut().zip(counts) {
-                sum.keys = sum.keys.saturating_add(count.keys);
-                sum.expiring_keys = sum.expiring_keys.saturating_add(count.expiring_keys);
+    pub fn key_counts(self) -> BoxFuture<'a, Vec<KeyCounts>> {
+        Box::pin(async move {
+            let shards = self.inner.replicas.all_data_shard_ids_in_cluster().unwrap_or_default();
+            let of_shards = join_all(shards.into_iter().map(|shard| self.key_counts_of(shard))).await;
+            let mut sums: Vec<_> = Database::all().map(|_| KeyCounts::default()).collect();
+            for counts in of_shards.into_iter().flatten() {
+                for (sum, count) in sums.iter_mut().zip(counts) {
+                    sum.keys = sum.keys.saturating_add(count.keys);
+                    sum.expiring_keys = sum.expiring_keys.saturating_add(count.expiring_keys);
+                }
             }
-        }
-        sums
+            sums
+        })
     }
 
     /// Returns the data shards that this node leads, and the number and bytes of their keys with each prefix.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::BoxFuture;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -46,7 +47,7 @@ impl Node {
     }
 }
 
-impl StatusHandle<'_> {
+impl<'a> StatusHandle<'a> {
     /// Returns what this node knows of the cluster's nodes and shards, without asking anyone.
     pub fn cluster(self) -> LocalClusterStatus {
         let inner = self.inner;
@@ -173,29 +174,32 @@ impl StatusHandle<'_> {
 
     /// Returns the `count` top keys by `rank` of the shards that this node leads, highest first. Scans all their keys,
     /// in steps.
-    pub async fn top_keys(self, rank: TopKeysMetric, count: usize) -> Vec<RankedKey> {
-        let mut top = BTreeSet::new();
-        for shard in self.node.local_data_shards().into_iter().filter(Shard::is_leader) {
-            let (mut from, counts) = (Some(Vec::new()), shard.hot_keys().recent_uses());
-            while let Some(key) = from {
-                from = shard.read_applied_state().state.visit_key_sizes(&key, KEYS_PER_STEP, |stored, bytes, uses| {
-                    let recent_uses = counts.get(&key_hash(stored.key())).copied().unwrap_or(0);
-                    let weight = match rank {
-                        TopKeysMetric::Bytes => (bytes, recent_uses, uses.into()),
-                        TopKeysMetric::Uses => (recent_uses, uses.into(), bytes),
-                    };
-                    let last = top.first().map(|it: &RankedKey| it.weight);
-                    if top.len() < count || last < Some(weight) {
-                        top.insert(RankedKey { weight, key: stored.to_key(), bytes, uses, recent_uses });
-                    }
-                    if count < top.len() {
-                        top.pop_first();
-                    }
-                });
-                sleep(SCAN_PAUSE).await;
+    pub fn top_keys(self, rank: TopKeysMetric, count: usize) -> BoxFuture<'a, Vec<RankedKey>> {
+        Box::pin(async move {
+            let mut top = BTreeSet::new();
+            for shard in self.node.local_data_shards().into_iter().filter(Shard::is_leader) {
+                let (mut from, counts) = (Some(Vec::new()), shard.hot_keys().recent_uses());
+                while let Some(key) = from {
+                    from =
+                        shard.read_applied_state().state.visit_key_sizes(&key, KEYS_PER_STEP, |stored, bytes, uses| {
+                            let recent_uses = counts.get(&key_hash(stored.key())).copied().unwrap_or(0);
+                            let weight = match rank {
+                                TopKeysMetric::Bytes => (bytes, recent_uses, uses.into()),
+                                TopKeysMetric::Uses => (recent_uses, uses.into(), bytes),
+                            };
+                            let last = top.first().map(|it: &RankedKey| it.weight);
+                            if top.len() < count || last < Some(weight) {
+                                top.insert(RankedKey { weight, key: stored.to_key(), bytes, uses, recent_uses });
+                            }
+                            if count < top.len() {
+                                top.pop_first();
+                            }
+                        });
+                    sleep(SCAN_PAUSE).await;
+                }
             }
-        }
-        top.into_iter().rev().collect()
+            top.into_iter().rev().collect()
+        })
     }
 
     /// Returns how many keys the local replicas have evicted or expired since the node started.

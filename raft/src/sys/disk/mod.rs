@@ -18,6 +18,8 @@ use std::{fmt, io};
 use rustix::io::Errno;
 use tokio::runtime::Handle;
 
+use crate::sys::runtime::spawn_blocking;
+
 pub(crate) use protected::WriteProtectedDisk;
 pub use real::RealDisk;
 pub use sim::SimDisk;
@@ -113,7 +115,7 @@ impl DiskIoThreadMode {
     {
         match self {
             Self::Runtime => work(),
-            Self::Blocking => match tokio::task::spawn_blocking(work).await {
+            Self::Blocking => match spawn_blocking(work).await {
                 Ok(done) => done,
                 Err(panicked) => Err(io::Error::other(panicked).into()),
             },
@@ -124,7 +126,7 @@ impl DiskIoThreadMode {
     /// allocation per key, and an open snapshot has files to remove.
     pub(crate) fn drop_in_background<T: Send + 'static>(self, value: T) {
         match (self, Handle::try_current()) {
-            (Self::Blocking, Ok(runtime)) => drop(runtime.spawn_blocking(|| drop(value))),
+            (Self::Blocking, Ok(_)) => drop(spawn_blocking(|| drop(value))),
             // Without a runtime there is nothing to block.
             (Self::Blocking | Self::Runtime, _) => drop(value),
         }

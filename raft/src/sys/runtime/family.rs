@@ -33,7 +33,7 @@ impl TaskFamily {
 
     /// Spawns a task that is [watched](Self::watch), in the family's lane.
     pub(crate) fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Task<T> {
-        self.0.lane.spawn(self.clone().watch(future).boxed())
+        self.0.lane.spawn(self.clone().watch(future.boxed()).boxed())
     }
 
     /// Returns the family of the running task, or else a new one.

@@ -13,15 +13,18 @@
 //! So a simulation (one thread, paused time, simulated I/O) is reproducible to the byte, while a server,
 //! seeded by the OS, is not.
 
+use std::any::Any;
 use std::fmt;
 use std::future::Future;
 use std::io;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
+use tokio::task::JoinError;
 
 mod background;
 mod current;
@@ -73,10 +76,30 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    spawn_boxed(future.boxed())
+}
+
+/// tokio compiles its tasks anew for each type of future, so it gets to see only one for each type of output.
+fn spawn_boxed<T: Send + 'static>(future: BoxFuture<'static, T>) -> Task<T> {
     match SimProcessFreezer::current() {
         Some(freezer) => freezer.adopt(SeededTokio::spawn(freezer.clone().run(future))),
         None => SeededTokio::spawn(future),
     }
+}
+
+/// Starts `work` on a thread that may block. The result is an error if it has panicked, or if the runtime has stopped.
+pub fn spawn_blocking<T, F>(work: F) -> impl Future<Output = Result<T, JoinError>>
+where
+    F: FnOnce() -> T + Send + 'static,
+    T: Send + 'static,
+{
+    let task = spawn_blocking_boxed(Box::new(|| Box::new(work())));
+    async { Ok(*task.await?.downcast().expect("it is what the work has returned")) }
+}
+
+/// All blocking work is one type of task, which tokio compiles once.
+fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> Task<Box<dyn Any + Send>> {
+    tokio::task::spawn_blocking(work)
 }
 
 /// Removes finished tasks from the list. Returns the message if one panicked, since its work is no longer
@@ -86,7 +109,7 @@ pub(crate) fn reap_tasks_returning_panic(tasks: &mut Vec<Task<()>>) -> Option<St
     tasks.retain_mut(|task| match task.now_or_never() {
         None => true,
         Some(ended) => {
-            let panic = ended.err().filter(tokio::task::JoinError::is_panic);
+            let panic = ended.err().filter(JoinError::is_panic);
             panicked = panicked.take().or(panic.map(|panic| panic.to_string()));
             false
         }

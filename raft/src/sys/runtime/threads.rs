@@ -213,7 +213,7 @@ impl Lane {
 
     pub(crate) fn spawn<T: Send + 'static>(&self, future: BoxFuture<'static, T>) -> Task<T> {
         if self.pool.0.mailboxes.is_empty() {
-            return spawn(future);
+            return super::spawn_boxed(future);
         }
         let (lane, task) = (self.clone(), CancelOnDrop(Arc::new(Mutex::new(Some(future)))));
         // A task of tokio's cannot move, so this one lends its future to others.

@@ -65,7 +65,8 @@ use script::ScriptScratchKeyspace;
 macro_rules! operations {
     ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {
         /// All operations. An operation's number is its position in this list, from 1.
-        pub const OPERATIONS: &[&CommandSpec] = &[$($(&$folder::$file$(::$name)*,)*)*];
+        // A constant would be compiled anew, with all handlers, in each crate that reads it.
+        pub static OPERATIONS: &[&CommandSpec] = &[$($(&$folder::$file$(::$name)*,)*)*];
         /// The release that added each of the `OPERATIONS`, in the same order.
         const OPERATION_RELEASES: &[ReleaseVersion] = &[$($((ReleaseVersion::$release, stringify!($file)).0,)*)*];
     };

@@ -159,7 +159,7 @@ impl ImportWriter<'_> {
     /// Backs off while the node is overloaded, because imports have the lowest priority.
     async fn write(self, mut request: WriteRequest) -> Result<ShardResponse<WriteResult>, RequestError> {
         loop {
-            match Box::pin(self.node.keys().write(&mut request, self.deadline)).await {
+            match self.node.keys().write(&mut request, self.deadline).await {
                 Err(RequestError::NotApplied(RequestRefusal::Overloaded { .. } | RequestRefusal::LogFull { .. }))
                     if Instant::now() + BUSY_PAUSE < self.deadline =>
                 {

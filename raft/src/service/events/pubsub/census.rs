@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::layout;
@@ -102,14 +103,17 @@ impl SubscriptionChanges {
     }
 }
 
-impl EventsHandle<'_> {
+impl<'a> EventsHandle<'a> {
     /// Waits until the scripts of all nodes that answer count this node's subscriptions as they are now.
-    pub async fn wait_until_subscriptions_are_counted(self) {
-        let broker = &self.inner.channels;
-        let (changes, mut announced) = (broker.registry.changes.pending.lock().1, broker.census.announced.subscribe());
-        if timeout(2 * ANSWER_TIMEOUT, announced.wait_for(|count| changes <= *count)).await.is_err() {
-            tracing::debug!("a subscription is confirmed before all nodes count it");
-        }
+    pub fn wait_until_subscriptions_are_counted(self) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let broker = &self.inner.channels;
+            let (changes, mut announced) =
+                (broker.registry.changes.pending.lock().1, broker.census.announced.subscribe());
+            if timeout(2 * ANSWER_TIMEOUT, announced.wait_for(|count| changes <= *count)).await.is_err() {
+                tracing::debug!("a subscription is confirmed before all nodes count it");
+            }
+        })
     }
 }
 

@@ -18,7 +18,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use futures_util::future::join3;
+use futures_util::future::{BoxFuture, join3};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 
@@ -70,7 +70,7 @@ impl ChannelNameTooLong {
     }
 }
 
-impl EventsHandle<'_> {
+impl<'a> EventsHandle<'a> {
     /// Replaces the default memory budget of pub/sub, before clients are served.
     ///
     /// # Panics
@@ -90,26 +90,34 @@ impl EventsHandle<'_> {
     }
 
     /// Sends a message to all subscribers of a channel, and returns how many of them are at this node.
-    pub async fn publish(
+    pub fn publish(
         self,
         to: SubscriptionKind,
-        channel: &[u8],
-        payload: &[u8],
-    ) -> Result<usize, ChannelNameTooLong> {
-        ChannelNameTooLong::check(channel)?;
-        Ok(self.inner.channels.publish(to, channel, payload, false).await.local)
+        channel: &'a [u8],
+        payload: &'a [u8],
+    ) -> BoxFuture<'a, Result<usize, ChannelNameTooLong>> {
+        Box::pin(async move {
+            ChannelNameTooLong::check(channel)?;
+            Ok(self.inner.channels.publish(to, channel, payload, false).await.local)
+        })
     }
 
     /// Sends a message to all subscribers of a channel, and has the other nodes count their subscribers too, unless the
     /// client routes to each node itself, as in Redis Cluster. The next message need not wait for that count.
-    pub async fn publish_and_count(
+    pub fn publish_and_count(
         self,
         to: SubscriptionKind,
-        channel: &[u8],
-        payload: &[u8],
-    ) -> Result<PendingPublishReply, ChannelNameTooLong> {
-        ChannelNameTooLong::check(channel)?;
-        Ok(self.inner.channels.publish(to, channel, payload, self.node.forwarding != ForwardingMode::Redirect).await)
+        channel: &'a [u8],
+        payload: &'a [u8],
+    ) -> BoxFuture<'a, Result<PendingPublishReply, ChannelNameTooLong>> {
+        Box::pin(async move {
+            ChannelNameTooLong::check(channel)?;
+            Ok(self
+                .inner
+                .channels
+                .publish(to, channel, payload, self.node.forwarding != ForwardingMode::Redirect)
+                .await)
+        })
     }
 
     /// Sends a message to a channel's subscribers at this node only.

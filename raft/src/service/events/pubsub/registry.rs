@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_state::commands::glob::glob_matches;
@@ -293,8 +294,10 @@ impl Subscriber {
         &self.taken
     }
 
-    pub async fn messages_ready(&self) {
-        self.backlog.wait_for_messages().await;
+    pub fn messages_ready(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.backlog.wait_for_messages().await;
+        })
     }
 }
 

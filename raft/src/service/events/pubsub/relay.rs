@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::types::NodeId;
@@ -55,14 +56,16 @@ impl PendingPublishReply {
     }
 
     /// Returns the number of subscribers at all nodes, without the nodes that are late or lost.
-    pub async fn total(self) -> usize {
-        let mut total = self.local;
-        for count in self.remote {
-            if let Ok(Ok(count)) = timeout_at(self.deadline, count).await {
-                total += count as usize;
+    pub fn total(self) -> BoxFuture<'static, usize> {
+        Box::pin(async move {
+            let mut total = self.local;
+            for count in self.remote {
+                if let Ok(Ok(count)) = timeout_at(self.deadline, count).await {
+                    total += count as usize;
+                }
             }
-        }
-        total
+            total
+        })
     }
 }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_codec::{Decode, Encode, layout, limits};
 
@@ -37,26 +37,40 @@ pub(crate) enum PubSubQuery {
 
 layout!(enum PubSubQuery, "query about subscriptions" { 0 => Names { interest, pattern }, 1 => Counts { interest, names } });
 
-impl EventsHandle<'_> {
+impl<'a> EventsHandle<'a> {
     /// Returns the subscribed names that match a pattern, up to about 4 MiB per node. Other nodes
     /// are asked, unless the client asks each node itself.
-    pub async fn cluster_active_channels(self, interest: SubscriptionKind, pattern: &[u8]) -> BTreeSet<Bytes> {
-        let registry = &self.inner.channels.registry;
-        let here = registry.matching_names(interest, pattern, limits::SCAN_PAGE_BYTES_MAX);
-        let mut names = BTreeSet::from_iter(here);
-        let query = PubSubQuery::Names { interest, pattern: Bytes::copy_from_slice(pattern) };
-        names.extend(self.query_peers::<Bytes>(&query).await.into_iter().flatten());
-        names
+    pub fn cluster_active_channels(
+        self,
+        interest: SubscriptionKind,
+        pattern: &'a [u8],
+    ) -> BoxFuture<'a, BTreeSet<Bytes>> {
+        Box::pin(async move {
+            let registry = &self.inner.channels.registry;
+            let here = registry.matching_names(interest, pattern, limits::SCAN_PAGE_BYTES_MAX);
+            let mut names = BTreeSet::from_iter(here);
+            let query = PubSubQuery::Names { interest, pattern: Bytes::copy_from_slice(pattern) };
+            names.extend(self.query_peers::<Bytes>(&query).await.into_iter().flatten());
+            names
+        })
     }
 
     /// Returns the number of subscribers of each name. Other nodes are asked, unless the client asks each node itself.
-    pub async fn cluster_subscriber_counts(self, interest: SubscriptionKind, names: &[Bytes]) -> Vec<usize> {
-        let registry = &self.inner.channels.registry;
-        let mut counts: Vec<_> = names.iter().map(|name| registry.subscriber_count(interest, name)).collect();
-        for more in self.query_peers::<u32>(&PubSubQuery::Counts { interest, names: Repeated(names.to_vec()) }).await {
-            counts.iter_mut().zip(more).for_each(|(count, more)| *count += more as usize);
-        }
-        counts
+    pub fn cluster_subscriber_counts(
+        self,
+        interest: SubscriptionKind,
+        names: &'a [Bytes],
+    ) -> BoxFuture<'a, Vec<usize>> {
+        Box::pin(async move {
+            let registry = &self.inner.channels.registry;
+            let mut counts: Vec<_> = names.iter().map(|name| registry.subscriber_count(interest, name)).collect();
+            for more in
+                self.query_peers::<u32>(&PubSubQuery::Counts { interest, names: Repeated(names.to_vec()) }).await
+            {
+                counts.iter_mut().zip(more).for_each(|(count, more)| *count += more as usize);
+            }
+            counts
+        })
     }
 
     /// Returns each other node's answer to `query`, unless clients ask each node themselves. Nodes that fail are

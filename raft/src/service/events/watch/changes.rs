@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Database, ReleaseVersion};
 use steadfast_state::permissions::CommandPermission;
 use tokio::task::yield_now;
@@ -36,60 +37,62 @@ pub struct ConfirmedChanges {
     pub position: String,
 }
 
-impl EventsHandle<'_> {
+impl<'a> EventsHandle<'a> {
     /// Returns the keys with `prefix` that have changed after the position `after`. Without a usable position, the
     /// answer is that any key may have changed.
-    pub async fn changes_since(
+    pub fn changes_since(
         self,
         db: Database,
-        prefix: &Bytes,
-        after: Option<&str>,
+        prefix: &'a Bytes,
+        after: Option<&'a str>,
         deadline: Instant,
-    ) -> Result<ConfirmedChanges, RequestRefusal> {
-        // A watch passes over forbidden keys, which would stay cached. And a cache must end with the right to read.
-        for permission in [&CommandPermission::WATCH, &CommandPermission::GET] {
-            self.node.authorize(|rights| rights.in_db(db).check_access(permission, [&prefix[..]]))?;
-        }
-        let (feed, started) = (&self.inner.feed, Instant::now());
-        self.inner.replicas.all_data_shard_ids_in_cluster()?;
-        if self.node.cluster_release() < ReleaseVersion::V0_3 {
-            return Err(RequestRefusal::OldRelease);
-        }
-        let heads = feed.heads(|_| true, &HistoryRequest::SettledHead, deadline).await?;
-        let (position, table) = (format_position(feed.cluster(), &heads), feed.ctx.routing_table());
-        let cursors = after.and_then(|after| parse_position(feed.cluster(), after));
-        let Some(mut cursors) = cursors.filter(|cursors| leads_to(table.cluster_map(), cursors, &heads)) else {
-            return Ok(ConfirmedChanges { keys: None, position });
-        };
-        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
-        // A child's id is above those of its parents, so each shard comes once.
-        while let Some((shard, cursor)) = cursors.pop_first() {
-            let head = heads.get(&shard).copied().unwrap_or(WatchEventCursor::SEALED);
-            if let Some(reshard) =
-                table.cluster_map().reshard_that_ended(shard).filter(|_| head == WatchEventCursor::SEALED)
-            {
-                cursors.extend(reshard.children.iter().map(|child| (child.id(), first_cursor_of_child())));
+    ) -> BoxFuture<'a, Result<ConfirmedChanges, RequestRefusal>> {
+        Box::pin(async move {
+            // A watch passes over forbidden keys, which would stay cached. And a cache must end with the right to read.
+            for permission in [&CommandPermission::WATCH, &CommandPermission::GET] {
+                self.node.authorize(|rights| rights.in_db(db).check_access(permission, [&prefix[..]]))?;
             }
-            let mut follower = ShardFollower::new(shard, cursor);
-            while follower.cursor < head {
-                let changed = timeout_at(deadline, follower.fetch_changes(feed, prefix)).await;
-                let changed =
-                    changed.map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })?;
-                let InvalidatedKeys::Some { keys: written, flushed } = changed else {
-                    return Ok(ConfirmedChanges { keys: None, position });
-                };
-                for key in written.iter().chain(&flushed).filter(|key| key.db() == db) {
-                    // A copy, so that a key does not keep its page in memory.
-                    if keys.insert(Bytes::copy_from_slice(key.as_bytes())) {
-                        bytes += key.as_bytes().len() + KEY_OVERHEAD_BYTES;
+            let (feed, started) = (&self.inner.feed, Instant::now());
+            self.inner.replicas.all_data_shard_ids_in_cluster()?;
+            if self.node.cluster_release() < ReleaseVersion::V0_3 {
+                return Err(RequestRefusal::OldRelease);
+            }
+            let heads = feed.heads(|_| true, &HistoryRequest::SettledHead, deadline).await?;
+            let (position, table) = (format_position(feed.cluster(), &heads), feed.ctx.routing_table());
+            let cursors = after.and_then(|after| parse_position(feed.cluster(), after));
+            let Some(mut cursors) = cursors.filter(|cursors| leads_to(table.cluster_map(), cursors, &heads)) else {
+                return Ok(ConfirmedChanges { keys: None, position });
+            };
+            let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+            // A child's id is above those of its parents, so each shard comes once.
+            while let Some((shard, cursor)) = cursors.pop_first() {
+                let head = heads.get(&shard).copied().unwrap_or(WatchEventCursor::SEALED);
+                if let Some(reshard) =
+                    table.cluster_map().reshard_that_ended(shard).filter(|_| head == WatchEventCursor::SEALED)
+                {
+                    cursors.extend(reshard.children.iter().map(|child| (child.id(), first_cursor_of_child())));
+                }
+                let mut follower = ShardFollower::new(shard, cursor);
+                while follower.cursor < head {
+                    let changed = timeout_at(deadline, follower.fetch_changes(feed, prefix)).await;
+                    let changed = changed
+                        .map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })?;
+                    let InvalidatedKeys::Some { keys: written, flushed } = changed else {
+                        return Ok(ConfirmedChanges { keys: None, position });
+                    };
+                    for key in written.iter().chain(&flushed).filter(|key| key.db() == db) {
+                        // A copy, so that a key does not keep its page in memory.
+                        if keys.insert(Bytes::copy_from_slice(key.as_bytes())) {
+                            bytes += key.as_bytes().len() + KEY_OVERHEAD_BYTES;
+                        }
                     }
+                    if CHANGED_KEYS_BYTES_MAX < bytes {
+                        return Ok(ConfirmedChanges { keys: None, position });
+                    }
+                    yield_now().await;
                 }
-                if CHANGED_KEYS_BYTES_MAX < bytes {
-                    return Ok(ConfirmedChanges { keys: None, position });
-                }
-                yield_now().await;
             }
-        }
-        Ok(ConfirmedChanges { keys: Some(keys), position })
+            Ok(ConfirmedChanges { keys: Some(keys), position })
+        })
     }
 }

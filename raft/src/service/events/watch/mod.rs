@@ -22,7 +22,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use futures_util::future::select_all;
+use futures_util::future::{BoxFuture, select_all};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Database, ShardId};
@@ -168,22 +168,24 @@ impl WatchedShard {
     }
 }
 
-impl EventsHandle<'_> {
+impl<'a> EventsHandle<'a> {
     /// Watches the keys with this prefix, after a [position](PrefixWatch::resume_token) or from now on.
-    pub async fn watch(
+    pub fn watch(
         self,
         db: Database,
         prefix: Bytes,
-        after: Option<&str>,
+        after: Option<&'a str>,
         deadline: Instant,
-    ) -> Result<PrefixWatch, OpenWatchError> {
-        self.authorize_watch(db, &prefix).map_err(RequestRefusal::from)?;
-        let feed = &self.inner.feed;
-        let mut cursors = feed.heads(|_| true, &HistoryRequest::Head, deadline).await?;
-        if let Some(after) = after {
-            cursors = feed.cursors_to_resume(after, cursors).ok_or(OpenWatchError::BadPosition)?;
-        }
-        Ok(PrefixWatch { db: Some(db), client: Some(self.node.clone()), ..PrefixWatch::new(feed, cursors, prefix) })
+    ) -> BoxFuture<'a, Result<PrefixWatch, OpenWatchError>> {
+        Box::pin(async move {
+            self.authorize_watch(db, &prefix).map_err(RequestRefusal::from)?;
+            let feed = &self.inner.feed;
+            let mut cursors = feed.heads(|_| true, &HistoryRequest::Head, deadline).await?;
+            if let Some(after) = after {
+                cursors = feed.cursors_to_resume(after, cursors).ok_or(OpenWatchError::BadPosition)?;
+            }
+            Ok(PrefixWatch { db: Some(db), client: Some(self.node.clone()), ..PrefixWatch::new(feed, cursors, prefix) })
+        })
     }
 
     fn authorize_watch(self, db: Database, prefix: &[u8]) -> Result<(), AccessDenied> {
@@ -231,17 +233,19 @@ impl PrefixWatch {
 
     /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. Meanwhile the watch's
     /// position moves past changes of keys that it does not watch. Cancelling the call loses nothing.
-    pub async fn next(&mut self) -> Result<Option<WatchItem>, WatchStalledError> {
-        let deadline = Instant::now() + limits::WATCH_PROGRESS_INTERVAL;
-        loop {
-            let item = self.next_buffered();
-            if item.is_some() || deadline <= Instant::now() || self.authorize().is_err() || self.has_ended() {
-                return Ok(item);
+    pub fn next_item(&mut self) -> BoxFuture<'_, Result<Option<WatchItem>, WatchStalledError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + limits::WATCH_PROGRESS_INTERVAL;
+            loop {
+                let item = self.next_buffered();
+                if item.is_some() || deadline <= Instant::now() || self.authorize().is_err() || self.has_ended() {
+                    return Ok(item);
+                }
+                // A long way through history must not keep the node from its other work.
+                yield_now().await;
+                self.load_next_page_or_wait(deadline).await?;
             }
-            // A long way through history must not keep the node from its other work.
-            yield_now().await;
-            self.load_next_page_or_wait(deadline).await?;
-        }
+        })
     }
 
     /// Returns the next item if it has been read already. Keys that the client may not watch are passed over.

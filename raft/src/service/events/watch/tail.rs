@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::{BoxFuture, join_all, join3};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
@@ -58,25 +58,29 @@ impl EventsHandle<'_> {
 
 impl InvalidationFeed {
     /// Passes the changed keys to `report`, and never returns.
-    pub async fn run(&self, report: impl Fn(InvalidatedKeys)) {
-        let following = async {
-            loop {
-                let shards = self.feed.ctx.routing_table().data_shards();
-                self.feed.follow_all(shards, |shard, start| self.follow(shard, start, &report)).await;
-            }
-        };
-        join3(following, self.keep_confirming(), self.report_silence(&report)).await;
+    pub fn run<'a>(&'a self, report: &'a (dyn Fn(InvalidatedKeys) + Sync)) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let following = async {
+                loop {
+                    let shards = self.feed.ctx.routing_table().data_shards();
+                    self.feed.follow_all(shards, |shard, start| self.follow(shard, start, &report)).await;
+                }
+            };
+            join3(following, self.keep_confirming(), self.report_silence(&report)).await;
+        })
     }
 
     /// Waits until every change that the chosen shards have acknowledged is reported. Returns false if that takes too
     /// long.
-    pub async fn catch_up(&self, is_chosen: impl Fn(&ShardRecord) -> bool) -> bool {
-        let deadline = Instant::now() + SILENCE_MAX;
-        let Ok(heads) = self.feed.heads(is_chosen, &HistoryRequest::Head, deadline).await else { return false };
-        let reach = async |(shard, head): (ShardId, WatchEventCursor)| {
-            self.reported_of(shard).subscribe().wait_for(|cursor| head <= *cursor).await.is_ok()
-        };
-        timeout_at(deadline, join_all(heads.into_iter().map(reach))).await.is_ok_and(|all| !all.contains(&false))
+    pub fn catch_up<'a>(&'a self, is_chosen: &'a (dyn Fn(&ShardRecord) -> bool + Sync)) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let deadline = Instant::now() + SILENCE_MAX;
+            let Ok(heads) = self.feed.heads(is_chosen, &HistoryRequest::Head, deadline).await else { return false };
+            let reach = async |(shard, head): (ShardId, WatchEventCursor)| {
+                self.reported_of(shard).subscribe().wait_for(|cursor| head <= *cursor).await.is_ok()
+            };
+            timeout_at(deadline, join_all(heads.into_iter().map(reach))).await.is_ok_and(|all| !all.contains(&false))
+        })
     }
 
     fn reported_of(&self, shard: ShardId) -> Arc<watch::LatestValueSender<WatchEventCursor>> {
@@ -86,7 +90,7 @@ impl InvalidationFeed {
     async fn keep_confirming(&self) {
         loop {
             let began = Instant::now();
-            if self.catch_up(|_| true).await {
+            if self.catch_up(&|_| true).await {
                 *self.confirmed_at.lock() = began;
             }
             sleep_until(began + CONFIRM_INTERVAL).await;

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
@@ -76,16 +77,18 @@ impl BlockingCall {
     }
 
     /// Starts the call's timeout, and returns the reply if the call need not wait.
-    pub async fn try_without_blocking(&mut self) -> Result<Option<RedisReply>, RequestError> {
-        self.resolve_xread_dollar_ids().await?;
-        self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
-        if self.has_new_consumer().await {
-            // Only the logged read creates the consumer.
-            let taken = self.try_pop(self.call.clone()).await?;
-            self.saw_nothing = taken.is_none();
-            return Ok(taken);
-        }
-        self.try_pop_immediately().await
+    pub fn try_without_blocking(&mut self) -> BoxFuture<'_, Result<Option<RedisReply>, RequestError>> {
+        Box::pin(async move {
+            self.resolve_xread_dollar_ids().await?;
+            self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
+            if self.has_new_consumer().await {
+                // Only the logged read creates the consumer.
+                let taken = self.try_pop(self.call.clone()).await?;
+                self.saw_nothing = taken.is_none();
+                return Ok(taken);
+            }
+            self.try_pop_immediately().await
+        })
     }
 
     async fn has_new_consumer(&mut self) -> bool {
@@ -97,45 +100,49 @@ impl BlockingCall {
     }
 
     /// Joins the queue of each of the call's keys.
-    pub async fn join_queues(&self) -> Result<QueuePlace, Failure> {
-        QueuePlace::join(&self.queues, &self.wait).await
+    pub fn join_queues(&self) -> BoxFuture<'_, Result<QueuePlace, Failure>> {
+        Box::pin(async move { QueuePlace::join(&self.queues, &self.wait).await })
     }
 
     /// Waits for a turn to pop. Waiting takes no item, and so may be cancelled.
-    pub async fn wait_for_turn(&self, place: &QueuePlace) -> WakeReason {
-        let timeout = async {
-            match self.deadline {
-                Some(until) => sleep_until(until).await,
-                None => pending().await,
+    pub fn wait_for_turn<'a>(&'a self, place: &'a QueuePlace) -> BoxFuture<'a, WakeReason> {
+        Box::pin(async move {
+            let timeout = async {
+                match self.deadline {
+                    Some(until) => sleep_until(until).await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                key = place.wait_for_turn() => WakeReason::Key(key),
+                () = timeout => WakeReason::Timeout,
             }
-        };
-        tokio::select! {
-            biased;
-            key = place.wait_for_turn() => WakeReason::Key(key),
-            () = timeout => WakeReason::Timeout,
-        }
+        })
     }
 
     /// Uses the blocked client's turn to pop, and returns the reply. `None`: the call goes on waiting. Cancelling the
     /// future may lose an item.
-    pub async fn retry_on_turn(
-        &mut self,
-        place: &QueuePlace,
+    pub fn retry_on_turn<'a>(
+        &'a mut self,
+        place: &'a QueuePlace,
         turn: WakeReason,
-    ) -> Result<Option<RedisReply>, RequestError> {
-        let call = match turn {
-            WakeReason::Key(key) => self.call.restrict_to_key(&key),
-            WakeReason::Timeout if self.saw_nothing => return Ok(Some(RedisReply::Nil)),
-            // Other clients always came first, or the checks failed.
-            WakeReason::Timeout => return Ok(self.try_pop(self.call.clone()).await?.or(Some(RedisReply::Nil))),
-        };
-        match place.start_pop_then_wake_next(self.try_pop(call)).await {
-            Ok(None) => self.saw_nothing |= self.wait.keys.len() == 1,
-            Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
-            ended => return ended,
-        }
-        place.end_turn();
-        Ok(None)
+    ) -> BoxFuture<'a, Result<Option<RedisReply>, RequestError>> {
+        Box::pin(async move {
+            let call = match turn {
+                WakeReason::Key(key) => self.call.restrict_to_key(&key),
+                WakeReason::Timeout if self.saw_nothing => return Ok(Some(RedisReply::Nil)),
+                // Other clients always came first, or the checks failed.
+                WakeReason::Timeout => return Ok(self.try_pop(self.call.clone()).await?.or(Some(RedisReply::Nil))),
+            };
+            match place.start_pop_then_wake_next(self.try_pop(call)).await {
+                Ok(None) => self.saw_nothing |= self.wait.keys.len() == 1,
+                Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
+                ended => return ended,
+            }
+            place.end_turn();
+            Ok(None)
+        })
     }
 
     /// Replaces each `$` of an `XREAD` by its stream's last id, after which the client waits for new entries.
@@ -237,7 +244,7 @@ impl BlockingCall {
             self.node.keys().run_calls(&mut calls, ReadConsistency::default(), deadline).await.map(|it| it.body);
         if !calls[0].is_write() && answered.as_ref().is_ok_and(|replies| replies.iter().any(RedisReply::is_too_large)) {
             // A single large entry of a stream: the log allows a larger reply.
-            let logged = Box::pin(self.node.keys().exec_transaction(Vec::new(), calls, deadline)).await;
+            let logged = self.node.keys().exec_transaction(Vec::new(), calls, deadline).await;
             answered = logged.map(|result| result.into_call_replies().unwrap_or_default());
         }
         self.execution_time += started.elapsed();

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
@@ -139,11 +139,13 @@ impl BlockedClientQueues {
     }
 
     /// Lets other tasks run before the next step of a client that waits for `keys` keys, if those are many.
-    pub async fn yield_if_many_keys(&self, keys: usize) {
-        if STEP_KEYS_MAX < keys {
-            let _step = self.step.acquire().await;
-            yield_now().await;
-        }
+    pub fn yield_if_many_keys(&self, keys: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if STEP_KEYS_MAX < keys {
+                let _step = self.step.acquire().await;
+                yield_now().await;
+            }
+        })
     }
 
     /// Gives turns to pop to the clients that have been blocked the longest, one per item.
@@ -260,12 +262,14 @@ impl QueuePlace {
     }
 
     /// Leaves the queues of the client's keys in steps. Dropping the place leaves them at once.
-    pub async fn leave(mut self) {
-        while STEP_KEYS_MAX < self.awaited.len() {
-            self.run_without_blocking_others(self.queues.yield_if_many_keys(self.keys)).await;
-            let step = self.awaited.split_off(self.awaited.len() - STEP_KEYS_MAX);
-            self.queues.state.lock().leave(self.number, &step);
-        }
+    pub fn leave(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while STEP_KEYS_MAX < self.awaited.len() {
+                self.run_without_blocking_others(self.queues.yield_if_many_keys(self.keys)).await;
+                let step = self.awaited.split_off(self.awaited.len() - STEP_KEYS_MAX);
+                self.queues.state.lock().leave(self.number, &step);
+            }
+        })
     }
 
     /// Waits for the client's turn to pop, and returns the key that has an item for it.

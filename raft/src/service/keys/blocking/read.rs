@@ -15,9 +15,9 @@
 //! refresher, because hot keys would otherwise cause constant writes.
 
 use std::collections::BTreeMap;
-use std::pin::{Pin, pin};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
@@ -84,53 +84,55 @@ pub struct FillRead {
     pub stale: Option<Duration>,
 }
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
     /// Reads a key once `is_wanted` holds for it, or the time is up, or `stop` ends the wait early.
-    pub async fn get_when(
+    pub fn get_when(
         self,
-        read: LongPollRead<'_>,
-        is_wanted: impl Fn(Option<&FoundKey>) -> bool,
-        stop: impl Future<Output = ()> + Send,
-    ) -> Result<ShardResponse<Option<FoundKey>>, LongPollReadError> {
-        let stop = pin!(stop);
-        let mut reader = LongPoll::new(self.node, read, stop);
-        let registration = reader.register_waiter()?;
-        Ok(wait_for_key(KeyChangeWaiter { reader, is_wanted }, registration).await?)
+        read: LongPollRead<'a>,
+        is_wanted: &'a (dyn Fn(Option<&FoundKey>) -> bool + Sync),
+        stop: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, Result<ShardResponse<Option<FoundKey>>, LongPollReadError>> {
+        Box::pin(async move {
+            let mut reader = LongPoll::new(self.node, read, stop);
+            let registration = reader.register_waiter()?;
+            Ok(wait_for_key(KeyChangeWaiter { reader, is_wanted }, registration).await?)
+        })
     }
 
     /// Reads a key or grants a lease to fetch its value. While another client has the lease, waits as
     /// [`KeysHandle::get_when`] does.
-    pub async fn get_or_lease(
+    pub fn get_or_lease(
         self,
-        read: LongPollRead<'_>,
+        read: LongPollRead<'a>,
         times: FillPolicy,
-        stop: impl Future<Output = ()> + Send,
-    ) -> Result<FillRead, LongPollReadError> {
-        let stop = pin!(stop);
-        let mut reader = LongPoll::new(self.node, read, stop);
-        // A hit needs no registration.
-        let (response, is_last) = reader.get_with_wait_expired_flag().await?;
-        if let Some((lease, stale)) = times.lease_and_staleness_if_usable(read.key, &response, is_last) {
-            return Ok(FillRead { read: response, lease, stale });
-        }
-        let registration = reader.register_waiter()?;
-        Ok(wait_for_key(FillWaiter { reader, times, other_lease_ends_at: None }, registration).await?)
+        stop: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, Result<FillRead, LongPollReadError>> {
+        Box::pin(async move {
+            let mut reader = LongPoll::new(self.node, read, stop);
+            // A hit needs no registration.
+            let (response, is_last) = reader.get_with_wait_expired_flag().await?;
+            if let Some((lease, stale)) = times.lease_and_staleness_if_usable(read.key, &response, is_last) {
+                return Ok(FillRead { read: response, lease, stale });
+            }
+            let registration = reader.register_waiter()?;
+            Ok(wait_for_key(FillWaiter { reader, times, other_lease_ends_at: None }, registration).await?)
+        })
     }
 }
 
 /// A [`LongPollRead`] in progress: when its key is read next, and when the wait ends.
-struct LongPoll<'a, S> {
+struct LongPoll<'a> {
     node: &'a Node,
     read: LongPollRead<'a>,
     deadline: Instant,
-    stop: Pin<&'a mut S>,
+    stop: BoxFuture<'a, ()>,
     /// When to read again if nothing changes. `None`: at once.
     next_read: Option<Instant>,
     polling: Option<SemaphorePermit<'static>>,
 }
 
-impl<'a, S: Future<Output = ()>> LongPoll<'a, S> {
-    fn new(node: &'a Node, read: LongPollRead<'a>, stop: Pin<&'a mut S>) -> Self {
+impl<'a> LongPoll<'a> {
+    fn new(node: &'a Node, read: LongPollRead<'a>, stop: BoxFuture<'a, ()>) -> Self {
         Self { node, read, deadline: Instant::now() + read.wait_max, stop, next_read: None, polling: None }
     }
 
@@ -166,12 +168,12 @@ impl<'a, S: Future<Output = ()>> LongPoll<'a, S> {
 }
 
 /// Waits until a key's value is one that the client wants.
-struct KeyChangeWaiter<'a, S, F> {
-    reader: LongPoll<'a, S>,
+struct KeyChangeWaiter<'a, F> {
+    reader: LongPoll<'a>,
     is_wanted: F,
 }
 
-impl<S: Future<Output = ()>, F: Fn(Option<&FoundKey>) -> bool> KeyWaiter for KeyChangeWaiter<'_, S, F> {
+impl<F: Fn(Option<&FoundKey>) -> bool> KeyWaiter for KeyChangeWaiter<'_, F> {
     type WaitOutcome = ShardResponse<Option<FoundKey>>;
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {
@@ -188,14 +190,14 @@ impl<S: Future<Output = ()>, F: Fn(Option<&FoundKey>) -> bool> KeyWaiter for Key
 }
 
 /// Waits until a key has a usable value, or this client gets the lease to fetch one.
-struct FillWaiter<'a, S> {
-    reader: LongPoll<'a, S>,
+struct FillWaiter<'a> {
+    reader: LongPoll<'a>,
     times: FillPolicy,
     /// When the lease of another client ends.
     other_lease_ends_at: Option<Instant>,
 }
 
-impl<S: Future<Output = ()>> KeyWaiter for FillWaiter<'_, S> {
+impl KeyWaiter for FillWaiter<'_> {
     type WaitOutcome = FillRead;
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {

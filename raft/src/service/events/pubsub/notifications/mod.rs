@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 use crate::replica::history::WatchEventCursor;
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use steadfast_codec::types::{ReleaseVersion, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, limits};
 use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
@@ -97,17 +97,19 @@ impl KeyspaceNotifications {
     }
 }
 
-impl EventsHandle<'_> {
+impl<'a> EventsHandle<'a> {
     pub fn notify_flags(self) -> NotifyFlags {
         self.inner.channels.notifications.setting().flags
     }
 
     /// Sets `notify-keyspace-events` at all nodes. A node that cannot be reached gets the setting later.
-    pub async fn set_notify_flags(self, flags: NotifyFlags) {
-        let notifications = &self.inner.channels.notifications;
-        let version = self.node.wall_ms().max(notifications.setting().version.saturating_add(1));
-        let setting = NotifySetting { version, flags };
-        join(notifications.adopt_setting(setting), self.inner.channels.broadcast_notify_flags(setting)).await;
+    pub fn set_notify_flags(self, flags: NotifyFlags) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let notifications = &self.inner.channels.notifications;
+            let version = self.node.wall_ms().max(notifications.setting().version.saturating_add(1));
+            let setting = NotifySetting { version, flags };
+            join(notifications.adopt_setting(setting), self.inner.channels.broadcast_notify_flags(setting)).await;
+        })
     }
 }
 
@@ -182,7 +184,7 @@ impl PubSubBroker {
                 watch = self.watch_shard(shard, start).await;
                 continue;
             };
-            match open.next().await {
+            match open.next_item().await {
                 Ok(Some(WatchItem::Event(_, event))) => self.publish_keyspace_event(&event),
                 Ok(Some(WatchItem::Gap(_)))
                     if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
