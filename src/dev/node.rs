@@ -36,7 +36,7 @@ pub(super) struct DevNode {
     pub(super) peer: SocketAddr,
     pub(super) redis: RedisAddresses,
     pub(super) memcached: SocketAddr,
-    sentinel: SocketAddr,
+    pub(super) sentinel: SocketAddr,
     pub(super) process: ServerProcess,
     command: Command,
     /// The link to the node's process, until the process closes it.
@@ -53,7 +53,7 @@ impl DevNode {
         command.args(node_start_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
         command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);
         let (memcached, sentinel) = (at(400), at(500));
-        command.args([format!("--memcached={memcached}"), format!("--sentinel={sentinel}")]);
+        command.arg(format!("--memcached={memcached}"));
         if let Some(file) = &access.token_file {
             command.arg("--token-file").arg(file);
         }
@@ -72,7 +72,11 @@ impl DevNode {
         self.command.arg(format!("--dev-link={port}"));
     }
 
-    /// Names the node's ports that are already in use.
+    pub(super) fn open_sentinel_port(&mut self) {
+        self.command.arg(format!("--sentinel={}", self.sentinel));
+    }
+
+    /// Names the ports that the node needs and that are already in use.
     pub(super) fn describe_port_conflicts(&self) -> impl Iterator<Item = String> {
         let ports = [
             (self.http, "clients"),
@@ -80,7 +84,6 @@ impl DevNode {
             (self.redis.any, "Redis clients"),
             (self.redis.cluster, "Redis cluster clients"),
             (self.memcached, "memcached clients"),
-            (self.sentinel, "Sentinel clients"),
         ];
         let taken = ports.into_iter().filter(|(address, _)| !is_port_free(*address));
         taken.map(|(address, what)| format!("port {} (node {}, for {what})", address.port(), self.id))

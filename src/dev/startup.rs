@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow, bail};
 use steadfast_cli::command::cluster::bootstrap::{DEFAULT_SHARDS_HINT, bootstrap};
 use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
 use steadfast_cli::exit::Exit;
-use steadfast_cli::launch::{ServerStartupWaitError, wait_until_ready};
+use steadfast_cli::launch::{ServerStartupWaitError, is_port_free, wait_until_ready};
 use steadfast_client::api::cluster::REPLICAS_DEFAULT;
 use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal};
 use steadfast_client::curl::quoted;
@@ -90,6 +90,15 @@ pub(super) async fn prepare_unstarted_cluster(
              process with `ss -ltnp` and stop it, or choose other ports with --base-port",
             taken.join(", ")
         );
+    }
+    // Few clients need this port. Nodes announce each other's, so either all open it or none.
+    match each.iter().map(|node| node.sentinel).find(|address| !is_port_free(*address)) {
+        None => each.iter_mut().for_each(DevNode::open_sentinel_port),
+        Some(taken) => tracing::warn!(
+            "port {} is in use, so the nodes start without their Sentinel ports; the Redis ports answer Sentinel's \
+             commands too. If you need those ports, choose others with --base-port",
+            taken.port()
+        ),
     }
     let endpoints: Vec<_> = each.iter().map(|node| node.endpoint.clone()).collect();
     let mut client = match &access.certificates {
