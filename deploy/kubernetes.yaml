@@ -95,7 +95,7 @@ spec:
               podAffinityTerm: { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: "steadfast" } } }
       containers:
         - name: steadfast
-          image: "steadfast:0.4.0"
+          image: "steadfast:0.5.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -12,8 +12,8 @@ use steadfast_cli::output::offline_export::OfflineExportSummary;
 use steadfast_cli::output::style::TerminalStyle;
 use steadfast_client::Client;
 use steadfast_client::api::backup::StoredBackup;
-use steadfast_codec::types::{LogTime, ReleaseVersion, ShardId};
-use steadfast_raft::backup::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, compress};
+use steadfast_codec::types::{LogTime, ShardId};
+use steadfast_raft::backup::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, compress};
 use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_state::machine::ShardStateMachine;
 use tokio::signal::unix::{SignalKind, signal};
@@ -93,7 +93,16 @@ impl BackupFlags {
             (backup, Some(sources))
         };
         let name = backup.file.as_deref().and_then(|file| ArchivedName::parse(file.file_name()?.to_str()?));
-        let keep = self.keep.filter(|_| !backup.has_unfinished_restore);
+        let is_readable = backup.settings.is_some();
+        if !is_readable {
+            let kept = if self.keep.is_some() { ", and --keep removes nothing" } else { "" };
+            print_stderr(&format!(
+                "warning: the backup is whole, but only release {} or later can read it{kept}; upgrade this command",
+                backup.release
+            ));
+        }
+        // A backup of a half-restored cluster must not displace good ones.
+        let keep = self.keep.filter(|_| is_readable && !backup.has_unfinished_restore);
         if let (Some(place), Some(name), Some(keep_ms)) = (&self.to, name, keep) {
             Archive::new(place, None).trim(name, keep_ms).map_err(|error| CliError::Failed {
                 what: format!("old backups cannot be removed: {error}"),
@@ -160,7 +169,7 @@ fn back_up_directories(
     let (meta, failed) = (cluster.require_meta()?, writer.failure());
     let header = BackupHeader {
         cluster: cluster.first_node().cluster,
-        release: ReleaseVersion::LATEST,
+        release: FORMAT_RELEASE,
         // Shard 0 is rarely written, so its own time may be far behind.
         taken_at: LogTime(SystemClock.wall_ms()),
         shards: u32::try_from(meta.cluster_map().shards().len()).expect("their number is bounded"),
@@ -220,7 +229,7 @@ impl BackupWriter {
         } else {
             BackupTarget::Stdout
         };
-        Ok(Self { target, reader: BackupReader::new(false) })
+        Ok(Self { target, reader: BackupReader::for_storing() })
     }
 
     fn failure(&self) -> impl Fn(&dyn std::fmt::Display, Exit) -> CliError + use<> {

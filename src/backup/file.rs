@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use bytes::{Buf, Bytes, BytesMut};
-use steadfast_cli::output::backup::BackupDescription;
+use steadfast_cli::output::backup::{BackupDescription, SettingsCounts};
 use steadfast_codec::Decode;
 use steadfast_codec::types::{Database, LogTime, Revision, ShardId};
 use steadfast_raft::backup::{BackupBlock, BackupDecoder, BackupFileError, BackupSummary, decompress};
@@ -51,13 +51,18 @@ pub(crate) struct BackedUpKeys {
 pub(crate) struct CheckedBackup {
     pub(crate) summary: BackupSummary,
     pub(crate) meta: ShardStateMachine,
-    /// False for an increment that leaves the settings as they were. `meta` is empty then.
+    /// False for an increment that leaves the settings as they were, and for a later release's file. `meta` is empty then.
     pub(crate) has_settings: bool,
 }
 
 impl BackupReader {
     pub(crate) fn new(loads_data_shards: bool) -> Self {
         Self { loads_data_shards, ..Self::default() }
+    }
+
+    /// Returns a reader for a file that is only stored, and so may be of a later release.
+    pub(crate) fn for_storing() -> Self {
+        Self { decoder: BackupDecoder::accepting_later_releases(), ..Self::default() }
     }
 
     pub(crate) fn seen(&self) -> &BackupSummary {
@@ -125,6 +130,7 @@ impl BackupReader {
             let damaged = || invalid(BackupFileError::Damaged { offset });
             let next = match self.decoder.next_block().map_err(invalid)? {
                 None => return Ok(None),
+                Some(_) if self.seen().is_of_later_release() => continue,
                 Some(BackupBlock::Content(compressed)) => {
                     let Some((shard, loader)) = &mut self.loading else { continue };
                     decompress(&compressed).and_then(|content| loader.feed(&content).ok()).ok_or_else(damaged)?;
@@ -202,14 +208,16 @@ impl CheckedBackup {
             file: file.map(Path::to_owned),
             file_bytes: *file_bytes,
             cluster: header.cluster.to_string(),
-            release: header.release.to_string(),
+            release: header.release.max(map.release()).to_string(),
             taken_at_ms: header.taken_at.0,
             shards: shards.len() - 1,
             keys: shards.iter().fold(0, |sum, shard| shard.keys.saturating_add(sum)),
             memory_bytes: shards.iter().fold(0, |sum, shard| shard.bytes.saturating_add(sum)),
-            users: map.users().users.len(),
-            namespaces: map.namespaces().list().len(),
-            libraries: map.libraries().by_name.len(),
+            settings: (!self.summary.is_of_later_release()).then(|| SettingsCounts {
+                users: map.users().users.len(),
+                namespaces: map.namespaces().list().len(),
+                libraries: map.libraries().by_name.len(),
+            }),
             has_unfinished_restore: map.has_unfinished_restore(),
         }
     }

@@ -114,13 +114,14 @@ fn parse_interval(text: &str) -> Result<Duration, &'static str> {
     parse_ms(text).ok().filter(|ms| (100..=30_000).contains(ms)).map(Duration::from_millis).ok_or("choose 100ms to 30s")
 }
 
-/// Sets the next mark, and writes its file to `out`.
+/// Sets the next mark, and writes its file to `out` as `reader` checks it.
 pub(crate) async fn download(
     client: &Client,
     request: NextMarkRequest,
+    mut reader: BackupReader,
     out: &mut File,
 ) -> Result<CheckedBackup, DownloadError> {
-    let (mut stream, mut reader) = (client.backup_changes(request).await?, BackupReader::new(false));
+    let mut stream = client.backup_changes(request).await?;
     while let Some(chunk) = stream.next().await? {
         reader.feed(&chunk)?;
         out.write_all(&chunk)?;
@@ -222,7 +223,7 @@ impl StreamFlags {
         });
         let request = NextMarkRequest { previous: after.and_then(|it| it.last.mark).map(|mark| mark.id), is_whole };
         let mut incoming = archive.begin_file()?;
-        let checked = download(client, request, incoming.file()).await?;
+        let checked = download(client, request, BackupReader::for_storing(), incoming.file()).await?;
         Ok((archive.store(incoming, &checked.summary)?, checked.summary.file_bytes))
     }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use steadfast_codec::CollectMap;
 use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
 use steadfast_raft::node::{Formation, NodeTuning};
 
@@ -97,7 +98,7 @@ impl ValidatedConfig {
     /// Returns the settings by name, for diagnostics. `insecure` is left out: diagnostics give only its effect.
     pub(crate) fn effective_settings(&self) -> BTreeMap<String, String> {
         let values = self.values().into_iter().filter(|(name, _)| *name != "insecure");
-        values.map(|(name, value)| (name.to_owned(), value)).collect()
+        values.map(|(name, value)| (name.to_owned(), value)).collect_map()
     }
 
     /// Returns the names under which web pages may use this node: those that it advertises, and `allowed_hosts`.

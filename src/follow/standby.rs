@@ -99,7 +99,7 @@ pub(crate) async fn stream_to_standby(
     };
     let replayer =
         Replayer::attach(standby, seen.as_ref(), &format!("cluster {cluster}"), Position::Standby(position)).await?;
-    match replay_marks(&source, replayer, flags, globals.quiet).await {
+    match Box::pin(replay_marks(&source, replayer, flags, globals.quiet)).await {
         Ok(never) => match never {},
         Err(StandbyError::Replay(ReplayError::Ended)) => Ok(CliCommandResult::Backup(BackupOutput::Relieved)),
         Err(error) => Err(error.into()),
@@ -129,7 +129,8 @@ async fn replay_marks(
     loop {
         let (started, mut file) = (Instant::now(), tempfile::tempfile()?);
         let request = NextMarkRequest { previous: position_of(&replayer.checkpoint).mark, is_whole: false };
-        let checked = match replayer.beat_during(download(source, request, &mut file)).await? {
+        let checked = match replayer.beat_during(download(source, request, BackupReader::new(false), &mut file)).await?
+        {
             Ok(checked) => checked,
             Err(DownloadError::Cluster(error)) if error.is_transient() => {
                 outage.pause(&format!("the source has failed: {error}")).await;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use steadfast_raft::service::Node;
 
@@ -31,8 +30,6 @@ pub(crate) struct HttpSharedState {
     pub(super) dev: Option<DevLink>,
     pub(crate) hosts: Arc<AllowedHosts>,
     pub(crate) diagnostics: Arc<DiagnosticsSource>,
-    /// Makes the OpenAPI document. Passed in, because the document is made from the routes, one of which serves it.
-    pub(super) openapi: fn() -> Bytes,
 }
 
 #[derive(Debug)]

@@ -67,6 +67,7 @@ mod list;
 mod metrics;
 mod modifiers;
 mod multi_key;
+#[cfg(test)]
 mod openapi;
 mod peers;
 mod prefix;
@@ -103,7 +104,6 @@ impl HttpSharedState {
             dev: None,
             hosts: Arc::default(),
             diagnostics: Arc::default(),
-            openapi: openapi::openapi_document,
         }
     }
 

@@ -1,13 +1,11 @@
-//! The API as an OpenAPI 3.1 document, served at `/openapi.json` and checked in under `docs/`.
+//! Generates `docs/openapi.json`, the API as an OpenAPI 3.1 document. The server embeds that file, so only tests compile this.
 //!
 //! Body schemas are derived from the wire types, and operations from the table of
 //! [`routes`](super::routes). Tests compare the result with the copy in `docs/`, with
 //! `docs/use/http.md` and with a real node.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
-use bytes::Bytes;
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
@@ -26,12 +24,6 @@ use super::metrics::MetricsFormat;
 use super::problem::ErrorCode;
 use super::route::{BodyKind, HttpRoute};
 use super::routes::ROUTES;
-
-static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(render_document()));
-
-pub(super) fn openapi_document() -> Bytes {
-    DOCUMENT.clone()
-}
 
 /// Generates schemas. Request types may accept more forms than responses use.
 struct SchemaGenerators {

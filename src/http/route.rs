@@ -28,6 +28,7 @@ pub(super) enum RouteHandler {
 
 /// The body of a request or a response.
 #[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(test), expect(dead_code, reason = "tests generate the OpenAPI document from it"))]
 pub(super) enum BodyKind {
     None,
     Bytes,
@@ -42,6 +43,7 @@ pub(super) enum BodyKind {
 pub(super) type ResponseSpec = (u16, &'static str, BodyKind);
 
 #[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(test), expect(dead_code, reason = "tests generate the OpenAPI document from it"))]
 pub(super) struct HttpRoute {
     pub(super) method: &'static str,
     /// `{key}` is all that is left of a path, any other parameter one segment.
@@ -61,12 +63,17 @@ pub(super) struct HttpRoute {
     pub(super) error_statuses: &'static [u16],
 }
 
+/// Only tests generate the OpenAPI document, so the server is built without the schemas.
+const fn schema_of<T: JsonSchema>() -> fn(&mut SchemaGenerator) -> Schema {
+    if cfg!(test) { SchemaGenerator::subschema_for::<T> } else { |_| Schema::default() }
+}
+
 pub(super) const fn json_body<T: JsonSchema>() -> BodyKind {
-    BodyKind::Json(SchemaGenerator::subschema_for::<T>)
+    BodyKind::Json(schema_of::<T>())
 }
 
 pub(super) const fn event_stream_body<T: JsonSchema>() -> BodyKind {
-    BodyKind::Events(SchemaGenerator::subschema_for::<T>)
+    BodyKind::Events(schema_of::<T>())
 }
 
 /// Begins a row of the table of routes. Unless the row says otherwise, a route is about the cluster and for

@@ -271,6 +271,30 @@ mod tests {
     }
 
     #[test]
+    fn one_idempotency_key_serves_all_locks_of_a_job_and_its_writes() {
+        for (shards, sequence) in [(1, 0), (1, 3), (6, 0)] {
+            run_test_on_in_memory_http(shards, async move |http| {
+                let session = &http.json("writer", "POST /v1/sessions").await["id"];
+                let [first, second] = ["a", "b"].map(|name| format!("/v1/locks/app:{name}?session={session}"));
+                for (line, status, holders) in [
+                    (format!("POST {first} job"), 200, 1),
+                    (format!("PUT /v1/kv/app:report?sequence={sequence} job"), 201, 1),
+                    (format!("POST {second} job"), 200, 1),
+                    (format!("DELETE {second} job"), 204, 1),
+                    (format!("DELETE {first} job"), 204, 0),
+                    // Late repeats change nothing.
+                    (format!("POST {first} job"), 409, 0),
+                    (format!("POST {first} next-job"), 200, 1),
+                    (format!("DELETE {first} job"), 204, 1),
+                ] {
+                    assert_eq!(http.status("writer", &line).await, status, "{line}");
+                    assert_eq!(http.json("writer", "GET /v1/locks/app:a").await["holder_count"], holders, "{line}");
+                }
+            });
+        }
+    }
+
+    #[test]
     fn only_the_holder_changes_a_locks_value_and_observers_wake_up() {
         run_test_on_in_memory_http(2, async |http| {
             let lock = format!("/v1/locks/app:job?session={}", http.json("writer", "POST /v1/sessions").await["id"]);

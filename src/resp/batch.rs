@@ -170,7 +170,7 @@ impl ShardBatch {
         } else if has_overflow {
             node.keys().exec_transaction(Vec::new(), calls.clone(), deadline).await.map(replies_unless_undone)
         } else {
-            node.keys().run_calls(calls, consistency, deadline).await.map(|response| {
+            node.keys().run_calls_unboxed(calls, consistency, deadline).await.map(|response| {
                 stages = response.stages;
                 Ok(response.body)
             })

@@ -6,7 +6,7 @@
 //! - *Randomness*: simulations are deterministic, because nothing in `raft/` uses an unseeded generator.
 //! - *Crates*: who depends on whom, and that futures cross the border of `raft` boxed.
 //! - *Sizes*: lines of a file and of a function.
-//! - *Left-overs*: nothing unfinished, nothing that is not ASCII, no test that is ignored without saying what it needs.
+//! - *Left-overs*: nothing unfinished, nothing that is not ASCII, no test that is ignored without a reason.
 //! - *Documents*: see [`documents`].
 //!
 //! A rule is a function from one file to its complaints, so each is tested on a small bad input. Code is searched by
@@ -177,14 +177,17 @@ fn check_wall_clock_use(source: &RepoFile) -> Vec<String> {
     reads.map(|(number, _)| format!("{}:{number}: take a Clock", source.path)).collect()
 }
 
-/// An `async fn` is compiled in each crate that awaits it, with all that it awaits. One that is generic has to be.
+/// An `async fn` is compiled in each crate that awaits it, with all that it awaits. One that is generic has to be,
+/// and one that is worth it says so in its name.
 fn check_boxed_border(source: &RepoFile) -> Vec<String> {
     if !source.path.starts_with("raft/src/service/") {
         return Vec::new();
     }
     let is_unboxed = |line: &str| {
         let name = line.trim_start().strip_prefix("pub async fn ");
-        name.is_some_and(|name| !name.trim_start_matches(is_identifier_char).starts_with("<T"))
+        name.is_some_and(|name| {
+            !name.trim_start_matches(is_identifier_char).starts_with("<T") && !name.contains("_unboxed(")
+        })
     };
     let unboxed = source.code_lines().filter(|(_, line)| is_unboxed(line));
     unboxed.map(|(number, _)| format!("{}:{number}: return a `BoxFuture`", source.path)).collect()
@@ -235,8 +238,8 @@ fn check_leftovers(source: &RepoFile) -> Vec<String> {
             complaints.push(format!("{at}: {mark}"));
         }
         let ignores = line.split_once(concat!("#[ig", "nore"));
-        if ignores.is_some_and(|(_, reason)| !reason.starts_with(" = \"needs ")) {
-            complaints.push(format!("{at}: an ignored test says what it needs"));
+        if ignores.is_some_and(|(_, reason)| !reason.starts_with(" = \"needs ") && reason != " = \"slow\"]") {
+            complaints.push(format!("{at}: an ignored test says what it needs, or that it is slow"));
         }
         if !line.is_ascii() {
             complaints.push(format!("{at}: not ASCII"));

@@ -96,11 +96,18 @@ pub struct BackupDescription {
     pub keys: u64,
     /// What the keys count against `memory_max`.
     pub memory_bytes: u64,
+    /// `None`: the backup is of a later release, whose settings this one cannot read.
+    #[serde(flatten)]
+    pub settings: Option<SettingsCounts>,
+    /// Whether the cluster had restored only a part of another backup when this backup was taken.
+    pub has_unfinished_restore: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct SettingsCounts {
     pub users: usize,
     pub namespaces: usize,
     pub libraries: usize,
-    /// Whether the cluster had restored only a part of another backup when this backup was taken.
-    pub has_unfinished_restore: bool,
 }
 
 impl BackupOutput {
@@ -231,7 +238,11 @@ impl BackupDescription {
     }
 
     fn details(&self) -> String {
-        let Self { cluster, release, shards, keys, users, namespaces, libraries, .. } = self;
+        let Self { cluster, release, shards, keys, .. } = self;
+        let settings =
+            self.settings.as_ref().map_or_else(String::new, |SettingsCounts { users, namespaces, libraries }| {
+                format!(", users: {users}, namespaces: {namespaces}, libraries: {libraries}")
+            });
         let warning = if self.has_unfinished_restore {
             "\n  WARNING  it was taken during a restore that had not finished, so it may lack keys and users"
         } else {
@@ -239,7 +250,7 @@ impl BackupDescription {
         };
         format!(
             "  taken    {} UTC, of cluster {cluster}, by release {release}\n  \
-             holds    keys: {keys}, shards: {shards}, users: {users}, namespaces: {namespaces}, libraries: {libraries}\n  \
+             holds    keys: {keys}, shards: {shards}{settings}\n  \
              size     {} in the file, {} in memory{warning}",
             format_utc(self.taken_at_ms),
             format_size(self.file_bytes),

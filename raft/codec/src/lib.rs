@@ -17,6 +17,7 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+mod collect;
 mod formats;
 mod impls;
 mod key;
@@ -27,6 +28,7 @@ pub mod types;
 #[cfg(test)]
 mod tests;
 
+pub use self::collect::CollectMap;
 pub use self::formats::{
     ConvertingCodec, CustomFieldCodec, Formatted, KeyNameCodec, LIST32, LengthPrefixedListCodec, LongListCodec,
     MILLIS32, MILLIS64, NODE_OR_ZERO, NODES, OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec,

@@ -157,8 +157,10 @@ impl ReleaseVersion {
     pub const V0_3: Self = Self { major: 0, minor: 3 };
     /// The first release whose results say by their type, never by their text, that a request must run again.
     pub const V0_4: Self = Self { major: 0, minor: 4 };
+    /// The first release in which requests about locks may share an idempotency key.
+    pub const V0_5: Self = Self { major: 0, minor: 5 };
     /// The release of this build.
-    pub const LATEST: Self = Self::V0_4;
+    pub const LATEST: Self = Self::V0_5;
 
     /// Parses the release from a version like `0.2.1`.
     pub fn parse(version: &str) -> Option<Self> {
@@ -256,6 +258,7 @@ impl Slot {
 }
 
 /// Returns the part of `key` that is hashed.
+#[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&byte| byte == b'{') else { return key };
     let rest = &key[open + 1..];
@@ -267,6 +270,7 @@ fn hash_tag(key: &[u8]) -> &[u8] {
 
 impl Value {
     /// Returns a value of at most `bytes_max` bytes.
+    #[inline]
     pub fn within(bytes: Bytes, bytes_max: usize) -> Result<Self, ValueTooLong> {
         let bytes_max = bytes_max.min(limits::LARGE_VALUE_BYTES_MAX);
         if bytes_max < bytes.len() {

@@ -18,6 +18,9 @@
 //!
 //! A checksum is the xxh3-64 of a block's tag and fields, seeded with the one before. So the last covers the whole file,
 //! and identifies it. Shard 0 comes first, then the shard with the sessions, which names the ephemeral keys of the others.
+//!
+//! No release changes the version, the frame of a block, or the blocks 1, 2, 4 and 6. So an earlier command can check and
+//! store a file whose other blocks it cannot read.
 
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::types::{ClusterId, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot};
@@ -30,6 +33,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(crate) mod compressor;
 #[cfg(test)]
 mod tests;
+
+/// The last release that changed what a backup holds. Its commands, and all later ones, can read this build's backups.
+pub const FORMAT_RELEASE: ReleaseVersion = ReleaseVersion::V0_4;
 
 const MAGIC: [u8; 8] = *b"stdf-bak";
 const VERSION: u16 = 1;
@@ -116,7 +122,7 @@ pub fn shards_in_order(map: &ClusterMap) -> Vec<ShardId> {
 
 /// Compresses a shard's state into the bytes of its [`BackupBlock::Content`]s.
 pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
-    let (mut chunks, mut content) = (state.snapshot_chunks(), Vec::new());
+    let (mut chunks, mut content) = (state.chunks_for_release(FORMAT_RELEASE), Vec::new());
     std::iter::from_fn(move || {
         content.clear();
         chunks.by_ref().take(CHUNKS_PER_BLOCK).for_each(|chunk| content.extend_from_slice(&chunk));
@@ -176,6 +182,7 @@ impl BackupEncoder {
 pub struct BackupDecoder {
     buffer: BytesMut,
     has_ended: bool,
+    accepts_later_releases: bool,
     seen: BackupSummary,
 }
 
@@ -192,12 +199,22 @@ pub struct BackupSummary {
 }
 
 impl BackupSummary {
+    /// Whether only a later release than this build's can read the file's content.
+    pub fn is_of_later_release(&self) -> bool {
+        ReleaseVersion::LATEST < self.header.release
+    }
+
     pub fn is_increment(&self) -> bool {
         self.mark.is_some_and(|mark| mark.base.is_some())
     }
 }
 
 impl BackupDecoder {
+    /// Returns a decoder that also takes a later release's file. It checks the blocks that it does not know, and skips them.
+    pub fn accepting_later_releases() -> Self {
+        Self { accepts_later_releases: true, ..Self::default() }
+    }
+
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -211,6 +228,19 @@ impl BackupDecoder {
         if self.seen.file_bytes == 0 && !self.skip_preamble()? {
             return Ok(None);
         }
+        loop {
+            let offset = self.seen.file_bytes;
+            let Some(encoded) = self.next_frame()? else { return Ok(None) };
+            match BackupBlock::from_bytes(encoded) {
+                Ok(block) if self.may_follow(&block) => return self.note(&block).map(|()| Some(block)),
+                Err(_) if self.seen.is_of_later_release() => {}
+                Ok(_) | Err(_) => return Err(BackupFileError::Damaged { offset }),
+            }
+        }
+    }
+
+    /// Returns the tag and fields of the next block, once it has arrived and its checksum is right.
+    fn next_frame(&mut self) -> Result<Option<Bytes>, BackupFileError> {
         let damaged = BackupFileError::Damaged { offset: self.seen.file_bytes };
         let Some(len) = self.buffer.first_chunk().map(|len| u32::from_be_bytes(*len) as usize) else { return Ok(None) };
         if self.has_ended || BLOCK_BYTES_MAX < len {
@@ -223,12 +253,16 @@ impl BackupDecoder {
         self.buffer.advance(size_of::<u32>());
         let encoded = self.buffer.split_to(len).freeze();
         self.seen.checksum = xxh3_64_with_seed(&encoded, self.seen.checksum);
-        let is_intact = self.buffer.get_u64() == self.seen.checksum;
-        let block =
-            BackupBlock::from_bytes(encoded).ok().filter(|it| is_intact && self.may_follow(it)).ok_or(damaged)?;
+        if self.buffer.get_u64() != self.seen.checksum {
+            return Err(damaged);
+        }
         self.seen.file_bytes += framed_len as u64;
-        match &block {
-            BackupBlock::Header(header) if ReleaseVersion::LATEST < header.release => {
+        Ok(Some(encoded))
+    }
+
+    fn note(&mut self, block: &BackupBlock) -> Result<(), BackupFileError> {
+        match block {
+            BackupBlock::Header(header) if ReleaseVersion::LATEST < header.release && !self.accepts_later_releases => {
                 return Err(BackupFileError::TooNew(header.release.to_string()));
             }
             BackupBlock::Header(header) => self.seen.header = *header,
@@ -238,7 +272,7 @@ impl BackupDecoder {
             BackupBlock::Content(_) | BackupBlock::Changes(_) => {}
             BackupBlock::End => self.has_ended = true,
         }
-        Ok(Some(block))
+        Ok(())
     }
 
     /// Checks that the backup file is complete. Call it once [`Self::next_block`] has returned all blocks.

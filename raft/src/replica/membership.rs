@@ -24,6 +24,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::impls::EmptyNode;
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, ServerState};
+use steadfast_codec::CollectMap;
 use steadfast_codec::types::ReplicaId;
 use tokio::time::Instant;
 
@@ -124,7 +125,7 @@ impl Shard {
         let (there, all) = (seen.replicas(), wanted.all_replicas());
         let missing = &all - &there;
         if !missing.is_empty() {
-            let learners = missing.iter().map(|replica| (replica.0, EmptyNode {})).collect();
+            let learners = missing.iter().map(|replica| (replica.0, EmptyNode {})).collect_map();
             let what = format!("{} learn", format_replica_ids(&missing));
             return self.change_membership(seen, &what, ChangeMembers::AddNodes(learners)).await;
         }
@@ -172,7 +173,7 @@ impl Shard {
         wanted: &TargetMembership,
     ) -> Option<MembershipStepResult> {
         let followers: BTreeMap<ReplicaId, FollowerProgress> =
-            self.followers()?.into_iter().map(|it| (it.replica, it)).collect();
+            self.followers()?.into_iter().map(|it| (it.replica, it)).collect_map();
         let responses = |replica: &ReplicaId| {
             *replica == self.replica_id() || followers.get(replica).is_some_and(|it| self.is_follower_responsive(it))
         };

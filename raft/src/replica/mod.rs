@@ -69,8 +69,8 @@ pub mod write;
 #[cfg(test)]
 mod tests;
 
-use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, ReplicaId};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
 
 use self::content::AppliedReplicaState;
@@ -395,7 +395,7 @@ impl Shard {
 
     /// Initialises the Raft group with `replicas`. Idempotent: an existing group is left unchanged.
     pub(crate) async fn initialize_group(&self, replicas: &[ReplicaId]) -> Result<(), ShardStartError> {
-        let nodes: BTreeMap<u64, EmptyNode> = replicas.iter().map(|replica| (replica.0, EmptyNode {})).collect();
+        let nodes: BTreeMap<u64, EmptyNode> = replicas.iter().map(|replica| (replica.0, EmptyNode {})).collect_map();
         let refused = |why: String| ShardStartError::Refused { group: self.group(), why };
         match self.inner.raft.initialize(nodes).await {
             Ok(()) => Ok(()),

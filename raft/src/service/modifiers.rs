@@ -96,6 +96,9 @@ impl Node {
             check_key_lengths(request, modifiers.is_sequential)?;
         }
         modifiers.idempotency = self.idempotency(|| fingerprint(request, &modifiers))?;
+        if let Some(idempotency) = &modifiers.idempotency {
+            self.check_key_unused_here(idempotency)?;
+        }
         request.modifiers = modifiers.boxed();
         Ok(())
     }
@@ -127,7 +130,6 @@ impl Node {
                 ttl,
             ),
         };
-        self.check_key_unused_here(&idempotency)?;
         Ok(Some(idempotency))
     }
 

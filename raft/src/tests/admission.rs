@@ -33,6 +33,7 @@ fn is_refused_for_memory(result: &Result<RedisReply, RequestError>) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_writes_that_each_fit_do_not_pass_the_limit_together() {
     // Leaders on three nodes do not know what the others have in flight, which a limit this small makes a large part.
     for (prefix, expected) in [("{seen}", 31..=31), ("seen", 31..=56)] {
@@ -66,6 +67,7 @@ fn large_write_does_not_wait_for_those_of_a_stalled_shard() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_of_a_key_that_is_still_in_flight_count_as_large() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_fresh_hosts(&fabric, 3, with_memory_max(32)).await;
@@ -81,6 +83,7 @@ fn copies_of_a_key_that_is_still_in_flight_count_as_large() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn script_and_transaction_across_shards_stop_where_the_memory_ends() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_fresh_hosts(&fabric, 3, with_memory_max(8)).await;

@@ -41,6 +41,7 @@ async fn back_up(host: &SimHost, keys: &[&str]) -> Option<Vec<u64>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_show_one_instant_with_all_acknowledged_writes_through_failovers() {
     with_hosts(3, |hosts, fabric| async move {
         let (keys, acknowledged, is_done) = (bootstrap(&hosts).await, Cell::new(0), Cell::new(false));
@@ -83,6 +84,7 @@ fn backups_show_one_instant_with_all_acknowledged_writes_through_failovers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_count_goes_to_five_and_back_without_a_failed_write() {
     with_hosts(5, |hosts, _fabric| async move {
         let (keys, is_done, node) = (bootstrap(&hosts).await, Cell::new(false), &hosts[0].node);

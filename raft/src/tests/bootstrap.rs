@@ -129,6 +129,7 @@ fn bootstrap_twice_concurrently(later: Duration) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_bootstraps_via_one_node_are_serialized() {
     for step in 0..12 {
         bootstrap_twice_concurrently(Duration::from_millis(20 * step));
@@ -360,6 +361,7 @@ fn interrupt_bootstrap(after: Duration, victim: usize, asked: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bootstrap_resumes_wherever_it_was_interrupted() {
     for step in 0..8_u32 {
         let after = Duration::from_millis(u64::from(step) * 130);

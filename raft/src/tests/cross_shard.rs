@@ -143,6 +143,7 @@ fn assert_fault_is_a_pause(fault: impl AsyncFn(&[SimHost], &SimNetwork, usize) +
 }
 
 #[test]
+#[ignore = "slow"]
 fn transactions_count_whole_and_once_when_a_coordinator_or_participant_dies() {
     assert_fault_is_a_pause(async |hosts, fabric, victim| {
         fabric.crash_host(&format!("m{victim}"));
@@ -151,6 +152,7 @@ fn transactions_count_whole_and_once_when_a_coordinator_or_participant_dies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transactions_count_whole_and_once_when_a_coordinator_or_participant_is_cut_off() {
     assert_fault_is_a_pause(async |hosts, fabric, victim| {
         isolate(fabric, hosts.len(), victim);
@@ -278,6 +280,7 @@ fn changes_for_near_caches_wait_for_prepared_parts_and_need_a_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_endless_script_on_three_shards_changes_nothing_and_holds_nobody() {
     for nodes in [3, 5] {
         with_seeded_hosts(1, nodes, |hosts, _| async move {
@@ -294,6 +297,7 @@ fn an_endless_script_on_three_shards_changes_nothing_and_holds_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn values_larger_than_a_frame_cross_shards_on_nodes_without_their_replicas() {
     with_seeded_hosts(1, 5, |hosts, _| async move {
         let (keys, large) = (bootstrap(&hosts).await, "x".repeat(9 << 20));

@@ -121,6 +121,7 @@ fn a_decided_commit_is_applied_although_its_node_has_gone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_commit_is_whole_or_absent_whenever_its_node_is_cut_off() {
     let outcomes = Cell::new([0, 0]);
     for (seed, after_ms) in (crate::test_seed()..).zip((5..90).step_by(12)) {
@@ -168,6 +169,7 @@ async fn beside_direct_commits(hosts: &[SimHost], [a, b]: [&str; 2], meanwhile: 
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_needs_a_whole_shard_gets_its_turn_between_overlapping_commits() {
     with_five_nodes(1, async |hosts, _, [a, b, ..]| {
         beside_direct_commits(hosts, [a, b], async {

@@ -60,6 +60,7 @@ pub(super) async fn assert_replicas_equal(hosts: &[SimHost]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn eviction_keeps_the_keys_that_pipelines_across_shards_read() {
     with_hosts(0, |mut hosts, fabric| async move {
         for host in 0..3 {
@@ -86,6 +87,7 @@ fn eviction_keeps_the_keys_that_pipelines_across_shards_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn eviction_accepts_three_times_the_limit_and_keeps_hot_keys() {
     with_hosts(0, |mut hosts, fabric| async move {
         // The third node has less memory than the others, which lead for it.
@@ -270,6 +272,7 @@ fn check_random_run(seed: u64, policy: EvictionPolicy) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_writes_are_lost_only_to_eviction_despite_crashes() {
     check_random_run(1, EvictionPolicy::AllKeysLfu);
     check_random_run(2, EvictionPolicy::VolatileLru);

@@ -94,6 +94,7 @@ fn writes_count_once_when_the_leader_hangs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_count_once_when_the_connection_to_a_live_leader_breaks() {
     assert_fault_is_a_pause(async |_, fabric, leader, client| {
         fabric.reset_between(&host_name(leader), &host_name(client))

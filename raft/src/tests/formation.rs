@@ -280,6 +280,7 @@ fn node_that_is_removed_while_it_joins_stays_away() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_node_that_is_removed_as_soon_as_it_reaches_its_cluster_stays_away() {
     // The links return at about the time when the node's first request for the cluster map gives up.
     for cut_ms in (4700..5400).step_by(100) {

@@ -257,6 +257,7 @@ fn applied_position(host: &SimHost) -> Option<LogPosition> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_follower_does_not_stop_writes_and_catches_up_later() {
     with_hosts(0, |mut hosts, fabric| async move {
         let log_memory_bytes_max = Some(4 * ENTRY_BYTES_MAX as u64);

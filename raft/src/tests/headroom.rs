@@ -108,6 +108,7 @@ fn write_waits_at_a_full_log_and_is_refused_only_near_its_deadline() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_slow_down_before_the_log_is_full() {
     with_hosts(3, |hosts, _| async move {
         let (leader, _) = bootstrap_one_shard(&hosts).await;

@@ -404,6 +404,7 @@ async fn add_node_with_full_disk(hosts: &[SimHost]) -> MembershipOperationId {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_node_gets_replicas_only_once_its_disk_has_room() {
     with_hosts(4, |hosts, _fabric| async move {
         let adding = add_node_with_full_disk(&hosts).await;

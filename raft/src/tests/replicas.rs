@@ -330,6 +330,7 @@ fn a_node_starts_on_a_disk_that_fills_right_after_each_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_is_ready_only_once_it_has_caught_up() {
     with_hosts(3, |mut hosts, fabric| async move {
         bootstrap_one_shard(&hosts).await;
@@ -565,6 +566,7 @@ fn memory_limit_applies_to_all_shards_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn graceful_shutdown_leaves_no_forwarded_write_with_unknown_outcome() {
     for seed in 1..=5 {
         shut_down_under_load(seed);

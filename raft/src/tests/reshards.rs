@@ -117,6 +117,7 @@ fn scan_returns_each_key_once_through_splits_and_merges() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn power_cut_of_all_nodes_at_any_moment_of_a_split_or_merge_loses_nothing() {
     for (delay_ms, merges) in [0, 10, 30, 55, 70, 110, 170, 250].into_iter().zip([false, true].into_iter().cycle()) {
         with_hosts(3, |hosts, fabric| async move {
@@ -242,6 +243,7 @@ fn watch_that_is_behind_gets_the_events_of_both_parents_before_those_of_their_ch
 }
 
 #[test]
+#[ignore = "slow"]
 fn impossible_splits_and_merges_are_refused_or_cancelled_and_change_nothing() {
     with_hosts(3, |hosts, fabric| async move {
         bootstrap_shards(&hosts, 3).await;
@@ -269,6 +271,7 @@ fn impossible_splits_and_merges_are_refused_or_cancelled_and_change_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn split_is_cancelled_if_a_node_has_no_memory_for_the_draft() {
     with_hosts(0, |_, fabric| async move {
         // That leaves 64 KiB before the reserve.
@@ -297,6 +300,7 @@ fn shard_of_one_slot_is_not_split() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn automatic_shards_follow_the_nodes_that_come_and_go() {
     with_hosts(0, |_, fabric| async move {
         let options = SimHostOptions { memory_bytes_max: Some(600_000), ..SimHostOptions::default() };

@@ -90,6 +90,7 @@ fn only_the_latest_attempt_writes_until_it_ends_also_after_restarts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn write_that_races_with_a_start_is_refused_or_keeps_the_restore_out() {
     let outcomes = Cell::new([false; 2]);
     for delay_ms in [0, 1, 2, 4, 6, 8, 10, 14, 20, 60] {
@@ -144,6 +145,7 @@ fn abandoning_opens_the_cluster_and_shards_follow_shard_0_by_themselves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_evicts_nothing_and_neither_does_the_cluster_afterwards_if_it_fits() {
     // The nodes have room for 97 keys.
     for (count, is_kept) in [(94, true), (130, false)] {

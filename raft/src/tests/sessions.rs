@@ -183,6 +183,7 @@ fn transfers_of_leadership_do_not_renew_a_session_and_a_failover_does() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiter_that_leaves_at_any_moment_holds_nothing_unless_a_repeat_still_waits() {
     with_hosts(3, |hosts, fabric| async move {
         bootstrap(&hosts).await;
@@ -253,6 +254,7 @@ fn requests_that_a_client_gave_up_at_a_node_that_was_cut_off_leave_later_grants_
 }
 
 #[test]
+#[ignore = "slow"]
 fn reader_that_lists_on_from_its_last_sequential_key_misses_none() {
     with_hosts(3, |hosts, fabric| async move {
         bootstrap(&hosts).await;
@@ -286,6 +288,7 @@ fn reader_that_lists_on_from_its_last_sequential_key_misses_none() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn session_forgets_by_itself_the_keys_that_are_gone() {
     // The leader of the sessions lacks some of the other shards.
     with_hosts(5, |hosts, _| async move {

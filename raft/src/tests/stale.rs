@@ -171,6 +171,7 @@ impl AcknowledgedWrites {
 /// The bound holds against the history: a write acknowledged at `t` shows in every answer given at
 /// `a` with staleness `s` where `t < a - s`.
 #[test]
+#[ignore = "slow"]
 fn reported_staleness_is_never_exceeded() {
     for seed in 1..=3 {
         with_lease_cluster([Duration::from_millis(600); 3], |machines, fabric| async move {

@@ -49,7 +49,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId};
-use steadfast_codec::{Decode, Encode, limits};
+use steadfast_codec::{CollectMap, Decode, Encode, limits};
 use tokio::time::{Instant, timeout_at};
 
 use self::offload::RequestOffloader;
@@ -183,7 +183,7 @@ impl PeerTransportInner {
     /// Copies the peers into `peer_states`. Must follow each change of the peers, under their lock.
     fn publish_peers(&self, peers: &BTreeMap<NodeId, DialledPeer>) {
         let states = peers.iter().map(|(node, dialled)| (*node, Arc::clone(&dialled.state)));
-        self.peer_states.store(Arc::new(states.collect()));
+        self.peer_states.store(Arc::new(states.collect_map()));
     }
 
     /// Returns each thread in turn, but the main one only if it is alone: it has the connections for all requests.

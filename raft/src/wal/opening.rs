@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use steadfast_codec::limits;
 use steadfast_codec::types::WalSequence;
+use steadfast_codec::{CollectMap, limits};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::archive::WalContents;
@@ -63,7 +63,7 @@ fn create_wal_and_writer(
         let groups = archive.index.groups.iter();
         let caches =
             groups.map(|(group, holding)| (*group, Arc::new(Mutex::new(GroupLogCache::new(holding.summary.clone())))));
-        Arc::new(LogCachesByGroup::new(caches.collect()))
+        Arc::new(LogCachesByGroup::new(caches.collect_map()))
     };
     let writer = WalWriter::new(tail, queued, pressure, Arc::clone(&caches));
     let tail = &writer.tail;

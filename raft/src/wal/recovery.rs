@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, WalSequence};
-use steadfast_codec::{ByteSource, LittleEndian};
+use steadfast_codec::{ByteSource, CollectMap, LittleEndian};
 
 use super::batch::{
     BLOCK_BYTES, HEAD_BYTES, HEADER_BYTES, MAGIC, SegmentId, VERSION, WalBatchHeader, read_segment_checksum_seed,
@@ -324,7 +324,7 @@ impl<'a> WalRecovery<'a> {
     ) -> (BTreeMap<SegmentId, Arc<LiveWalSegment>>, Vec<SegmentFile>) {
         let in_use = end.header.oldest_needed..=end.header.segment;
         let mut numbers: BTreeMap<usize, SegmentId> =
-            self.heads.iter().map(|(segment, file)| (*file, *segment)).collect();
+            self.heads.iter().map(|(segment, file)| (*file, *segment)).collect_map();
         let (mut live, mut unused) = (BTreeMap::new(), Vec::new());
         for (i, file) in self.files.into_iter().enumerate() {
             match numbers.remove(&i).filter(|segment| in_use.contains(segment)) {

@@ -73,6 +73,27 @@ impl IdempotencyTable {
         }
     }
 
+    /// Returns the idempotency key under which the record of a request is found and stored.
+    ///
+    /// Programs send one key with all requests of a job, so each different request about a lock gets a record of its own.
+    /// Those with a sequence share one, which puts them in order.
+    pub(crate) fn key_of(&self, request: &WriteRequest, now: LogTime) -> Option<Idempotency> {
+        let shared = request.modifiers().idempotency?;
+        let Some(command) = request.as_session_command().filter(|_| shared.sequence == 0) else { return Some(shared) };
+        let live = |id| self.get(id).filter(|record| now < record.deadline);
+        if let Some(record) = live(shared.id) {
+            let has_run_under_0_4 = record.fingerprint == shared.fingerprint;
+            let is_superseded = 0 < record.sequence && record.is_about_a_lock();
+            if has_run_under_0_4 || is_superseded {
+                return Some(shared);
+            }
+        }
+        let own = Idempotency { id: shared.id ^ u128::from(shared.fingerprint), ..shared };
+        // A repeat may come through a node that has not heard yet that the upgrade has ended.
+        let has_own_record = Some(ReleaseVersion::V0_5) <= command.release || live(own.id).is_some();
+        Some(if has_own_record { own } else { shared })
+    }
+
     pub(crate) fn put(&mut self, record: &IdempotencyRecord) {
         if let Some(replaced) = self.get(record.id) {
             self.remove((DEADLINE, replaced.deadline, replaced.id));
@@ -127,15 +148,15 @@ fn decode<T: Decode>(item: &[u8]) -> T {
 }
 
 impl IdempotencyRecord {
-    /// Returns the record of a request after which the shard had this revision and time. `None`: the request has no
-    /// idempotency key, or it has changed nothing and may run again.
+    /// Returns the record of a request after which the shard had this revision and time. `None`: the request has
+    /// changed nothing and may run again.
     pub(crate) fn of(
+        Idempotency { id, sequence, fingerprint, ttl, .. }: Idempotency,
         request: &WriteRequest,
         result: &WriteResult,
         has_written: bool,
         (revision, log_time): (Revision, LogTime),
     ) -> Option<Self> {
-        let Idempotency { id, sequence, fingerprint, ttl, .. } = request.modifiers().idempotency?;
         (has_written || is_final(request, result)).then(|| {
             let deadline = LogTime(log_time.0.saturating_add(ttl.0));
             Self { id, deadline, sequence, fingerprint, revision, log_time, result: encode_for_replay(result) }
@@ -145,6 +166,12 @@ impl IdempotencyRecord {
     pub(crate) fn result(&self) -> WriteResult {
         let kept = AnyWriteResult.get(&mut self.result.clone());
         kept.unwrap_or_else(|_| WriteResult::refused(IdempotencyError::ReplyNotKept))
+    }
+
+    fn is_about_a_lock(&self) -> bool {
+        let result = self.result();
+        matches!(result, WriteResult::Aborted { reason: AbortReason::Session(_), .. })
+            || matches!(result.results(), [KeyCommandResult::Session(_)])
     }
 
     /// Returns the result as a request across shards has it. Before a split, the request may have run on one shard.

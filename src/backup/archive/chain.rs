@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use steadfast_codec::CollectMap;
+
 use super::name::ArchivedName;
 
 /// A stream has a gap where two marks are further apart than this.
@@ -9,7 +11,7 @@ const GAP_MS: u64 = 60_000;
 
 /// Returns the files that make `last`: a whole backup, and the increments from there. `None`: one of them is missing.
 pub(crate) fn chain_to(files: &[ArchivedName], last: ArchivedName) -> Option<Vec<ArchivedName>> {
-    let mut by_mark: BTreeMap<_, _> = files.iter().filter_map(|it| Some((it.mark?.id, *it))).collect();
+    let mut by_mark: BTreeMap<_, _> = files.iter().filter_map(|it| Some((it.mark?.id, *it))).collect_map();
     let mut chain = vec![last];
     while let Some(base) = chain.last()?.base() {
         chain.push(by_mark.remove(&base)?);

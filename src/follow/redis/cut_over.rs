@@ -23,6 +23,7 @@ use steadfast_cli::exit::Exit;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::duration::duration_to_ms;
+use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, Key};
 use steadfast_raft::service::admin::follow::FollowRequest;
 use steadfast_state::entry::call::RedisReply;
@@ -291,7 +292,7 @@ impl CutOver {
         let reply = self.runtime.block_on(self.cluster.ask(&FollowRequest::CountKeys)).map_err(io::Error::other)?;
         let counts = if let RedisReply::List(counts) = reply { counts } else { Vec::new() };
         let count = |reply: &RedisReply| if let RedisReply::Integer(keys) = reply { keys.unsigned_abs() } else { 0 };
-        let ours: BTreeMap<_, _> = (0..).zip(counts.iter().map(count)).filter(|(_, keys)| 0 < *keys).collect();
+        let ours: BTreeMap<_, _> = (0..).zip(counts.iter().map(count)).filter(|(_, keys)| 0 < *keys).collect_map();
         theirs.retain(|_, keys| 0 < *keys);
         (ours == theirs).then_some(()).ok_or_else(|| {
             io::Error::other(format!("by database, the source has {theirs:?} keys, and the cluster {ours:?}"))

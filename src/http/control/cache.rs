@@ -9,7 +9,7 @@ use steadfast_client::api::key::from_key64;
 use steadfast_client::api::namespace::NamespaceStats;
 use steadfast_client::api::ops::text_or_base64;
 use steadfast_client::api::problem::Problem;
-use steadfast_codec::limits;
+use steadfast_codec::{CollectMap, limits};
 use steadfast_raft::cluster::status::cache::TopKeysMetric;
 use steadfast_raft::replica::namespaces::NamespaceCacheStats;
 use steadfast_state::entry::eviction::{EvictionPolicy, UnknownPolicyError};
@@ -41,7 +41,7 @@ pub(in crate::http) async fn handle_cache_stats(app: &HttpSharedState, uri: &Uri
         misses: counts.misses,
         evicted: counts.evicted,
         expired: counts.expired,
-        namespaces: namespaces.collect(),
+        namespaces: namespaces.collect_map(),
     };
     Ok(json_response(StatusCode::OK, &view))
 }

@@ -10,6 +10,7 @@ use steadfast_client::api::health::FollowedSource;
 use steadfast_client::api::health::{
     Finding, HealthFacts, NodeFacts, NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
 };
+use steadfast_codec::CollectMap;
 use steadfast_codec::limits::USER_SESSIONS_BYTES_MAX;
 use steadfast_raft::cluster::status::health::{ClusterConditions, TableSizes};
 use steadfast_raft::service::Node;
@@ -34,7 +35,7 @@ pub(super) fn local_facts(node: &Node, conditions: &ClusterConditions) -> Health
             .reports
             .iter()
             .map(|(id, (report, hazards))| (id.0, node_health(report, hazards)))
-            .collect(),
+            .collect_map(),
         hosts: conditions.hosts.iter().map(|hosts| hosts.iter().map(|id| id.0).collect()).collect(),
         eviction_policy: policy.map(|policy| policy.to_string()),
         is_restoring: conditions.is_restoring,
@@ -42,7 +43,7 @@ pub(super) fn local_facts(node: &Node, conditions: &ClusterConditions) -> Health
             name: it.source.clone().unwrap_or_else(|| "another store".to_owned()),
             lag_ms: it.lag.map(duration_to_ms),
         }),
-        probe_violations: conditions.probe_violation.iter().map(|it| (node.id().0, it.clone())).collect(),
+        probe_violations: conditions.probe_violation.iter().map(|it| (node.id().0, it.clone())).collect_map(),
         session_tables: tables(|it| it.session_bytes, USER_SESSIONS_BYTES_MAX),
         idempotency_tables: tables(|it| it.idempotency_bytes, conditions.idempotency_bytes_max),
         tokens: token_lifetimes(node),

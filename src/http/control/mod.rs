@@ -74,8 +74,8 @@ pub(super) fn handle_version(_: &HttpSharedState) -> HttpHandlerResult {
     Ok(json_response(StatusCode::OK, &version))
 }
 
-pub(super) fn handle_openapi(app: &HttpSharedState) -> HttpHandlerResult {
-    Ok(([("content-type", "application/json")], (app.openapi)()).into_response())
+pub(super) fn handle_openapi(_: &HttpSharedState) -> HttpHandlerResult {
+    Ok(([("content-type", "application/json")], include_str!("../../../docs/openapi.json")).into_response())
 }
 
 pub(super) fn handle_limits(app: &HttpSharedState) -> HttpHandlerResult {

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use steadfast_client::api::namespace::{NamespaceRequest, NamespaceView, NamespacesView};
 use steadfast_client::api::problem::Problem;
-use steadfast_codec::limits;
+use steadfast_codec::{CollectMap, limits};
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::eviction::UnknownPolicyError;
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceError, NamespaceTable};
@@ -105,7 +105,7 @@ fn namespaces_response(all: &NamespaceTable) -> Response {
         default_ttl_ms: it.default_ttl.map(|ttl| ttl.0),
         max_value_bytes: it.value_bytes_max,
     };
-    let namespaces = all.list().iter().map(|it| (it.name.clone(), view(it))).collect();
+    let namespaces = all.list().iter().map(|it| (it.name.clone(), view(it))).collect_map();
     json_response(StatusCode::OK, &NamespacesView { namespaces })
 }
 

@@ -7,6 +7,7 @@ use steadfast_client::api::problem::Problem;
 use steadfast_client::api::users::{
     GrantView, Identity, NewToken, RoleRequest, TokenRequest, TokenView, UserRequest, UserView, UsersView,
 };
+use steadfast_codec::CollectMap;
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord, UserToken};
 use tokio::time::Instant;
@@ -188,7 +189,7 @@ fn users_to_wire(app: &HttpSharedState, users: &UserDirectory) -> UsersView {
     };
     UsersView {
         login_required: app.node.token().is_set(),
-        users: users.users.iter().map(|(name, it)| (name.clone(), user(it))).collect(),
-        roles: users.roles.iter().map(|(name, it)| (name.clone(), grant_to_wire(it))).collect(),
+        users: users.users.iter().map(|(name, it)| (name.clone(), user(it))).collect_map(),
+        roles: users.roles.iter().map(|(name, it)| (name.clone(), grant_to_wire(it))).collect_map(),
     }
 }

@@ -12,6 +12,7 @@ pub(crate) struct ErrorCodeSpec {
     /// The hint of a response that has no more specific one. It may be empty.
     hint: &'static str,
     /// What happened, in Markdown.
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test generates the reference from it"))]
     pub(crate) meaning: &'static str,
     /// What to do about the problem, in Markdown.
     #[cfg_attr(not(test), expect(dead_code, reason = "a test generates the reference from it"))]
@@ -58,12 +59,14 @@ macro_rules! error_codes {
         advice: $advice:literal $(, hint: $hint:literal)?;
     )+) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[cfg_attr(not(test), expect(dead_code, reason = "only the Rust client sets `no-answer`"))]
         pub(crate) enum ErrorCode {
             $($(#[doc = $meaning])+ $variant,)+
         }
 
         impl ErrorCode {
             /// All codes, sorted by name.
+            #[cfg(test)]
             pub(crate) const ALL: &[Self] = &[$(Self::$variant),+];
 
             pub(crate) fn spec(self) -> &'static ErrorCodeSpec {

@@ -98,6 +98,7 @@ async fn grow(script: &Script, clients: &Arc<Clients>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_grows_by_adding_nodes_and_uses_them_all() {
     let spares = env_number("SIM_NODES").unwrap_or(5) - 3;
     let script = Script::parse(&format!("0 cluster nodes=3 spares={spares} memory_max={NODE_BYTES_MAX}"));

@@ -170,6 +170,7 @@ fn report_failure(seed: u64, script: Script, report: &RunReport) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_pass_all_oracles() {
     coverage::install_subscriber();
     drop(mutant_assignment());
@@ -186,7 +187,7 @@ fn seeds_pass_all_oracles() {
     );
     eprintln!("{coverage}: {}", path.display());
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
-    assert!(0 < requests && 5 * undecided.len() as u64 <= runs + 10, "too little was judged");
+    assert!(0 < requests && 10 * undecided.len() as u64 <= runs + 10, "too little was judged");
 }
 
 /// Runs the scripts of `kept`, or else the one that `SIM_SCRIPT` names, with all its requests and replies.

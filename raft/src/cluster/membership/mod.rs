@@ -21,8 +21,8 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
-use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, GroupId, ShardId};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::Instant;
 
@@ -98,7 +98,7 @@ impl LocalMembershipReconciler {
         }
         let claim = self.ctx.directory.current_claim();
         let claim = claim.ok_or("this node is no longer claimed: it was released")?;
-        let peers: BTreeMap<_, _> = claim.nodes.iter().filter(|(node, _)| *node != claim.node).cloned().collect();
+        let peers: BTreeMap<_, _> = claim.nodes.iter().filter(|(node, _)| *node != claim.node).cloned().collect_map();
         self.ctx.transport().set_peers(&peers);
         let assignment = ReplicaAssignment::for_meta_shard(&claim);
         let opened = self.replicas.open(&assignment).await.map_err(|error| error.to_string())?;

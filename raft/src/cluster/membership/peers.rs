@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ReplicaId};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, sleep};
 
@@ -102,7 +102,7 @@ impl LocalMembershipReconciler {
         }
         let nodes = table.cluster_map().nodes().iter();
         let mut peers: BTreeMap<_, _> =
-            nodes.map(|(node, record)| (*node, PeerAddress(record.addresses.peer.clone()))).collect();
+            nodes.map(|(node, record)| (*node, PeerAddress(record.addresses.peer.clone()))).collect_map();
         peers.remove(&me);
         let members: BTreeSet<_> = meta.member_replicas().into_iter().map(ReplicaId::node).collect();
         for peer in self.ctx.transport().peers() {

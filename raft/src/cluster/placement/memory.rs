@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_state::machine::meta::ClusterMap;
 
 use super::facts::PlacementFacts;
@@ -56,5 +56,5 @@ fn bytes_by_node(map: &ClusterMap, facts: &PlacementFacts) -> BTreeMap<NodeId, u
     for (shard, record) in map.shards() {
         record.replicas.iter().for_each(|replica| shards.entry(replica.node()).or_default().push(*shard));
     }
-    shards.into_iter().map(|(node, shards)| (node, facts.data_bytes(shards.into_iter()))).collect()
+    shards.into_iter().map(|(node, shards)| (node, facts.data_bytes(shards.into_iter()))).collect_map()
 }

@@ -31,8 +31,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_state::entry::membership::MembershipOperationStep;
 use steadfast_state::entry::meta::GroupCreationPhase;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
@@ -129,8 +129,8 @@ impl<'a> PlacementPlannerState<'a> {
             Some(change) if !change.is_rolling_back => nodes(&change.replicas),
             Some(_) | None => nodes(&map.shards()[shard].replicas),
         };
-        let target_nodes: BTreeMap<_, _> = map.shards().keys().map(|it| (*it, place(it))).collect();
-        let mut replica_counts: BTreeMap<_, _> = map.nodes().keys().map(|node| (*node, 0)).collect();
+        let target_nodes: BTreeMap<_, _> = map.shards().keys().map(|it| (*it, place(it))).collect_map();
+        let mut replica_counts: BTreeMap<_, _> = map.nodes().keys().map(|node| (*node, 0)).collect_map();
         let data = target_nodes.iter().filter(|(shard, _)| **shard != ShardId::META);
         for node in data.flat_map(|(_, nodes)| nodes) {
             *replica_counts.entry(*node).or_default() += 1;
@@ -412,7 +412,7 @@ impl<'a> PlacementPlannerState<'a> {
     fn balance_usage(&self) -> Option<MembershipOperationStep> {
         let facts = Some(self.cluster_state).filter(|facts| facts.knows_all_sizes(self.map))?;
         let loads = facts.shard_loads();
-        let mut nodes: BTreeMap<_, _> = self.eligible_targets().map(|it| (it, NodeUsage::new(facts, it))).collect();
+        let mut nodes: BTreeMap<_, _> = self.eligible_targets().map(|it| (it, NodeUsage::new(facts, it))).collect_map();
         for (shard, its_nodes) in self.target_nodes.iter().filter(|(shard, _)| **shard != ShardId::META) {
             for node in its_nodes {
                 if let Some(usage) = nodes.get_mut(node) {
@@ -429,7 +429,7 @@ impl<'a> PlacementPlannerState<'a> {
     /// from the busiest node to an idle one. The last shard of the chain moves first.
     fn balance_preferred_leaders(&self) -> Option<MembershipOperationStep> {
         let active = self.map.nodes().keys().copied().filter(|node| self.is_active(*node));
-        let mut leads: BTreeMap<NodeId, usize> = active.map(|node| (node, 0)).collect();
+        let mut leads: BTreeMap<NodeId, usize> = active.map(|node| (node, 0)).collect_map();
         for first in self.target_nodes.values().filter_map(|nodes| nodes.first()) {
             leads.entry(*first).and_modify(|count| *count += 1);
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use steadfast_codec::CollectMap;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -170,8 +171,12 @@ impl StatusMonitor {
             TableSizes { shard: shard.group().shard, session_bytes, idempotency_bytes }
         };
         ClusterConditions {
-            unready: peers.chain(self.why_not_ready().map(|why| (me, why))).collect(),
-            reports: self.health_of_nodes().into_iter().map(|(node, health)| (node, (health, hazards(node)))).collect(),
+            unready: peers.chain(self.why_not_ready().map(|why| (me, why))).collect_map(),
+            reports: self
+                .health_of_nodes()
+                .into_iter()
+                .map(|(node, health)| (node, (health, hazards(node))))
+                .collect_map(),
             hosts: records.map(|it| it.replicas.iter().copied().map(ReplicaId::node).collect()).collect(),
             following: self.following(),
             is_restoring: table.cluster_map().has_unfinished_restore(),

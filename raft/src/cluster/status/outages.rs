@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use steadfast_codec::CollectMap;
 use steadfast_codec::types::{NodeId, ShardId};
 use tokio::time::{Instant, sleep};
 
@@ -110,7 +111,7 @@ impl StatusMonitor {
             (peer.node_id(), (!peer.is_connected()).then(why))
         });
         let voters = self.replicas.serving().into_iter().map(|shard| (shard.group().shard, shard.voter_sets()));
-        Connectivity { peers: peers.collect(), voters: voters.collect() }
+        Connectivity { peers: peers.collect_map(), voters: voters.collect_map() }
     }
 }
 

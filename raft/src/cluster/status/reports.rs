@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::Instant;
 
@@ -70,7 +70,7 @@ impl PeerReports {
     pub(super) fn recent_health(&self) -> BTreeMap<NodeId, NodeHealthReport> {
         let latest = self.latest.lock();
         let fresh = latest.iter().filter(|(_, it)| it.received_at.elapsed() < limits::PEER_SILENCE_MAX);
-        fresh.filter_map(|(node, report)| Some((*node, report.health.clone()?))).collect()
+        fresh.filter_map(|(node, report)| Some((*node, report.health.clone()?))).collect_map()
     }
 
     /// Returns the hazards, such as no disk space for snapshots, that a peer last reported: none, if its release is
@@ -258,10 +258,10 @@ impl StatusMonitor {
         let limits = latest.iter().map(|(node, report)| (*node, report.memory_bytes_max));
         let limits = limits.chain([(own, self.ctx.config.settings.memory_bytes_max)]);
         let limits = limits.filter(|(node, _)| table.cluster_map().nodes().contains_key(node));
-        let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect();
+        let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect_map();
         let unreported = reachable.iter().copied().filter(|node| *node != own && !latest.contains_key(node)).collect();
         let loads = reachable.iter().filter_map(|node| Some((*node, latest.get(node)?.load.clone()?)));
-        let loads = loads.chain([(own, self.replicas.threads.report())]).collect();
+        let loads = loads.chain([(own, self.replicas.threads.report())]).collect_map();
         PlacementFacts { reachable, shard_bytes, shard_keys, degraded, free_bytes, memory_bytes_max, unreported, loads }
     }
 
@@ -350,7 +350,7 @@ fn fill_in_lags(nodes: &mut [NodeReport]) {
     let fresh = nodes.iter().filter(|node| node.is_recently_received());
     let leaders = fresh.flat_map(|node| &node.replicas).filter(|replica| replica.is_confirmed_leader);
     let behind: BTreeMap<GroupId, BTreeMap<ReplicaId, u64>> =
-        leaders.map(|leader| (leader.group, leader.behind.iter().copied().collect())).collect();
+        leaders.map(|leader| (leader.group, leader.behind.iter().copied().collect_map())).collect_map();
     for node in nodes {
         let lag =
             |it: &ReplicaReport| behind.get(&it.group).map(|behind| behind.get(&it.replica).copied().unwrap_or(0));

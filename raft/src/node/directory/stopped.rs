@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use steadfast_codec::CollectMap;
 use steadfast_codec::types::{GroupId, ShardId};
 
 use super::identity::{self, FoundIdentity};
@@ -156,5 +157,5 @@ pub fn most_advanced_replicas(
             }
         }
     }
-    Ok(best.into_iter().map(|(shard, (group, _, node))| (shard, (group, node))).collect())
+    Ok(best.into_iter().map(|(shard, (group, _, node))| (shard, (group, node))).collect_map())
 }

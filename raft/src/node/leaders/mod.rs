@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReleaseVersion, ShardId};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::NodePhase;
 use tokio::sync::Notify;
@@ -307,7 +307,7 @@ impl LeaderBalancer {
             let eligibility = known.eligibility.get(&peer.node_id()).copied().unwrap_or_default();
             Some((peer.node_id(), LeaderBalancerNodeInput { eligibility, connected_for: peer.connected_for()? }))
         });
-        let nodes = nodes.collect();
+        let nodes = nodes.collect_map();
         let shards = self.preferred_leaders().into_iter();
         let shards = shards.map(|(group, preferred)| self.shard_view(&mut known, group, preferred, now));
         LeaderBalancerInput {
@@ -353,7 +353,7 @@ fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<Leadership>
     Some(Leadership {
         leading_for,
         joint: 1 < shard.voter_sets().len(),
-        followers: able.map(|it| (it.replica.node(), shard.can_take_over_quickly(it))).collect(),
+        followers: able.map(|it| (it.replica.node(), shard.can_take_over_quickly(it))).collect_map(),
     })
 }
 

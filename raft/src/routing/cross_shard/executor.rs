@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime, ShardId, Slot};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_state::commands::cross_shard::keyspace::{
     CrossShardError, CrossShardKeyspace, Interruption, ParticipantClient, WorkspaceHandle,
 };
@@ -160,7 +160,7 @@ impl<'a> BatchExecutor<'a> {
 
     async fn hold_all(&mut self, shards: BTreeSet<ShardId>) -> OpenedWorkspaces {
         let held = join_all(shards.iter().map(|shard| self.hold(*shard))).await;
-        shards.into_iter().zip(held).map(|(shard, held)| (shard, self.keep_grant(shard, held))).collect()
+        shards.into_iter().zip(held).map(|(shard, held)| (shard, self.keep_grant(shard, held))).collect_map()
     }
 
     async fn run(

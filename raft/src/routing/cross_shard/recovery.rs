@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use steadfast_codec::CollectMap;
 use steadfast_codec::types::ShardId;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::two_phase::{CommitId, TwoPhaseStep};
@@ -37,7 +38,7 @@ async fn finish_overdue_parts(router: &RequestRouter) {
         // A coordinator that lives finishes sooner.
         let overdue = prepared.iter().filter(|(shard, id)| prepared_before.get(&shard.group()) == Some(id));
         join_all(overdue.map(|(shard, id)| finish_if_decided(router, &meta, shard, *id))).await;
-        prepared_before = prepared.into_iter().map(|(shard, id)| (shard.group(), id)).collect();
+        prepared_before = prepared.into_iter().map(|(shard, id)| (shard.group(), id)).collect_map();
     }
 }
 

@@ -10,7 +10,7 @@ use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::Instant;
 
 use super::AdminHandle;
-use crate::backup::{BackupBlock, BackupEncoder, BackupHeader, FileMark};
+use crate::backup::{BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, FileMark};
 use crate::node::api::{RequestError, RequestRefusal};
 use crate::replica::workspaces::HoldGrant;
 use crate::routing::cross_shard::cut::BackupCutRequest;
@@ -69,7 +69,7 @@ impl<'a> AdminHandle<'a> {
                     (ReleaseVersion::V0_4 <= release).then(|| BackupBlock::MemoryLimits(self.memory_limits_of_nodes()));
                 let header = BackupHeader {
                     cluster: self.node.cluster_id().unwrap_or_default(),
-                    release,
+                    release: release.min(FORMAT_RELEASE),
                     taken_at: cut.iter().map(|(_, grant)| grant.time).max().unwrap_or_default(),
                     shards: u32::try_from(cut.len()).expect("their number is bounded"),
                 };

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use steadfast_codec::types::{Revision, ShardId};
 use steadfast_codec::{Encode, limits};
 use steadfast_state::commands::KeySplit;
@@ -56,7 +56,7 @@ struct SplitReads {
     merges: Vec<(Vec<usize>, ReplyMerge)>,
 }
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
     pub(super) async fn write_across_shards(
         self,
         request: &WriteRequest,
@@ -109,29 +109,31 @@ impl KeysHandle<'_> {
 
     /// Runs some of the read-only `calls` at one instant: the first, and as many more as possible. `None`: the
     /// coordinator must run the first call.
-    pub(super) async fn read_across_shards(
+    pub(super) fn read_across_shards(
         self,
-        calls: &[RedisCall],
+        calls: &'a [RedisCall],
         consistency: ReadConsistency,
         deadline: Instant,
-    ) -> Result<Option<ShardResponse<Vec<RedisReply>>>, RequestError> {
-        self.node.check_release_0_3(deadline).await?;
-        let owner_of = owners(self.inner.ctx.routing_table());
-        let first_shard = calls[0].only_shard(&owner_of);
-        let on_first_shard =
-            calls.iter().take_while(|it| first_shard.is_some() && it.only_shard(&owner_of) == first_shard);
-        let on_first_shard = &calls[..on_first_shard.count()];
-        let Some(split) = SplitReads::new(calls, &owner_of) else { return Ok(None) };
-        let attempts = if on_first_shard.is_empty() { READ_ATTEMPTS_MAX } else { 1 };
-        let lists_values = calls[0].key_split() == Some(KeySplit::Values);
-        match self.read_split(split, attempts, consistency, deadline).await? {
-            // Of the replies of several shards, only the values of an `MGET` can be streamed.
-            Some(read) if first_shard.is_none() && read.body[0].needs_paged_read() && !lists_values => Ok(None),
-            None if first_shard.is_some() => {
-                self.read_shard(on_first_shard.to_vec(), consistency, deadline).await.map(Some)
+    ) -> BoxFuture<'a, Result<Option<ShardResponse<Vec<RedisReply>>>, RequestError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            let owner_of = owners(self.inner.ctx.routing_table());
+            let first_shard = calls[0].only_shard(&owner_of);
+            let on_first_shard =
+                calls.iter().take_while(|it| first_shard.is_some() && it.only_shard(&owner_of) == first_shard);
+            let on_first_shard = &calls[..on_first_shard.count()];
+            let Some(split) = SplitReads::new(calls, &owner_of) else { return Ok(None) };
+            let attempts = if on_first_shard.is_empty() { READ_ATTEMPTS_MAX } else { 1 };
+            let lists_values = calls[0].key_split() == Some(KeySplit::Values);
+            match self.read_split(split, attempts, consistency, deadline).await? {
+                // Of the replies of several shards, only the values of an `MGET` can be streamed.
+                Some(read) if first_shard.is_none() && read.body[0].needs_paged_read() && !lists_values => Ok(None),
+                None if first_shard.is_some() => {
+                    self.read_shard(on_first_shard.to_vec(), consistency, deadline).await.map(Some)
+                }
+                read => Ok(read),
             }
-            read => Ok(read),
-        }
+        })
     }
 
     /// Reads the local replicas' values, and then the leaders' values up to `attempts` times, until no write came between.

@@ -9,6 +9,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, LeaderTerm, ShardId, Slot};
 use steadfast_state::keyspace::access_stats::key_hash;
 use steadfast_state::keyspace::usage::KeyTotals;
@@ -218,7 +219,7 @@ impl<'a> StatusHandle<'a> {
             .local_data_shards()
             .iter()
             .map(|it| (it.group().shard, (it.is_leader(), it.stats().evicted)))
-            .collect()
+            .collect_map()
     }
 
     /// Returns the size of the data in all local replicas.

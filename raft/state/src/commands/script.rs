@@ -152,6 +152,7 @@ pub struct ScriptInvocation<'a> {
 }
 
 impl RedisCall {
+    #[inline]
     pub fn as_script(&self) -> Option<ScriptInvocation<'_>> {
         let operation = CommandSpec::by_number(self.operation)?;
         if let CommandHandler::Nondeterministic(_) = operation.handler {

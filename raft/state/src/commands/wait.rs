@@ -71,6 +71,7 @@ impl BlockingArgLayout {
 
 impl RedisCall {
     /// Returns what the call waits for when there is no data, if it blocks.
+    #[inline]
     pub fn blocking_spec(&self) -> Option<BlockingSpec> {
         let operation = CommandSpec::by_number(self.operation)?;
         if operation.keys.after_streams {

@@ -163,6 +163,7 @@ impl RedisCall {
         Self { operation, db: Database::ZERO, args }
     }
 
+    #[inline]
     pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }

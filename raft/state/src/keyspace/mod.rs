@@ -362,12 +362,29 @@ impl Keyspace {
         owner: Option<SessionId>,
         update: impl FnOnce(&mut T) -> Result<R, Failure>,
     ) -> Result<(R, UpdateOutcome), Failure> {
+        let (mut update, mut reply) = (Some(update), None);
+        let outcome = self.update_any_collection(key, revision, owner, &mut |collection| {
+            let typed = T::from_collection_mut(collection).ok_or(WRONG_TYPE)?;
+            reply = update.take().map(|update| update(typed)).transpose()?;
+            Ok(())
+        })?;
+        Ok((reply.expect("the update has run once"), outcome))
+    }
+
+    /// Does the part of an update that is the same for all commands, and so is compiled once.
+    fn update_any_collection(
+        &mut self,
+        key: &Key,
+        revision: Revision,
+        owner: Option<SessionId>,
+        update: &mut dyn FnMut(&mut Collection) -> Result<(), Failure>,
+    ) -> Result<UpdateOutcome, Failure> {
         let stored = self.stored.get_mut(key.sort_key()).ok_or(WRONG_TYPE)?;
         let (before, end_before) = (KeyTotals::for_key(stored), stored.first_field_deadline());
         let was_packed = stored.as_unpacked().is_none();
-        let (reply, has_changed) = stored.update_collection(revision, owner, update)?;
+        let has_changed = stored.update_collection(revision, owner, update)?;
         if !has_changed {
-            return Ok((reply, UpdateOutcome::Unchanged));
+            return Ok(UpdateOutcome::Unchanged);
         }
         let outcome = if stored.as_unpacked().is_some_and(Collection::is_empty) {
             UpdateOutcome::Empty
@@ -390,7 +407,7 @@ impl Keyspace {
                 self.field_deadlines.insert(next);
             }
         }
-        Ok((reply, outcome))
+        Ok(outcome)
     }
 
     /// Corrects the totals of the shard and of a key's namespace.

@@ -149,22 +149,22 @@ impl StoredKeyValue {
         Self::Collection(Arc::new(StoredCollection { sort_key, revision, deadline, collection, owner }))
     }
 
-    /// Runs `update` on the key's collection, and returns its reply and whether it has changed anything. Only then does the
+    /// Runs `update` on the key's collection, and returns whether it has changed anything. Only then does the
     /// key get this revision and owner.
-    pub(super) fn update_collection<T: CollectionDowncast, R>(
+    pub(super) fn update_collection(
         &mut self,
         revision: Revision,
         owner: Option<SessionId>,
-        update: impl FnOnce(&mut T) -> Result<R, Failure>,
-    ) -> Result<(R, bool), Failure> {
+        update: &mut dyn FnMut(&mut Collection) -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
         let (lifetime, mut unpacked) = (Lifetime { deadline: self.deadline(), owner }, None);
         let collection = match self {
             Self::Flat(flat) => unpacked.insert(flat.packed().ok_or(WRONG_TYPE)?.unpack()),
             Self::Collection(collected) => &mut Arc::make_mut(collected).collection,
         };
-        let reply = update(T::from_collection_mut(collection).ok_or(WRONG_TYPE)?)?;
+        update(collection)?;
         if !collection.take_dirty_flag() {
-            return Ok((reply, false));
+            return Ok(false);
         }
         if let Self::Collection(collected) = self {
             let collected = Arc::make_mut(collected);
@@ -174,7 +174,7 @@ impl StoredKeyValue {
         if let Some(collection) = unpacked {
             *self = Self::pack_if_small(self.sort_key(), collection, revision, lifetime);
         }
-        Ok((reply, true))
+        Ok(true)
     }
 
     /// Returns a client's lease to fill a missing key. It is stored as a collection without items, which no key holds.

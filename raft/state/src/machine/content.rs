@@ -89,6 +89,12 @@ const CONTENT_VERSION_MAPLESS: u8 = 1;
 impl ShardStateMachine {
     /// Returns the state as a snapshot's stream of bytes, in chunks of [`CHUNK_BYTES`]; the last may be shorter.
     pub fn snapshot_chunks(&self) -> impl Iterator<Item = Bytes> {
+        self.chunks_for_release(ReleaseVersion::LATEST)
+    }
+
+    /// Returns the same, but names no later release than `reader`, which would refuse it. That suits only a reader that
+    /// applies no log to the state, and that knows its format.
+    pub fn chunks_for_release(&self, reader: ReleaseVersion) -> impl Iterator<Item = Bytes> {
         let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES);
         let (version, all_uses, pieces) = (self.content_version(), self.all_access_stats(), self.uploads.pieces());
         let (access_stats, sessions) = (self.keyspace.access_stats(), &self.keyspace.sessions);
@@ -106,7 +112,7 @@ impl ShardStateMachine {
             encode_access_stats_header(&mut buffer, access_stats, version);
         }
         if CONTENT_VERSION_QUEUES < version {
-            (self.keyspace.release(), self.keyspace.removals()).put(&mut buffer);
+            (self.keyspace.release().min(reader), self.keyspace.removals()).put(&mut buffer);
             buffer.put_len32(pieces.len());
             self.two_phase_snapshot().put(&mut buffer);
             buffer.put_len32(self.two_phase.writes.len());

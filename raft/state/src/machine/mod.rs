@@ -427,7 +427,8 @@ impl ShardStateMachine {
     }
 
     fn replay(&self, request: &WriteRequest) -> Option<LogCommandReply> {
-        let found = self.keyspace.idempotency.find(request.modifiers().idempotency.as_ref()?, self.now());
+        let key = self.keyspace.idempotency.key_of(request, self.now())?;
+        let found = self.keyspace.idempotency.find(&key, self.now());
         Some(match found.transpose()? {
             Ok(record) => {
                 let result = LogCommandResult::Write(record.result());
@@ -444,7 +445,8 @@ impl ShardStateMachine {
         result: &WriteResult,
         before: Revision,
     ) -> Option<IdempotencyRecord> {
-        IdempotencyRecord::of(request, result, before < self.revision(), (self.revision(), self.now()))
+        let key = self.keyspace.idempotency.key_of(request, self.now())?;
+        IdempotencyRecord::of(key, request, result, before < self.revision(), (self.revision(), self.now()))
     }
 
     fn apply_upload_step(

@@ -28,7 +28,7 @@ use super::codec::{encode_legacy_reply, test_key, unhex};
 use super::operations::{FILLS, call_for_key, random_calls, run_call, state_filled_by};
 
 /// Every release that logs operations.
-const RELEASED: [ReleaseVersion; 2] = [ReleaseVersion::V0_2, ReleaseVersion::V0_3];
+const RELEASED: [ReleaseVersion; 3] = [ReleaseVersion::V0_2, ReleaseVersion::V0_3, ReleaseVersion::V0_4];
 
 fn fixture_path(release: ReleaseVersion) -> PathBuf {
     format!("{}/tests/released/{release}.log", env!("CARGO_MANIFEST_DIR")).into()

@@ -14,6 +14,7 @@ use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 
 use super::codec::{check_round_trip, test_key, test_value, unhex};
+use super::idempotency::{FIRST, once};
 use super::operations::{snapshot_round_trip, state_filled_by};
 use super::transactions::parse_batch;
 
@@ -467,4 +468,23 @@ fn session_commands_and_records_match_golden_bytes() {
          00000019 03 000161 00000000000003e9 01 00000000000003e8 0002 0000",
     );
     assert!(content[0] == 9 && content.ends_with(&records), "{content:?}");
+}
+
+#[test]
+fn lock_request_counts_once_if_its_repeat_names_another_release() {
+    let (old, new) = (ReleaseVersion::V0_4, ReleaseVersion::V0_5);
+    for (first, repeat) in [(old, new), (new, old), (new, new)] {
+        let mut shard = SessionShard::new();
+        let session = shard.open();
+        let unlock = |release| {
+            let operation = SessionOperation::Release { lock: lock_name("a"), session };
+            once(WriteRequest::session(SessionCommand { release: Some(release), ..operation.into() }), FIRST)
+        };
+        shard.acquire("a", session, 1);
+        shard.run_request(unlock(first)).unwrap();
+        assert_eq!(shard.holders("a"), []);
+        shard.acquire("a", session, 1);
+        shard.run_request(unlock(repeat)).unwrap();
+        assert_eq!(shard.holders("a"), [session], "{first}, then {repeat}");
+    }
 }

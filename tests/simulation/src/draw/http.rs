@@ -268,7 +268,11 @@ impl Draw {
     }
 
     fn session_request(&mut self) -> String {
-        let (lock, session, keyed) = (self.lock(), self.session(), self.idempotency_key());
+        let (lock, session, mut keyed) = (self.lock(), self.session(), self.idempotency_key());
+        // Different requests about locks may share a key.
+        if self.counter.is_multiple_of(2) {
+            keyed.1 = "Idempotency-Key:job".to_owned();
+        }
         let on_lock = |method: &str, options: &str| request(&format!("{method} /v1/locks/{lock}"), options, "");
         match self.number(0..=19) {
             0..7 => {

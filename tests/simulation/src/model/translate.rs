@@ -255,8 +255,22 @@ impl<'a> Translator<'a> {
         self.add_request(vec![put.into()], Guards { is_sequential: true, ..guards }, fate.map_success(number));
     }
 
-    pub(super) fn add_session_action(&mut self, real_session: i64, action: SessionAction, fate: Fate) {
+    pub(super) fn add_session_action(&mut self, real_session: i64, mut action: SessionAction, fate: Fate) {
         let is_restricted = self.client.is_restricted();
+        // Only the same request of the same user is a repeat.
+        let caller = (is_restricted, real_session);
+        match &mut action {
+            SessionAction::Join { idempotency_key: Some(key), lock, mode, .. } => {
+                *key += &format!(" {caller:?} acquires {lock} {mode:?}");
+            }
+            SessionAction::SetValue { idempotency_key: Some(key), lock, real_token, value } => {
+                *key += &format!(" {caller:?} sets {lock} {real_token} {value}");
+            }
+            SessionAction::Release { idempotency_key: Some(key), lock, real_token } => {
+                *key += &format!(" {caller:?} releases {lock} {real_token:?}");
+            }
+            _ => {}
+        }
         self.add(Action::Session { real_session, is_restricted, action }, fate, SESSIONS);
     }
 

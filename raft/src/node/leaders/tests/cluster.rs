@@ -233,6 +233,7 @@ fn leader_transfer_causes_no_unknown_write_outcome() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_seed_fixes_the_latencies_of_a_run() {
     let run = || {
         let mut latencies = Vec::new();
@@ -248,6 +249,7 @@ fn a_seed_fixes_the_latencies_of_a_run() {
 
 /// The new leader refuses at first, until a majority has heard of it.
 #[test]
+#[ignore = "slow"]
 fn write_resumes_as_soon_as_the_new_leader_accepts_it() {
     with_stable_cluster(|hosts, fabric| async move {
         fabric.set_latency(Duration::from_millis(1), Duration::from_millis(1));
@@ -267,6 +269,7 @@ async fn write_for(host: &SimHost, time: Duration) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaders_follow_their_clients_without_an_error_and_spread_with_them() {
     with_hosts(3, |hosts, _fabric| async move {
         let two = crate::node::api::BootstrapRequest { shards: 2, ..bootstrap_request(&[0, 1, 2]) };

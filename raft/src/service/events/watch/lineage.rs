@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
+use steadfast_codec::CollectMap;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
@@ -64,7 +65,7 @@ impl ChangeFeed {
             let shards: Vec<_> = chosen.map(ShardRecord::id).collect();
             let heads = try_join_all(shards.iter().map(|shard| self.find_head(*shard, request, deadline))).await?;
             let Some(sealed) = heads.iter().position(|head| *head == WatchEventCursor::SEALED) else {
-                return Ok(shards.into_iter().zip(heads).collect());
+                return Ok(shards.into_iter().zip(heads).collect_map());
             };
             let shard = shards[sealed];
             let replaced = timeout_at(deadline, tables.wait_for(|it| it.cluster_map().is_past_shard(shard))).await;

@@ -24,8 +24,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select_all};
 use parking_lot::Mutex;
-use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Database, ShardId};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_state::keyspace::event::KeyEvent;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
@@ -85,7 +85,7 @@ impl ChangeFeed {
         let map = table.cluster_map();
         if position.keys().any(|shard| map.is_past_shard(*shard) && map.present_or_past_shard(*shard).is_none()) {
             // So long ago that the map has forgotten those shards: the watch begins with gaps.
-            return Some(heads.into_keys().map(|shard| (shard, WatchEventCursor::default())).collect());
+            return Some(heads.into_keys().map(|shard| (shard, WatchEventCursor::default())).collect_map());
         }
         leads_to(map, &position, &heads).then_some(position)
     }
@@ -223,7 +223,10 @@ impl PrefixWatch {
 
     /// Returns the position right after the last item that the watch has yielded.
     pub fn resume_token(&self) -> String {
-        format_position(self.cluster, &self.shards.iter().map(|it| (it.follower.shard, it.follower.cursor)).collect())
+        format_position(
+            self.cluster,
+            &self.shards.iter().map(|it| (it.follower.shard, it.follower.cursor)).collect_map(),
+        )
     }
 
     /// Whether a watch that does not follow children has yielded all events of its shards.

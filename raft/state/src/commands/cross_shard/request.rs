@@ -57,7 +57,9 @@ impl CrossShardKeyspace {
         let (shard, written_before) = (self.owner_of_slot(slot), self.written_bytes());
         let result = self.run_or_abort(request, run)?;
         let has_written = written_before < self.written_bytes();
-        if let Some(record) = IdempotencyRecord::of(request, &result, has_written, self.revision_and_time(shard)) {
+        if let Some(record) =
+            IdempotencyRecord::of(idempotency, request, &result, has_written, self.revision_and_time(shard))
+        {
             self.run_writes(shard, vec![PartWrite::Record(record)], usize::MAX)?;
         }
         Ok(result)

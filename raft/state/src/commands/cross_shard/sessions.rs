@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ReleaseVersion, Revision};
+use steadfast_codec::{CollectMap, limits};
 
 use super::keyspace::{CrossShardKeyspace, CrossShardStepError, Interruption};
 use super::workspace::{KeyOwnership, PartWrite};
@@ -58,7 +58,7 @@ impl CrossShardKeyspace {
             (*key, suffix) = (sequential_key(key, number), Some(number));
         }
         let written = owner.iter().filter(|_| marking.is_none()).flat_map(|_| request.written_keys());
-        let revisions_before = self.ownerships(written)?.into_iter().map(|(key, it)| (key, it.revision)).collect();
+        let revisions_before = self.ownerships(written)?.into_iter().map(|(key, it)| (key, it.revision)).collect_map();
         Ok(ResolvedRequest { request, suffix, revisions_before })
     }
 

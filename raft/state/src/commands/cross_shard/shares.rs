@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::types::{LogTime, Revision, ShardId};
-use steadfast_codec::{Encode, limits};
+use steadfast_codec::{CollectMap, Encode, limits};
 
 use super::split::ReplyMerge;
 use crate::commands::KeySplit;
@@ -103,7 +103,7 @@ impl<'a> Shares<'a> {
             let WriteResult::Executed { results, .. } = result else { unreachable!("the share has agreed") };
             (shard, (results.into_iter(), revision, log_time))
         });
-        let mut listed: BTreeMap<_, _> = listed.collect();
+        let mut listed: BTreeMap<_, _> = listed.collect_map();
         let mut next = |shard: &ShardId| {
             let (results, revision, log_time) = listed.get_mut(shard).expect("each share has a result");
             let result = results.next().expect("each command has a result");

@@ -30,7 +30,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, NODE_OR_ZERO, layout};
+use steadfast_codec::{
+    ByteSink, ByteSource, CollectMap, CustomFieldCodec, Decode, DecodeError, Encode, NODE_OR_ZERO, layout,
+};
 
 use super::reshards::Reshard;
 use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
@@ -81,8 +83,8 @@ impl ClusterMap {
         let nodes = sorted_node_list_codec().get(input)?.into_iter().map(|(node, (counter, addresses))| {
             (node, NodeRecord { addresses, zone: String::new(), counter, phase: NodePhase::Active })
         });
-        let nodes: BTreeMap<_, _> = nodes.collect();
-        let shards = SHARD_RECORDS.get(input)?.into_iter().map(|it| (it.group.shard, it)).collect();
+        let nodes: BTreeMap<_, _> = nodes.collect_map();
+        let shards = SHARD_RECORDS.get(input)?.into_iter().map(|it| (it.group.shard, it)).collect_map();
         let last_node = nodes.keys().copied().max().unwrap_or_default();
         let mut meta = Self { version, cluster, nodes, last_node, shards, ..Self::default() };
         if 3 <= content {
@@ -110,7 +112,7 @@ impl ClusterMap {
             (meta.restore_fence, meta.followed) = input.read()?;
             let reshards: Vec<Reshard>;
             (meta.has_auto_shards, meta.last_shard, reshards) = input.read()?;
-            meta.reshards = Arc::new(reshards.into_iter().map(|it| (it.operation, it)).collect());
+            meta.reshards = Arc::new(reshards.into_iter().map(|it| (it.operation, it)).collect_map());
         }
         Ok(meta)
     }

@@ -27,10 +27,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, ShardId, SlotMapEpoch,
 };
+use steadfast_codec::{CollectMap, limits};
 
 use self::reshards::Reshard;
 use crate::entry::access::UserDirectory;
@@ -368,9 +368,9 @@ impl ClusterMap {
             counter: 1,
             phase: NodePhase::Active,
         };
-        self.nodes = first.nodes.iter().map(|(node, it)| (*node, record(it))).collect();
+        self.nodes = first.nodes.iter().map(|(node, it)| (*node, record(it))).collect_map();
         self.last_node = self.nodes.keys().copied().max().unwrap_or_default();
-        self.shards = first.shards.iter().map(|it| (it.group.shard, it.clone())).collect();
+        self.shards = first.shards.iter().map(|it| (it.group.shard, it.clone())).collect_map();
     }
 
     fn set_phase(&mut self, node: NodeId, phase: NodePhase) {

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LogTime, MembershipOperationId, NodeId, ShardId, Slot, SlotMapEpoch};
+use steadfast_codec::{CollectMap, limits};
 
 use super::ClusterMap;
 use crate::entry::membership::{MembershipRequest, ReshardPhase};
@@ -231,6 +231,6 @@ impl ClusterMap {
     /// Returns the reshards as a recovered cluster has them: each of its shards has a snapshot, so none is under way.
     pub(super) fn finished_reshards(&self) -> BTreeMap<MembershipOperationId, Reshard> {
         let decided = self.reshards.iter().filter(|(_, it)| it.phase != ReshardPhase::Drafting);
-        decided.map(|(id, it)| (*id, Reshard { phase: ReshardPhase::Retired, ..it.clone() })).collect()
+        decided.map(|(id, it)| (*id, Reshard { phase: ReshardPhase::Retired, ..it.clone() })).collect_map()
     }
 }

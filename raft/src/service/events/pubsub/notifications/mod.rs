@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use crate::replica::history::WatchEventCursor;
 use futures_util::future::{BoxFuture, join, join_all};
 use steadfast_codec::types::{ReleaseVersion, ShardId};
-use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, limits};
+use steadfast_codec::{ByteSink, ByteSource, CollectMap, Decode, DecodeError, Encode, limits};
 use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -155,7 +155,7 @@ impl PubSubBroker {
             return sleep(limits::WATCH_RETRY_INTERVAL).await;
         };
         let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard, None))).await;
-        let opened: BTreeMap<_, _> = shards.iter().copied().zip(watches).collect();
+        let opened: BTreeMap<_, _> = shards.iter().copied().zip(watches).collect_map();
         let opened = Mutex::new(opened);
         self.notifications.is_watching.send_replace(true);
         let publish = |shard, start| self.publish_shard_events(shard, start, opened.lock().remove(&shard).flatten());
