@@ -41,9 +41,7 @@ class App:
 
 APPS = {app.name: app for app in [
     # kombu imports `packaging` without requiring it.
-    # Its 45 tasks run in turn, each with three commits across shards: 3 s a task, unoptimised on a busy machine.
-    App("celery", "pip", "celery redis packaging", "python celery_app.py", "celery --app celery_app worker",
-        timeout_s=400),
+    App("celery", "pip", "celery redis packaging", "python celery_app.py", "celery --app celery_app worker"),
     App("rq", "pip", "rq", "python rq_app.py", "rq worker --config rq_app --with-scheduler"),
     App("sidekiq", "apt", "ruby-sidekiq", "ruby sidekiq_app.rb", "sidekiq --require ./sidekiq_app.rb"),
     App("bullmq", "npm", "bullmq ioredis", "node bullmq_app.js", "node bullmq_app.js work"),

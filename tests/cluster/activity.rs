@@ -11,6 +11,7 @@ fn get(cluster: &ProcessCluster, target: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_node_reports_the_clients_activity_and_verdict_of_all() {
     let mut cluster = ProcessCluster::bootstrap(STEADY);
     cluster.nodes.iter_mut().for_each(|node| node.runs_probe = true);
@@ -46,6 +47,7 @@ fn one_node_reports_the_clients_activity_and_verdict_of_all() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hot_keys_are_known_without_eviction() {
     let mut cluster = ProcessCluster::bootstrap(STEADY);
     let mut redis = RedisTextClient::connect(open_redis_ports(&mut cluster)[0]);

@@ -1,10 +1,16 @@
 //! Backups, restores, and recovery from a lost majority, as an operator types them.
 
 use std::fs;
+use std::io::{self, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
+
+use steadfast_codec::Encode;
+use steadfast_codec::types::{ReleaseVersion, Revision, ShardId};
+use steadfast_raft::backup::{BackedUpShard, BackupBlock, BackupHeader};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::eventually;
 use crate::harness::{ProcessCluster, STEADY, request_init_shards};
@@ -99,6 +105,7 @@ fn interrupt_restore(cluster: &ProcessCluster, node: usize, file: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scheduled_backups_of_an_empty_new_or_half_restored_cluster_displace_no_others() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
     let new = start_cluster_of_one(&mut cluster, "");
@@ -172,6 +179,7 @@ fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survivor_of_a_lost_majority_becomes_a_cluster_that_grows_again_and_refuses_old_nodes() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
     let before = fill(&cluster);
@@ -222,6 +230,7 @@ fn survivor_of_a_lost_majority_becomes_a_cluster_that_grows_again_and_refuses_ol
 }
 
 #[test]
+#[ignore = "slow"]
 fn last_copy_with_a_damaged_log_is_saved_up_to_the_damage() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
     expect(&cluster, 0, "for value in early MIDDLE late later; do steadfast put $value $value; done", (0, ""));
@@ -248,6 +257,7 @@ fn last_copy_with_a_damaged_log_is_saved_up_to_the_damage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn recovery_and_start_say_when_a_node_gets_more_than_its_memory_max() {
     let settings = format!("{STEADY}memory_max = \"8MiB\"\n");
     let nodes = |root: &Path| (1..=5).map(|n| NodeProcess::new(root, &format!("n{n}"), &settings)).collect();
@@ -267,6 +277,7 @@ fn recovery_and_start_say_when_a_node_gets_more_than_its_memory_max() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup() {
     let settings = format!("{STEADY}memory_max = \"8MiB\"\n");
     let nodes = |root: &Path| (1..=4).map(|n| NodeProcess::new(root, &format!("n{n}"), &settings)).collect();
@@ -307,4 +318,54 @@ fn a_change_stream_of_release_0_4_restores() {
         let output = expect(&cluster, 0, &format!("steadfast -o raw {command}"), (0, ""));
         assert_eq!(output.replace(['\0', '\n'], " ").trim(), reply, "{command}");
     }
+}
+
+/// Returns a backup of release 9.0, with content and a block that no release knows yet.
+fn backup_of_a_later_release() -> Vec<u8> {
+    let header = BackupHeader { release: ReleaseVersion { major: 9, minor: 0 }, shards: 1, ..BackupHeader::default() };
+    let shard = BackedUpShard { shard: ShardId::META, keys: 0, bytes: 0, revision: Revision(0) };
+    let (mut file, mut checksum) = (b"stdf-bak\0\x01".to_vec(), 0);
+    for block in [
+        BackupBlock::Header(header).to_bytes(),
+        "~ is an unknown tag".into(),
+        BackupBlock::Shard(shard).to_bytes(),
+        BackupBlock::Content("unknown content".into()).to_bytes(),
+        BackupBlock::End.to_bytes(),
+    ] {
+        checksum = xxh3_64_with_seed(&block, checksum);
+        file.extend_from_slice(&(block, checksum).to_bytes());
+    }
+    file
+}
+
+/// Runs `steadfast backup` against a server that answers each request with `file`.
+fn back_up_from_mock(file: Vec<u8>, to: &Path) -> Output {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let endpoint = listener.local_addr().expect("it is bound").to_string();
+    std::thread::spawn(move || -> io::Result<()> {
+        loop {
+            let (mut client, _) = listener.accept()?;
+            client.peek(&mut [0])?;
+            write!(client, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", file.len())?;
+            client.write_all(&file)?;
+            io::copy(&mut client, &mut io::sink())?;
+        }
+    });
+    Command::new(PROGRAM).args(["backup", "--endpoint", &endpoint, "-f"]).arg(to).output().expect("the program starts")
+}
+
+#[test]
+fn backup_stores_the_file_of_a_later_release_if_it_is_whole() {
+    let (whole, folder) = (backup_of_a_later_release(), tempfile::tempdir().unwrap());
+    let path = folder.path().join("backup");
+    let damaged = whole.iter().map(|byte| if *byte == b'~' { b'!' } else { *byte }).collect();
+    for (file, words) in
+        [(damaged, "damaged"), (whole[..whole.len() - 1].to_vec(), "truncated"), (whole.clone(), "9.0")]
+    {
+        let is_whole = file == whole;
+        let output = back_up_from_mock(file, &path);
+        assert!(String::from_utf8_lossy(&output.stderr).contains(words), "{output:?}");
+        assert_eq!([output.status.success(), path.exists()], [is_whole; 2], "{output:?}");
+    }
+    assert_eq!(fs::read(&path).unwrap(), whole);
 }

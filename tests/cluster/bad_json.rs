@@ -76,6 +76,7 @@ fn state_dependent_cases() -> Vec<BadJsonCase> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bad_json_is_refused_at_every_node_and_changes_nothing() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     for (key, value) in [("name", "alice"), ("top", "9223372036854775807"), ("bottom", "-9223372036854775808")] {
@@ -122,6 +123,7 @@ fn bearer_header() -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_route_requires_the_token_and_refuses_cross_site_writes() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");

@@ -19,6 +19,7 @@ fn bench_command(arguments: &str) -> Command {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_succeeds_over_each_protocol_and_route() {
     let mut dev = DevProcess::start_steady();
     dev.wait_until_up();
@@ -50,6 +51,7 @@ fn bench_succeeds_over_each_protocol_and_route() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compare_succeeds_over_tls() {
     let _turn = acquire_shared_permit();
     let loads = "--only http-get-1,redis-zadd,redis-eval --rounds 1 --time 1s --keys 20";
@@ -67,6 +69,7 @@ fn bench_compare_succeeds_over_tls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compare_refuses_a_mistyped_setting() {
     let dir = env!("CARGO_TARGET_TMPDIR");
     let ended =
@@ -77,6 +80,7 @@ fn bench_compare_refuses_a_mistyped_setting() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn killed_bench_compare_leaves_no_processes_or_files() {
     let _turn = acquire_shared_permit();
     // On a real disk, which the temporary directory may not be.

@@ -18,6 +18,7 @@ const FOUNDING: Duration = Duration::from_millis(1_500);
 /// Kill -9 of any node, at any moment of bootstrap, yields neither two clusters nor a partial one: the same call
 /// resumes.
 #[test]
+#[ignore = "slow"]
 fn bootstrap_resumes_after_a_kill_at_any_step() {
     let mut random = StdRng::seed_from_u64(test_seed());
     for round in 0..kill_rounds() {

@@ -98,6 +98,7 @@ fn import_request_head(query: &str, bytes: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_that_expires_during_import_is_not_stored() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let manifest: Value = serde_json::from_str(get_export(&cluster, 0, "").lines().next().expect("one")).expect("JSON");
@@ -115,6 +116,7 @@ fn a_key_that_expires_during_import_is_not_stored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_import_resumes_at_another_node_when_its_node_stops() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     let [node, other] = cluster.followers();
@@ -138,6 +140,7 @@ fn an_import_resumes_at_another_node_when_its_node_stops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_export_resumes_at_another_node_when_its_node_stops() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     let [node, other] = cluster.followers();
@@ -167,6 +170,7 @@ fn an_export_resumes_at_another_node_when_its_node_stops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_closed_stdout_pipe_is_not_an_error() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     assert_eq!(post_import(&cluster, 0, "", &format!("{MANIFEST}{}", key_lines(2_500))).status, 200);
@@ -182,6 +186,7 @@ fn a_closed_stdout_pipe_is_not_an_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_export_resumes_at_its_cursor_and_counts_all_keys() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
     let lines = format!("{MANIFEST}{}", key_lines(2_500));
@@ -204,6 +209,7 @@ fn an_export_resumes_at_its_cursor_and_counts_all_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_invalid_line_is_reported_and_stops_the_import() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
     let good = |key: &str| format!("{{\"key\": \"{key}\", \"value\": \"v\"}}\n");
@@ -248,6 +254,7 @@ fn an_invalid_line_is_reported_and_stops_the_import() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_import_without_a_majority_reports_its_progress() {
     let mut cluster = ProcessCluster::bootstrap_shards(SMALL, 3);
     let body = format!("{MANIFEST}{{\"key\": \"a\", \"value\": \"v\"}}\n");
@@ -299,6 +306,7 @@ fn read_export_file(path: &Path) -> (Vec<String>, BTreeMap<String, u64>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn import_from_a_cluster_resumes_after_the_command_is_killed() {
     let count: u64 = match std::env::var("STEADFAST_TEST_BULK_KEYS") {
         Ok(text) => text.parse().expect("STEADFAST_TEST_BULK_KEYS is a number"),
@@ -366,6 +374,7 @@ pub(crate) fn file_fingerprints(directory: &Path) -> BTreeMap<PathBuf, (u64, Sys
 }
 
 #[test]
+#[ignore = "slow"]
 fn data_can_be_exported_after_losing_the_majority() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let folder = folder.path();
@@ -420,6 +429,7 @@ fn data_can_be_exported_after_losing_the_majority() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_truncated_export_file_is_refused_by_import_and_can_be_resumed() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
     let folder = tempfile::tempdir().expect("a temporary directory");

@@ -19,6 +19,7 @@ fn run_cli(cluster: &ProcessCluster, words: &[&str]) -> Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_health_check_gets_past_thousands_of_idle_connections() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("its maximum");
@@ -30,6 +31,7 @@ fn a_health_check_gets_past_thousands_of_idle_connections() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn raw_output_is_exactly_the_value_bytes() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let value: Vec<u8> = (0..=u8::MAX).collect();
@@ -42,6 +44,7 @@ fn raw_output_is_exactly_the_value_bytes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn exported_lines_hold_no_unicode_line_breaks() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     cluster.put(0, "a", "one\u{85}two\u{2028}three\u{2029}four".as_bytes());
@@ -51,6 +54,7 @@ fn exported_lines_hold_no_unicode_line_breaks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn show_curl_output_for_a_put_stores_the_same_value_when_run() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     for value in ["a\nb", "it's", "@file", "a\\b", "$HOME `id`", "-x", "\n"] {

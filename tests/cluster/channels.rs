@@ -59,6 +59,7 @@ fn pubsub_messages_reach_subscribers_at_every_node_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_subscriber_that_never_reads_is_disconnected_and_delays_nobody() {
     let (cluster, ports) = start_with_redis_ports();
     let mut publisher = RedisTextClient::connect(ports[0]);

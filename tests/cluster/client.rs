@@ -60,6 +60,7 @@ fn wait_for_all_leaders(cluster: &ProcessCluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn routing_table_names_leaders_even_without_majority() {
     let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     wait_for_all_leaders(&cluster);
@@ -81,6 +82,7 @@ fn routing_table_names_leaders_even_without_majority() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reported_limits_are_the_enforced_ones() {
     let cluster = ProcessCluster::bootstrap(&format!("{STEADY}memory_max = \"5MiB\"\n"));
     let limits = cluster.client(0).send("GET", "/v1/limits", &[], b"").expect("an answer").json();
@@ -96,6 +98,7 @@ fn reported_limits_are_the_enforced_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_client_given_one_node_routes_to_every_leader() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
     wait_for_all_leaders(&cluster);
@@ -121,6 +124,7 @@ fn a_client_given_one_node_routes_to_every_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_batches_keep_their_order_while_a_leader_dies() {
     let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     wait_for_all_leaders(&cluster);
@@ -156,6 +160,7 @@ fn client_batches_keep_their_order_while_a_leader_dies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn routing_client_survives_leader_moves_and_deaths() {
     let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     wait_for_all_leaders(&cluster);
@@ -193,6 +198,7 @@ fn routing_client_survives_leader_moves_and_deaths() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_set_adds_are_all_kept() {
     let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     wait_for_all_leaders(&cluster);
@@ -219,6 +225,7 @@ fn concurrent_set_adds_are_all_kept() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counter_has_acknowledged_increments_and_perhaps_unknown_ones() {
     let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     wait_for_all_leaders(&cluster);
@@ -254,6 +261,7 @@ fn counter_has_acknowledged_increments_and_perhaps_unknown_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_reads_its_own_writes_at_any_node() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
     wait_for_all_leaders(&cluster);

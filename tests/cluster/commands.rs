@@ -49,6 +49,7 @@ fn wait_for_leaders_off_first(cluster: &ProcessCluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn frozen_node_delays_a_cli_command_only_briefly() {
     let cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     cluster.nodes[0].freeze();
@@ -91,6 +92,7 @@ fn frozen_node_delays_a_cli_command_only_briefly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_curl_command_of_a_request_stores_the_same_bytes() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
     let every_byte: Vec<u8> = (0..=u8::MAX).collect();
@@ -110,6 +112,7 @@ fn the_curl_command_of_a_request_stores_the_same_bytes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cli_stores_reads_and_deletes_any_number_of_keys() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
     let names: Vec<_> = (0..1_500).map(|n| format!("k{n}")).collect();
@@ -163,6 +166,7 @@ fn oversized_csv() -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn import_of_a_current_redis_file_loads_its_library_and_reports_the_rest() {
     let cluster = ProcessCluster::bootstrap_shards(SMALL, 1);
     let file = include_bytes!("../../cli/src/command/import/redis/fixtures/redis.rdb");
@@ -176,6 +180,7 @@ fn import_of_a_current_redis_file_loads_its_library_and_reports_the_rest() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_and_log_warn_of_full_memory_and_an_evicted_import() {
     let cluster = ProcessCluster::bootstrap(&format!("{STEADY}memory_max = \"2MiB\"\n"));
     // It fails unless all its writes are admitted before the first is applied.
@@ -194,6 +199,7 @@ fn status_and_log_warn_of_full_memory_and_an_evicted_import() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_and_log_warn_of_differing_or_missing_settings() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     run_cli_until_ok(&cluster, &["import", "-"], &oversized_csv());
@@ -207,6 +213,7 @@ fn status_and_log_warn_of_differing_or_missing_settings() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_wait_ends_despite_an_unresponsive_advertised_address() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     // It takes connections and never answers.

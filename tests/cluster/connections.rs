@@ -22,6 +22,7 @@ const SLOW: usize = 40;
 const SLOW_BYTES_MAX: u64 = 96 << 20;
 
 #[test]
+#[ignore = "slow"]
 fn two_thousand_idle_connections_delay_nobody() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("its maximum");
@@ -43,6 +44,7 @@ fn two_thousand_idle_connections_delay_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_clients_are_served_and_delay_nobody() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let value = "v".repeat(64);
@@ -66,6 +68,7 @@ fn slow_clients_are_served_and_delay_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelined_requests_are_answered_in_order() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let [follower, _] = cluster.followers();
@@ -92,6 +95,7 @@ fn pipelined_requests_are_answered_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn disconnected_clients_leak_no_resources() {
     let cluster = ProcessCluster::bootstrap(SMALL);
     let (leader, followers) = (cluster.wait_for_leader(), cluster.followers());
@@ -121,6 +125,7 @@ fn disconnected_clients_leak_no_resources() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn non_http_bytes_are_rejected() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let node = &cluster.nodes[0];
@@ -141,6 +146,7 @@ fn non_http_bytes_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_longest_idle_client_is_evicted_at_the_connection_limit() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -180,6 +186,7 @@ fn the_longest_idle_client_is_evicted_at_the_connection_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refused_request_does_not_break_the_next_on_its_connection() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let node = &cluster.nodes[0];
@@ -220,6 +227,7 @@ fn a_refused_request_does_not_break_the_next_on_its_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_half_closed_client_gets_its_response() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let ask = |line: &str, rest: &str| {
@@ -247,6 +255,7 @@ fn a_half_closed_client_gets_its_response() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_that_never_read_hold_little_memory() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let value = vec![b'v'; 512 << 10];
@@ -271,6 +280,7 @@ fn clients_that_never_read_hold_little_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bodies_of_tiny_elements_stay_within_the_memory_limit() {
     let cluster = ProcessCluster::bootstrap_exclusive("memory_limit = \"256MiB\"\n", 1);
     let node = &cluster.nodes[0];

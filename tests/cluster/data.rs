@@ -14,6 +14,7 @@ fn post_json(cluster: &ProcessCluster, node: usize, target: &str, body: &Value) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn increments_work_at_any_node_and_respect_bounds() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let mut threads = Vec::new();
@@ -120,6 +121,7 @@ fn transactions_are_atomic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn batch_and_mget_span_shards() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 4);
     let puts: Vec<_> = (0..1_000).map(|i| json!({"put": {"key": format!("k{i}"), "value": format!("{i}")}})).collect();
@@ -162,6 +164,7 @@ fn batch_and_mget_span_shards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mget_without_majority_serves_stale_reads_only() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"v");
@@ -179,6 +182,7 @@ fn mget_without_majority_serves_stale_reads_only() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn batch_checks_conditions_and_reports_each_operation() {
     let cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"1");
@@ -207,6 +211,7 @@ fn batch_checks_conditions_and_reports_each_operation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mget_at_its_size_limit_omits_all_later_values_of_the_slot() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     // Fifteen fit, and leave some room.
@@ -221,6 +226,7 @@ fn mget_at_its_size_limit_omits_all_later_values_of_the_slot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mget_at_its_size_limit_marks_omitted_items_as_retryable() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let value = vec![b'v'; 1 << 20];
@@ -276,6 +282,7 @@ fn fill_keys(cluster: &ProcessCluster, count: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn key_listing_has_every_key_once_in_order_while_a_leader_dies() {
     let count = match std::env::var("STEADFAST_TEST_KEYS") {
         Ok(text) => text.parse().expect("STEADFAST_TEST_KEYS is a number"),
@@ -297,6 +304,7 @@ fn key_listing_has_every_key_once_in_order_while_a_leader_dies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn key_listing_shows_values_and_ttls_and_omits_removed_keys() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
     let ops = json!({"ops": [
@@ -323,6 +331,7 @@ fn key_listing_shows_values_and_ttls_and_omits_removed_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_reads_the_latest_write_in_its_own_replica() {
     let cluster = ProcessCluster::bootstrap(SMALL);
     let read = |node: usize, timeout: &str| {
@@ -353,6 +362,7 @@ fn every_node_reads_the_latest_write_in_its_own_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn requests_follow_common_http_conventions() {
     let cluster = ProcessCluster::bootstrap(&format!("{STEADY}memory_max = \"8MiB\"\n"));
     let send = |method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]| {

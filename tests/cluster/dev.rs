@@ -233,11 +233,13 @@ fn dev_starts_quickly_and_ctrl_c_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dev_leaves_nothing_behind_on_sigterm() {
     check_clean_exit_on(Signal::TERM);
 }
 
 #[test]
+#[ignore = "slow"]
 fn dev_accepts_one_node_but_refuses_two() {
     let (turn, base_port) = (acquire_shared_permit(), free_base_port());
     let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, base_port)).expect("a free port");
@@ -259,6 +261,7 @@ fn dev_accepts_one_node_but_refuses_two() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn killing_dev_kills_its_nodes_including_frozen_ones() {
     let mut dev = DevProcess::start(&[]);
     let pids = dev.wait_until_up();
@@ -270,6 +273,7 @@ fn killing_dev_kills_its_nodes_including_frozen_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_whose_dev_parent_has_exited_does_not_start() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -282,6 +286,7 @@ fn a_node_whose_dev_parent_has_exited_does_not_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dev_names_the_port_that_is_in_use_and_starts_nothing() {
     let (turn, base_port) = (acquire_shared_permit(), free_base_port());
     let taken = base_port + 102;
@@ -297,6 +302,26 @@ fn dev_names_the_port_that_is_in_use_and_starts_nothing() {
 }
 
 #[test]
+fn dev_opens_the_sentinel_ports_only_if_all_are_free() {
+    let (turn, base_port) = (acquire_shared_permit(), free_base_port());
+    let is_open = |node| TcpStream::connect((Ipv4Addr::LOCALHOST, base_port + 500 + node)).is_ok();
+    let other_program = TcpListener::bind((Ipv4Addr::LOCALHOST, base_port + 502)).expect("a free port");
+    let mut dev = DevProcess::start_at_port(turn, base_port, &[], Stdio::null(), &[]);
+    dev.wait_until_up();
+    let (_, stderr) = dev.output();
+    assert!(stderr.contains(&format!("port {} is in use", base_port + 502)), "{stderr}");
+    assert_eq!([1, 3].map(is_open), [false; 2]);
+
+    drop(other_program);
+    dev.send_signal(Signal::TERM);
+    assert!(dev.wait_for_exit().success());
+    dev.restart(&[]);
+    dev.wait_until_up();
+    assert_eq!([1, 2, 3].map(is_open), [true; 3]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn dev_shows_the_log_of_a_node_that_died_at_startup() {
     let env = [("STEADFAST_HEARTBEAT_MS", "1")];
     let mut dev = DevProcess::start_with(acquire_shared_permit(), &[], Stdio::null(), &env);
@@ -308,6 +333,7 @@ fn dev_shows_the_log_of_a_node_that_died_at_startup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dev_resumes_from_a_given_data_directory() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let data = home.path().join("kept");
@@ -346,6 +372,7 @@ fn dev_resumes_from_a_given_data_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_printed_by_dev_work_also_with_a_token() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let file = home.path().join("my token");
@@ -407,6 +434,7 @@ fn press_button(console: &mut TestHttpClient, node_and_action: &str) -> (u16, St
 }
 
 #[test]
+#[ignore = "slow"]
 fn console_buttons_fail_any_node_but_the_last_and_always_get_an_answer() {
     const TOKEN: &str = "not-easily-guessed-0123";
     let home = tempfile::tempdir().expect("a temporary directory");
@@ -443,6 +471,7 @@ fn console_buttons_fail_any_node_but_the_last_and_always_get_an_answer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dev_handles_key_presses_and_restores_the_terminal() {
     let mut terminal = PseudoTerminal::new();
     let before = tcgetattr(&terminal.program).expect("a terminal").local_modes;

@@ -47,6 +47,7 @@ fn assert_still_serves(cluster: &ProcessCluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_log_of_another_directory_is_refused() {
     let mut cluster = cluster_with_writes();
     cluster.nodes[0].kill();
@@ -61,6 +62,7 @@ fn the_log_of_another_directory_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_with_one_foreign_segment_is_refused() {
     let mut cluster = cluster_with_writes();
     cluster.nodes[0].kill();
@@ -71,6 +73,7 @@ fn a_log_with_one_foreign_segment_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deleted_log_is_refused() {
     let mut cluster = cluster_with_writes();
     let node = &mut cluster.nodes[2];
@@ -86,6 +89,7 @@ fn a_deleted_log_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wiped_directory_does_not_vote_under_its_old_id() {
     let mut cluster = cluster_with_writes();
     let node = &mut cluster.nodes[2];
@@ -103,6 +107,7 @@ fn a_wiped_directory_does_not_vote_under_its_old_id() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_old_directory_is_refused_by_the_peers() {
     let mut cluster = cluster_with_writes();
     cluster.nodes[2].stop();
@@ -124,6 +129,7 @@ fn a_restored_old_directory_is_refused_by_the_peers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_old_log_is_refused_by_the_peers() {
     let mut cluster = cluster_with_writes();
     let (log, kept) = (cluster.nodes[2].data.join("log"), cluster.root.path().join("kept"));
@@ -148,6 +154,7 @@ fn a_restored_old_log_is_refused_by_the_peers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cloned_directory_running_beside_its_original_is_refused() {
     let mut cluster = cluster_with_writes();
     let mut twin = NodeProcess::new(cluster.root.path(), "twin", SMALL);
@@ -164,6 +171,7 @@ fn a_cloned_directory_running_beside_its_original_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_process_on_a_directory_is_refused() {
     let mut cluster = cluster_with_writes();
     let mut second = NodeProcess::new(cluster.root.path(), "second", SMALL);
@@ -175,6 +183,7 @@ fn a_second_process_on_a_directory_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_byte_in_synced_data_is_refused() {
     let mut cluster = cluster_with_writes();
     cluster.nodes[1].kill();
@@ -197,6 +206,7 @@ fn a_flipped_byte_in_synced_data_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_starts_despite_an_unsynced_torn_tail() {
     let mut cluster = cluster_with_writes();
     for bytes in [1, 80, 88, 500] {
@@ -222,6 +232,7 @@ fn a_node_starts_despite_an_unsynced_torn_tail() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unusable_data_directories_are_refused() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let refused = |data: &Path, words: &[&str]| {
@@ -244,6 +255,7 @@ fn unusable_data_directories_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_reports_ports_already_in_use() {
     let cluster = ProcessCluster::start(SMALL);
     let mut second = NodeProcess::new(cluster.root.path(), "second", SMALL);

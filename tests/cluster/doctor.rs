@@ -27,6 +27,7 @@ fn findings(output: &Output) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn doctor_diagnoses_without_a_quorum_and_its_bundle_has_no_secrets_keys_or_values() {
     let cluster = ProcessCluster::start_with_nodes(|root| {
         fs::write(root.join("token"), TOKEN).expect("a new file");

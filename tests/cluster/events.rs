@@ -82,6 +82,7 @@ fn watch_streams_resume_and_survive_their_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_over_http_reach_subscribers_at_other_nodes() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let target = "/v1/subscribe?channel=a&channel=b&pattern=c*";
@@ -103,6 +104,7 @@ fn messages_over_http_reach_subscribers_at_other_nodes() {
 
 /// A browser's `EventSource` reconnects when a stream ends, but not after any status but 200.
 #[test]
+#[ignore = "slow"]
 fn event_source_is_told_to_reconnect_during_an_outage() {
     let mut cluster = ProcessCluster::start(STEADY);
     let mut early = EventStreamClient::open(&cluster.nodes[0], "/v1/subscribe?channel=a", SERVER_SENT);

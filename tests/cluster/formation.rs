@@ -36,6 +36,7 @@ fn wait_for_new_id(cluster: &ProcessCluster, index: usize, earlier: u64) -> u64 
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
     let mut cluster = ProcessCluster::start_with_nodes(|root| forming_nodes(root, 4, 3));
     let id = wait_for_new_id(&cluster, 3, 3);
@@ -79,6 +80,7 @@ fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_of_a_former_cluster_removes_nobody_from_the_one_at_its_peers_addresses() {
     let mut cluster = ProcessCluster::start_with_nodes(|root| forming_nodes(root, 3, 3));
     cluster.wait_ready();
@@ -104,6 +106,7 @@ fn node_of_a_former_cluster_removes_nobody_from_the_one_at_its_peers_addresses()
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_is_served_at_a_unix_socket_that_survives_a_kill() {
     let mut cluster = ProcessCluster::start_with_nodes(|root| {
         let mut nodes = forming_nodes(root, 1, 1);

@@ -97,6 +97,7 @@ pub(crate) fn assert_problem(response: &TestHttpResponse, status: u16, code: &st
 }
 
 #[test]
+#[ignore = "slow"]
 fn bad_requests_are_refused_and_change_nothing() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     cluster.put(0, "k", b"kept");
@@ -123,6 +124,7 @@ fn bad_requests_are_refused_and_change_nothing() {
 
 /// Our header limits apply before those of the HTTP library, which gives no explanation.
 #[test]
+#[ignore = "slow"]
 fn oversized_heads_and_bad_methods_get_clear_errors() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let mut client = cluster.client(0);
@@ -144,6 +146,7 @@ fn oversized_heads_and_bad_methods_get_clear_errors() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_that_route_themselves_are_told_where_the_leader_is() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     cluster.put(0, "k", b"0");
@@ -180,6 +183,7 @@ fn clients_that_route_themselves_are_told_where_the_leader_is() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn import_before_bootstrap_is_refused_and_changes_nothing() {
     let cluster = ProcessCluster::start(STEADY);
     let lines = "{\"export\": {\"format\": 1}}\n{\"key\": \"a\", \"value\": \"v\"}\n\
@@ -193,6 +197,7 @@ fn import_before_bootstrap_is_refused_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_start_fails_naming_a_listen_address_that_is_in_use() {
     let cluster = ProcessCluster::start(STEADY);
     let mut twin = NodeProcess::new(cluster.root.path(), "twin", STEADY);
@@ -204,6 +209,7 @@ fn node_start_fails_naming_a_listen_address_that_is_in_use() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_nodes_advertising_one_address_are_named_in_the_error() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     let wrong = cluster.nodes[0].peer.to_string();
@@ -233,6 +239,7 @@ fn two_nodes_advertising_one_address_are_named_in_the_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn body_size_is_limited_whether_chunked_or_not() {
     let cluster = ProcessCluster::bootstrap(&format!("{SMALL}value_bytes_max = {VALUE_BYTES_MAX}\n"));
     let node = cluster.followers()[0];
@@ -296,6 +303,7 @@ fn keys_may_hold_any_bytes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn conditional_writes_are_decided_consistently_across_nodes() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let [one, other] = cluster.followers();
@@ -363,6 +371,7 @@ fn keys_expire_after_their_ttl() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bootstrap_happens_once_with_the_requested_settings() {
     let cluster = ProcessCluster::start(STEADY);
     let peers = cluster.peer_addresses();
@@ -425,6 +434,7 @@ fn check_foreign_nodes_kept(cluster: &ProcessCluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bootstrap_resumes_once_all_nodes_are_up() {
     let mut cluster = ProcessCluster::start(SMALL);
     let peers = cluster.peer_addresses();
@@ -446,6 +456,7 @@ fn bootstrap_resumes_once_all_nodes_are_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_refuses_to_start_with_invalid_settings() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let refused = |flags: &[&str], words: &[&str]| {

@@ -55,6 +55,7 @@ fn assert_run_passed(ended: &Output, folder: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_jepsen_run_injects_faults_heals_and_verifies() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -97,6 +98,7 @@ fn a_jepsen_run_injects_faults_heals_and_verifies() {
 
 /// The second node's log is damaged where it was durable: it must stop, and that does not count as a failure.
 #[test]
+#[ignore = "slow"]
 fn node_stopping_on_a_corrupt_log_does_not_fail_the_jepsen_run() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -120,6 +122,7 @@ fn node_stopping_on_a_corrupt_log_does_not_fail_the_jepsen_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn interrupted_jepsen_run_leaves_no_process() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -164,6 +167,7 @@ fn power_cuts_lose_nothing_and_the_run_cleans_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jepsen_doctor_lists_every_fault_and_cleans_up() {
     let _turn = acquire_shared_permit();
     let mut doctor = jepsen_command(&["doctor"]);
@@ -220,6 +224,7 @@ fn leftovers_of_a_killed_jepsen_run_are_cleaned_by_the_next() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn skipped_requested_fault_fails_the_jepsen_run() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -239,6 +244,7 @@ fn skipped_requested_fault_fails_the_jepsen_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jepsen_tests_an_existing_cluster_and_leaves_its_keys_unchanged() {
     let cluster = ProcessCluster::bootstrap_shards("", 2);
     cluster.put(0, "mine", b"stays");

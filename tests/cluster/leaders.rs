@@ -65,6 +65,7 @@ fn shard_terms(cluster: &ProcessCluster, node: usize) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaders_rebalance_after_each_crash_and_restart() {
     let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     wait_for_balanced_leaders(&cluster, EVEN_MAX, "at the start");
@@ -84,6 +85,7 @@ fn leaders_rebalance_after_each_crash_and_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaders_rebalance_after_a_rolling_restart() {
     let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
@@ -111,6 +113,7 @@ fn transfer_leader(cluster: &ProcessCluster, node: usize, to: usize) -> TestHttp
 }
 
 #[test]
+#[ignore = "slow"]
 fn manual_leader_transfer_fails_no_request() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
@@ -133,6 +136,7 @@ fn manual_leader_transfer_fails_no_request() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transfer_to_an_ineligible_node_is_refused() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"v");
@@ -162,6 +166,7 @@ fn a_transfer_to_an_ineligible_node_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_is_taken_on_the_requested_node() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     cluster.put(0, "k", b"v");

@@ -13,7 +13,10 @@
 //! `STEADFAST_TEST_ROUNDS` is how often leaders are killed (3 by default); all other counts follow from it. A failed
 //! test prints what the nodes wrote to standard error, and its seed. `STEADFAST_TEST_KEYS` and
 //! `STEADFAST_TEST_BULK_KEYS` are how many keys are listed while a leader dies, and how many are copied between
-//! clusters. A test that needs root or another program is ignored, and says what it needs; `-- --ignored` runs those.
+//! clusters.
+//!
+//! Plain `cargo test` runs a few for each protocol, for failovers, restarts and backups, which need no other program.
+//! The others are ignored, as slow or with what they need, and `.ci/run` or `.ci/all` runs them.
 
 #![expect(clippy::disallowed_methods, reason = "real processes live in real time")]
 #![expect(clippy::print_stdout, reason = "what was measured, and what a failed test needs")]

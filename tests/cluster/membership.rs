@@ -146,6 +146,7 @@ fn check_long_poll_any_node(cluster: &ProcessCluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_node_is_a_cluster_and_grows_to_three_under_load() {
     let mut cluster = ProcessCluster::start(STEADY);
     let peers = cluster.peer_addresses();
@@ -421,6 +422,7 @@ impl ResizingCluster {
 
 /// With `STEADFAST_TEST_ROUNDS=90` each kind of change is hit ten times at each of the three.
 #[test]
+#[ignore = "slow"]
 fn a_membership_change_ends_whichever_node_is_killed_during_it() {
     let seed = test_seed();
     let mut cluster = ProcessCluster::bootstrap_shards(SMALL, 3);

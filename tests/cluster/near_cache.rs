@@ -33,6 +33,7 @@ async fn wait_for_hit(near: &NearCache, key: &str, expected: Option<&str>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn near_cache_follows_writes_deletions_and_a_failover() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
     let leader = cluster.wait_for_leader();

@@ -41,6 +41,7 @@ fn read_to_end(mut stream: TcpStream) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn garbage_sent_to_the_peer_port_does_not_disturb_the_cluster() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let node = &cluster.nodes[0];
@@ -67,6 +68,7 @@ fn garbage_sent_to_the_peer_port_does_not_disturb_the_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn peers_of_another_version_or_cluster_are_refused_with_a_reason() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let mut stream = connect_to_peer_port(&cluster);
@@ -80,6 +82,7 @@ fn peers_of_another_version_or_cluster_are_refused_with_a_reason() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silent_peer_connections_are_closed() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let node = &cluster.nodes[0];
@@ -99,6 +102,7 @@ fn silent_peer_connections_are_closed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn peers_connect_despite_many_unauthenticated_connections() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     // More than the node's limit of concurrent handshakes.

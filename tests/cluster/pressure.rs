@@ -101,6 +101,7 @@ fn directory_bytes(directory: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_frozen_follower_catches_up_by_snapshot() {
     let pressure = pressure_params();
     let cluster = ProcessCluster::bootstrap_exclusive(pressure.settings, 1);
@@ -116,6 +117,7 @@ fn a_frozen_follower_catches_up_by_snapshot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_follower_catches_up_by_snapshot() {
     let pressure = pressure_params();
     let mut cluster = ProcessCluster::bootstrap_exclusive(pressure.settings, 1);
@@ -149,6 +151,7 @@ fn wait_for_snapshot_catch_up(cluster: &ProcessCluster, follower: usize, load: B
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_writes_share_fsyncs() {
     let cluster = ProcessCluster::bootstrap_exclusive("", 1);
     let leader = cluster.wait_for_leader();

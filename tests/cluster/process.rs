@@ -19,8 +19,11 @@ use super::harness::{ProcessCluster, SMALL, acquire_shared_permit};
 use crate::eventually_within;
 use crate::http::TestHttpClient;
 
-/// The program under test.
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_steadfast");
+/// The program under test. The variable names another, such as an optimised one, by its absolute path.
+pub(crate) const PROGRAM: &str = match option_env!("STEADFAST_TEST_PROGRAM") {
+    Some(program) => program,
+    None => env!("CARGO_BIN_EXE_steadfast"),
+};
 
 /// The ports that the data of releases names. They lie below those of [`free_address`].
 pub(crate) const PORTS_RECORDED: std::ops::Range<u16> = 17_801..17_815;
@@ -247,6 +250,7 @@ pub(crate) fn free_address() -> SocketAddr {
 const FILES_MISSED: Duration = Duration::from_millis(2_500);
 
 #[test]
+#[ignore = "slow"]
 fn a_node_survives_broken_stderr_and_sighup() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"v");
@@ -282,6 +286,7 @@ fn a_node_survives_broken_stderr_and_sighup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_survives_running_out_of_file_descriptors() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");

@@ -124,6 +124,7 @@ pub(crate) fn open_redis_ports(cluster: &mut ProcessCluster) -> [u16; 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn readonly_reads_are_fresh_under_watch_and_after_a_write() {
     let mut cluster = ProcessCluster::bootstrap("");
     let ports = open_redis_ports(&mut cluster);
@@ -145,6 +146,7 @@ fn readonly_reads_are_fresh_under_watch_and_after_a_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn open_and_unread_transactions_stay_within_memory_limit() {
     let mut cluster = ProcessCluster::bootstrap_exclusive("memory_limit = \"256MiB\"\n", 1);
     let ports = open_redis_ports(&mut cluster);
@@ -255,6 +257,7 @@ fn check_counts_survive_kill(client: &mut RedisTextClient, pid: u32) {
 const SAVED: &str = "cli/src/command/import/redis/fixtures/small.rdb";
 
 #[test]
+#[ignore = "slow"]
 fn import_from_redis_keeps_ttls() {
     let mut dev = DevProcess::start_steady();
     dev.wait_until_up();

@@ -43,6 +43,7 @@ fn cluster_led_by(node: usize) -> (ProcessCluster, [RedisTextClient; 2]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn script_kill_at_any_node_ends_a_script_that_has_delayed_no_write() {
     let (cluster, [mut caller, mut other]) = cluster_led_by(2);
     assert_eq!(other.run_command("SCRIPT KILL"), NOT_BUSY);
@@ -58,6 +59,7 @@ fn script_kill_at_any_node_ends_a_script_that_has_delayed_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn script_kill_after_a_change_of_leader_ends_the_script_for_good() {
     let (cluster, [mut caller, mut other]) = cluster_led_by(0);
     for (keys, next) in [("1 a", 1), ("1 c", 0), ("2 a b", 2)] {
@@ -71,6 +73,7 @@ fn script_kill_after_a_change_of_leader_ends_the_script_for_good() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn killed_script_in_a_pipeline_does_not_run_again() {
     let (cluster, [mut caller, mut other]) = cluster_led_by(2);
     caller.send(&format!("INCR a\r\n{}INCR a\r\n", endless_script("1 a")));
@@ -80,6 +83,7 @@ fn killed_script_in_a_pipeline_does_not_run_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn script_writes_as_often_as_its_setting_allows() {
     // Unoptimised and beside other tests, so many writes outlast the longest deadline that a request can have.
     let mut cluster = ProcessCluster::bootstrap_exclusive("script_writes_max = 101000\nscript_timeout_ms = 10000\n", 1);

@@ -27,6 +27,7 @@ fn damage_marker_below(directory: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damaged_snapshot_and_log_are_found_and_replaced_before_a_restart() {
     let mut cluster = ProcessCluster::bootstrap(&format!("{STEADY}scrub_interval_ms = 600\n"));
     cluster.put(0, "marked", MARKER);

@@ -94,6 +94,7 @@ fn http_writes_are_fenced_on_every_shard_and_bad_requests_are_explained() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_under_a_lock_take_turns_and_stop_before_it_is_lost() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let mut observer = spawn(&cluster, "elect job -o raw", None);
@@ -125,6 +126,7 @@ fn commands_under_a_lock_take_turns_and_stop_before_it_is_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn registered_key_lasts_as_long_as_its_command_and_watchers_see_why_it_ends() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
     let mut watch = piped_command(&cluster, "watch web/ -o json", None);
@@ -146,6 +148,7 @@ fn registered_key_lasts_as_long_as_its_command_and_watchers_see_why_it_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repeat_with_an_idempotency_key_gets_the_first_reply_after_a_restart_of_all_nodes() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
     let requests = [
@@ -181,6 +184,7 @@ fn repeat_with_an_idempotency_key_gets_the_first_reply_after_a_restart_of_all_no
 }
 
 #[test]
+#[ignore = "slow"]
 fn command_and_its_children_end_when_the_lock_is_released_or_its_wrapper_is_killed() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
     // The output stays open while the grandchild lives, which is until the test's input closes.

@@ -146,6 +146,7 @@ fn p99(mut times: Vec<Duration>) -> Option<Duration> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_keys_fit_in_memory_and_survive_a_restart() {
     let keys = key_count();
     let checked = KEYS_CHECKED <= keys;

@@ -14,6 +14,7 @@ fn connect_redis(dev: &DevProcess, node: u16) -> RedisTextClient {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_write_does_not_hold_up_other_shards() {
     let mut dev = DevProcess::start_alone();
     dev.wait_until_up();
@@ -49,6 +50,7 @@ fn a_long_write_does_not_hold_up_other_shards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fcall_at_a_resumed_node_runs_the_latest_function_library() {
     let mut dev = DevProcess::start(&[]);
     let paused = Pid::from_raw(dev.wait_until_up()[2].cast_signed()).expect("a process");

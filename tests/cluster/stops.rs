@@ -25,6 +25,7 @@ const ATTEMPTS: usize = 10;
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_without_followers_refuses_and_serves_no_stale_read() {
     let cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"before");
@@ -113,6 +114,7 @@ pub(crate) fn assert_only_rejections(outcome: &LoadOutcome) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rolling_restart_fails_no_request() {
     let mut cluster = ProcessCluster::bootstrap_exclusive(SMALL, 6);
     let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
@@ -133,6 +135,7 @@ fn a_rolling_restart_fails_no_request() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_connection_gets_one_more_response_during_shutdown() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"v");
@@ -154,6 +157,7 @@ fn an_idle_connection_gets_one_more_response_during_shutdown() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_connections_delay_shutdown_only_briefly() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     let [follower, _] = cluster.followers();
@@ -169,6 +173,7 @@ fn idle_connections_delay_shutdown_only_briefly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn systemd_is_notified_of_readiness_and_shutdown() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -190,6 +195,7 @@ fn systemd_is_notified_of_readiness_and_shutdown() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_signalled_during_startup_stops() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -208,6 +214,7 @@ fn a_node_signalled_during_startup_stops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_without_a_cluster_stops_at_once() {
     let mut cluster = ProcessCluster::start(SMALL);
     let asked = Instant::now();
@@ -221,6 +228,7 @@ const GAP_MAX: Duration = Duration::from_secs(2);
 const WRITES_PER_ROUND: usize = 200;
 
 #[test]
+#[ignore = "slow"]
 fn killed_leaders_lose_nothing_and_are_soon_replaced() {
     let mut cluster = ProcessCluster::bootstrap_exclusive(SMALL, 1);
     let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
@@ -251,6 +259,7 @@ fn killed_leaders_lose_nothing_and_are_soon_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_use_all_their_threads_and_lose_nothing() {
     let mut cluster = ProcessCluster::bootstrap_shards(&format!("{SMALL}threads = 4\n"), 6);
     let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
@@ -289,6 +298,7 @@ fn all_nodes_killed_at_once_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repeatedly_killed_node_recovers_each_time() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan { writers: 4, readers: 1, value_bytes: 10_000 });

@@ -61,6 +61,7 @@ fn lossy_text(bytes: &[u8]) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_with_a_token_serves_only_callers_that_present_it() {
     let cluster = start_with_tokens([TOKEN; 3]);
     let done = cluster.run_init("30s");
@@ -102,6 +103,7 @@ fn a_cluster_with_a_token_serves_only_callers_that_present_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_with_different_tokens_refuse_each_other_with_advice() {
     let cluster = start_with_tokens([TOKEN, TOKEN, OTHER]);
     let failed = cluster.run_init("5s");
@@ -113,6 +115,7 @@ fn nodes_with_different_tokens_refuse_each_other_with_advice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jepsen_needs_the_token_of_a_protected_cluster() {
     let cluster = start_with_tokens([TOKEN; 3]);
     let done = cluster.run_init("30s");
@@ -168,6 +171,7 @@ impl TokenProtectedCluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn users_can_log_in_at_every_node_and_without_a_majority() {
     let mut cluster = start_with_tokens([TOKEN; 3]);
     assert!(cluster.run_init("30s").status.success());
@@ -215,6 +219,7 @@ fn users_can_log_in_at_every_node_and_without_a_majority() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_token_is_replaced_node_by_node_without_a_stop() {
     let mut cluster = start_with_tokens([TOKEN; 3]);
     assert!(cluster.run_init("30s").status.success());
@@ -238,6 +243,7 @@ fn cluster_token_is_replaced_node_by_node_without_a_stop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn probes_pass_in_plaintext_where_client_certificates_are_required() {
     let (_turn, root) = (acquire_shared_permit(), tempfile::tempdir().expect("a temporary directory"));
     let made = Command::new(PROGRAM).args(["certs", "*.nodes.example", "--dir"]).arg(root.path()).output();

@@ -55,6 +55,7 @@ fn check_openmetrics(metrics: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn healthy_nodes_pass_probes_and_serve_metrics() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     cluster.put(0, "k", b"v");
@@ -87,6 +88,7 @@ fn healthy_nodes_pass_probes_and_serve_metrics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_are_equal_after_load() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
@@ -98,6 +100,7 @@ fn replicas_are_equal_after_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_without_a_majority_is_live_but_not_ready() {
     let cluster = ProcessCluster::bootstrap(SMALL);
     let leader = cluster.wait_for_leader();
@@ -105,6 +108,7 @@ fn a_leader_without_a_majority_is_live_but_not_ready() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_without_a_majority_is_live_but_not_ready() {
     let cluster = ProcessCluster::bootstrap(SMALL);
     let [follower, _] = cluster.followers();
@@ -151,6 +155,7 @@ fn check_live_but_not_ready(mut cluster: ProcessCluster, alone: usize) {
 
 /// What operators are told: by logs, and by commands that reach one node alone, as from behind a router.
 #[test]
+#[ignore = "slow"]
 fn operator_warnings_appear_once_and_agree_across_nodes() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     for node in &cluster.nodes {
@@ -195,6 +200,7 @@ fn operator_warnings_appear_once_and_agree_across_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cli_errors_suggest_cli_commands() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     let advises = |cluster: &ProcessCluster, arguments: &[&str], code: i32, advice: &str| {
@@ -216,6 +222,7 @@ fn cli_errors_suggest_cli_commands() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bootstrap_with_a_node_down_fails_and_changes_nothing() {
     let mut cluster = ProcessCluster::start(SMALL);
     let peers = cluster.peer_addresses();
@@ -231,6 +238,7 @@ fn bootstrap_with_a_node_down_fails_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cli_commands_work_and_return_documented_exit_codes() {
     let mut cluster = ProcessCluster::start(SMALL);
     let peers = cluster.peer_addresses();

@@ -58,6 +58,7 @@ fn long_poll_all_nodes(cluster: &ProcessCluster, etag: Option<&str>, change: imp
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_poll_sees_a_new_version_at_any_node() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let mut first = String::new();
@@ -99,6 +100,7 @@ fn a_long_poll_sees_a_new_version_at_any_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopping_node_responds_to_pending_long_polls() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     let etag = put(&cluster, "", b"one");
@@ -117,6 +119,7 @@ fn a_stopping_node_responds_to_pending_long_polls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_cli_waits_and_reads_its_own_writes_at_any_node() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let run = |node: usize, words: &[&str]| {

@@ -18,6 +18,7 @@ pub(super) struct PastRelease {
 pub(super) const V0_1: PastRelease = PastRelease { version: "0.1.0", commit: "45b3849" };
 pub(super) const V0_2: PastRelease = PastRelease { version: "0.2.0", commit: "d2ea9de" };
 pub(super) const V0_3: PastRelease = PastRelease { version: "0.3.0", commit: "9d04e47" };
+pub(super) const V0_4: PastRelease = PastRelease { version: "0.4.0", commit: "c132a9d" };
 
 impl PastRelease {
     /// Returns whether it has more than strings over HTTP: the Redis port, users and namespaces.

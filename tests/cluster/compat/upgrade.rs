@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::archives::snapshot_shards;
-use super::releases::{PastRelease, V0_1, V0_2, V0_3};
+use super::releases::{PastRelease, V0_1, V0_2, V0_3, V0_4};
 use super::session::{CompatClient, enable_features, join_args};
 use super::writes::CompatDataWriter;
 use super::{across_shards, contents};
@@ -47,6 +47,12 @@ fn release_0_2_is_upgraded_under_load() {
 #[ignore = "needs release 0.3.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
 fn release_0_3_is_upgraded_under_load() {
     upgrade_under_load(V0_3);
+}
+
+#[test]
+#[ignore = "needs release 0.4.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
+fn release_0_4_is_upgraded_under_load() {
+    upgrade_under_load(V0_4);
 }
 
 fn upgrade_under_load(release: PastRelease) {
@@ -103,18 +109,67 @@ fn release_0_2_and_this_build_apply_redis_writes_identically() {
 #[ignore = "needs release 0.3.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
 fn release_0_3_and_this_build_apply_all_writes_identically() {
     let cluster = start_mixed_cluster(V0_3);
+    check_commits_across_builds(&cluster);
+    check_mixed_cluster(cluster, V0_3, |session| session.memcached("flush_all 86400|") == "OK|");
+}
+
+#[test]
+#[ignore = "needs release 0.4.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
+fn release_0_4_and_this_build_apply_all_writes_identically() {
+    let cluster = start_mixed_cluster(V0_4);
+    check_commits_across_builds(&cluster);
+    check_mixed_cluster(cluster, V0_4, |client| {
+        let session = client.http_request("POST", "/v1/sessions?ttl=1h", b"").json()["id"].clone();
+        client.redis(&format!("LOCK one-key {session} IDEMPOTENT job-{session}"));
+        let released = client.try_redis(&format!("UNLOCK one-key {session} IDEMPOTENT job-{session}"));
+        client.redis(&format!("SESSION CLOSE {session}"));
+        released.inspect_err(|refused| assert!(refused.starts_with("KEYREUSED"), "{refused}")).is_ok()
+    });
+}
+
+/// Backup jobs are often upgraded after their cluster.
+#[test]
+#[ignore = "needs release 0.4.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
+fn command_of_release_0_4_backs_up_and_restores_this_build() {
+    let (old, folder) = (V0_4.binary_path(), tempfile::tempdir().unwrap());
+    let start = || {
+        let cluster = ProcessCluster::start_with_nodes(|root| {
+            let mut node = NodeProcess::new(root, "n1", STEADY);
+            enable_features(V0_4, &mut node, root);
+            vec![node]
+        });
+        let mut cluster = cluster.into_bootstrapped(SHARDS_MIXED);
+        // The node runs already, so this chooses only the command line.
+        old.clone_into(&mut cluster.nodes[0].program);
+        (CompatClient::open(&cluster.nodes[0]), cluster)
+    };
+    let file = folder.path().join("backup");
+    let ((mut client, source), mut writer) = (start(), CompatDataWriter::default());
+    for round in ["old", "new"] {
+        writer.write_round(&mut client, round);
+    }
+    let expected = contents::without_cluster_state(contents::read_contents(&mut client, &writer.logins));
+    client.run_cli(&format!("backup -f {}", file.display()));
+    drop(source);
+
+    let (mut client, _target) = start();
+    client.run_cli(&format!("restore {}", file.display()));
+    let found = contents::without_cluster_state(contents::read_contents(&mut client, &writer.logins));
+    contents::assert_same_contents(&expected, &found);
+}
+
+fn check_commits_across_builds(cluster: &ProcessCluster) {
     // The node that coordinates, that of the first shard, and that of the second.
     for leaders in
         [[NEW, NEW, NEW], [NEW, NEW, OLD], [NEW, OLD, OLD], [OLD, OLD, OLD], [OLD, OLD, NEW], [OLD, NEW, NEW]]
     {
-        (0..).zip(leaders).for_each(|(shard, leader)| transfer_leaders_to(&cluster, shard..=shard, leader));
+        (0..).zip(leaders).for_each(|(shard, leader)| transfer_leaders_to(cluster, shard..=shard, leader));
         for asked in [NEW, OLD] {
             println!("nodes {leaders:?} lead, node {asked} is asked");
             across_shards::check_requests(&mut CompatClient::open(&cluster.nodes[asked]));
             cluster.assert_replicas_equal();
         }
     }
-    check_mixed_cluster(cluster, V0_3, |session| session.memcached("flush_all 86400|") == "OK|");
 }
 
 #[test]

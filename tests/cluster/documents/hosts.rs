@@ -89,6 +89,7 @@ impl Drop for Hosts {
 }
 
 #[test]
+#[ignore = "slow"]
 fn production_setup_and_its_administration_work() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");

@@ -50,6 +50,7 @@ fn run_commands(page: &[Example]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_print_what_their_pages_show() {
     let pages = pages_with(|page| for_dev(page).next().is_some() && !needs_redis_cli(page));
     pages.iter().for_each(|page| run_commands(page));

@@ -1,7 +1,7 @@
 //! Short commands that cost much, and clients that stall, keep a process within its `memory_limit`, and do not hold up
 //! other clients.
 //!
-//! An unoptimised build gets through few commands. `STEADFAST_TEST_PROGRAM` names another build to test.
+//! An unoptimised server gets through few commands, and its code alone takes some 70 MiB, so these need an optimised one.
 
 mod cgroup;
 mod clients;
@@ -10,9 +10,8 @@ mod neighbours;
 #[path = "../../simulation/src/draw/synopsis.rs"]
 mod synopsis;
 
-use std::path::PathBuf;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{env, thread};
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -20,7 +19,7 @@ use rand::rngs::StdRng;
 use self::cgroup::MemoryCgroup;
 use self::clients::{Ports, connect_and_send, run_pipeline};
 use crate::harness::ProcessCluster;
-use crate::process::{NodeProcess, free_address};
+use crate::process::free_address;
 use crate::redis::RedisTextClient;
 use crate::test_seed;
 
@@ -34,10 +33,6 @@ struct LimitedCluster {
     cgroups: Vec<MemoryCgroup>,
 }
 
-fn other_program() -> Option<PathBuf> {
-    env::var_os("STEADFAST_TEST_PROGRAM").map(PathBuf::from)
-}
-
 impl LimitedCluster {
     fn start(limit_mib: u64, shards: u32, policy: &str) -> Self {
         let mut cluster = ProcessCluster::bootstrap_exclusive(&format!("memory_limit = \"{limit_mib}MiB\"\n"), shards);
@@ -47,7 +42,6 @@ impl LimitedCluster {
         for (number, node) in cluster.nodes.iter_mut().enumerate() {
             let cgroup = MemoryCgroup::create(&number.to_string(), limit_mib << 20);
             node.kill();
-            node.program = other_program().unwrap_or_else(|| node.program.clone());
             node.start_with_flags(if number == 0 { &flags } else { &[] });
             cgroups.extend(cgroup.inspect(|cgroup| cgroup.add(node.pid())));
         }
@@ -67,7 +61,7 @@ fn check_peak(limit_mib: u64, shards: u32, policy: &str) {
     let (ports, random) = (limited.ports, &mut StdRng::seed_from_u64(seed));
     let stalling = (0..3).flat_map(|_| ports.stalling_requests(random));
     let _stalled: Vec<_> = stalling.map(|(address, request)| connect_and_send(address, &request)).collect();
-    let end = Instant::now() + Duration::from_secs(if other_program().is_some() { 30 } else { 5 });
+    let end = Instant::now() + Duration::from_secs(30);
     let amplify = |number| {
         let random = &mut StdRng::seed_from_u64(seed.wrapping_add(number));
         (0..).take_while(|_| Instant::now() < end).map(|_| ports.amplify(random)).count()
@@ -77,9 +71,7 @@ fn check_peak(limit_mib: u64, shards: u32, policy: &str) {
         clients.into_iter().map(|client| client.join().expect("it is answered")).sum()
     });
     let nodes = &limited.cluster.nodes;
-    // An unoptimised program has some 70 MiB of code, which the kernel can drop and read again.
-    let code_bytes = |node: &NodeProcess| if other_program().is_some() { 0 } else { node.memory_bytes("RssFile") };
-    let peaks_mib: Vec<_> = nodes.iter().map(|node| (node.memory_bytes("VmHWM") - code_bytes(node)) >> 20).collect();
+    let peaks_mib: Vec<_> = nodes.iter().map(|node| node.memory_bytes("VmHWM") >> 20).collect();
     let (data_mib, cgroups) = (nodes[0].metric("steadfast_memory_bytes{part=\"data\"}") >> 20, limited.cgroups.len());
     println!(
         "{shards} shards, {policy}, {bursts} bursts, {data_mib} MiB of data at the end, {cgroups} cgroups: \
@@ -89,28 +81,32 @@ fn check_peak(limit_mib: u64, shards: u32, policy: &str) {
 }
 
 #[test]
+#[ignore = "needs an optimised server: .ci/all memory"]
 fn one_shard_without_eviction_stays_within_256_mib() {
     check_peak(256, 1, "noeviction");
 }
 
 #[test]
+#[ignore = "needs an optimised server: .ci/all memory"]
 fn six_shards_with_eviction_stay_within_256_mib() {
     check_peak(256, 6, "allkeys-lru");
 }
 
 #[test]
+#[ignore = "needs an optimised server: .ci/all memory"]
 fn one_shard_with_eviction_stays_within_1_gib() {
     check_peak(1_024, 1, "allkeys-lru");
 }
 
 #[test]
+#[ignore = "needs an optimised server: .ci/all memory"]
 fn six_shards_without_eviction_stay_within_1_gib() {
     check_peak(1_024, 6, "noeviction");
 }
 
 #[test]
-#[ignore = "needs an optimised build: see CONTRIBUTING.md"]
-fn optimised_build_stays_within_the_limit_in_the_other_shapes() {
+#[ignore = "needs an optimised server: .ci/all memory"]
+fn the_other_shapes_stay_within_their_limits() {
     check_peak(256, 1, "allkeys-lru");
     check_peak(256, 6, "noeviction");
     check_peak(1_024, 1, "noeviction");

@@ -79,8 +79,8 @@ fn measure_all(shards: u32) -> Vec<(f64, Duration)> {
 }
 
 #[test]
-#[ignore = "needs an optimised build: see CONTRIBUTING.md"]
-fn optimised_build_has_no_small_write_wait_a_second_beside_any_client() {
+#[ignore = "needs an optimised server: .ci/all neighbours"]
+fn no_small_write_waits_a_second_beside_any_client() {
     for shards in [1, 6] {
         let results = measure_all(shards);
         // The rate depends on how many cores are left beside a client that keeps the nodes busy, so it is only shown.

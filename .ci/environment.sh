@@ -1,0 +1,24 @@
+# shellcheck shell=bash disable=SC2034
+# What .ci/run and .ci/all share. Sourced from the repository's root.
+source .ci/tools.sh
+
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none
+# A fixed seed, so that a failure is caused by the change under test.
+export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
+# What is kept outside the repository. Without the releases' programs, the tests build them from their commits.
+if [[ -d ../shared/released ]]; then
+    export STEADFAST_TEST_RELEASED=${STEADFAST_TEST_RELEASED:-$(realpath ../shared/released)}
+fi
+if [[ -d ../shared/histories ]]; then
+    export STEADFAST_TEST_HISTORIES=${STEADFAST_TEST_HISTORIES:-$(realpath ../shared/histories)}
+fi
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+
+# The ignored tests that .ci/all runs. .ci/run runs all the others.
+OLDER_UPGRADES='test(/^compat::upgrade::.*release_0_[123]_/)'
+MEMORY_TESTS='test(/^memory_limit::/)'
+
+# ignored FILTER [FLAG...]: runs those of the ignored tests that the filter selects. Each fails if what it needs is missing.
+ignored() {
+    cargo nextest run --locked --run-ignored only --status-level pass --filterset "$@"
+}
