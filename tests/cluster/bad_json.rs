@@ -137,8 +137,7 @@ fn every_route_requires_the_token_and_refuses_cross_site_writes() {
         (response.status, response.problem_code())
     };
     let (wrong, right) = (format!("{}x", bearer_header()), bearer_header());
-    for (method, target) in routes_from_openapi(&node) {
-        println!("{method} {target}");
+    let check_route = |method: String, target: String| {
         let is_head = method == "HEAD";
         let is = |(status, code): (u16, String), expected: u16, name: &str| {
             assert_eq!(status, expected, "{code}");
@@ -162,7 +161,14 @@ fn every_route_requires_the_token_and_refuses_cross_site_writes() {
         } else {
             is(response, 403, "foreign-origin");
         }
-    }
+    };
+    // The node delays many of these answers. A thread's name says which route has failed.
+    std::thread::scope(|scope| {
+        for (method, target) in routes_from_openapi(&node) {
+            let thread = std::thread::Builder::new().name(format!("{method} {target}"));
+            thread.spawn_scoped(scope, || check_route(method, target)).expect("a thread");
+        }
+    });
     assert_eq!(send("POST", "/v1/dev/nodes/1/kill", &[("Authorization", &right), JSON]), (404, "no-such-route".into()));
     // A web page can send any body, but only with some content types; each body must declare another type.
     for target in ["/v1/mget", "/v1/batch", "/v1/txn", "/v1/incr/k", "/v1/cluster/init"] {
