@@ -6,7 +6,7 @@
 //!
 //! ```sh
 //! steadfast dev &
-//! cargo run -p steadfast-cli --example compare_and_swap
+//! cargo run -p steadfast-client --example compare_and_swap
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]

@@ -5,7 +5,7 @@
 //!
 //! ```sh
 //! steadfast dev &
-//! cargo run -p steadfast-cli --example counter
+//! cargo run -p steadfast-client --example counter
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]

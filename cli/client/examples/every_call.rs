@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! steadfast dev &
-//! cargo run -p steadfast-cli --example every_call
+//! cargo run -p steadfast-client --example every_call
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]

@@ -7,7 +7,7 @@
 //!
 //! ```sh
 //! steadfast dev &
-//! cargo run -p steadfast-cli --example read_your_writes
+//! cargo run -p steadfast-client --example read_your_writes
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]

@@ -40,7 +40,7 @@ pub struct ToolNotFoundError {
 
 impl ToolNotFoundError {
     pub const NOT_FOUND_ADVICE: &str =
-        "install the package, which includes it, or build it like this program: cargo build --release";
+        "install the package, which includes it, or build it, without --no-default-features: cargo build --release";
 }
 
 /// Returns the path of this program. Linux does not say where `/proc` is not mounted, as in an empty root.
