@@ -284,6 +284,10 @@ mod tests {
                     (format!("DELETE {first} job"), 204, 0),
                     // Late repeats change nothing.
                     (format!("POST {first} job"), 409, 0),
+                    // No lock is granted that the same key could not release any more.
+                    (format!("POST {first}&shared=true job"), 422, 0),
+                    (format!("DELETE {first} overtaken"), 409, 0),
+                    (format!("POST {first} overtaken"), 422, 0),
                     (format!("POST {first} next-job"), 200, 1),
                     (format!("DELETE {first} job"), 204, 1),
                 ] {

@@ -9,6 +9,7 @@
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{CustomFieldCodec, Decode, DecodeError, Encode, limits};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::call::RedisReply;
 use crate::entry::codec::{AnyWriteResult, untyped};
@@ -88,10 +89,21 @@ impl IdempotencyTable {
                 return Some(shared);
             }
         }
-        let own = Idempotency { id: shared.id ^ u128::from(shared.fingerprint), ..shared };
+        let own_id = shared.id ^ u128::from(shared.fingerprint);
+        let release_id = |lock, session| shared.id ^ u128::from(xxh3_64(&(lock, session).to_bytes()));
+        let id = if let SessionOperation::Release { lock, session } = &command.operation {
+            release_id(lock, *session)
+        } else if let SessionOperation::Acquire { request, .. } = &command.operation {
+            // After a release, its record refuses a new acquire. That one may be late, and the next release would be
+            // taken for a repeat, and leave the lock held.
+            let record = live(own_id).or_else(|| live(release_id(&request.lock, request.session)));
+            record.map_or(own_id, |record| record.id)
+        } else {
+            own_id
+        };
         // A repeat may come through a node that has not heard yet that the upgrade has ended.
-        let has_own_record = Some(ReleaseVersion::V0_5) <= command.release || live(own.id).is_some();
-        Some(if has_own_record { own } else { shared })
+        let has_own_record = Some(ReleaseVersion::V0_5) <= command.release || live(id).is_some();
+        Some(if has_own_record { Idempotency { id, ..shared } } else { shared })
     }
 
     pub(crate) fn put(&mut self, record: &IdempotencyRecord) {

@@ -285,14 +285,16 @@ impl Draw {
                 ];
                 on_lock("POST", &join_chosen(options))
             }
-            7..12 => on_lock(
-                "DELETE",
-                &join_chosen([
-                    (true, format!("session=$holder({lock})")),
-                    (self.chance(40), format!("fence=$fence({lock})")),
-                    keyed,
-                ]),
-            ),
+            7..12 => {
+                let is_fenced = self.chance(40);
+                // Otherwise its key would refuse later acquires, which the model does not know.
+                if !is_fenced {
+                    keyed.1 = keyed.1.replace(":job", ":job-end");
+                }
+                let options =
+                    [(true, format!("session=$holder({lock})")), (is_fenced, format!("fence=$fence({lock})")), keyed];
+                on_lock("DELETE", &join_chosen(options))
+            }
             12 if self.uses("lock values", 50) => {
                 let options = join_chosen([(true, format!("session=$holder({lock}) fence=$fence({lock})")), keyed]);
                 request(&format!("PUT /v1/locks/{lock}"), &options, "=b")
