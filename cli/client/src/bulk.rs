@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use reqwest::{Method, StatusCode};
 use tokio::time::timeout;
 
 use super::answer::{header_number, read_limited_body};
 use super::error::root_cause;
 use super::kv::Consistency;
-use super::{ApiRequest, ApiResponse, Client, ClientError, RESPONSE_GRACE, append_query_parameter};
+use super::{ApiRequest, ApiResponse, Client, ClientError, RESPONSE_GRACE, SyncBoxFuture, append_query_parameter};
 use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, NDJSON};
 use crate::api::header;
 use crate::api::key::to_key64;
@@ -59,7 +58,7 @@ impl Client {
         &'a self,
         endpoint: &'a str,
         call: &'a ApiRequest,
-    ) -> BoxFuture<'a, Result<Export, ClientError>> {
+    ) -> SyncBoxFuture<'a, Result<Export, ClientError>> {
         Box::pin(async move {
             let sending = self.build_http_request(endpoint, call, self.timeout).send();
             let silent = || stalled_export_error(endpoint);

@@ -16,12 +16,11 @@
 use std::pin::pin;
 
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
 
 use super::health::READY_PATH;
-use super::{ApiRequest, ApiResponse, Client, ClientError};
+use super::{ApiRequest, ApiResponse, Client, ClientError, SyncBoxFuture};
 use crate::api::problem::{Outcome, code};
 
 impl Client {
@@ -36,7 +35,7 @@ impl Client {
         best: Option<String>,
         call: &'a ApiRequest,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<ApiResponse, ClientError>> {
+    ) -> SyncBoxFuture<'a, Result<ApiResponse, ClientError>> {
         Box::pin(async move {
             let writes_keys = call.mutates && call.takes_db();
             let _write = writes_keys.then(|| self.near_caches.begin_write(call.written_keys.as_deref()));
@@ -144,7 +143,7 @@ impl Client {
         &'a self,
         endpoints: &'a [String],
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<String, ClientError>> {
+    ) -> SyncBoxFuture<'a, Result<String, ClientError>> {
         Box::pin(async move {
             let question = &ApiRequest::get_node_local(READY_PATH);
             let ask = |endpoint: String| async move {

@@ -15,10 +15,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 
-use super::{ApiRequest, ApiResponse, Client, ClientError};
+use super::{ApiRequest, ApiResponse, Client, ClientError, SyncBoxFuture};
 use crate::api::many::{ITEMS_MAX, Item, ItemOutcome, ItemProblem, ManyAnswer};
 use crate::api::problem::{Outcome, Retry, code};
 
@@ -65,7 +64,7 @@ impl Client {
         &'a self,
         frame: &'a BatchRoute,
         pieces: &'a [EncodedBatchItem],
-    ) -> BoxFuture<'a, Result<ManyAnswer, ClientError>> {
+    ) -> SyncBoxFuture<'a, Result<ManyAnswer, ClientError>> {
         Box::pin(async move {
             let (mut results, mut rest) = (Vec::with_capacity(pieces.len()), pieces);
             loop {

@@ -6,12 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::call::IdempotencyKey;
-use super::{ApiRequest, ApiResponse, Client, ClientError};
+use super::{ApiRequest, ApiResponse, Client, ClientError, SyncBoxFuture};
 use crate::api::header;
 use crate::api::problem::{Outcome, code};
 
@@ -57,7 +56,7 @@ impl RequestOrder {
         Self { client: client.clone(), key: None }
     }
 
-    pub(super) fn send(&mut self, call: ApiRequest) -> BoxFuture<'_, Result<ApiResponse, ClientError>> {
+    pub(super) fn send(&mut self, call: ApiRequest) -> SyncBoxFuture<'_, Result<ApiResponse, ClientError>> {
         Box::pin(async move {
             if let Some((_, key)) = &mut self.key {
                 key.sequence += 1;

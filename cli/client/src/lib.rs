@@ -25,10 +25,10 @@
 #![warn(missing_docs)]
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use reqwest::StatusCode;
 use reqwest::header::AUTHORIZATION;
 use serde::de::DeserializeOwned;
@@ -79,6 +79,9 @@ use call::{ApiRequest, append_query_parameter};
 use endpoint::{parse_endpoint, parse_endpoint_list, uses_tls};
 pub use error::{ClientError, Error};
 use tls::Tls;
+
+/// Boxed, a request's code is compiled here and not in each crate that awaits it. Programs may rely on `Sync`.
+type SyncBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 
 /// Where the nodes of a cluster on this machine listen.
 pub const ENDPOINTS_DEFAULT: [&str; 3] = ["http://127.0.0.1:7301", "http://127.0.0.1:7302", "http://127.0.0.1:7303"];
@@ -278,7 +281,7 @@ impl Client {
         endpoint: &'a str,
         call: &'a ApiRequest,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<ApiResponse, ClientError>> {
+    ) -> SyncBoxFuture<'a, Result<ApiResponse, ClientError>> {
         Box::pin(async move {
             let (mutates, begun) = (call.mutates, Instant::now());
             let left = deadline.saturating_duration_since(begun);

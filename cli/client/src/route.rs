@@ -13,11 +13,10 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use super::routing_table::ClientRouter;
-use super::{ApiRequest, ApiResponse, Client, ClientError};
+use super::{ApiRequest, ApiResponse, Client, ClientError, SyncBoxFuture};
 use crate::api::routing::Routing;
 use crate::api::slot;
 
@@ -39,7 +38,7 @@ impl Client {
         &'a self,
         key: &'a [u8],
         call: ApiRequest,
-    ) -> BoxFuture<'a, Result<ApiResponse, ClientError>> {
+    ) -> SyncBoxFuture<'a, Result<ApiResponse, ClientError>> {
         Box::pin(async move {
             let Some(router) = self.router.as_deref() else { return self.send(call).await };
             let deadline = self.deadline(&call);
@@ -58,7 +57,7 @@ impl Client {
         &'a self,
         router: &'a ClientRouter,
         age_max: Option<Duration>,
-    ) -> BoxFuture<'a, ()> {
+    ) -> SyncBoxFuture<'a, ()> {
         Box::pin(async move {
             if router.claim_refresh_if_due(age_max) {
                 self.fetch_routing_table(router).await;

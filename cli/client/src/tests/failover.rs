@@ -132,17 +132,17 @@ async fn client_waits_for_a_busy_node_but_not_an_unresponsive_one() {
 
 /// Programs call from tasks that move between threads.
 #[tokio::test]
-async fn client_futures_are_send() {
-    fn assert_send(call: impl Future + Send) {
+async fn client_futures_are_send_and_sync() {
+    fn assert_thread_safe(call: impl Future + Send + Sync) {
         drop(call);
     }
     let client = test_client(&["http://127.0.0.1:1"]).routed();
-    assert_send(put_test_key(&client));
-    assert_send(client.get(b"k", Consistency::Linearizable));
-    assert_send(client.batch(Vec::new()));
-    assert_send(client.mget(&[], Consistency::Linearizable));
-    assert_send(client.export(b"", None));
-    assert_send(client.nodes());
+    assert_thread_safe(put_test_key(&client));
+    assert_thread_safe(client.get(b"k", Consistency::Linearizable));
+    assert_thread_safe(client.batch(Vec::new()));
+    assert_thread_safe(client.mget(&[], Consistency::Linearizable));
+    assert_thread_safe(client.export(b"", None));
+    assert_thread_safe(client.nodes());
 }
 
 #[tokio::test]
