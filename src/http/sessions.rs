@@ -299,6 +299,19 @@ mod tests {
     }
 
     #[test]
+    fn one_idempotency_key_sets_only_one_value_of_a_grant() {
+        run_test_on_in_memory_http(1, async |http| {
+            let lock = format!("/v1/locks/app:a?session={}", http.json("writer", "POST /v1/sessions").await["id"]);
+            let set =
+                format!("PUT {lock}&fence={} job", http.json("writer", &format!("POST {lock} job")).await["fence"]);
+            for (value, status) in [("a", 204), ("b", 422), ("a", 204)] {
+                assert_eq!(http.send_request(Some("writer"), &set, value).await.status(), status, "{value}");
+            }
+            assert_eq!(http.json("writer", "GET /v1/locks/app:a").await["holders"][0]["value"], "a");
+        });
+    }
+
+    #[test]
     fn only_the_holder_changes_a_locks_value_and_observers_wake_up() {
         run_test_on_in_memory_http(2, async |http| {
             let lock = format!("/v1/locks/app:job?session={}", http.json("writer", "POST /v1/sessions").await["id"]);

@@ -98,6 +98,9 @@ impl IdempotencyTable {
             // taken for a repeat, and leave the lock held.
             let record = live(own_id).or_else(|| live(release_id(&request.lock, request.session)));
             record.map_or(own_id, |record| record.id)
+        } else if let SessionOperation::SetValue { claim, .. } = &command.operation {
+            // A second value is refused, or a return to the first would be taken for a repeat, and be lost.
+            shared.id ^ u128::from(xxh3_64(&claim.to_bytes()))
         } else {
             own_id
         };
