@@ -21,7 +21,7 @@ use anyhow::{Context, bail};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
-use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_sys::clock::{Clock, SystemClock};
 use time::{Duration, OffsetDateTime};
 
 pub(crate) const HELP: &str = "\

@@ -11,9 +11,9 @@ use steadfast_client::api::diagnostics::{
 use steadfast_client::api::duration::duration_to_ms;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::status::diagnostics::MeasuredRoundTrip;
-use steadfast_raft::sys::clock::{Clock, SystemClock};
-use steadfast_raft::sys::runtime::spawn_blocking;
 use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_sys::clock::{Clock, SystemClock};
+use steadfast_sys::runtime::spawn_blocking;
 
 use crate::config::ValidatedConfig;
 use crate::{memory, sys};

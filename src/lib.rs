@@ -258,7 +258,7 @@ fn report(ended: anyhow::Result<()>) -> ExitCode {
             tracing::error!("{error:#}");
             let usage = error.is::<config::ConfigError>()
                 || error.is::<dev::DevDirectoryError>()
-                || error.is::<steadfast_raft::mutant::MutantSelectionError>();
+                || error.is::<steadfast_sys::mutant::MutantSelectionError>();
             if usage { Exit::Usage.into() } else { Exit::Unexpected.into() }
         }
     }
@@ -385,8 +385,8 @@ mod tests {
     /// The harness is a black box, so it has a list of its own.
     #[test]
     fn harness_and_server_list_the_same_mutants() {
-        let there = steadfast_raft::mutant::Mutant::ALL.iter().map(|mutant| mutant.name()).collect();
+        let there = steadfast_sys::mutant::Mutant::ALL.iter().map(|mutant| mutant.name()).collect();
         assert_eq!(steadfast_jepsen::mutants::mutant_names(), there);
-        assert_eq!(steadfast_jepsen::mutants::MUTANT_ENV_VAR, steadfast_raft::mutant::MUTANT_ENV_VAR);
+        assert_eq!(steadfast_jepsen::mutants::MUTANT_ENV_VAR, steadfast_sys::mutant::MUTANT_ENV_VAR);
     }
 }

@@ -17,13 +17,12 @@ use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::events::pubsub::PubSubMemoryBudget;
-use steadfast_raft::sys::memory::ProcessMemory;
-use steadfast_raft::sys::runtime::spawn_blocking;
+use steadfast_sys::memory::ProcessMemory;
+use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::Semaphore;
 
-use crate::sys::resident_bytes;
-
 use crate::allocator;
+use crate::sys::resident_bytes;
 
 /// Memory set aside for the program, the history for watches, and the buffers of snapshots.
 const BASE_BYTES: u64 = 96 << 20;

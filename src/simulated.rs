@@ -8,7 +8,7 @@ use std::sync::Arc;
 use steadfast_raft::backup::FileMark;
 use steadfast_raft::node::{Formation, NodeTuning};
 use steadfast_raft::service::Node;
-use steadfast_raft::sys::net::{PeerAddress, PeerNetwork};
+use steadfast_sys::net::{PeerAddress, PeerNetwork};
 
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;

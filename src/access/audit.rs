@@ -15,8 +15,8 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
-use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_state::permissions::AccessDenied;
+use steadfast_sys::clock::{Clock, SystemClock};
 
 /// Maximum lines that wait to be written.
 const QUEUED_LINES_MAX: usize = 4_096;

@@ -8,8 +8,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use steadfast_raft::sys::runtime::spawn_blocking;
 use steadfast_state::entry::access::SecretHash;
+use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::Semaphore;
 
 /// Argon2id cost parameters. Stored hashes depend on both, so changing them changes the format.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use steadfast_raft::transport::token::ClusterToken;
+use steadfast_io::transport::token::ClusterToken;
 use steadfast_state::entry::access::RolePermissions;
 use steadfast_state::permissions::RequiredAccess;
 use tokio::time::{Instant, advance};
@@ -89,7 +89,7 @@ pub(crate) fn check_permissions_doc(heading: &str, seen: Vec<(String, String, [b
 /// The transport's own tests show that each is rejected without the token.
 #[test]
 fn permissions_doc_lists_every_peer_request_kind() {
-    let kinds = steadfast_raft::transport::frame::PeerRequestKind::ALL;
+    let kinds = steadfast_io::transport::frame::PeerRequestKind::ALL;
     let row = |kind| ("the nodes' token".to_owned(), format!("{kind:?}"), [false; 5]);
     check_permissions_doc("Messages between nodes", kinds.map(row).into());
 }

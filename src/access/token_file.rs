@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use steadfast_raft::sys::runtime::spawn_blocking;
-use steadfast_raft::transport::token::ClusterToken;
+use steadfast_io::transport::token::ClusterToken;
+use steadfast_sys::runtime::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::config::read_token_file;

@@ -9,7 +9,7 @@ use steadfast_cli::output::offline_export::OfflineExportSummary;
 use steadfast_client::api::bulk::{End, FORMAT, Line, Manifest};
 use steadfast_client::api::key::to_key64;
 use steadfast_codec::types::Database;
-use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::stopped::StoppedCluster;
 use crate::items;

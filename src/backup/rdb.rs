@@ -10,11 +10,11 @@ use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::skipped::SkippedImportKeys;
 use steadfast_codec::types::{LogTime, Slot};
-use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_rdb::RdbFileWriter;
 use steadfast_state::commands::key::dump::serialize::{FieldDeadlines, RdbValue};
 use steadfast_state::machine::StoredKeyValue;
 use steadfast_state::values::collection::{Collection, KeyContent};
+use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::file::{BackupPart, BackupReader};
 use super::pending::PendingFile;

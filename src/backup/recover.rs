@@ -17,8 +17,8 @@ use steadfast_cli::output::style::TerminalStyle;
 use steadfast_client::api::units::format_size;
 use steadfast_codec::types::{ClusterId, LogTime, ShardId};
 use steadfast_raft::node::directory::recovered::{FORMER_DIRECTORY, RecoveredDirectory, move_recovered_files};
-use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_state::machine::ShardStateMachine;
+use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::lost_nodes::find_answering;
 use super::stopped::StoppedCluster;

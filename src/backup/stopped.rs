@@ -13,15 +13,15 @@ use steadfast_cli::output::offline_export::{
     DamagedLog, OfflineExportSummary, OfflineShardSummary, ShardBeforeDamage, UnexportedShard,
 };
 use steadfast_codec::types::{GroupId, ShardId, SlotMapEpoch};
+use steadfast_io::transport::hello::MemberId;
 use steadfast_raft::backup::shards_in_order;
 use steadfast_raft::node::NodeStartError;
 use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanced_replicas};
 use steadfast_raft::replica::snapshots::OfflineReplica;
-use steadfast_raft::sys::clock::{Clock, SystemClock};
-use steadfast_raft::transport::hello::MemberId;
 use steadfast_state::entry::direct::DirectCommitId;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::meta::ClusterMap;
+use steadfast_sys::clock::{Clock, SystemClock};
 use tempfile::TempDir;
 
 /// The open data directories of a cluster's stopped nodes. While this value lives, those nodes cannot start.

@@ -16,7 +16,7 @@ use steadfast_client::api::backup::{NextMarkRequest, StoredBackup};
 use steadfast_client::api::duration::parse_ms;
 use steadfast_client::api::units::format_size;
 use steadfast_client::{Client, ClientError};
-use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_sys::clock::{Clock, SystemClock};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::archive::name::{ArchivedName, format_instant};

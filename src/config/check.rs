@@ -8,8 +8,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use steadfast_raft::sys::net::PeerAddress;
-use steadfast_raft::transport::token::ClusterToken;
+use steadfast_io::transport::token::ClusterToken;
+use steadfast_sys::net::PeerAddress;
 
 use super::error::ConfigError;
 use super::units::{IntegerSetting, Switch};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use steadfast_raft::sys::net::PeerAddress;
+use steadfast_sys::net::PeerAddress;
 
 use super::check::{ThreadCount, TokenFile};
 use crate::telemetry::LogFormat;

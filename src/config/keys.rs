@@ -12,7 +12,7 @@ const OTHER_VARIABLES: [&str; 5] = [
     "STEADFAST_ENDPOINTS",
     steadfast_client::tls::CA_ENV,
     steadfast_client::tls::CERT_ENV,
-    steadfast_raft::mutant::MUTANT_ENV_VAR,
+    steadfast_sys::mutant::MUTANT_ENV_VAR,
 ];
 /// Maximum edit distance for a suggestion.
 const TYPOS_MAX: usize = 2;

@@ -68,7 +68,7 @@ mod tests {
     use clap::Parser;
     use steadfast_codec::limits;
     use steadfast_raft::node::NodeTuning;
-    use steadfast_raft::sys::net::PeerAddress;
+    use steadfast_sys::net::PeerAddress;
 
     use super::settings::{SETTINGS, SettingSpec};
     use super::*;

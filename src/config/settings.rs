@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use steadfast_client::api::duration::duration_to_ms;
 use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
-use steadfast_raft::sys::net::PeerAddress;
+use steadfast_sys::net::PeerAddress;
 
 use super::check::{Given, ThreadCount, TokenFile, read_token_file};
 use super::effective::EffectiveValue;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use steadfast_client::api::dev::DevNodesView;
-use steadfast_raft::sys::runtime::spawn;
+use steadfast_sys::runtime::spawn;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::sync::{Mutex, oneshot};

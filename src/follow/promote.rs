@@ -4,7 +4,7 @@ use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
-use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::checkpoint::{Checkpoint, Position};
 use super::replayer::{FollowingCluster, Replayer};

@@ -14,10 +14,10 @@ use steadfast_codec::Decode;
 use steadfast_codec::limits::TIMEOUT_MAX;
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_raft::service::admin::follow::{FollowRequest, MAIN_CHECKPOINT};
-use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::meta::FollowProgress;
 use steadfast_state::failure::Failure;
+use steadfast_sys::clock::{Clock, SystemClock};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::checkpoint::{Checkpoint, Position, VERSION};

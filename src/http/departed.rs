@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use steadfast_raft::sys::runtime::spawn;
+use steadfast_sys::runtime::spawn;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::status::inspect::InspectionTopic;
-use steadfast_raft::sys::runtime::{Task, spawn};
+use steadfast_sys::runtime::{Task, spawn};
 
 use self::activity::NodeActivity;
 pub(crate) use self::app::HttpSharedState;

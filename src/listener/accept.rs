@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use steadfast_raft::sys::net::PeerListener;
-use steadfast_raft::sys::runtime::{RuntimeHandlePool, Task, spawn};
+use steadfast_sys::net::PeerListener;
+use steadfast_sys::runtime::{RuntimeHandlePool, Task, spawn};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -251,9 +251,9 @@ async fn accept_simulated<P: ClientProtocolServer>(
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::{TcpListener, TcpStream};
-
     use std::future::pending;
+
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
 

@@ -12,9 +12,9 @@ use steadfast_codec::limits::RequestLimits;
 use steadfast_codec::types::{Database, ReleaseVersion, TtlMs};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::service::Node;
-use steadfast_raft::sys::runtime::spawn;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::namespace::NamespaceConfig;
+use steadfast_sys::runtime::spawn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{Instant, sleep};
 

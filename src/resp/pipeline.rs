@@ -19,13 +19,13 @@ use futures_util::future::join_all;
 use smallvec::{SmallVec, smallvec};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
-use steadfast_raft::mutant::Mutant;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::commands::placement::CallPlacement;
 use steadfast_raft::service::keys::large_replies::MgetItem;
 use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_sys::mutant::Mutant;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 

@@ -7,17 +7,18 @@
 //! Clients ask for the master again only once their connection ends, and nothing tells theirs from others. So a node
 //! that has lost its majority closes all connections that need one.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use steadfast_codec::types::NodeId;
 use steadfast_raft::service::Node;
-use steadfast_raft::sys::runtime::spawn;
 use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::SWITCH_MASTER_CHANNEL;
+use steadfast_sys::runtime::spawn;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clients::RedisClientRegistry;

@@ -14,9 +14,8 @@ use rustls::server::{NoClientAuth, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
-use steadfast_client::tls::provider;
-use steadfast_client::tls::without_byte_order_marks;
-use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_client::tls::{provider, without_byte_order_marks};
+use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::chain::{chain_expiry_s, has_host_names, is_ca, is_version_1, put_own_certificate_first};
 use super::verifier::PeerCertVerifier;

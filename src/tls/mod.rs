@@ -15,16 +15,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use files::{DAY_S, TlsConfigs, TlsFileContents};
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
-use steadfast_raft::sys::net::MovableSocket;
-use steadfast_raft::sys::runtime::{spawn, spawn_blocking};
+use steadfast_sys::net::MovableSocket;
+use steadfast_sys::runtime::{spawn, spawn_blocking};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::config::{ConfigError, TlsSettings};
-use files::{DAY_S, TlsConfigs, TlsFileContents};
 
 mod chain;
 mod files;

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rustls::Error;
-use steadfast_raft::sys::net::{Nonce, PeerAddress, PeerListener, PeerNetwork, PeerStream, TcpNetwork};
+use steadfast_sys::net::{Nonce, PeerAddress, PeerListener, PeerNetwork, PeerStream, TcpNetwork};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-use steadfast_raft::sys::net::{PeerAddress, PeerNetwork};
+use steadfast_sys::net::{PeerAddress, PeerNetwork};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -73,7 +73,7 @@ async fn nodes_trust_only_nodes_of_their_ca() {
     assert_eq!(exchange_greeting(&node, &node).await.expect("two nodes"), *b"hello");
     let foreign = net(node_tls_settings(other.path()));
     exchange_greeting(&foreign, &node).await.expect_err("a node of another CA");
-    exchange_greeting(&steadfast_raft::sys::net::TcpNetwork, &node).await.expect_err("a node without TLS");
+    exchange_greeting(&steadfast_sys::net::TcpNetwork, &node).await.expect_err("a node without TLS");
     // A client's certificate does for clients alone.
     let (client, ca) = (own.path().join("client-app.pem"), own.path().join("ca.pem"));
     let why = load_error(tls_settings(&client, &ca));
@@ -85,7 +85,7 @@ async fn tls_and_plaintext_nodes_connect_while_tls_is_optional() {
     let own = create_test_ca();
     let both = TlsSettings { optional: true, ..node_tls_settings(own.path()) };
     let both = TlsNet(TlsContext::load(both).expect("good files"));
-    let plain = steadfast_raft::sys::net::TcpNetwork;
+    let plain = steadfast_sys::net::TcpNetwork;
     let strict = TlsNet(TlsContext::load(node_tls_settings(own.path())).expect("good files"));
     let nets: [&dyn PeerNetwork; 3] = [&plain, &both, &strict];
     for (from, to) in [(0, 1), (1, 0), (1, 1), (1, 2), (2, 1)] {

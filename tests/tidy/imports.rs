@@ -6,7 +6,8 @@ use super::{RepoFile, assert_no_violations, files_with_suffix, is_identifier_cha
 
 /// The top-level modules of a crate, from the bottom up. Each may use only those before it.
 const LAYERS: &[(&str, &str)] = &[
-    ("raft/src/", "latency mutant sys backup wal snapshot transport replica node routing cluster service"),
+    ("raft/src/", "latency backup replica node routing cluster service"),
+    ("raft/io/src/", "wal snapshot transport"),
     (
         "raft/state/src/",
         "failure entry limit context values sessions idempotency keyspace permissions commands machine",
@@ -120,10 +121,10 @@ fn there_are_no_import_cycles() {
 #[test]
 fn layering_lint_reports_an_import_from_a_higher_layer() {
     let count = |path, text| layer_violations(&RepoFile::new(path, text)).len();
-    assert_eq!(count("raft/src/wal/mod.rs", "use crate::{sys, replica::Shard};"), 1);
-    assert_eq!(count("raft/src/wal/tail.rs", "let x = super::super::node::new();"), 1);
-    assert_eq!(count("raft/src/wal/mod.rs", "use crate::sys::disk; // crate::node"), 0);
-    assert_eq!(count("raft/src/wal/tests.rs", "use crate::node;"), 0);
+    assert_eq!(count("raft/io/src/wal/mod.rs", "use crate::{wal, transport::Peer};"), 1);
+    assert_eq!(count("raft/io/src/wal/tail.rs", "let x = super::super::snapshot::new();"), 1);
+    assert_eq!(count("raft/io/src/wal/mod.rs", "use crate::wal::tail; // crate::snapshot"), 0);
+    assert_eq!(count("raft/io/src/wal/tests.rs", "use crate::snapshot;"), 0);
     assert_eq!(count("raft/src/manager.rs", ""), 1);
 }
 

@@ -28,9 +28,9 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// Crates that only some of our code may name: the crate, and where.
 const CONFINED_CRATES: &[(&str, &[&str])] = &[
     ("openraft", &["raft/src/replica/"]),
-    ("openraft_rt", &["raft/src/replica/", "raft/src/sys/runtime/"]),
-    ("openraft_rt_tokio", &["raft/src/sys/runtime/"]),
-    ("sled", &["raft/src/snapshot/sled"]),
+    ("openraft_rt", &["raft/src/replica/", "raft/sys/src/runtime/"]),
+    ("openraft_rt_tokio", &["raft/sys/src/runtime/"]),
+    ("sled", &["raft/io/src/snapshot/sled"]),
     ("axum", &["src/http/", "bench/examples/"]),
     ("steadfast_jepsen", &["src/bin/", "jepsen/"]),
     ("steadfast_bench", &["src/bin/"]),
@@ -61,13 +61,16 @@ const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "
 
 /// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
-    ("steadfast", "bench cli client codec jepsen lua raft rdb state"),
+    ("steadfast", "bench cli client codec io jepsen lua raft rdb state sys"),
     ("steadfast-bench", "cli"),
     ("steadfast-cli", "client rdb"),
+    ("steadfast-io", "codec sys"),
     ("steadfast-jepsen", "cli"),
     ("steadfast-lua", "codec state"),
-    ("steadfast-raft", "codec lua state"),
+    ("steadfast-raft", "codec io lua state sys"),
+    ("steadfast-sim", "codec sys"),
     ("steadfast-state", "codec rdb"),
+    ("steadfast-sys", "codec"),
 ];
 
 struct RepoFile {
@@ -147,7 +150,7 @@ fn check_state_purity(source: &RepoFile) -> Vec<String> {
 
 /// In `raft/`, randomness is an input (decision 6): only the module `runtime` may use other sources.
 fn check_seeded_randomness(source: &RepoFile) -> Vec<String> {
-    if !source.path.starts_with("raft/") || source.path.starts_with("raft/src/sys/runtime/") {
+    if !source.path.starts_with("raft/") || source.path.starts_with("raft/sys/src/runtime/") {
         return Vec::new();
     }
     let mut complaints = Vec::new();
@@ -170,7 +173,7 @@ fn check_seeded_randomness(source: &RepoFile) -> Vec<String> {
 
 /// The wall clock is read in one place of the server, and in one of the Rust client, which links no server code.
 fn check_wall_clock_use(source: &RepoFile) -> Vec<String> {
-    if ["raft/src/sys/clock.rs", "cli/client/src/near/clock.rs"].contains(&source.path.as_str()) {
+    if ["raft/sys/src/clock.rs", "cli/client/src/near/clock.rs"].contains(&source.path.as_str()) {
         return Vec::new();
     }
     let reads = source.code_lines().filter(|(_, line)| has_word(line, "SystemTime"));
@@ -423,7 +426,7 @@ mod bite {
         let server = "src/server.rs";
         assert_rule_catches(check_confined_crates, server, "use sled::Db;", "use steadfast_raft::snapshot::sled::X;");
         assert_rule_catches(check_confined_crates, server, "use axum;", "let filter = \"axum=warn\";");
-        assert_rule_catches(check_confined_crates, "raft/src/wal/mod.rs", "x(openraft::Y)", "// openraft::Y");
+        assert_rule_catches(check_confined_crates, "raft/io/src/wal/mod.rs", "x(openraft::Y)", "// openraft::Y");
     }
 
     #[test]
@@ -442,7 +445,7 @@ mod bite {
 
     #[test]
     fn seeded_randomness_rule_catches_violations() {
-        let wal = "raft/src/wal/mod.rs";
+        let wal = "raft/io/src/wal/mod.rs";
         assert_rule_catches(check_seeded_randomness, wal, "let m: HashMap<K, V>;", "let m: BTreeMap<K, V>;");
         assert_rule_catches(check_seeded_randomness, wal, "rand::rng().random()", "runtime::task_rng().random()");
         assert_rule_catches(

@@ -188,7 +188,7 @@ struct ProxiedLinkDirection {
 /// ```
 ///
 /// The dialler is identified by the first bytes of a connection (below), whose layout is stable
-/// (`raft/src/transport/handshake.rs`). Each direction is a separate link. On a cut link bytes are
+/// (`raft/io/src/transport/handshake.rs`). Each direction is a separate link. On a cut link bytes are
 /// held, like unacknowledged TCP data, and delivered in order after the heal. Their count is the
 /// evidence.
 ///

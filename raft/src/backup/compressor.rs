@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use steadfast_state::machine::ShardStateMachine;
+use steadfast_sys::disk::DiskIoThreadMode;
+use steadfast_sys::job::{Job, JobEvent};
 
 use super::{compress, compress_changes};
-use crate::sys::disk::DiskIoThreadMode;
-use crate::sys::job::{Job, JobEvent};
 
 /// What a backup has of a shard.
 #[derive(Debug)]

@@ -55,8 +55,8 @@ fn backup_of_a_later_release_is_refused() {
 #[test]
 fn backup_decompression_survives_random_changes_within_its_bound() {
     let valid = compress(&ShardStateMachine::default()).next().expect("it has a header");
-    let mut random = StdRng::seed_from_u64(crate::test_seed());
-    for _ in 0..crate::test_rounds(3_000) {
+    let mut random = StdRng::seed_from_u64(steadfast_sim::test_seed());
+    for _ in 0..steadfast_sim::test_rounds(3_000) {
         let mut changed = valid.to_vec();
         for _ in 0..random.random_range(1..4) {
             changed[random.random_range(0..valid.len())] = random.random();

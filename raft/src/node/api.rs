@@ -8,18 +8,18 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, LeaderTerm, LogPosition, NodeId, ReleaseVersion, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch,
 };
+use steadfast_io::transport::exchange::ReplicaReport;
+pub use steadfast_io::transport::peer_state::UnreachableReason;
 use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::namespace::NamespaceViolation;
 use steadfast_state::entry::session::SessionError;
 use steadfast_state::machine::meta::NodePhase;
 pub use steadfast_state::values::collection::{Collection, KeyContent, ReportedValue, ValueType};
+use steadfast_sys::net::PeerAddress;
 
 pub use crate::replica::read::scan::{CollectionItemPage, ListedKey, ScanRequest, ShardScanPage};
 pub use crate::replica::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse, WriteTimings};
-use crate::sys::net::PeerAddress;
-use crate::transport::exchange::ReplicaReport;
-pub use crate::transport::peer_state::UnreachableReason;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadConsistency {

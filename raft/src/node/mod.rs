@@ -14,16 +14,16 @@ use std::time::Duration;
 
 use steadfast_codec::limits::{RequestLimits, ScriptLimits};
 use steadfast_codec::types::{NodeId, ReleaseVersion};
+use steadfast_io::snapshot::SnapshotStore;
+use steadfast_io::transport::token::ClusterToken;
+use steadfast_sys::clock::Clock;
+use steadfast_sys::disk::Disk;
+use steadfast_sys::memory::ProcessMemory;
+use steadfast_sys::net::{PeerAddress, PeerNetwork};
+use steadfast_sys::runtime::RuntimeHandlePool;
 use tokio::time::Instant;
 
 use crate::replica::RaftTimers;
-use crate::snapshot::SnapshotStore;
-use crate::sys::clock::Clock;
-use crate::sys::disk::Disk;
-use crate::sys::memory::ProcessMemory;
-use crate::sys::net::{PeerAddress, PeerNetwork};
-use crate::sys::runtime::RuntimeHandlePool;
-use crate::transport::token::ClusterToken;
 
 pub mod api;
 pub(crate) mod context;

@@ -17,14 +17,14 @@ use steadfast_codec::limits;
 use steadfast_codec::types::LogTime;
 use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::machine::ApplyOutcome;
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime::TaskFamily;
 use tokio::time::{Instant, timeout};
 
 use super::content::{AppliedReplicaState, CommittedEntry};
 use super::machine::{ApplyProgress, StateMachineAdapter};
 use super::types::OpenraftTypeConfig;
 use super::write::headroom::{self, retained_by_part};
-use crate::mutant::Mutant;
-use crate::sys::runtime::TaskFamily;
 
 /// Most entries taken from openraft at once. Kept small, because space for this many is allocated each time.
 const BATCH_ENTRIES_MAX: usize = 32;

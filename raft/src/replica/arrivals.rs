@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::transport::exchange::ArrivalRates;
+use steadfast_io::transport::exchange::ArrivalRates;
 
 #[derive(Debug, Default)]
 pub(crate) struct ArrivalCounters {

@@ -9,9 +9,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use steadfast_codec::types::Slot;
 use steadfast_state::entry::LogCommand;
+use steadfast_sys::runtime::{Lane, TaskFamily};
 use tokio::time::Instant;
-
-use crate::sys::runtime::{Lane, TaskFamily};
 
 /// The time after which a change of load shows by two thirds.
 const AVERAGING_TIME: Duration = Duration::from_secs(15);

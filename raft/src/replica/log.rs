@@ -14,6 +14,7 @@ use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use steadfast_codec::limits;
 use steadfast_codec::types::Vote;
+use steadfast_io::wal::{GroupLog, LogEntry, WalEntryPayload};
 use tokio::sync::oneshot;
 
 use super::election::campaign::honours_earlier_leases;
@@ -22,7 +23,6 @@ use super::types::{
     EncodedEntry, OpenraftTypeConfig, RaftEntry, RaftLogId, RaftVote, from_raft_vote, to_log_position, to_raft_log_id,
     to_raft_vote,
 };
-use crate::wal::{GroupLog, LogEntry, WalEntryPayload};
 
 /// One group's log, given to openraft.
 #[derive(Clone, Debug)]
@@ -171,7 +171,7 @@ fn to_index_range(range: &impl RangeBounds<u64>) -> Range<u64> {
 }
 
 /// Returns a callback for a log sync that wakes the receiver of `done`, if it still waits.
-fn completion_callback(done: oneshot::Sender<()>) -> crate::wal::SyncCallback {
+fn completion_callback(done: oneshot::Sender<()>) -> steadfast_io::wal::SyncCallback {
     Box::new(move || done.send(()).unwrap_or(()))
 }
 

@@ -14,6 +14,8 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::FailureKind;
 use steadfast_state::machine::{ShardStateMachine, SlotUnavailable, StoredKeyValue};
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::Shard;
@@ -22,8 +24,6 @@ use super::hot_keys::HotKeys;
 use super::read::coalesce::CoalescingError;
 use super::read::linearizable::ReadConfirmError;
 use super::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse};
-use crate::mutant::Mutant;
-use crate::sys::runtime;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShardReadError {

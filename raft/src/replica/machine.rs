@@ -15,14 +15,16 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, LogTime, Revision, ShardId};
+use steadfast_io::snapshot::{DiskIoThreadMode, SnapshotError};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
-use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::TimestampedLogCommands;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::LogCommandReply;
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::{AppliedKeyChanges, access_stats};
 use steadfast_state::machine::ShardStateMachine;
+use steadfast_sys::disk::is_disk_full_or_out_of_fds;
+use steadfast_sys::runtime::watch;
 use tokio::sync::Notify;
 
 use super::content::{AppliedMembership, AppliedReplicaState, CommittedEntry};
@@ -45,9 +47,6 @@ use super::waits::KeyWaitQueues;
 use super::write::capacity::NodeMemoryCapacity;
 use super::write::headroom::{MemoryHeadroom, retained_by_part};
 use super::write::script_runner::ScriptRunner;
-use crate::snapshot::{DiskIoThreadMode, SnapshotError};
-use crate::sys::disk::is_disk_full_or_out_of_fds;
-use crate::sys::runtime::watch;
 
 type MachineSnapshot = openraft::type_config::alias::SnapshotOf<OpenraftTypeConfig, SnapshotData>;
 type MachineSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<OpenraftTypeConfig>;

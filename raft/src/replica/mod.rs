@@ -71,7 +71,9 @@ mod tests;
 
 use steadfast_codec::types::{GroupId, ReplicaId};
 use steadfast_codec::{CollectMap, limits};
+use steadfast_io::wal::{GroupLog, GroupsDueForSnapshot};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
+use steadfast_sys::runtime::{Task, watch};
 
 use self::content::AppliedReplicaState;
 use self::counts::{ShardCounters, ShardHistograms, ShardStats};
@@ -97,8 +99,6 @@ use self::write::eviction::EvictionTracker;
 use self::write::headroom::MemoryHeadroom;
 use self::write::pacer::ProposalPacer;
 use self::write::propose::Proposer;
-use crate::sys::runtime::{Task, watch};
-use crate::wal::{GroupLog, GroupsDueForSnapshot};
 
 type RaftMetricsReceiver =
     openraft::type_config::alias::WatchReceiverOf<OpenraftTypeConfig, RaftMetrics<OpenraftTypeConfig>>;

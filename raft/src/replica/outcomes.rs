@@ -12,9 +12,8 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, Revision};
 use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::tag::{TaggedCommand, TaggedResult, WriteId, WriteTag};
+use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
-
-use crate::mutant::Mutant;
 
 /// What became of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,14 +10,14 @@ use std::io;
 use std::time::Duration;
 
 use steadfast_codec::types::{LogPosition, NodeId, ReleaseVersion, ReplicaId};
+use steadfast_io::snapshot::SnapshotError;
+use steadfast_io::transport::PeerTransport;
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_sys::runtime::BackgroundPace;
 use tokio::time::{Instant, sleep};
 
 use super::Shard;
-use crate::snapshot::SnapshotError;
-use crate::sys::runtime::BackgroundPace;
-use crate::transport::PeerTransport;
-use crate::transport::call::PeerCall;
-use crate::transport::frame::PeerRequestKind;
 
 pub(crate) const STATE_HASH: PeerCall<LogPosition, Option<u128>> =
     PeerCall::new(PeerRequestKind::StateHash).since(ReleaseVersion::V0_3).request_version(1);

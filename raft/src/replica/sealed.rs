@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use steadfast_codec::types::LogPosition;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::tag::WriteId;
+use steadfast_sys::runtime::BackgroundPace;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Shard;
@@ -14,7 +15,6 @@ use super::history::ShardEventHistory;
 use super::outcomes::{WriteOutcome, WriteOutcomes};
 use super::response::{FreshnessGuarantee, ResponseHeader, ShardResponse};
 use super::snapshots::CHILD_START;
-use crate::sys::runtime::BackgroundPace;
 
 /// How often the first candidate of a child asks for votes, while its peers are still opening their replicas.
 const FIRST_CAMPAIGN_INTERVAL: Duration = Duration::from_millis(2);

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use steadfast_codec::types::{LogTime, NodeId};
+use steadfast_sys::clock::Clock;
 
 use super::Shard;
 use super::log_time::{LogTimestampClock, PeerClockSamples};
-use crate::sys::clock::Clock;
 
 #[derive(Debug)]
 pub(crate) struct ShardClock {

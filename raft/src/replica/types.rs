@@ -10,8 +10,7 @@ use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftTypeConfig};
 use steadfast_codec::types::{LeaderTerm, LogPosition, ReplicaId, Vote};
 use steadfast_state::entry::reply::LogCommandReply;
-
-use crate::sys::runtime::SeededRuntime;
+use steadfast_sys::runtime::SeededRuntime;
 
 /// An encoded [`steadfast_state::entry::TimestampedLogCommands`]. Cheap to clone: openraft clones each entry for every
 /// follower and for apply.

@@ -12,11 +12,11 @@ use steadfast_codec::types::{LeaderTerm, LogPosition, LogTime, ReleaseVersion, R
 use steadfast_codec::{layout, limits};
 use steadfast_state::commands::cross_shard::workspace::Workspace;
 use steadfast_state::machine::ShardStateMachine;
+use steadfast_sys::runtime;
 use tokio::time::{Instant, timeout};
 
 use super::Shard;
 use super::write::hold::Hold;
-use crate::sys::runtime;
 
 /// How long a workspace, the copy of a shard on which requests across shards run, is kept after its last use.
 const IDLE_TIME_MAX: Duration = limits::SCRIPT_TIMEOUT_MAX.saturating_mul(2);

@@ -30,14 +30,14 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use steadfast_codec::layout;
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReplicaId, Vote};
+use steadfast_io::transport::call::{PeerCall, PeerCallError, PendingCall};
+use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
-use crate::mutant::Mutant;
 use crate::replica::read::confirm::QuorumCheck;
 use crate::replica::read::linearizable::ReadBatch;
-use crate::transport::call::{PeerCall, PeerCallError, PendingCall};
-use crate::transport::frame::PeerRequestKind;
 
 pub(crate) const CONFIRM_LEADERSHIP: PeerCall<VoteConfirmRequests, Vec<bool>> =
     PeerCall::new(PeerRequestKind::ConfirmLeadership).version(1);

@@ -8,6 +8,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use steadfast_codec::types::ReleaseVersion;
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::reply::WriteResult;
 use tokio::time::{Instant, sleep};
 
@@ -15,8 +17,6 @@ use super::RequestRouter;
 use super::resend::OutcomeQuery;
 use crate::node::api::ShardResponse;
 use crate::replica::outcomes::WriteOutcome;
-use crate::transport::call::PeerCall;
-use crate::transport::frame::PeerRequestKind;
 
 /// What became of a write. `None`: the replica that was asked cannot be sure yet.
 type FinalOutcome = Option<WriteOutcome<ShardResponse<WriteResult>>>;

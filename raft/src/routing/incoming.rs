@@ -5,10 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, Key, ReplicaId, ShardId};
 use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, limits};
+use steadfast_io::transport::frame::{BODY_BYTES_MAX, PeerRefusalReason, PeerRequestRefusal};
+use steadfast_io::transport::offload::RequestOffloader;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::call::{CALLS, RedisCall};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::session::SessionQuery;
+use steadfast_sys::runtime;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
@@ -26,9 +29,6 @@ use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::{ReadConsistency, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
 use crate::replica::read::confirm::StoredVote;
-use crate::sys::runtime;
-use crate::transport::frame::{BODY_BYTES_MAX, PeerRefusalReason, PeerRequestRefusal};
-use crate::transport::offload::RequestOffloader;
 
 /// A forwarded request's deadline, and the vote of its sender.
 type ServingTerms = (Instant, Option<StoredVote>);

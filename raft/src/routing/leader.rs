@@ -8,13 +8,13 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, LogPosition, NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{layout, limits};
+use steadfast_io::transport::frame::PeerRequestKind;
 use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
 use super::forward::{self, request_tag};
 use super::request::{AttemptResult, RequestRoute, ShardCall, ShardDestination, ShardRequest};
 use crate::replica::Shard;
-use crate::transport::frame::PeerRequestKind;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 

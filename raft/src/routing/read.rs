@@ -6,13 +6,14 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Key, ShardId, SlotMapEpoch};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, LIST32};
+use steadfast_io::transport::offload::wait_for_second_poll;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::RequestRouter;
 use super::forward::{request_tag, response_tag};
 use super::request::{AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest, expect_tag};
-use crate::mutant::Mutant;
 use crate::node::api::{
     FoundKey, FreshnessGuarantee, InflightLimitKind, ReadConsistency, RequestRefusal, ResponseHeader, ScanRequest,
     ShardResponse, ShardScanPage,
@@ -22,7 +23,6 @@ use crate::replica::Shard;
 use crate::replica::lookup::{ReadQuery, ShardReadError};
 use crate::replica::read::confirm::StoredVote;
 use crate::replica::read::stale::StalenessBounds;
-use crate::transport::offload::wait_for_second_poll;
 
 /// Reads a key, or runs read-only calls.
 #[derive(Clone, Debug, PartialEq, Eq)]

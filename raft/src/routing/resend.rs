@@ -25,6 +25,7 @@ use steadfast_state::entry::codec::AnyWriteResult;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
 use steadfast_state::entry::tag::{WriteId, WriteTag};
+use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -33,7 +34,6 @@ use super::forward::request_tag;
 use super::request::{
     Attempt, AttemptResult, ServeAttemptError, ShardCall, ShardCodec, ShardDestination, ShardRequest,
 };
-use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, FreshnessGuarantee, RequestError, ShardResponse, WriteTimings};
 use crate::replica::Shard;
 use crate::replica::outcomes::WriteOutcome;

@@ -24,7 +24,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt as _;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion, ShardId};
+use steadfast_io::transport::frame::{BODY_BYTES_MAX, PeerRequestKind};
+use steadfast_io::transport::link::PeerResponseError;
+use steadfast_io::transport::peer::PeerHandle;
 use steadfast_state::entry::meta::GroupCreationPhase;
+use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -34,11 +38,6 @@ use crate::node::api::{ForwardingMode, Redirect, RequestError, RequestRefusal, U
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
-use crate::sys::runtime;
-use crate::transport::frame::BODY_BYTES_MAX;
-use crate::transport::frame::PeerRequestKind;
-use crate::transport::link::PeerResponseError;
-use crate::transport::peer::PeerHandle;
 
 /// The first pause between retries. It doubles, and resets when leadership changes, because a new
 /// leader refuses only until a quorum has heard from it.

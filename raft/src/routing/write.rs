@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use steadfast_codec::types::{LeaderTerm, LogTime, Revision, ShardId, SlotMapEpoch};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
+use steadfast_io::wal::{WalFullError, WalReservation};
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
@@ -10,6 +11,7 @@ use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::entry::{LogCommand, codec};
 use steadfast_state::failure::FailureKind;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -17,7 +19,6 @@ use super::forward::{request_tag, response_tag};
 use super::request::{
     Attempt, AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest, expect_tag,
 };
-use crate::mutant::Mutant;
 use crate::node::api::{
     FreshnessGuarantee, InflightLimitKind, RequestRefusal, ResponseHeader, ShardResponse, UnknownOutcomeCause,
     WriteTimings,
@@ -29,7 +30,6 @@ use crate::replica::write::propose::{AppliedProposal, ProposalError};
 use crate::replica::write::script_runner::TrialVerdict;
 use crate::replica::write::scripts::TrialError;
 use crate::replica::write::tags::TermTag;
-use crate::wal::{WalFullError, WalReservation};
 
 /// A write for one shard, which does not follow its keys to another: it names none, or is a share of a direct commit.
 #[derive(Clone, Debug, PartialEq, Eq)]

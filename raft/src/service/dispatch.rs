@@ -6,6 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::GroupId;
+use steadfast_io::transport::bootstrap::{CLAIM, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM};
+use steadfast_io::transport::call::{RawBody, Repeated};
+use steadfast_io::transport::exchange::{LeaderEligibility, PeerStatusMessage};
+use steadfast_io::transport::frame::{PeerRefusalReason as Reason, PeerRequestKind as Kind, PeerRequestRefusal};
+use steadfast_io::transport::{IncomingPeerRequest, TransportCallbacks};
+use steadfast_io::wal::WalReservation;
 
 use super::commands::scripts::{SCRIPT_CACHE, SCRIPT_KILL};
 use super::events::pubsub::census::SUBSCRIBER_COUNTS;
@@ -34,13 +40,6 @@ use crate::replica::scrub::STATE_HASH;
 use crate::replica::snapshots::fetch::{FETCH_CHUNK, FETCH_MANIFEST};
 use crate::routing::confirm::CONFIRM_LEADERSHIP;
 use crate::routing::final_outcome::FINAL_OUTCOME;
-use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM};
-use crate::transport::call::RawBody;
-use crate::transport::call::Repeated;
-use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
-use crate::transport::frame::{PeerRefusalReason as Reason, PeerRequestKind as Kind, PeerRequestRefusal};
-use crate::transport::{IncomingPeerRequest, TransportCallbacks};
-use crate::wal::WalReservation;
 
 /// The future answer to a peer's frame: its bytes, or why the frame is refused.
 type PeerResponse = BoxFuture<'static, Result<Bytes, PeerRequestRefusal>>;

@@ -11,6 +11,11 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
+use steadfast_io::transport::PeerTransport;
+use steadfast_io::transport::refusal::ConnectionRefusalCode;
+use steadfast_io::wal::WalWriter;
+use steadfast_sys::disk::is_disk_full_or_out_of_fds;
+use steadfast_sys::runtime::{self, Task};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -30,11 +35,6 @@ use crate::node::replicas::{LocalReplicas, LogOwnerReplicaByGroup};
 use crate::node::{NodeConfig, NodeIo, NodeStartError};
 use crate::routing::cross_shard::{commit, recovery};
 use crate::routing::{RequestRouter, confirm};
-use crate::sys::disk::is_disk_full_or_out_of_fds;
-use crate::sys::runtime::{self, Task};
-use crate::transport::PeerTransport;
-use crate::transport::refusal::ConnectionRefusalCode;
-use crate::wal::WalWriter;
 
 /// How long a node that stops waits for its replicas and its disk at the very end.
 const HALT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ pub(crate) enum WalWriterHandle {
 impl Node {
     /// Opens the data directory and starts to serve peers.
     ///
-    /// Call this inside [`crate::sys::runtime::with_seed`].
+    /// Call this inside [`steadfast_sys::runtime::with_seed`].
     pub fn start(config: NodeConfig, seams: NodeIo) -> BoxFuture<'static, Result<Self, NodeStartError>> {
         Box::pin(async move {
             for address in [&config.peer_advertise.0, &config.http_advertise] {

@@ -34,6 +34,8 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ShardId};
+use steadfast_io::transport::token::ClusterToken;
+use steadfast_sys::runtime::RuntimeHandlePool;
 use tokio::sync::Semaphore;
 
 use self::commands::placement::CrossShardScripts;
@@ -57,8 +59,6 @@ use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::LocalReplicas;
 use crate::replica::Shard;
 use crate::routing::RequestRouter;
-use crate::sys::runtime::RuntimeHandlePool;
-use crate::transport::token::ClusterToken;
 
 /// A running node, together with the user, modifiers and forwarding that requests through this value get. Cheap to
 /// clone; all clones are one node.

@@ -8,14 +8,13 @@ use steadfast_lua::sha1_hex;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
 use steadfast_state::entry::reply::WriteResult;
-use steadfast_state::entry::request::KeyCommand;
-use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
+use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::session::{Fence, SessionCommand, SessionId, SessionOperation};
+use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Node;
-use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal};
 
 /// About what an idempotency record takes besides its reply.

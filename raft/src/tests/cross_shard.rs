@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use steadfast_codec::types::{Database, NodeId, ReleaseVersion, ShardId, Slot};
+use steadfast_sim::net::SimNetwork;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use tokio::time::{Instant, sleep};
 
 use super::{SimHost, SimHostOptions, start_fresh_host, with_seeded_hosts};
 use crate::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
-use crate::sys::net::sim::SimNetwork;
 
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// Counts in a key that it declares, and in two that it does not.
@@ -124,8 +124,8 @@ async fn assert_counts_whole_and_once(host: &SimHost, keys @ [a, b, c]: [&str; 3
 
 /// A commit takes about 60 ms here, and each round moves the fault by 7 ms through it. Five nodes have remote workspaces.
 fn assert_fault_is_a_pause(fault: impl AsyncFn(&[SimHost], &SimNetwork, usize) + Copy) {
-    let first = crate::test_seed();
-    for round in first..first + crate::test_rounds(8) {
+    let first = steadfast_sim::test_seed();
+    for round in first..first + steadfast_sim::test_rounds(8) {
         with_seeded_hosts(round, if round % 4 == 0 { 5 } else { 3 }, |hosts, fabric| async move {
             let [a, b, c, ..] = bootstrap(&hosts).await;
             let coordinator = leader_of(&hosts, ShardId::META);

@@ -124,7 +124,7 @@ fn a_decided_commit_is_applied_although_its_node_has_gone() {
 #[ignore = "slow"]
 fn a_commit_is_whole_or_absent_whenever_its_node_is_cut_off() {
     let outcomes = Cell::new([0, 0]);
-    for (seed, after_ms) in (crate::test_seed()..).zip((5..90).step_by(12)) {
+    for (seed, after_ms) in (steadfast_sim::test_seed()..).zip((5..90).step_by(12)) {
         with_five_nodes(seed, async |hosts, fabric, [a, b, c, ..]| {
             let write = ["MSET", a, "1", b, "1", c, "1"];
             let read = async {
@@ -208,7 +208,7 @@ fn a_stale_read_stays_fresh_beside_overlapping_commits() {
 
 #[test]
 fn commits_count_once_while_their_shards_are_split_and_merged() {
-    with_five_nodes(crate::test_seed(), async |hosts, _, [a, b, ..]| {
+    with_five_nodes(steadfast_sim::test_seed(), async |hosts, _, [a, b, ..]| {
         beside_direct_commits(hosts, [a, b], async {
             hosts[0].run_change(&Split { shard: shard_of(hosts, a) }).await;
             let shards: Vec<_> = hosts[0].node.status().cluster().slots.into_iter().map(|(_, shard)| shard).collect();

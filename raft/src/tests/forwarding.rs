@@ -338,7 +338,7 @@ fn killed_leader_is_soon_replaced_by_a_stable_one() {
     with_hosts(3, |mut hosts, fabric| async move {
         bootstrap_one_shard(&hosts).await;
         let mut gaps_ms = Vec::new();
-        for round in 0..crate::test_rounds(KILLS) {
+        for round in 0..steadfast_sim::test_rounds(KILLS) {
             hosts.iter().for_each(|host| host.disk.set_sync_latency(Duration::from_millis(10)));
             sleep(Duration::from_millis(3_000 + 37 * round)).await;
             let leads = |host: &SimHost| host.node.inner.replicas.get(SHARD).expect("it is open").is_leader();

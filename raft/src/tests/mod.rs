@@ -10,9 +10,23 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, GroupId, Key, LogPosition, NodeId, ShardId, SlotMapEpoch, Value};
+use steadfast_io::snapshot::{
+    DiskIoThreadMode, PlainSnapshotStore, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
+    SnapshotWriter,
+};
+use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind};
+use steadfast_io::transport::link::PeerResponseError;
+use steadfast_sim::clock::SimClock;
+use steadfast_sim::disk::SimDisk;
+use steadfast_sim::net::SimNetwork;
 use steadfast_state::entry::meta::GroupCreationPhase;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
+use steadfast_sys::disk::Disk;
+use steadfast_sys::memory::ProcessMemory;
+use steadfast_sys::net::PeerAddress;
+use steadfast_sys::runtime::{self, RuntimeHandlePool};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::membership::changes;
@@ -22,19 +36,6 @@ use crate::node::api::{
 };
 use crate::node::*;
 use crate::service::Node;
-use crate::snapshot::{
-    DiskIoThreadMode, PlainSnapshotStore, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
-    SnapshotWriter,
-};
-use crate::sys::clock::SimClock;
-use crate::sys::disk::{Disk, SimDisk};
-use crate::sys::memory::ProcessMemory;
-use crate::sys::net::PeerAddress;
-use crate::sys::net::sim::SimNetwork;
-use crate::sys::runtime::{self, RuntimeHandlePool};
-use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind};
-use crate::transport::link::PeerResponseError;
 
 mod admission;
 mod backup;

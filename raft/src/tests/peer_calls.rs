@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LeaderTerm, LogPosition, NodeId, ReleaseVersion, ReplicaId, ShardId};
 use steadfast_codec::{Decode, Encode};
+use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
 
 use crate::cluster::membership::upgrade::PIN_RELEASE;
 use crate::node::leaders::transfer::{LeaderTransferRequest, LeaderTransferResponse, OPERATOR_TRANSFER};
@@ -25,7 +26,6 @@ use crate::service::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS};
 use crate::service::status::key_counts::{KEY_COUNTS, KeyCounts};
 use crate::service::status::probe::PROBE_HISTORY;
 use crate::service::status::probe::history::{ClockReading, ProbeOperation, ProbeReport};
-use crate::transport::call::{PeerCall, RawBody, Repeated};
 
 /// Checks that a call's kind, request and response are the bytes of `hex`, where `|` separates the three, and that
 /// damaged bodies cause no panic.

@@ -4,12 +4,12 @@ use futures_util::future::join_all;
 use rustix::io::Errno;
 use steadfast_codec::limits::ENTRY_BYTES_MAX;
 use steadfast_codec::types::{ReplicaId, ReplicaRole};
+use steadfast_io::transport::exchange::LeaderEligibility;
+use steadfast_sim::disk::SimDiskFailureMode;
+use steadfast_sys::runtime::watch;
 
 use super::*;
 use crate::node::replicas::snapshot::SnapshotRequestError;
-use crate::sys::disk::sim::SimDiskFailureMode;
-use crate::sys::runtime::watch;
-use crate::transport::exchange::LeaderEligibility;
 
 impl SimHost {
     /// Waits until the host says that it is not ready, in these words.
@@ -428,7 +428,7 @@ async fn put_numbered_values(host: &SimHost, numbers: std::ops::Range<u8>) {
 }
 
 /// Waits until a host's replica has come as far as another's, and returns the state of its log.
-async fn wait_until_caught_up(host: &SimHost, with: &SimHost) -> crate::wal::GroupLogStatus {
+async fn wait_until_caught_up(host: &SimHost, with: &SimHost) -> steadfast_io::wal::GroupLogStatus {
     let applied = |host: &SimHost| host.node.inner.replicas.get(SHARD).map(|shard| shard.read_applied_state().position);
     let caught_up = timeout(PATIENCE, async {
         while applied(host) != applied(with) {

@@ -1,9 +1,10 @@
 //! What nodes know of each other without asking.
 
+use steadfast_io::transport::exchange::{PeerStatusMessage, ReplicaReport};
+
 use super::*;
 use crate::cluster::status::reports::PeerReports;
 use crate::node::api::NodeReport;
-use crate::transport::exchange::{PeerStatusMessage, ReplicaReport};
 
 /// Time in which every node has told all others how it is.
 const TOLD: Duration = Duration::from_secs(3);

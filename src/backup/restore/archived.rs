@@ -5,7 +5,7 @@ use std::path::Path;
 
 use steadfast_cli::command::CliError;
 use steadfast_client::api::duration::parse_ms;
-use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::compose::compose;
 use crate::backup::archive::name::{ArchivedName, format_instant, parse_instant};

@@ -18,7 +18,7 @@ use steadfast_client::api::problem::code;
 use steadfast_codec::types::LogTime;
 use steadfast_raft::backup::BackupFileError;
 use steadfast_raft::service::admin::restore::ClusterSettings;
-use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_sys::clock::{Clock, SystemClock};
 
 use self::input::BackupInput;
 use self::part::Part;

@@ -97,7 +97,7 @@ async fn wait_until(node: &Node, wall_ms: u64) {
 
 #[test]
 fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_import() {
-    let seed = std::env::var("STEADFAST_TEST_SEED").map_or(1, |text| text.parse().unwrap());
+    let seed = steadfast_sim::test_seed();
     println!("seed {seed}");
     let (mut backup, mut export, mut taken_at_ms) = Default::default();
     run_test_without_token(1, async |connection, node| {

@@ -10,12 +10,12 @@ use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_codec::limits::LARGE_VALUE_BYTES_MAX;
 use steadfast_codec::types::{Key, LogTime, Value};
-use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_rdb::{RdbCollectionItem, RdbFileReader, RdbKeyValueEntry, RdbRecord, RdbStringLimits, RdbValueStart};
 use steadfast_state::commands::following::patch::calls_that_store;
 use steadfast_state::commands::key::dump::deserialize::CollectionBuilder;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::values::collection::KeyContent;
+use steadfast_sys::clock::{Clock, SystemClock};
 use tokio::sync::mpsc;
 
 use super::command::{SourceCommand, check_slot, database, flush_calls, read_command, translate};

@@ -10,13 +10,14 @@ use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use steadfast_cli::command::redis_source::{RedisSourceConnection, RedisUrl, encode_command};
 use steadfast_cli::command::stderr::print_stderr;
-use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::error::FollowError;
 use super::source::{Info, RedisSource, ask, connect, unexpected};

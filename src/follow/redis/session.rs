@@ -12,10 +12,10 @@ use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::format_size;
 use steadfast_raft::service::admin::follow::FollowRequest;
-use steadfast_raft::sys::clock::{Clock, SystemClock};
-use steadfast_raft::sys::runtime::spawn_blocking;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::library::FunctionLibraries;
+use steadfast_sys::clock::{Clock, SystemClock};
+use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 

@@ -6,15 +6,14 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use steadfast_client::api::duration::duration_to_ms;
-use steadfast_client::api::health::FollowedSource;
 use steadfast_client::api::health::{
-    Finding, HealthFacts, NodeFacts, NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
+    Finding, FollowedSource, HealthFacts, NodeFacts, NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
 };
 use steadfast_codec::CollectMap;
 use steadfast_codec::limits::USER_SESSIONS_BYTES_MAX;
+use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport};
 use steadfast_raft::cluster::status::health::{ClusterConditions, TableSizes};
 use steadfast_raft::service::Node;
-use steadfast_raft::transport::exchange::{NodeHazards, NodeHealthReport};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::sleep;
 

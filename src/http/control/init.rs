@@ -9,7 +9,7 @@ use steadfast_client::api::cluster::InitRequest;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::BootstrapRequest;
-use steadfast_raft::sys::net::PeerAddress;
+use steadfast_sys::net::PeerAddress;
 use tokio::time::Instant;
 
 use super::view;

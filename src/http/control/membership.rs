@@ -15,10 +15,9 @@ use axum::http::header::LOCATION;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use steadfast_client::api::membership::{
-    Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan, PlannedChange, PlannedMemory,
-    REASON_BYTES_MAX, State, Unsafe,
+    Already, Blocked, FinishedUpgrade, JoinRequest, Kind, MergeRequest, OPERATIONS_PATH, Operation, Operations, Plan,
+    PlannedChange, PlannedMemory, REASON_BYTES_MAX, ReplicasRequest, ShardingRequest, State, Unsafe,
 };
-use steadfast_client::api::membership::{FinishedUpgrade, MergeRequest, ReplicasRequest, ShardingRequest};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
@@ -27,8 +26,8 @@ use steadfast_raft::cluster::membership::progress::MembershipOperationProgress;
 use steadfast_raft::cluster::placement::memory::PlannedNodeMemory;
 use steadfast_raft::cluster::placement::plan;
 use steadfast_raft::service::Node;
-use steadfast_raft::sys::net::PeerAddress;
 use steadfast_state::entry::membership::MembershipRequest;
+use steadfast_sys::net::PeerAddress;
 use tokio::time::Instant;
 
 use super::shards::shard_id_from_path;

@@ -4,12 +4,12 @@ use std::ops::RangeInclusive;
 
 use steadfast_client::api::{cluster as wire, routing};
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole, ShardId, Slot};
+use steadfast_io::transport::exchange::ReplicaReport;
 use steadfast_raft::cluster::status::health::ClusterConditions;
 use steadfast_raft::node::api::{
     BootstrappedCluster, ClientRoutingTable, LocalClusterStatus, LocalShardStatus, NodeReachability, NodeReport,
     ReplicaStateHash, ShardReport, ShardRoute,
 };
-use steadfast_raft::transport::exchange::ReplicaReport;
 use steadfast_state::machine::meta::NodePhase;
 
 pub(super) fn status_to_wire(
@@ -193,9 +193,9 @@ fn role_to_wire(role: ReplicaRole) -> wire::Role {
 #[cfg(test)]
 mod tests {
     use steadfast_codec::types::{ClusterId, GroupId, LeaderTerm, ReplicaId, ShardId, SlotMapEpoch};
+    use steadfast_io::transport::exchange::ReplicaReport;
     use steadfast_raft::node::api::UnreachableReason;
-    use steadfast_raft::sys::net::PeerAddress;
-    use steadfast_raft::transport::exchange::ReplicaReport;
+    use steadfast_sys::net::PeerAddress;
 
     use super::*;
 

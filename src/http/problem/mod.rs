@@ -247,9 +247,9 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
 mod tests {
     use steadfast_codec::types::{NodeId, Revision, SlotMapEpoch};
     use steadfast_raft::node::api::{InflightLimitKind, NodeReachability};
-    use steadfast_raft::sys::net::PeerAddress;
     use steadfast_state::entry::namespace::NamespaceViolation;
     use steadfast_state::machine::meta::NodePhase;
+    use steadfast_sys::net::PeerAddress;
 
     use super::*;
 

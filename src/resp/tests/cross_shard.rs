@@ -47,7 +47,7 @@ const COMMANDS: &[&str] = &[
 
 #[test]
 fn random_pipelines_of_commands_transactions_and_scripts_reply_alike_on_one_shard_and_six() {
-    let seed = std::env::var("STEADFAST_TEST_SEED").map_or(1, |text| text.parse().expect("it is a number"));
+    let seed = steadfast_sim::test_seed();
     let mut random = StdRng::seed_from_u64(seed);
     let mut command = || {
         let words = COMMANDS.choose(&mut random).expect("there are some").split(' ');

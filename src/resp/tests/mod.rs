@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits::{RequestLimits, ScriptLimits};
+use steadfast_io::snapshot::plain::PlainSnapshotStore;
+use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::api::BootstrapRequest;
 use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
 use steadfast_raft::service::Node;
-use steadfast_raft::snapshot::plain::PlainSnapshotStore;
-use steadfast_raft::sys::clock::SimClock;
-use steadfast_raft::sys::disk::Disk;
-use steadfast_raft::sys::disk::sim::SimDisk;
-use steadfast_raft::sys::net::PeerAddress;
-use steadfast_raft::sys::net::sim::SimNetwork;
-use steadfast_raft::sys::runtime::{RuntimeHandlePool, spawn, with_seed};
-use steadfast_raft::transport::token::ClusterToken;
+use steadfast_sim::clock::SimClock;
+use steadfast_sim::disk::SimDisk;
+use steadfast_sim::net::SimNetwork;
+use steadfast_sys::disk::Disk;
+use steadfast_sys::net::PeerAddress;
+use steadfast_sys::runtime::{RuntimeHandlePool, spawn, with_seed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::Instant;
 

@@ -38,8 +38,7 @@ const RAISES: [(&str, bool); 4] = [
 
 #[test]
 fn a_script_gets_the_error_that_it_raises_and_the_writes_around_it_count_once() {
-    let mut random =
-        StdRng::seed_from_u64(std::env::var("STEADFAST_TEST_SEED").map_or(1, |text| text.parse().unwrap()));
+    let mut random = StdRng::seed_from_u64(steadfast_sim::test_seed());
     for shards in [1, 6] {
         with_nodes(3, shards, async |nodes| {
             let mut clients: Vec<_> = nodes.ports.iter().map(RespTestClient::connect).collect();

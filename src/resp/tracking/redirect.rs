@@ -12,7 +12,8 @@
 //!    is disconnected, since nothing more will come.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use parking_lot::Mutex;
 use steadfast_codec::Encode;
 use steadfast_codec::types::NodeId;
 use steadfast_raft::service::Node;
-use steadfast_raft::sys::runtime::spawn;
+use steadfast_sys::runtime::spawn;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 

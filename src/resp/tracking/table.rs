@@ -17,9 +17,9 @@ use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::events::watch::InvalidatedKeys;
 use steadfast_raft::service::events::watch::tail::InvalidationFeed;
-use steadfast_raft::sys::runtime::{Task, spawn};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::{RedisCall, ScriptKeyUse};
+use steadfast_sys::runtime::{Task, spawn};
 use tokio::time::sleep;
 
 use super::inbox::{InvalidationInbox, KEY_OVERHEAD_BYTES};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Key};
-use steadfast_raft::mutant::Mutant;
 use steadfast_state::commands::{CommandHandler, KeySpec, OPERATIONS};
 use steadfast_state::entry::access::{RolePermissions, UserRights};
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
+use steadfast_sys::mutant::Mutant;
 
 /// A user's rights, without the prefixes of grants that allow no command that reads. `None`: all keys.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast::simulated::{RestoreRequests, compose_backup, stream_mark};
-use steadfast_raft::sys::runtime::Task;
+use steadfast_sys::runtime::Task;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::clients::observers::Observer;

@@ -208,7 +208,7 @@ impl PairCounts {
             writeln!(report, "{count:>8} {} + {}", names[*other], names[*one]).expect("a string has room");
         }
         let (ran, mut branches) = (BRANCHES.lock(), Vec::new());
-        ["raft/src", "src"].iter().for_each(|folder| find_branches(repository, folder, &mut branches));
+        ["raft", "src"].iter().for_each(|folder| find_branches(repository, folder, &mut branches));
         let mut branches: Vec<_> = branches
             .iter()
             .map(|(file, line, text)| (ran.get(&(file, *line)).copied().unwrap_or(0), file, line, text))

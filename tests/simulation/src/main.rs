@@ -35,7 +35,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use steadfast_raft::mutant::{MUTANT_ENV_VAR, Mutant};
+use steadfast_sys::mutant::{MUTANT_ENV_VAR, Mutant};
 use tokio::time::Instant;
 
 use self::coverage::PairCounts;

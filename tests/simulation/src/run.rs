@@ -6,7 +6,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use steadfast_raft::sys::runtime;
+use steadfast_sys::runtime;
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep};
 

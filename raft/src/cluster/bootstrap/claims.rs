@@ -16,13 +16,13 @@
 use std::sync::Arc;
 
 use steadfast_codec::types::{ClusterId, NodeId, ShardId};
+use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 use super::{BootstrapLockGuard, ClusterBootstrapper, ONLY_JOINS};
 use crate::cluster::membership::BootstrapUnclaimError;
 use crate::node::directory::identity::BootstrapClaimError;
 use crate::node::replicas::ReplicaAssignment;
-use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 impl ClusterBootstrapper {
     pub(crate) async fn handle_claim(

@@ -20,8 +20,11 @@ use std::sync::Arc;
 use rand::RngExt;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, NodeId, SlotMapEpoch};
+use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, INIT_META_SHARD, UNCLAIM};
 use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::{self, GroupCreationPhase, MetaCommand};
+use steadfast_sys::net::PeerAddress;
+use steadfast_sys::runtime;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
@@ -32,9 +35,6 @@ use crate::node::context::{NodeContext, RoutingTable};
 use crate::node::directory::identity::BootstrapClaimError;
 use crate::node::replicas::LocalReplicas;
 use crate::routing::RequestRouter;
-use crate::sys::net::PeerAddress;
-use crate::sys::runtime;
-use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, INIT_META_SHARD, UNCLAIM};
 
 mod claims;
 

@@ -10,11 +10,14 @@
 //! finds the operation of the first.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::ReleaseVersion;
-use steadfast_codec::types::{MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
+use steadfast_codec::types::{MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
+use steadfast_io::transport::bootstrap::MEMORY_LIMIT;
+use steadfast_io::transport::hello::HandshakeInfo;
+use steadfast_io::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
 use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
+use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, timeout_at};
 
 use super::LocalMembershipReconciler;
@@ -24,13 +27,8 @@ use super::upgrade::check_release;
 use crate::cluster::placement::plan::{self, PlacementPlan};
 use crate::cluster::placement::policy;
 use crate::node::api::RequestError;
-use crate::node::build_release;
 use crate::node::context::RoutingTable;
-use crate::node::format_node_ids;
-use crate::sys::net::PeerAddress;
-use crate::transport::bootstrap::MEMORY_LIMIT;
-use crate::transport::hello::HandshakeInfo;
-use crate::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
+use crate::node::{build_release, format_node_ids};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipChangeRequest {

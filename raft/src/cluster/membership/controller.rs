@@ -17,9 +17,11 @@ use std::time::Duration;
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime, MembershipOperationId, NodeId, SlotMapEpoch};
+use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
+use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::LocalMembershipReconciler;
@@ -28,8 +30,6 @@ use super::reshards::driver::ReshardDriver;
 use crate::cluster::placement::facts::PlacementFacts;
 use crate::cluster::placement::policy;
 use crate::replica::Shard;
-use crate::sys::net::PeerAddress;
-use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM};
 
 /// How often the cluster map is checked while a membership operation or a change of a shard's members is under way.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -363,10 +363,10 @@ fn truncate_to_max_text_bytes(mut text: String) -> String {
 #[cfg(test)]
 mod tests {
     use steadfast_codec::types::ShardId;
+    use steadfast_io::transport::exchange::LeaderEligibility;
 
     use super::*;
     use crate::tests::{SimHost, bootstrap_request, with_hosts};
-    use crate::transport::exchange::LeaderEligibility;
 
     /// Returns a map in which shard 1 is moving to the node that lacks it, and that node.
     fn map_with_move_to_new_node(map: &ClusterMap) -> (ClusterMap, NodeId) {

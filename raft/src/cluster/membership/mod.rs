@@ -18,12 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesUnordered;
 use steadfast_codec::types::{ClusterId, GroupId, ShardId};
 use steadfast_codec::{CollectMap, limits};
+use steadfast_io::transport::refusal::ConnectionRefusal;
 use steadfast_state::entry::meta::ShardRecord;
+use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::scrub::Scrubber;
@@ -33,8 +34,6 @@ use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::{LocalReplicas, ReplicaAssignment};
 use crate::replica::Shard;
 use crate::routing::RequestRouter;
-use crate::sys::runtime;
-use crate::transport::refusal::ConnectionRefusal;
 
 pub mod changes;
 mod controller;

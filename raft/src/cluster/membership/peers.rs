@@ -1,7 +1,7 @@
 //! Peer addresses: which nodes to dial, announcing this node's own, and finding peers that moved.
 //!
 //! A node that moved tells those it reaches, and they tell the rest
-//! ([`crate::transport::exchange`]). If all moved, nobody reaches anybody, so a node that misses a
+//! ([`steadfast_io::transport::exchange`]). If all moved, nobody reaches anybody, so a node that misses a
 //! peer asks its configured seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,12 +12,12 @@ use futures_util::future::join_all;
 use steadfast_codec::types::{NodeId, ReplicaId};
 use steadfast_codec::{CollectMap, limits};
 use steadfast_state::entry::meta::MetaCommand;
+use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, sleep};
 
 use super::LocalMembershipReconciler;
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
-use crate::sys::net::PeerAddress;
 
 /// The shortest time between checks for missing peers. The time doubles while the same peers are missing.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);

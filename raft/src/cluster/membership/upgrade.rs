@@ -17,17 +17,16 @@ use std::io;
 use futures_util::future::try_join_all;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use steadfast_io::transport::peer::PeerHandle;
+use steadfast_io::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use steadfast_state::machine::meta::ClusterMap;
+use steadfast_sys::disk::is_disk_full_or_out_of_fds;
 use tokio::time::{Instant, timeout_at};
 
 use super::LocalMembershipReconciler;
-use crate::node::HELD_UPGRADE_SUFFIX;
-use crate::node::build_release;
-use crate::sys::disk::is_disk_full_or_out_of_fds;
-use crate::transport::call::PeerCall;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
-use crate::transport::peer::PeerHandle;
-use crate::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+use crate::node::{HELD_UPGRADE_SUFFIX, build_release};
 
 pub(crate) const PIN_RELEASE: PeerCall<ReleaseVersion, ()> =
     PeerCall::new(PeerRequestKind::PinRelease).timeout(limits::BOOTSTRAP_TIMEOUT);

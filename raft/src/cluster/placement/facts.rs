@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use steadfast_codec::limits::SNAPSHOTS_KEPT;
 use steadfast_codec::types::{NodeId, ShardId};
+use steadfast_io::transport::exchange::NodeLoad;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
-
-use crate::transport::exchange::NodeLoad;
 
 /// Nodes' memory limits are compared in 1/N of the largest, so that small differences move no replica.
 const WEIGHT_MAX: u64 = 16;

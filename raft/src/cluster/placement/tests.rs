@@ -9,16 +9,15 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, NodeId, ReleaseVersion, ReplicaId, ShardId};
+use steadfast_io::transport::exchange::NodeLoad;
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses, ReshardPhase};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
 use super::facts::PlacementFacts;
 use super::plan::{self, PlacementPlan};
-use super::policy;
 use super::resharding::{DueReshard, due_reshards};
-use super::{initial_placement, *};
-use crate::transport::exchange::NodeLoad;
+use super::{initial_placement, policy, *};
 
 /// Returns how many shards each node leads, if the first of its replicas that is up leads each
 /// shard, for all nodes that are up.

@@ -9,12 +9,12 @@ use std::time::Duration;
 use steadfast_codec::CollectMap;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
+use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::Instant;
 
 use super::StatusMonitor;
 use crate::replica::Shard;
-use crate::transport::exchange::{NodeHazards, NodeHealthReport};
 
 /// How long a refused write indicates full memory, unless memory is freed.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);

@@ -10,12 +10,12 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use steadfast_io::transport::peer::PeerHandle;
+use steadfast_state::sessions::SessionTable;
 
 use super::StatusMonitor;
 use crate::replica::Shard;
 use crate::replica::snapshots::SnapshotMetrics;
-use crate::transport::peer::PeerHandle;
-use steadfast_state::sessions::SessionTable;
 
 type OneMetricLabel = [(&'static str, String); 1];
 type PerShardGauges = Family<OneMetricLabel, Gauge>;

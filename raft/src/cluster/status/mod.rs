@@ -8,9 +8,12 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
+use steadfast_io::transport::exchange::ClientPorts;
+use steadfast_io::transport::peer::PeerHandle;
 use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
+use steadfast_sys::net::PeerAddress;
 
 use self::health::ImportEvictionTracker;
 use self::reports::PeerReports;
@@ -20,9 +23,6 @@ use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::LocalReplicas;
 use crate::node::{DISPLACED_SUFFIX, is_age_within};
 use crate::replica::Shard;
-use crate::sys::net::PeerAddress;
-use crate::transport::exchange::ClientPorts;
-use crate::transport::peer::PeerHandle;
 
 pub mod cache;
 pub mod health;

@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_codec::{CollectMap, limits};
+use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport, NodeLoad, PeerStatusMessage, ReplicaReport};
+use steadfast_io::transport::peer::PeerHandle;
+use steadfast_io::transport::refusal::ConnectionRefusal;
 use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::Instant;
 
@@ -14,9 +17,6 @@ use crate::cluster::placement::facts::PlacementFacts;
 use crate::node::api::{NodeReachability, NodeReport, RedisNode, ShardReport};
 use crate::node::{BUILD_VERSION, elapsed_ms, is_age_within};
 use crate::replica::Shard;
-use crate::transport::exchange::{NodeHazards, NodeHealthReport, NodeLoad, PeerStatusMessage, ReplicaReport};
-use crate::transport::peer::PeerHandle;
-use crate::transport::refusal::ConnectionRefusal;
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports {

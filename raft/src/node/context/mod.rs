@@ -7,10 +7,14 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, SlotMapEpoch};
 use steadfast_codec::{Decode, Encode, limits};
+use steadfast_io::transport::bootstrap::{BootstrapCall, BootstrapClaimResponse};
+use steadfast_io::transport::{PeerTransport, RequestToNonMemberError};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
+use steadfast_sys::net::PeerAddress;
+use steadfast_sys::runtime::watch;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -18,10 +22,6 @@ use self::stalls::StallDetector;
 use self::tasks::BackgroundTasks;
 use super::directory::DataDirectory;
 use super::{NodeConfig, NodeIo};
-use crate::sys::net::PeerAddress;
-use crate::sys::runtime::watch;
-use crate::transport::bootstrap::{BootstrapCall, BootstrapClaimResponse};
-use crate::transport::{PeerTransport, RequestToNonMemberError};
 
 mod stalls;
 mod table;

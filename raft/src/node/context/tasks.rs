@@ -3,8 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-
-use crate::sys::runtime::{self, Task, watch};
+use steadfast_sys::runtime::{self, Task, watch};
 
 /// The background tasks of a node, and whether it is stopping or has failed.
 #[derive(Default)]

@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_codec::{ByteSink, Decode, DecodeError, FileEnvelope, limits};
-
-use crate::sys::disk::{Disk, is_out_of_descriptors};
+use steadfast_sys::disk::{Disk, is_out_of_descriptors};
 
 /// Bytes of an atomically replaced file whose body is empty.
 const BYTES_MIN: usize = 18;
@@ -109,7 +108,7 @@ impl AtomicFileFormat {
         Bytes::from_bytes(rest).map(|body| Some((found, body))).map_err(damaged)
     }
 
-    /// Replaces the file, durably. A transient error ([`crate::sys::disk::is_disk_full_or_out_of_fds`]) has changed nothing; after
+    /// Replaces the file, durably. A transient error ([`steadfast_sys::disk::is_disk_full_or_out_of_fds`]) has changed nothing; after
     /// any other, either version may be on disk, so the node must stop.
     pub(crate) fn replace(self, disk: &dyn Disk, directory: &Path, body: &[u8]) -> io::Result<()> {
         let path = directory.join(self.name);

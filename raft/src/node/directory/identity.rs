@@ -7,8 +7,8 @@
 //! in version 3:                         release major u16 | minor u16
 //! ```
 //!
-//! (in a [`super::atomic_file`], boots as in [`crate::transport::boots`], claim as in
-//! [`crate::transport::bootstrap`])
+//! (in a [`super::atomic_file`], boots as in [`steadfast_io::transport::boots`], claim as in
+//! [`steadfast_io::transport::bootstrap`])
 //!
 //! # Invariants
 //!
@@ -30,13 +30,13 @@ use bytes::{Bytes, BytesMut};
 use rand::{Rng, RngExt};
 use steadfast_codec::types::{BootNumber, ClusterId, DirectoryId, NodeId, ReleaseVersion};
 use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, Encode, MILLIS32};
+use steadfast_io::transport::boots::BootChain;
+use steadfast_io::transport::bootstrap::BootstrapClaim;
+use steadfast_io::transport::hello::MemberId;
+use steadfast_sys::disk::{Disk, is_disk_full_or_out_of_fds};
 
 use super::atomic_file::{AtomicFileError, AtomicFileFormat};
 use crate::node::build_release;
-use crate::sys::disk::{Disk, is_disk_full_or_out_of_fds};
-use crate::transport::boots::BootChain;
-use crate::transport::bootstrap::BootstrapClaim;
-use crate::transport::hello::MemberId;
 
 const IDENTITY_FILE: AtomicFileFormat = AtomicFileFormat { name: "identity", magic: *b"stdf-idn", version: 3 };
 /// The version of the identity file in a data directory that the first release can read.
@@ -263,11 +263,11 @@ mod tests {
 
     use rand::SeedableRng;
     use rand::rngs::StdRng;
+    use steadfast_io::transport::boots::{BootChainLookupResult, BootId};
+    use steadfast_sim::disk::SimDisk;
+    use steadfast_sys::net::PeerAddress;
 
     use super::*;
-    use crate::sys::disk::SimDisk;
-    use crate::sys::net::PeerAddress;
-    use crate::transport::boots::{BootChainLookupResult, BootId};
 
     const DIRECTORY: &str = "/data";
     const LEASE: Duration = Duration::from_millis(600);

@@ -23,19 +23,19 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::Rng;
 use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ReleaseVersion, WalSequence};
+use steadfast_io::transport::bootstrap::BootstrapClaim;
+use steadfast_io::transport::exchange::PeerStatusMessage;
+use steadfast_io::transport::hello::{HandshakeInfo, MemberId};
+use steadfast_io::transport::refusal::ConnectionRefusal;
+use steadfast_io::wal::{self, Wal, WalConfig, WalHome, WalOpenMode, WalWriter};
+use steadfast_sys::clock::Clock;
+use steadfast_sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full_or_out_of_fds};
+use steadfast_sys::net::PeerAddress;
 
 use self::identity::{BootstrapClaimError, BootstrapClaimOutcome, DataDirIdentityFile, FoundIdentity};
 use self::peer_history::PersistedPeerBoots;
 use super::{BUILD_VERSION, NodeConfig, NodeIo, NodeStartError};
 use crate::node::{HELD_UPGRADE_SUFFIX, build_release};
-use crate::sys::clock::Clock;
-use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full_or_out_of_fds};
-use crate::sys::net::PeerAddress;
-use crate::transport::bootstrap::BootstrapClaim;
-use crate::transport::exchange::PeerStatusMessage;
-use crate::transport::hello::{HandshakeInfo, MemberId};
-use crate::transport::refusal::ConnectionRefusal;
-use crate::wal::{self, Wal, WalConfig, WalHome, WalOpenMode, WalWriter};
 
 pub(crate) mod atomic_file;
 pub mod identity;

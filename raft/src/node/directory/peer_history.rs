@@ -22,14 +22,14 @@ use std::path::Path;
 use bytes::Bytes;
 use steadfast_codec::types::{BootNumber, DirectoryId, NodeId, WalSequence};
 use steadfast_codec::{Decode, DecodeError, Encode, layout};
+use steadfast_io::transport::boots::{BootChainLookupResult, BootId};
+use steadfast_io::transport::exchange::PeerStatusMessage;
+use steadfast_io::transport::hello::HandshakeInfo;
+use steadfast_io::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+use steadfast_sys::disk::Disk;
+use steadfast_sys::mutant::Mutant;
 
 use super::atomic_file::{AtomicFileError, AtomicFileFormat};
-use crate::mutant::Mutant;
-use crate::sys::disk::Disk;
-use crate::transport::boots::{BootChainLookupResult, BootId};
-use crate::transport::exchange::PeerStatusMessage;
-use crate::transport::hello::HandshakeInfo;
-use crate::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 
 const PEERS_FILE: AtomicFileFormat = AtomicFileFormat { name: "memory", magic: *b"stdf-mem", version: 1 };
 const DAMAGE_ADVICE: &str = "move it away to start without the saved peer state, but only while all \
@@ -216,12 +216,12 @@ mod tests {
     use std::time::Duration;
 
     use steadfast_codec::types::ClusterId;
+    use steadfast_io::transport::boots::BootChain;
+    use steadfast_io::transport::hello::MemberId;
+    use steadfast_sim::disk::SimDisk;
+    use steadfast_sys::net::PeerAddress;
 
     use super::*;
-    use crate::sys::disk::SimDisk;
-    use crate::sys::net::PeerAddress;
-    use crate::transport::boots::BootChain;
-    use crate::transport::hello::MemberId;
 
     const NODE: NodeId = NodeId(2);
 

@@ -13,19 +13,19 @@ use std::{fs, io};
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 use steadfast_codec::types::ClusterId;
+use steadfast_io::snapshot::SledSnapshotStore;
+use steadfast_io::transport::bootstrap::BootstrapClaim;
+use steadfast_io::wal::{self, WalConfig, WalHome, WalOpenMode};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::meta::ClusterMap;
+use steadfast_sys::disk::{Disk, RealDisk};
+use steadfast_sys::net::PeerAddress;
 
 use super::identity::DataDirIdentityFile;
 use super::{RECOVERED_DIRECTORY, lock_directory};
 use crate::node::NodeTuning;
 use crate::replica::snapshots::ShardSnapshots;
-use crate::snapshot::SledSnapshotStore;
-use crate::sys::disk::{Disk, RealDisk};
-use crate::sys::net::PeerAddress;
-use crate::transport::bootstrap::BootstrapClaim;
-use crate::wal::{self, WalConfig, WalHome, WalOpenMode};
 
 pub const FORMER_DIRECTORY: &str = "before-recovery";
 /// The smallest log segment that the settings allow. The node's own setting applies from its next segment.

@@ -8,9 +8,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use steadfast_sys::disk::Disk;
+
 use super::{DataDirectory, directory_io_error, lock_directory};
 use crate::node::NodeStartError;
-use crate::sys::disk::Disk;
 
 const ERASING_FILE: &str = "erasing";
 pub(super) const FORMER_FILE: &str = "former";

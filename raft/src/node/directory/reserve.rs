@@ -10,7 +10,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::sys::disk::{Disk, is_disk_full, is_disk_full_or_out_of_fds};
+use steadfast_sys::disk::{Disk, is_disk_full, is_disk_full_or_out_of_fds};
 
 const RESERVE_FILE: &str = "reserve";
 /// The disk space that stays reserved for the next identity file while the replicas are opened.
@@ -60,8 +60,9 @@ fn try_allocate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use steadfast_sim::disk::SimDisk;
+
     use super::*;
-    use crate::sys::disk::SimDisk;
 
     #[test]
     fn reserve_file_takes_the_remaining_space_of_a_full_disk() {

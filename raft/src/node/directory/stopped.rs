@@ -8,20 +8,20 @@ use std::sync::Arc;
 
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::{GroupId, ShardId};
+use steadfast_io::snapshot::SledSnapshotStore;
+use steadfast_io::transport::hello::MemberId;
+use steadfast_io::wal::{ReadOnlyWal, WalError};
+use steadfast_state::entry::meta::ShardRecord;
+use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::draft::ChildDraft;
+use steadfast_state::machine::meta::reshards::Reshard;
+use steadfast_sys::disk::{Disk, DiskFile, WriteProtectedDisk};
 
 use super::identity::{self, FoundIdentity};
 use super::{directory_io_error, to_start_error};
 use crate::node::NodeStartError;
 use crate::replica::content::AppliedReplicaState;
 use crate::replica::snapshots::{OfflineReplica, ReplicaExtent, first_content_of_child};
-use crate::snapshot::SledSnapshotStore;
-use crate::sys::disk::{Disk, DiskFile, WriteProtectedDisk};
-use crate::transport::hello::MemberId;
-use crate::wal::{ReadOnlyWal, WalError};
-use steadfast_state::entry::meta::ShardRecord;
-use steadfast_state::machine::ShardStateMachine;
-use steadfast_state::machine::draft::ChildDraft;
-use steadfast_state::machine::meta::reshards::Reshard;
 
 #[derive(Debug)]
 pub struct OfflineDataDirectory {

@@ -6,8 +6,7 @@
 //! conclusion, so a new leader knows why it leads.
 
 use steadfast_codec::types::NodeId;
-
-use crate::transport::exchange::ArrivalRates;
+use steadfast_io::transport::exchange::ArrivalRates;
 
 /// Fewer requests per second say nothing: moving their leader would save too little.
 const RATE_MIN: u64 = 50;

@@ -24,6 +24,8 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{CollectMap, limits};
+use steadfast_io::transport::exchange::{LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals};
+use steadfast_io::transport::peer::PeerHandle;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::NodePhase;
 use tokio::sync::Notify;
@@ -37,8 +39,6 @@ use super::context::NodeContext;
 use super::replicas::LocalReplicas;
 use crate::replica::Shard;
 use crate::replica::election::leadership::LocalLeaderTransferError;
-use crate::transport::exchange::{LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals};
-use crate::transport::peer::PeerHandle;
 
 mod clients;
 mod policy;

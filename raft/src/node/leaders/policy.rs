@@ -29,8 +29,7 @@ use std::time::Duration;
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
-
-use crate::transport::exchange::LeaderEligibility;
+use steadfast_io::transport::exchange::LeaderEligibility;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LeaderBalancerInput {

@@ -16,14 +16,14 @@ use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, MILLIS32, NODE_OR_ZERO, layout, limits,
 };
+use steadfast_io::transport::call::{PeerCall, PeerCallError};
+use steadfast_io::transport::exchange::{LeaderEligibility, LeaderTransferCause};
+use steadfast_io::transport::frame::PeerRequestKind;
 use tokio::time::Instant;
 
 use super::LeaderBalancer;
 use crate::node::{elapsed_ms, format_node_ids};
 use crate::replica::election::leadership::{LocalLeaderTransferError, describe_lag};
-use crate::transport::call::{PeerCall, PeerCallError};
-use crate::transport::exchange::{LeaderEligibility, LeaderTransferCause};
-use crate::transport::frame::PeerRequestKind;
 
 pub(crate) const OPERATOR_TRANSFER: PeerCall<LeaderTransferRequest, LeaderTransferResponse> =
     PeerCall::new(PeerRequestKind::OperatorTransfer).version(1);

@@ -11,21 +11,21 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, ReleaseVersion, ShardId};
 use steadfast_codec::{layout, limits};
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::draft::ChildDraft;
 use steadfast_state::machine::meta::reshards::Reshard;
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::LocalReplicas;
-use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::replica::content::AppliedReplicaState;
 use crate::replica::sealed::SealedReplica;
 use crate::replica::snapshots::first_content_of_child;
 use crate::replica::write::headroom::MemoryHeadroom;
-use crate::sys::runtime;
-use crate::transport::call::PeerCall;
-use crate::transport::frame::PeerRequestKind;
 
 pub(crate) const CHILD_PROGRESS: PeerCall<(), ChildProgress> =
     PeerCall::new(PeerRequestKind::ChildProgress).since(ReleaseVersion::V0_4).timeout(Duration::from_secs(1));

@@ -30,11 +30,11 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{GroupId, ReplicaId};
 use steadfast_codec::{Decode, Encode, layout};
+use steadfast_io::wal::LOST_DATA_ADVICE;
+use steadfast_sys::disk::Disk;
 
 use super::LocalReplicas;
 use crate::node::directory::atomic_file::{AtomicFileError, AtomicFileFormat};
-use crate::sys::disk::Disk;
-use crate::wal::LOST_DATA_ADVICE;
 
 const HOLDINGS_FILE: AtomicFileFormat = AtomicFileFormat { name: "holdings", magic: *b"stdf-hld", version: 1 };
 
@@ -196,9 +196,9 @@ impl LocalReplicas {
 #[cfg(test)]
 mod tests {
     use steadfast_codec::types::{NodeId, ShardId};
+    use steadfast_sim::disk::SimDisk;
 
     use super::*;
-    use crate::sys::disk::SimDisk;
 
     #[test]
     fn replica_opens_only_its_own_log_and_never_after_retiring() {

@@ -3,13 +3,13 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::eviction::EvictionPolicy;
 
 use super::LocalReplicas;
 use crate::replica::Shard;
 use crate::replica::write::capacity::ReplicaGrowthBudget;
-use crate::transport::call::PeerCall;
-use crate::transport::frame::PeerRequestKind;
 
 /// Tells a shard's leader by how many bytes the shard may grow at this node, or must shrink.
 pub(crate) const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);

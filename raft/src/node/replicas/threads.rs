@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use steadfast_codec::types::ShardId;
+use steadfast_io::transport::exchange::NodeLoad;
+use steadfast_sys::runtime::RuntimeHandlePool;
 
 use crate::replica::load::ReplicaLoad;
-use crate::sys::runtime::RuntimeHandlePool;
-use crate::transport::exchange::NodeLoad;
 
 /// What a replica counts for besides its load, so that idle ones are spread too.
 const REPLICA_PERMILLE: u64 = 50;

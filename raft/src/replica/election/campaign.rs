@@ -45,15 +45,14 @@ use std::time::Duration;
 
 use rand::RngExt;
 use steadfast_codec::types::{NodeId, ReplicaRole, Vote};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
+use steadfast_io::wal::GroupLogStatus;
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::mutant::Mutant;
-use crate::replica::Shard;
 use crate::replica::snapshots::CHILD_START;
-use crate::replica::types;
-use crate::sys::runtime;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
-use crate::wal::GroupLogStatus;
+use crate::replica::{Shard, types};
 
 /// Retry interval of the preferred candidate: the next voter in order after the leader.
 const PREFERRED_RETRY_MS: Range<u64> = 20..45;

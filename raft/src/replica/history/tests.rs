@@ -69,7 +69,7 @@ fn corrupt_watch_history_page_never_panics() {
     let history = ShardEventHistory::new(WatchEventCursor::default(), 1_000);
     history.append_entry_events(0, &[sample_event(1), sample_event(2), sample_event(3)]);
     let mut random = StdRng::seed_from_u64(2);
-    for _ in 0..crate::test_rounds(5_000) {
+    for _ in 0..steadfast_sim::test_rounds(5_000) {
         let mut bytes = history.read_page(WatchEventCursor::default(), b"").to_bytes().to_vec();
         let at = random.random_range(0..bytes.len());
         bytes[at] = random.random();

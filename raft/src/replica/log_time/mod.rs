@@ -1,6 +1,6 @@
 //! Log time (decision 5): the timestamps that leaders put on entries and report.
 //!
-//! No clock is read here: callers pass the readings of their [`crate::sys::clock::Clock`].
+//! No clock is read here: callers pass the readings of their [`steadfast_sys::clock::Clock`].
 //!
 //! ```text
 //!   log time                           .  upper: last + 1.05 e

@@ -32,6 +32,11 @@ use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, Vote};
 use steadfast_codec::{Decode, DecodeError, Encode};
+use steadfast_io::transport::PeerTransport;
+use steadfast_io::transport::call::PeerCallError;
+use steadfast_io::transport::link::{PeerResponseError, RequestNotSent};
+use steadfast_io::transport::peer::PeerHandle;
+use steadfast_sys::runtime::watch;
 use tokio::time::Instant;
 
 use self::deferral::ReplicationDeferral;
@@ -39,11 +44,6 @@ use super::rpc::messages::{APPEND, AppendRange, PRE_VOTE, RaftCall, RaftRequest,
 use super::snapshots::snapshot_data::SnapshotData;
 use super::types::{OpenraftTypeConfig, RaftVote};
 use crate::replica::write::pacer::ProposalPacer;
-use crate::sys::runtime::watch;
-use crate::transport::PeerTransport;
-use crate::transport::call::PeerCallError;
-use crate::transport::link::{PeerResponseError, RequestNotSent};
-use crate::transport::peer::PeerHandle;
 
 mod deferral;
 pub(crate) mod serve;

@@ -6,11 +6,11 @@ use futures_util::future::BoxFuture;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 use steadfast_codec::{Decode, Encode};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 use crate::replica::Shard;
 use crate::replica::rpc::messages::{AppendResponse, RaftCall, RaftRequest, RaftResponse, check_target};
 use crate::replica::types::OpenraftTypeConfig;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 /// Serves a Raft call with the local replica of the frame's group, if the message is addressed to that replica.
 pub(crate) fn serve_raft<Message: Send + 'static, Answer: 'static, F>(

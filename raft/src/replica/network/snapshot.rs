@@ -6,6 +6,8 @@ use openraft::network::RPCTypes;
 use openraft::raft::SnapshotResponse;
 use rand::RngExt;
 use steadfast_codec::limits::CHUNKS_INFLIGHT_MAX;
+use steadfast_io::snapshot::SnapshotError;
+use steadfast_sys::runtime;
 
 use super::{ReplicaLink, unreachable_error};
 use crate::replica::rpc::messages::{
@@ -14,8 +16,6 @@ use crate::replica::rpc::messages::{
 };
 use crate::replica::snapshots::snapshot_data::SnapshotData;
 use crate::replica::types::{OpenraftTypeConfig, RaftVote};
-use crate::snapshot::SnapshotError;
-use crate::sys::runtime;
 
 /// Sends `snapshot`, a few chunks at a time, and returns the reply of the replica that installed it.
 pub(super) async fn send_snapshot(

@@ -43,8 +43,9 @@ use steadfast_codec::limits::{
     APPEND_BYTES_MAX, APPEND_RESPONSE_TIMEOUT, APPENDS_DELAY_MAX, APPENDS_INFLIGHT_BYTES_MAX, APPENDS_INFLIGHT_MAX,
     COMMIT_HOLD,
 };
-use steadfast_codec::types::NodeId;
-use steadfast_codec::types::{ReplicaId, Vote};
+use steadfast_codec::types::{NodeId, ReplicaId, Vote};
+use steadfast_io::transport::link::{PendingPeerResponse, RequestNotSent};
+use steadfast_sys::runtime::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::{
@@ -53,8 +54,6 @@ use super::{
 };
 use crate::replica::rpc::messages::{APPEND, AppendRange, RaftRequest};
 use crate::replica::types::{self, OpenraftTypeConfig, RaftLogId};
-use crate::sys::runtime::watch;
-use crate::transport::link::{PendingPeerResponse, RequestNotSent};
 
 /// How long an append waits before it tries a peer's full send queue again.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(10);

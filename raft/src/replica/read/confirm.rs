@@ -40,8 +40,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use smallvec::{SmallVec, smallvec};
 use steadfast_codec::layout;
 use steadfast_codec::types::{NodeId, ReplicaId, Vote};
+use steadfast_sys::mutant::Mutant;
 
-use crate::mutant::Mutant;
 use crate::replica::network::SequenceNumberedInstant;
 use crate::replica::{Shard, types};
 

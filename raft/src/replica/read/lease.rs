@@ -33,11 +33,11 @@ use std::time::Duration;
 
 use openraft::LinearizerOption;
 use parking_lot::Mutex;
+use steadfast_sys::clock::Clock;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
-use crate::mutant::Mutant;
 use crate::replica::Shard;
-use crate::sys::clock::Clock;
 
 /// Two clocks read in sequence give an inexact difference. A suspension of the machine this short is well within the
 /// third of a lease that the leader leaves unused.

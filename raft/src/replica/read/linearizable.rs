@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::ReadPolicy;
 use steadfast_codec::types::LogTime;
+use steadfast_sys::mutant::Mutant;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::coalesce::{CoalescedRequests, CoalescingError, CoalescingQueue};
-use crate::mutant::Mutant;
 use crate::replica::Shard;
 
 /// Why no quorum confirmed the leader for a linearizable read. The read may be tried again, at this replica or another.

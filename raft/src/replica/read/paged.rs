@@ -9,11 +9,11 @@ use steadfast_state::commands::paged::PagedReply;
 use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::ShardStateMachine;
+use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use crate::replica::Shard;
 use crate::replica::lookup::{LockedSlots, ReadQuery, ShardReadError, UnconfirmedReadResult};
-use crate::sys::runtime;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PagedQuery {

@@ -46,10 +46,11 @@
 
 use steadfast_codec::types::{LogTime, NodeId, Revision};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::linearizable::ReadConfirmError;
-use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::replica::history::WatchEventCursor;
 use crate::replica::lookup::{ReadQuery, ShardReadError};
@@ -57,7 +58,6 @@ use crate::replica::machine::ApplyProgress;
 use crate::replica::response::{FreshnessGuarantee, ShardResponse};
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{RaftCall, raft_call};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 pub(crate) const READ_INDEX: RaftCall<(), ReadIndexResponse> = raft_call(PeerRequestKind::ReadIndex);
 

@@ -29,6 +29,8 @@ use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::Revision;
 use steadfast_state::machine::locks::PartId;
+use steadfast_sys::clock::Clock;
+use steadfast_sys::runtime::watch;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -36,8 +38,6 @@ use crate::replica::Shard;
 use crate::replica::history::ShardEventHistory;
 use crate::replica::lookup::{LockedSlots, ReadQuery, ShardReadError};
 use crate::replica::response::{FreshnessGuarantee, ShardResponse};
-use crate::sys::clock::Clock;
-use crate::sys::runtime::watch;
 
 /// Minimum interval between refreshes: requests for a read index, by which a replica bounds its staleness.
 const REFRESH_INTERVAL_ACTIVE: Duration = Duration::from_millis(50);

@@ -17,12 +17,12 @@ use steadfast_codec::types::Vote;
 use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::FailureKind;
+use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use crate::replica::Shard;
 use crate::replica::lookup::run_read_commands;
 use crate::replica::response::{FreshnessGuarantee, ShardResponse};
-use crate::sys::runtime;
 
 type ShardReplies = ShardResponse<Vec<RedisReply>>;
 

@@ -9,12 +9,12 @@ use steadfast_codec::types::ReplicaId;
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, OptionalValueCodec, layout, limits,
 };
+use steadfast_io::snapshot::SnapshotManifest;
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 use super::RaftWireFormat;
 use crate::replica::types::{OpenraftTypeConfig, RaftLogId, RaftVote};
-use crate::snapshot::SnapshotManifest;
-use crate::transport::call::PeerCall;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 /// A call from one replica of a group to another.
 pub(crate) type RaftCall<Message, Answer> = PeerCall<RaftRequest<Message>, RaftResponse<Answer>>;

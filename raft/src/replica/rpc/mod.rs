@@ -34,12 +34,12 @@ use steadfast_codec::types::LogPosition;
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, Formatted, OptionalValueCodec, layout,
 };
+use steadfast_io::snapshot::SnapshotManifest;
 
 use super::types::{
     EncodedEntry, OpenraftTypeConfig, RaftEntry, RaftLogId, RaftMembership, RaftVote, from_raft_vote, to_log_position,
     to_raft_log_id, to_raft_vote,
 };
-use crate::snapshot::SnapshotManifest;
 
 pub mod messages;
 

@@ -42,15 +42,15 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LogPosition};
+use steadfast_io::snapshot::SnapshotError;
+use steadfast_io::wal::GroupsDueForSnapshot;
+use steadfast_sys::disk::DiskIoThreadMode;
+use steadfast_sys::runtime::{BackgroundPace, watch};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::stagger;
 use crate::replica::Shard;
 use crate::replica::types::to_log_position;
-use crate::snapshot::SnapshotError;
-use crate::sys::disk::DiskIoThreadMode;
-use crate::sys::runtime::{BackgroundPace, watch};
-use crate::wal::GroupsDueForSnapshot;
 
 /// Minimum interval between a shard's snapshots, so that a log that cannot shrink (another shard pins it) does not keep
 /// the disk busy.

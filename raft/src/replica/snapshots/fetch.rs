@@ -12,16 +12,16 @@
 
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaId};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout, limits};
+use steadfast_io::snapshot::{SnapshotError, SnapshotManifest};
+use steadfast_io::transport::call::{PeerCallError, RawBody};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use steadfast_io::transport::peer::PeerHandle;
 
 use super::ShardSnapshots;
 use super::snapshot_data::SnapshotData;
 use crate::replica::Shard;
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{RaftCall, RaftRequest, RaftResponse, raft_call};
-use crate::snapshot::{SnapshotError, SnapshotManifest};
-use crate::transport::call::{PeerCallError, RawBody};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
-use crate::transport::peer::PeerHandle;
 
 pub(crate) const FETCH_MANIFEST: RaftCall<FetchManifestRequest, SnapshotManifest> =
     raft_call(PeerRequestKind::SnapshotManifest).timeout(limits::CHUNK_RESPONSE_TIMEOUT);

@@ -26,11 +26,18 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use steadfast_codec::types::{GroupId, LogPosition};
-use steadfast_codec::types::{LeaderTerm, ReplicaId};
+use steadfast_codec::types::{GroupId, LeaderTerm, LogPosition, ReplicaId};
 use steadfast_codec::{CustomFieldCodec, DecodeError, Encode, Formatted, limits};
+use steadfast_io::snapshot::{
+    self, DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
+    SnapshotWriter,
+};
+use steadfast_io::wal::GroupLog;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::{SnapshotStateLoader, StateLoadError};
+use steadfast_sys::disk::is_disk_full;
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime::BackgroundPace;
 use tokio::time::Instant;
 
 pub(crate) use self::opening::ReplicaExtent;
@@ -38,17 +45,8 @@ pub use self::opening::{OfflineReplica, RecoveredShardState, ShardRecoveryError}
 use self::snapshot_data::SnapshotData;
 use super::content::{AppliedMembership, AppliedReplicaState};
 use super::rpc::snapshot_meta;
-use super::types::OpenraftTypeConfig;
-use super::types::to_raft_log_id;
-use crate::mutant::Mutant;
+use super::types::{OpenraftTypeConfig, to_raft_log_id};
 use crate::replica::rpc::RaftWireFormat;
-use crate::snapshot::{
-    self, DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
-    SnapshotWriter,
-};
-use crate::sys::disk::is_disk_full;
-use crate::sys::runtime::BackgroundPace;
-use crate::wal::GroupLog;
 
 pub mod compaction;
 pub mod fetch;
@@ -554,13 +552,14 @@ mod tests {
 
     use bytes::BytesMut;
     use steadfast_codec::types::{BootNumber, DirectoryId, LeaderTerm, NodeId, ReplicaId, ShardId, Vote};
+    use steadfast_io::snapshot::PlainSnapshotStore;
+    use steadfast_io::wal::{self, LogEntry, ReadOnlyWal, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
+    use steadfast_sim::disk::SimDisk;
+    use steadfast_sys::disk::Disk;
+    use steadfast_sys::runtime::{self, Task};
 
     use super::*;
     use crate::replica::snapshots::compaction::SnapshotQueue;
-    use crate::snapshot::PlainSnapshotStore;
-    use crate::sys::disk::{Disk, SimDisk};
-    use crate::sys::runtime::{self, Task};
-    use crate::wal::{self, LogEntry, ReadOnlyWal, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
 
     const GROUP: GroupId = GroupId::first_attempt(ShardId(1));
 

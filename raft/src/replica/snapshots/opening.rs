@@ -11,14 +11,14 @@ use std::io;
 
 use steadfast_codec::types::{GroupId, LogPosition};
 use steadfast_codec::{Encode, Formatted, limits};
+use steadfast_io::snapshot::{SnapshotChunkHasher, SnapshotError, SnapshotStore};
+use steadfast_io::wal::{LOST_DATA_ADVICE, LogEntry, ReadOnlyWal, WalClosedError};
 
 use super::{CHILD_START, ShardSnapshots, load_and_verify};
 use crate::replica::content::{AppliedReplicaState, CommittedEntry};
 use crate::replica::log::to_raft_entry;
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::snapshots::compaction::SnapshotQueue;
-use crate::snapshot::{SnapshotChunkHasher, SnapshotError, SnapshotStore};
-use crate::wal::{LOST_DATA_ADVICE, LogEntry, ReadOnlyWal, WalClosedError};
 
 #[derive(Debug)]
 pub enum RecoveredShardState {

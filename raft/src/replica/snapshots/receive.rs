@@ -12,13 +12,13 @@
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use openraft::storage::Snapshot;
 use steadfast_codec::types::LogPosition;
+use steadfast_io::snapshot::{SnapshotChunkHasher, SnapshotManifest, SnapshotWriter};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 use crate::replica::Shard;
 use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest};
 use crate::replica::rpc::snapshot_meta;
 use crate::replica::types::{OpenraftTypeConfig, RaftVote, to_raft_log_id};
-use crate::snapshot::{SnapshotChunkHasher, SnapshotManifest, SnapshotWriter};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 /// The snapshot transfer that a replica is receiving, if any. A new transfer replaces a stalled one.
 #[derive(Debug, Default)]

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-
-use crate::snapshot::{DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore};
+use steadfast_io::snapshot::{DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore};
 
 /// A published snapshot that can be read chunk by chunk. Cheap to clone.
 #[derive(Clone)]

@@ -12,9 +12,8 @@
 use std::time::Duration;
 
 use steadfast_codec::types::GroupId;
-
-use crate::sys::runtime::watch;
-use crate::wal::GroupsDueForSnapshot;
+use steadfast_io::wal::GroupsDueForSnapshot;
+use steadfast_sys::runtime::watch;
 
 /// How fast a snapshot is assumed to be built on a busy node.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;

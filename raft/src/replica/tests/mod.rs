@@ -16,6 +16,15 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::testing::log::{StoreBuilder, Suite};
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LogPosition, NodeId, ReplicaId, ShardId};
+use steadfast_io::snapshot::{DiskIoThreadMode, PlainSnapshotStore, SnapshotStore};
+use steadfast_io::transport::PeerRequestHandler;
+use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_io::wal::{self, GroupsDueForSnapshot, LogEntry, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
+use steadfast_sim::clock::SimClock;
+use steadfast_sim::disk::SimDisk;
+use steadfast_sim::net::SimNetwork;
+use steadfast_sys::disk::Disk;
+use steadfast_sys::runtime::{self, Task, watch};
 use tokio::time::{Instant, sleep};
 
 use self::proposals::{
@@ -35,14 +44,6 @@ use super::types::OpenraftTypeConfig;
 use super::write::capacity::NodeMemoryCapacity;
 use super::write::propose::{self, ProposalError};
 use super::{ProposalPacer, Shard};
-use crate::snapshot::{DiskIoThreadMode, PlainSnapshotStore, SnapshotStore};
-use crate::sys::clock::SimClock;
-use crate::sys::disk::{Disk, SimDisk};
-use crate::sys::net::sim::SimNetwork;
-use crate::sys::runtime::{self, Task, watch};
-use crate::transport::PeerRequestHandler;
-use crate::transport::frame::PeerRequestKind;
-use crate::wal::{self, GroupsDueForSnapshot, LogEntry, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
 
 mod proposals;
 mod receive;

@@ -5,10 +5,17 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, Key, LeaderTerm, ReleaseVersion, ReplicaId, Slot, SlotMapEpoch, Value, WalSequence,
 };
+use steadfast_io::transport::boots::BootChain;
+use steadfast_io::transport::exchange::PeerStatusMessage;
+use steadfast_io::transport::hello::{HandshakeInfo, MemberId};
+use steadfast_io::transport::{PeerRequestHandler, PeerTransport, TransportCallbacks};
+use steadfast_io::wal::Wal;
+use steadfast_sim::net::SimNetwork;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, codec};
+use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
@@ -17,13 +24,6 @@ use crate::replica::write::headroom::MemoryHeadroom;
 use crate::replica::write::pacer::ProposalPacer;
 use crate::replica::write::propose::ProposalHandle;
 use crate::replica::{RaftTimers, Shard, ShardOpenParams};
-use crate::sys::net::PeerAddress;
-use crate::sys::net::sim::SimNetwork;
-use crate::transport::boots::BootChain;
-use crate::transport::exchange::PeerStatusMessage;
-use crate::transport::hello::{HandshakeInfo, MemberId};
-use crate::transport::{PeerRequestHandler, PeerTransport, TransportCallbacks};
-use crate::wal::Wal;
 
 pub(super) const ME: NodeId = NodeId(1);
 pub(super) const REPLICA: ReplicaId = ReplicaId::new(ME, 1);

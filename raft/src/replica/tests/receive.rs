@@ -3,14 +3,13 @@
 use bytes::Bytes;
 use steadfast_codec::types::{LeaderTerm, Vote};
 use steadfast_codec::{Encode, Formatted};
+use steadfast_io::snapshot::SnapshotChunkHasher;
+use steadfast_io::wal::Wal;
 
 use super::*;
-use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest};
-use crate::replica::rpc::{PayloadKind, join_entry};
+use crate::replica::rpc::{PayloadKind, RaftWireFormat, join_entry};
 use crate::replica::types::{RaftVote, to_raft_log_id, to_raft_vote};
-use crate::snapshot::SnapshotChunkHasher;
-use crate::wal::Wal;
 
 const LEADER: ReplicaId = ReplicaId::new(NodeId(2), 1);
 const SYNC: Duration = Duration::from_secs(1);

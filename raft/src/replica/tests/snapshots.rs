@@ -5,21 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use steadfast_codec::limits;
 use steadfast_codec::types::{
     BootNumber, DirectoryId, Key, LeaderTerm, LogPosition, LogTime, NodeId, ReplicaId, Slot, SlotMapEpoch, Value,
 };
+use steadfast_io::snapshot::PlainSnapshotStore;
+use steadfast_io::wal::{self, GroupLog, LogEntry, Wal, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
+use steadfast_sim::disk::SimDisk;
 use steadfast_state::entry::request::KeyCommand;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
+use steadfast_sys::disk::Disk;
+use steadfast_sys::runtime;
 
 use super::GROUP;
 use crate::replica::content::AppliedReplicaState;
 use crate::replica::snapshots::compaction::SnapshotQueue;
 use crate::replica::snapshots::{RecoveredShardState, ShardSnapshots};
-use crate::snapshot::PlainSnapshotStore;
-use crate::sys::disk::{Disk, SimDisk};
-use crate::sys::runtime;
-use crate::wal::{self, GroupLog, LogEntry, Wal, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
 
 /// A shard's log and snapshots on a disk that can be damaged.
 struct SnapshotRecoveryFixture {
@@ -104,9 +106,21 @@ fn run_simulated<F: Future<Output = ()>>(test: F) {
     runtime.block_on(runtime::with_seed(1, test));
 }
 
+fn all_entries(log: &GroupLog) -> Vec<LogEntry> {
+    let mut all: Vec<LogEntry> = Vec::new();
+    loop {
+        let next = all.last().map_or(0, |entry| entry.position.index + 1);
+        let read = log.entries(next..u64::MAX, u64::MAX).now_or_never().expect("the disk takes no time");
+        match read.expect("the disk works") {
+            entries if entries.is_empty() => return all,
+            entries => all.extend(entries),
+        }
+    }
+}
+
 /// Replays what the log has above `content`.
 fn replay_log(mut content: AppliedReplicaState, log: &GroupLog) -> AppliedReplicaState {
-    for LogEntry { position, payload } in log.entries_in(0..u64::MAX) {
+    for LogEntry { position, payload } in all_entries(log) {
         if content.position < Some(position)
             && let WalEntryPayload::Normal(bytes) = payload
         {

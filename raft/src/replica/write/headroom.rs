@@ -13,9 +13,8 @@ use std::time::Duration;
 use steadfast_codec::{Encode, limits};
 use steadfast_state::entry::TimestampedLogCommands;
 use steadfast_state::machine::ShardStateMachine;
+use steadfast_sys::memory::ProcessMemory;
 use tokio::time::sleep;
-
-use crate::sys::memory::ProcessMemory;
 
 /// Writes are slowed once less than 1/N of the process's memory limit is left for them.
 const SLOW_BELOW_DIVISOR: u64 = 4;

@@ -35,6 +35,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::{Raft, ServerState};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
+use steadfast_io::wal::WalReservation;
 use steadfast_state::entry::direct::DirectRole;
 use steadfast_state::entry::eviction::EVICTION_BYTES;
 use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
@@ -42,6 +43,7 @@ use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::entry::tag::encode_tagged_entry;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
+use steadfast_sys::mutant::Mutant;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
@@ -50,7 +52,6 @@ use super::eviction::EvictionTracker;
 use super::hold::HoldRequest;
 use super::pacer::ProposalPacer;
 use super::tags::{TermTag, tag_commands};
-use crate::mutant::Mutant;
 use crate::replica::counts::ShardCounters;
 use crate::replica::election::leadership::voter_sets_from_metrics;
 use crate::replica::machine::{SharedReplicaState, StateMachineAdapter};
@@ -59,7 +60,6 @@ use crate::replica::time::ShardClock;
 use crate::replica::types::{
     self, EncodedEntry, OpenraftLeaderId, OpenraftTypeConfig, ProposalCallback, to_log_position,
 };
-use crate::wal::WalReservation;
 
 /// Bytes of an entry besides its commands and the reads that it records for eviction.
 const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;

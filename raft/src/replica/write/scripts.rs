@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::types::LogTime;
+use steadfast_io::wal::WalReservation;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
@@ -21,17 +22,16 @@ use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
+use steadfast_sys::mutant::Mutant;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::growth::GrowthReservation;
 use super::propose::ProposeLoop;
 use super::script_runner::{ScriptTrial, TrialControl, TrialVerdict};
-use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::replica::machine::SharedReplicaState;
 use crate::replica::types::{self, EncodedEntry, OpenraftLeaderId, ProposalCallback};
-use crate::wal::WalReservation;
 
 /// The error for scripts that would grow the data on a full node.
 const MEMORY_FULL_ERROR: Failure =

@@ -4,23 +4,21 @@ use std::io;
 use std::time::Duration;
 
 use openraft::raft::ClientWriteResult;
-use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::TimestampedLogCommands;
+use steadfast_io::wal::WalReservation;
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::tag::{TaggedCommand, encode_tagged_entry};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::MemoryGrowth;
+use steadfast_sys::mutant::Mutant;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
 use super::hold::{Hold, HoldRequest};
-use super::propose::classify_write_error;
-use super::propose::{AppliedProposal, ProposalError};
+use super::propose::{AppliedProposal, ProposalError, classify_write_error};
 use super::tags::TermTag;
-use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::replica::content::AppliedReplicaState;
 use crate::replica::types::{EncodedEntry, OpenraftTypeConfig, ProposalCallback};
-use crate::wal::WalReservation;
 
 /// The entry that ends a pause of the leader's proposals: a step of a commit across shards, then the commands that must
 /// take effect with it.

@@ -12,12 +12,12 @@ use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
 use steadfast_state::entry::tag::TaggedCommand;
 use steadfast_state::entry::two_phase::{CommitId, SlotSet, TwoPhaseStep};
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, timeout};
 
 use super::executor::{BatchExecutor, ExecutedBatch, ExecutedRequest};
 use super::participant::{ParticipantReply, ParticipantStep, is_out_of_room};
 use super::queue::{AttemptOutcome, QueuedRequest, RetryPlan};
-use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::replica::Shard;
 use crate::replica::write::propose::ProposalError;

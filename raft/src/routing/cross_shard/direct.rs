@@ -31,16 +31,16 @@ use steadfast_state::entry::direct::{DirectCommitId, DirectRole};
 use steadfast_state::entry::modifiers::RequestModifiers;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep};
 
-use crate::mutant::Mutant;
 use crate::node::api::{
     ForwardingMode, FreshnessGuarantee, InflightLimitKind, RequestError, RequestRefusal, ResponseHeader, ShardResponse,
 };
 use crate::routing::RequestRouter;
 use crate::routing::request::ShardDestination;
 use crate::routing::write::KeylessWriteRequest;
-use crate::sys::runtime;
 
 /// How long a shard may take to prepare or finish its part: about a failover. Other shards' slots are locked meanwhile.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -15,17 +15,17 @@ use steadfast_state::commands::cross_shard::keyspace::{
 use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
+use steadfast_sys::job::{Job, JobCaller, JobEvent};
+use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::participant::{ParticipantReply, ParticipantStep};
-use crate::mutant::Mutant;
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::workspaces::{HoldGrant, HoldOptions};
 use crate::replica::write::script_runner::{ScriptRunner, TrialControl};
 use crate::routing::RequestRouter;
-use crate::sys::job::{Job, JobCaller, JobEvent};
 
 /// How long a shard may take to pause its writes, or to confirm that they stayed paused: about a failover.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);

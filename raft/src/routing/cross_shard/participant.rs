@@ -10,9 +10,9 @@ use steadfast_state::entry::meta::{Mark, MetaCommand};
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::machine::MemoryGrowth;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, sleep};
 
-use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use crate::node::elapsed_ms;
 use crate::replica::Shard;

@@ -10,9 +10,9 @@ use steadfast_codec::CollectMap;
 use steadfast_codec::types::ShardId;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::two_phase::{CommitId, TwoPhaseStep};
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, sleep};
 
-use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::routing::RequestRouter;
 

@@ -13,9 +13,9 @@ use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::direct::{DirectCommitId, DirectStep};
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, sleep};
 
-use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, RequestError};
 use crate::replica::Shard;
 use crate::routing::RequestRouter;

@@ -12,9 +12,8 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::{Decode, Encode, layout};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 use tokio::time::Instant;
-
-use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 const VERSION: u8 = 2;
 /// How long an incomplete request is kept after its last piece.

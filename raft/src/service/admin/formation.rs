@@ -21,7 +21,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use steadfast_codec::limits::{self, BOOTSTRAP_TIMEOUT};
 use steadfast_codec::types::{ClusterId, DirectoryId, NodeId};
+use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, IS_ABANDONED, JOIN};
+use steadfast_io::transport::hello::HandshakeInfo;
 use steadfast_state::entry::membership::MembershipRequest;
+use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::AdminHandle;
@@ -29,9 +32,6 @@ use super::joins::REQUESTER;
 use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 use crate::node::Formation;
 use crate::node::api::{BootstrapError, BootstrapRequest};
-use crate::sys::net::PeerAddress;
-use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, IS_ABANDONED, JOIN};
-use crate::transport::hello::HandshakeInfo;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node may wait before it warns, and how often it warns again.

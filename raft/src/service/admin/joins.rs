@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use steadfast_codec::limits::BOOTSTRAP_TIMEOUT;
+use steadfast_io::transport::bootstrap::BootstrapClaimResponse;
+use steadfast_io::transport::hello::HandshakeInfo;
 use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::NodePhase;
+use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::AdminHandle;
 use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 use crate::node::DISPLACED_SUFFIX;
-use crate::sys::net::PeerAddress;
-use crate::transport::bootstrap::BootstrapClaimResponse;
-use crate::transport::hello::HandshakeInfo;
 
 /// Who the history names for changes that nodes request by themselves.
 pub(super) const REQUESTER: &str = "cluster_size";

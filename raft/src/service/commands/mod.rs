@@ -9,9 +9,9 @@ use steadfast_state::commands::key::sort;
 use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_sys::mutant::Mutant;
 
 use super::{Node, NodeInner};
-use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
 
 mod limits;

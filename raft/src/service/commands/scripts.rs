@@ -21,6 +21,8 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_codec::{layout, limits};
+use steadfast_io::transport::call::{PeerCall, PendingCall, Repeated};
+use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_lua::library;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::script::{FCALL, FCALL_RO, NOT_BUSY};
@@ -29,8 +31,6 @@ use steadfast_state::failure::Failure;
 use tokio::time::{Instant, timeout_at};
 
 use super::CommandsHandle;
-use crate::transport::call::{PeerCall, PendingCall, Repeated};
-use crate::transport::frame::PeerRequestKind;
 
 pub(crate) const SCRIPT_CACHE: PeerCall<ScriptRequest, Repeated<CachedScript>> =
     PeerCall::new(PeerRequestKind::ScriptCache).since(ReleaseVersion::V0_3).request_version(1).timeout(PEER_TIMEOUT);

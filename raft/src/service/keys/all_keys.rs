@@ -14,6 +14,7 @@ use steadfast_state::commands::key::rename::SWAPDB;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
+use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::KeysHandle;
@@ -21,7 +22,6 @@ use crate::node::api::{RequestError, RequestRefusal};
 use crate::replica::Shard;
 use crate::replica::write::headroom::MemoryHeadroom;
 use crate::routing::write::KeylessWriteRequest;
-use crate::sys::runtime;
 
 /// How far a deletion by prefix has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -28,16 +28,16 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::limit::REPLIES_TOO_LARGE;
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::KeysHandle;
-use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, ShardResponse};
 use crate::replica::lookup::ReadQuery;
 use crate::replica::read::together;
 use crate::routing::read::ReadRequest;
 use crate::service::commands::placement::owners;
-use crate::sys::runtime;
 
 /// How often a read across shards is tried with the leaders' values, after one attempt with the local replicas' values.
 pub(super) const READ_ATTEMPTS_MAX: usize = 2;

@@ -20,16 +20,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{Database, ReleaseVersion};
+use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
 use steadfast_codec::{KeyNameCodec, OptionalValueCodec, layout, limits};
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::commands::key::cursors::ScanCursorCodec;
 
 use super::KeysHandle;
 use super::walk::KeyWalk;
 use crate::node::api::{ForwardingMode, ListedKey, RequestError};
-use crate::transport::call::PeerCall;
-use crate::transport::frame::PeerRequestKind;
-use steadfast_codec::types::ShardId;
 
 pub(crate) const CURSOR_LOOKUP: PeerCall<u64, ResumeKey> = PeerCall::new(PeerRequestKind::CursorLookup)
     .since(ReleaseVersion::V0_3)

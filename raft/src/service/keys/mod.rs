@@ -15,11 +15,12 @@ use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
 use tokio::time::{Instant, timeout_at};
 
 use super::events::pubsub::SubscriptionKind;
 use super::{Node, NodeInner};
-use crate::mutant::Mutant;
 use crate::node::api::{
     ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
@@ -27,7 +28,6 @@ use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::routing::read::ReadRequest;
 use crate::routing::sessions::{check_not_refused, session_reply};
-use crate::sys::runtime;
 
 pub mod all_keys;
 pub mod blocking;

@@ -12,13 +12,13 @@ use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::types::ValueTooLong;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate, Upload, WriteRequest};
+use steadfast_sys::runtime;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::KeysHandle;
 use crate::node::api::{InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
 use crate::replica::write::headroom::MemoryHeadroom;
-use crate::sys::runtime;
 
 /// A shard stages this many of the largest uploads (writes that exceed one entry, sent in pieces), so that an upload
 /// whose sender is gone does not hold up the next.

@@ -31,9 +31,13 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot, TtlMs};
 use steadfast_codec::{Decode, Encode, LIST32, OptionalValueCodec, layout, limits};
+use steadfast_io::transport::call::{PeerCall, PeerCallError, RawBody};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use steadfast_io::transport::link::PeerResponseError;
 use steadfast_state::commands::paged::{PagedReply, ReplyPart};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
+use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{KeysHandle, marks};
@@ -50,10 +54,6 @@ use crate::replica::workspaces::HoldGrant;
 use crate::replica::write::headroom::MemoryHeadroom;
 use crate::routing::read::{add_transit_to_staleness, read_shard};
 use crate::service::Node;
-use crate::sys::runtime;
-use crate::transport::call::{PeerCall, PeerCallError, RawBody};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
-use crate::transport::link::PeerResponseError;
 
 /// Opens, reads or closes a view at a peer: a frozen copy of data that is read in pages. The type of the response
 /// depends on the request.

@@ -16,18 +16,18 @@ use steadfast_state::entry::session::{
     self, ClaimId, ClaimState, ClaimStep, LockInfo, LockName, LockRequest, SessionError, SessionId, lock_wakeup_key,
     session_wakeup_key,
 };
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::SessionsHandle;
 use super::request::SessionRequest;
-use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
 use crate::service::waiter::{KeyWaitLocation, KeyWaiter, is_transient, wait_for_key};
-use crate::sys::runtime;
 
 /// How long after a lock command's start a client that has closed its side of the connection is taken to have given up,
 /// and perhaps to have gone on at another node. Until then it may still read the reply, as `nc -N` does.

@@ -9,10 +9,10 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, Key, LeaderTerm, NodeId, Slot};
 use steadfast_state::entry::session::{SessionId, SessionOperation};
 use steadfast_state::sessions::SessionTable;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, sleep};
 
 use super::SessionsHandle;
-use crate::mutant::Mutant;
 use crate::node::api::ForwardingMode;
 use crate::replica::Shard;
 use crate::routing::request::ShardDestination;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use steadfast_codec::types::{LogTime, NodeId};
+use steadfast_io::transport::peer::PeerHandle;
 use tokio::time::Instant;
 
 use super::StatusHandle;
 use crate::cluster::status::outages::OutageEvent;
 use crate::replica::RaftTimers;
-use crate::transport::peer::PeerHandle;
 
 /// What a node has measured of its disk and its peers, for `steadfast doctor`.
 #[derive(Clone, Debug)]

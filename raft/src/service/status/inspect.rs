@@ -8,13 +8,13 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
+use steadfast_io::transport::call::{PeerCall, RawBody};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use tokio::time::{Instant, timeout};
 
 use super::StatusHandle;
 use crate::node::is_age_within;
 use crate::service::NodeInner;
-use crate::transport::call::{PeerCall, RawBody};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 pub(crate) const INSPECT_HTTP: PeerCall<RawBody, RawBody> =
     PeerCall::new(PeerRequestKind::InspectHttp).since(ReleaseVersion::V0_3);

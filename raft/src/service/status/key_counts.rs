@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::layout;
 use steadfast_codec::types::{Database, GroupId, NodeId, ReleaseVersion, ShardId};
+use steadfast_io::transport::call::{PeerCall, Repeated};
+use steadfast_io::transport::frame::PeerRequestKind;
 
 use super::StatusHandle;
 use crate::node::api::ForwardingMode;
 use crate::replica::Shard;
-use crate::transport::call::{PeerCall, Repeated};
-use crate::transport::frame::PeerRequestKind;
 
 /// Asks a replica for the counts of its databases, in their order.
 pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<KeyCounts>> =

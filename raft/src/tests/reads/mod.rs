@@ -1,13 +1,14 @@
 //! Reads that a majority confirms, now or by its lease, while links are cut, nodes restart and machines
 //! sleep. The machines are those of the other tests of reads, too.
 
+use steadfast_codec::types::Database;
+use steadfast_sys::runtime::RuntimeHandlePool;
+
 use super::stale::stale_consistency;
 use super::*;
 use crate::node::api::{FoundKey, FreshnessGuarantee, ReadConsistency};
 use crate::replica::Shard;
 use crate::replica::election::campaign::knob::set_guard_enabled;
-use crate::sys::runtime::RuntimeHandlePool;
-use steadfast_codec::types::Database;
 
 mod at_replicas;
 mod forwarded;

@@ -8,7 +8,7 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use steadfast_raft::sys::net::PeerStream;
+use steadfast_sys::net::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::value::Value;

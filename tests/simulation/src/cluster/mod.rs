@@ -35,10 +35,10 @@ use rand::{RngExt, SeedableRng};
 use steadfast::simulated::SimulatedSettings;
 use steadfast_codec::limits::ScriptLimits;
 use steadfast_codec::types::{ClusterId, LogPosition, NodeId, ShardId};
+use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::{LocalShardStatus, ReplicaStateHash};
 use steadfast_raft::service::Node;
-use steadfast_raft::transport::token::ClusterToken;
 use tokio::time::sleep;
 
 use self::log_time::LogTimeTracker;

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use steadfast_raft::sys::net::SimHostNetwork;
-use steadfast_raft::sys::net::sim::SimNetwork;
+use steadfast_sim::net::{SimHostNetwork, SimNetwork};
 use tokio::time::Instant;
 
 use super::machine::host_name;

@@ -13,8 +13,8 @@ use std::{fmt, io};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use steadfast_raft::sys::disk::{Disk, DiskFile, DiskSpace};
-use steadfast_raft::sys::net::{Nonce, PeerAddress, PeerListener, PeerNetwork, PeerStream};
+use steadfast_sys::disk::{Disk, DiskFile, DiskSpace};
+use steadfast_sys::net::{Nonce, PeerAddress, PeerListener, PeerNetwork, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 

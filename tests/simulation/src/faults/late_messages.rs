@@ -1,7 +1,7 @@
 //! Commits across shards with a message or a replica late, at a moment that random faults rarely meet.
 
 use steadfast_codec::types::ShardId;
-use steadfast_raft::sys::runtime;
+use steadfast_sys::runtime;
 
 use super::commits::{CommitStep, read_metric};
 use super::*;

@@ -26,7 +26,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_raft::cluster::membership::changes::MembershipChangeRequest;
-use steadfast_raft::sys::disk::sim::TornWriteMode;
+use steadfast_sim::disk::TornWriteMode;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::SimCluster;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use steadfast_raft::sys::runtime;
+use steadfast_sys::runtime;
 use tokio::time::{sleep, timeout};
 
 use self::client::{CLIENTS, KEYS, SimClient};

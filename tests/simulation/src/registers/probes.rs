@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rand::RngExt;
-use steadfast_raft::sys::runtime::{self, Task};
+use steadfast_sys::runtime::{self, Task};
 use tokio::time::sleep;
 
 use super::client::SimClient;

@@ -8,17 +8,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, MembershipOperationId, NodeId};
+use steadfast_io::transport::peer::PeerHandle;
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, ReshardPhase};
 use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::meta::reshards::Reshard;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::membership::LocalMembershipReconciler;
 use crate::cluster::placement::resharding::why_nodes_unfit;
-use crate::mutant::Mutant;
 use crate::node::replicas::children::{CHILD_PROGRESS, ChildProgress};
-use crate::transport::peer::PeerHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node may be unfit before a reshard that is not decided is cancelled: longer than a failover.

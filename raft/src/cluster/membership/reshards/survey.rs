@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, ReleaseVersion, Slot};
 use steadfast_codec::{KeyNameCodec, OptionalValueCodec, layout};
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_io::transport::peer::PeerHandle;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::keyspace::Keyspace;
 
 use crate::cluster::membership::LocalMembershipReconciler;
 use crate::cluster::placement::resharding::SplitMeasure;
-use crate::transport::call::PeerCall;
-use crate::transport::frame::PeerRequestKind;
-use crate::transport::peer::PeerHandle;
 
 pub(crate) const SHARD_SURVEY: PeerCall<SplitMeasure, Option<ShardSurvey>> =
     PeerCall::new(PeerRequestKind::ShardSurvey).since(ReleaseVersion::V0_4).timeout(Duration::from_secs(1));

@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use openraft::raft::TransferLeaderRequest;
 use steadfast_codec::types::{Key, ShardId, Slot, Vote};
+use steadfast_io::transport::call::PeerCallError;
+use steadfast_sim::net::SimNetwork;
+use steadfast_sys::runtime;
 use tokio::time::timeout;
 
 use super::transfer::{LeaderTransferError, LeaderTransferRefusal};
 use super::*;
 use crate::replica::rpc::messages::{RaftRequest, TRANSFER_LEADER};
 use crate::replica::types::{to_raft_log_id, to_raft_vote};
-use crate::sys::net::sim::SimNetwork;
-use crate::sys::runtime;
 use crate::tests::{SimHost, bootstrap_request, put_command, with_hosts};
-use crate::transport::call::PeerCallError;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const SHARD: ShardId = ShardId(1);

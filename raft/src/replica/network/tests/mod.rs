@@ -7,20 +7,20 @@ use openraft::entry::EntryPayload;
 use parking_lot::Mutex;
 use steadfast_codec::limits::{APPEND_RESPONSE_TIMEOUT, COMMIT_HOLD};
 use steadfast_codec::types::{ClusterId, DirectoryId, LeaderTerm, LogPosition, NodeId, ShardId, Vote, WalSequence};
+use steadfast_io::transport::boots::BootChain;
+use steadfast_io::transport::exchange::PeerStatusMessage;
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use steadfast_io::transport::hello::{HandshakeInfo, MemberId};
+use steadfast_io::transport::{PeerRequestHandler, TransportCallbacks};
+use steadfast_sim::net::SimNetwork;
+use steadfast_sys::net::PeerAddress;
+use steadfast_sys::runtime::with_seed;
 use tokio::time::{Instant, sleep};
 
 use super::super::rpc::messages::bodies::{decode_request, encode_request, encode_response};
 use super::super::rpc::messages::{AppendResponse, check_target};
 use super::super::types::{EncodedEntry, RaftEntry, RaftLogId, to_raft_log_id, to_raft_vote};
 use super::*;
-use crate::sys::net::PeerAddress;
-use crate::sys::net::sim::SimNetwork;
-use crate::sys::runtime::with_seed;
-use crate::transport::boots::BootChain;
-use crate::transport::exchange::PeerStatusMessage;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
-use crate::transport::hello::{HandshakeInfo, MemberId};
-use crate::transport::{PeerRequestHandler, TransportCallbacks};
 
 mod snapshots;
 

@@ -1,14 +1,14 @@
 //! Sending snapshots to a follower.
 
 use steadfast_codec::CustomFieldCodec;
+use steadfast_io::snapshot::{
+    DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter,
+};
 
 use super::*;
 use crate::replica::rpc;
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest};
-use crate::snapshot::{
-    DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter,
-};
 
 #[derive(Clone, Debug)]
 struct NumberedChunksSnapshot {

@@ -18,15 +18,15 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::layout;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
+use steadfast_io::transport::call::{PeerCall, PeerCallError, Repeated};
+use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::commands::subscriptions::{SubscriberNode, SubscriptionKind};
+use steadfast_sys::runtime::watch::LatestValueSender;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::PubSubBroker;
 use crate::service::events::EventsHandle;
-use crate::sys::runtime::watch::LatestValueSender;
-use crate::transport::call::{PeerCall, PeerCallError, Repeated};
-use crate::transport::frame::PeerRequestKind;
 
 pub(crate) const SUBSCRIBER_COUNTS: PeerCall<CensusUpdate, bool> =
     PeerCall::new(PeerRequestKind::SubscriberCounts).since(ReleaseVersion::V0_4).timeout(ANSWER_TIMEOUT);

@@ -11,10 +11,9 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, limits};
-
-use crate::transport::PeerTransport;
-use crate::transport::call::{PeerCall, RawBody, Repeated};
-use crate::transport::frame::PeerRequestKind;
+use steadfast_io::transport::PeerTransport;
+use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
+use steadfast_io::transport::frame::PeerRequestKind;
 
 /// Carries a frame of published messages, or a part of one. The response counts the subscribers of each message.
 pub(crate) const PUBLISH: PeerCall<RawBody, Repeated<u32>> =

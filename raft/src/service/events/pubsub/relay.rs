@@ -22,13 +22,13 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::types::NodeId;
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, U16PrefixedBytesCodec, limits};
+use steadfast_io::transport::call::{RawBody, Repeated};
+use steadfast_io::transport::frame::PeerRequestRefusal;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::parts::{self, PubSubFrameAssembler};
 use super::{PubSubBroker, PubSubMessage, SubscriptionKind};
-use crate::transport::call::{RawBody, Repeated};
-use crate::transport::frame::PeerRequestRefusal;
 
 const VERSION: u8 = 1;
 /// Bytes past which a frame of published messages for a peer takes no further message.

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_codec::{Decode, Encode, layout, limits};
+use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
+use steadfast_io::transport::frame::PeerRequestKind;
 
 use super::{PubSubBroker, SubscriptionKind};
 use crate::node::api::ForwardingMode;
 use crate::service::events::EventsHandle;
-use crate::transport::call::{PeerCall, RawBody, Repeated};
-use crate::transport::frame::PeerRequestKind;
 
 /// Asks a peer about its clients' subscriptions. The response lists names or counts, as the query says.
 pub(crate) const PUBSUB_QUERY: PeerCall<PubSubQuery, RawBody> = PeerCall::new(PeerRequestKind::PubSubQuery)

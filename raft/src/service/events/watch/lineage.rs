@@ -11,12 +11,12 @@ use steadfast_codec::types::{ShardId, Slot};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::meta::reshards::Reshard;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, timeout_at};
 
 use super::ChangeFeed;
 use super::position::Cursors;
 use super::remote::HistoryRequest;
-use crate::mutant::Mutant;
 use crate::node::api::RequestRefusal;
 use crate::node::elapsed_ms;
 use crate::replica::history::WatchEventCursor;

@@ -14,17 +14,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{layout, limits};
+use steadfast_io::transport::call::{PeerCall, RawBody};
+use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::ChangeFeed;
-use crate::mutant::Mutant;
 use crate::node::api::RequestRefusal;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
-use crate::sys::runtime;
-use crate::transport::call::{PeerCall, RawBody};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 pub(crate) const SHARD_EVENTS: PeerCall<HistoryRequest, WatchEventPage> =
     PeerCall::new(PeerRequestKind::ShardEvents).timeout(limits::HISTORY_RESPONSE_TIMEOUT);

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_state::entry::meta::ShardRecord;
+use steadfast_sys::runtime::watch;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -28,7 +29,6 @@ use super::{ChangeFeed, InvalidatedKeys};
 use crate::node::api::RequestRefusal;
 use crate::replica::history::WatchEventCursor;
 use crate::service::events::EventsHandle;
-use crate::sys::runtime::watch;
 
 /// How long a shard may go without a quorum confirming that its changes are all reported, before all keys count as
 /// changed.

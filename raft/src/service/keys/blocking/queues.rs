@@ -35,6 +35,7 @@ use steadfast_codec::types::Key;
 use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_sys::runtime::{Task, spawn};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
@@ -43,7 +44,6 @@ use crate::node::api::{ReadConsistency, RequestError};
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
 use crate::service::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
-use crate::sys::runtime::{Task, spawn};
 
 /// How often a key that clients are blocked on is checked when no local replica sees changes, or after a failed check.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -16,16 +16,16 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 use rand::RngExt as _;
 use steadfast_codec::types::{GroupId, ReleaseVersion, ShardId, Slot};
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep};
 
 use self::history::{ClockReading, ProbeHistory, ProbeOperation, ProbeReport};
 use super::StatusHandle;
 use crate::latency::LatencyHistogram;
 use crate::node::api::ReadConsistency;
-use crate::sys::runtime;
-use crate::transport::call::PeerCall;
-use crate::transport::frame::PeerRequestKind;
 
 pub(crate) mod history;
 

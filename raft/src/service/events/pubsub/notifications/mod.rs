@@ -12,24 +12,23 @@
 //! 2. A node confirms the setting once its watches are open, so the next write is notified.
 //! 3. A shard without a leader delays only its own notifications.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
-
-use crate::replica::history::WatchEventCursor;
 use futures_util::future::{BoxFuture, join, join_all};
+use parking_lot::Mutex;
 use steadfast_codec::types::{ReleaseVersion, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, CollectMap, Decode, DecodeError, Encode, limits};
+use steadfast_io::transport::call::{PeerCall, RawBody};
+use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
+use steadfast_sys::runtime::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{PubSubBroker, SubscriptionKind};
+use crate::replica::history::WatchEventCursor;
 use crate::service::events::EventsHandle;
 use crate::service::events::watch::{PrefixWatch, WatchItem};
-use crate::sys::runtime::watch;
-use crate::transport::call::{PeerCall, RawBody};
-use crate::transport::frame::PeerRequestKind;
 
 mod names;
 

@@ -1,0 +1,64 @@
+//! Bootstrap messages, between nodes that are not yet members of a cluster (decision 17).
+
+use steadfast_codec::types::{ClusterId, NodeId};
+use steadfast_codec::{NODES, TruncatingTextCodec, layout};
+use steadfast_sys::net::PeerAddress;
+
+use super::call::PeerCall;
+use super::frame::PeerRequestKind;
+
+pub type BootstrapCall<Request> = PeerCall<Request, BootstrapClaimResponse>;
+
+pub const CLAIM: BootstrapCall<BootstrapClaim> = PeerCall::new(PeerRequestKind::Claim).version(2);
+/// "Forget the claim of this cluster": `2 | cluster u128`.
+pub const UNCLAIM: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::Unclaim).version(2);
+/// "Create shard 0 of this cluster, for which you were claimed": `2 | cluster u128`.
+pub const INIT_META_SHARD: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::InitMetaShard).version(2);
+/// Asks a node that is to join for its `memory_max`. A release before 0.4 refuses the question.
+pub const MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::MemoryLimit);
+/// "Add the node at this address, or let it replace the one that was there": `2 | address text`. Done means that the
+/// change has begun, and a refusal may be temporary. A release before 0.4 refuses the question.
+pub const JOIN: BootstrapCall<PeerAddress> = PeerCall::new(PeerRequestKind::Join).version(2);
+/// "Is the bootstrap of this cluster abandoned, as far as you know?": `2 | cluster u128`. Done means yes.
+pub const IS_ABANDONED: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::IsAbandoned).version(2);
+
+/// "Be this node of this cluster": `2 | cluster u128 | node u32 | count u16 | (node u32, address
+/// text) ... | shards u32 | replicas u32`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BootstrapClaim {
+    pub cluster: ClusterId,
+    pub node: NodeId,
+    /// All nodes of the cluster, by id.
+    pub nodes: Vec<(NodeId, PeerAddress)>,
+    /// The number of shards besides the meta shard. 0: the cluster exists already, and the node joins it.
+    pub shards: u32,
+    pub replicas: u32,
+}
+
+/// The response to a claim or release: `2 | 0`, or `2 | 1 | why text`, or `2 | 2 | why text`.  A node that cannot tell,
+/// or not yet, whether it holds a claim rejects the request instead, and the sender must assume that it may hold one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootstrapClaimResponse {
+    /// Done and durable, now or by an identical earlier request.
+    Done,
+    /// Not done, and never will be. An existing claim of that cluster remains.
+    Refused(String),
+    /// The node belongs to another cluster, so it holds no claim of this one.
+    InOtherCluster(String),
+}
+
+impl BootstrapClaim {
+    /// Whether both claims add the same node to an existing cluster. The node list is current at the time of each
+    /// claim, so it may differ.
+    pub fn is_same_join(&self, other: &Self) -> bool {
+        let joins = |claim: &Self| claim.shards == 0;
+        joins(self) && joins(other) && (self.cluster, self.node) == (other.cluster, other.node)
+    }
+}
+
+layout!(struct BootstrapClaim { cluster, node, nodes: NODES, shards, replicas });
+layout!(enum BootstrapClaimResponse, "bootstrap verdict" {
+    0 => Done,
+    1 => Refused(why: TruncatingTextCodec),
+    2 => InOtherCluster(why: TruncatingTextCodec),
+});
