@@ -9,8 +9,8 @@ use steadfast_client::api::diagnostics::{
     Diagnostics, DiskFacts, FileFacts, MachineFacts, MemoryFacts, PeerRoundTrip, SyncLatency, TimerSettings,
 };
 use steadfast_client::api::duration::duration_to_ms;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::status::diagnostics::MeasuredRoundTrip;
+use steadfast_service::Node;
+use steadfast_service::status::diagnostics::MeasuredRoundTrip;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_sys::clock::{Clock, SystemClock};
 use steadfast_sys::runtime::spawn_blocking;

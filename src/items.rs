@@ -6,7 +6,8 @@ use steadfast_client::api::bulk::Line;
 use steadfast_client::api::command::Word;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, TtlMs, Value, ValueMetadata};
-use steadfast_raft::node::api::{Collection, CollectionItemPage, ValueType};
+use steadfast_raft::node::api::{Collection, ValueType};
+use steadfast_state::commands::item_page::CollectionItemPage;
 use steadfast_state::machine::StoredKeyValue;
 
 /// Returns how many words make one item: a field has its value, and a member its score.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use steadfast_client::api::activity::ClientProtocol;
 use steadfast_io::transport::exchange::ClientPorts;
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 
 use crate::access::Authenticator;
 use crate::config::{PipelineOrder, ValidatedConfig};

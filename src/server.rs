@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use steadfast_io::snapshot::SledSnapshotStore;
 use steadfast_raft::node::directory::removed::erase_if_marked;
 use steadfast_raft::node::{NodeConfig, NodeIo};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_sys::clock::SystemClock;
 use steadfast_sys::disk::RealDisk;
 use steadfast_sys::mutant::{self, Mutant};

@@ -5,9 +5,9 @@ use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use steadfast_raft::backup::FileMark;
 use steadfast_raft::node::{Formation, NodeTuning};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
+use steadfast_service::backup::FileMark;
 use steadfast_sys::net::{PeerAddress, PeerNetwork};
 
 use crate::access::Authenticator;

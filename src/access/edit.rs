@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord, UserToken};
 use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
 use tokio::time::Instant;

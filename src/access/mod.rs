@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_raft::node::api::RequestRefusal;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::access::AuthenticatedCaller;
+use steadfast_service::Node;
+use steadfast_service::access::AuthenticatedCaller;
 use steadfast_state::entry::access::{SecretHash, UserDirectory, UserRecord, UserToken};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};

@@ -13,7 +13,7 @@ use steadfast_cli::output::style::TerminalStyle;
 use steadfast_client::Client;
 use steadfast_client::api::backup::StoredBackup;
 use steadfast_codec::types::{LogTime, ShardId};
-use steadfast_raft::backup::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, compress};
+use steadfast_service::backup::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, compress};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::clock::{Clock, SystemClock};
 use tokio::signal::unix::{SignalKind, signal};

@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use steadfast_cli::output::backup::{BackupDescription, SettingsCounts};
 use steadfast_codec::Decode;
 use steadfast_codec::types::{Database, LogTime, Revision, ShardId};
-use steadfast_raft::backup::{BackupBlock, BackupDecoder, BackupFileError, BackupSummary, decompress};
+use steadfast_service::backup::{BackupBlock, BackupDecoder, BackupFileError, BackupSummary, decompress};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};

@@ -14,7 +14,6 @@ use steadfast_cli::output::offline_export::{
 };
 use steadfast_codec::types::{GroupId, ShardId, SlotMapEpoch};
 use steadfast_io::transport::hello::MemberId;
-use steadfast_raft::backup::shards_in_order;
 use steadfast_raft::node::NodeStartError;
 use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanced_replicas};
 use steadfast_raft::replica::snapshots::OfflineReplica;
@@ -95,7 +94,7 @@ impl StoppedCluster {
             found.keys().copied().filter(|shard| map.running_shard(*shard).is_none() && !map.is_past_shard(*shard));
         let mut summary = OfflineExportSummary::default();
         let mut lost_entries = BTreeMap::from([(ShardId::META, self.meta_lost_entries)]);
-        for shard in shards_in_order(&map).into_iter().chain(unmapped).filter(|shard| *shard != ShardId::META) {
+        for shard in map.shards_in_backup_order().into_iter().chain(unmapped).filter(|shard| *shard != ShardId::META) {
             let Some((mut read, node)) =
                 self.read_shard(shard, found.get(&shard).copied()).map_err(io::Error::other)?
             else {

@@ -13,7 +13,7 @@ use steadfast_client::{Client, ClientError};
 use steadfast_codec::Decode;
 use steadfast_codec::limits::TIMEOUT_MAX;
 use steadfast_codec::types::{LogTime, Revision};
-use steadfast_raft::service::admin::follow::{FollowRequest, MAIN_CHECKPOINT};
+use steadfast_service::admin::follow::{FollowRequest, MAIN_CHECKPOINT};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::meta::FollowProgress;
 use steadfast_state::failure::Failure;

@@ -8,9 +8,9 @@ use axum::http::{Method, StatusCode, Uri};
 use parking_lot::Mutex;
 use steadfast_client::api::activity::{ActivitySample, ClientProtocol, SlowRequest};
 use steadfast_codec::types::ShardId;
-use steadfast_raft::cluster::status::cache::NodeCacheStats;
-use steadfast_raft::latency::LatencyHistogram;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
+use steadfast_service::cluster::status::cache::NodeCacheStats;
+use steadfast_service::latency::LatencyHistogram;
 use tokio::time::sleep;
 
 use crate::resp::{RedisPorts, RedisTotals};

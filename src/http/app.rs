@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 
 use super::activity::NodeActivity;
 use super::capacity::HttpResourceBudgets;

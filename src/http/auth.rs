@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
@@ -152,7 +152,7 @@ pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Box<Problem>> {
 mod tests {
     use http_body_util::BodyExt;
     use serde_json::Value;
-    use steadfast_raft::service::events::pubsub::notifications::NotifyFlags;
+    use steadfast_service::events::pubsub::notifications::NotifyFlags;
 
     use super::*;
     use crate::access::edit::{AclChange, AclUserEdit};

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::Value;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::ErrorCode;

@@ -14,7 +14,7 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{ClusterId, Database};
 use steadfast_codec::{ByteSink, ByteSource, Encode, limits};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, ScanRequest};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 

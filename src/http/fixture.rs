@@ -6,7 +6,7 @@ use axum::extract::Request;
 use axum::http::header::AUTHORIZATION;
 use axum::response::Response;
 use http_body_util::BodyExt;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use tokio::sync::watch;
 
 use super::app::{CachedLogin, HttpConnectionContext, HttpSharedState};

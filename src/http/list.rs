@@ -25,7 +25,7 @@ use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, KeyContent, KeyListPage, ListedKey, LocalClusterStatus, ReadConsistency, ReportedValue,
     RequestError, ScanRequest, ValueType,
 };
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};

@@ -28,8 +28,8 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::status::inspect::InspectionTopic;
+use steadfast_service::Node;
+use steadfast_service::status::inspect::InspectionTopic;
 use steadfast_sys::runtime::{Task, spawn};
 
 use self::activity::NodeActivity;

@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName};
 use steadfast_client::api::problem::Problem;
 use steadfast_client::api::{header, session};
-use steadfast_raft::service::modifiers::{IdempotencyKey, WriteModifiers};
+use steadfast_service::modifiers::{IdempotencyKey, WriteModifiers};
 use steadfast_state::entry::session::{Fence, LockName, SessionId};
 
 use super::problem::ErrorCode;

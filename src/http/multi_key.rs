@@ -22,7 +22,7 @@ use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, ReadConsistency, ReportedValue, RequestError, ResponseHeader, ShardResponse,
 };
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::NodeId;
-use steadfast_raft::service::status::inspect::InspectionTopic;
+use steadfast_service::status::inspect::InspectionTopic;
 
 use super::app::HttpSharedState;
 use super::problem::ErrorCode;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_raft::service::keys::all_keys::{DeletePrefixError, DeletePrefixResult};
+use steadfast_service::keys::all_keys::{DeletePrefixError, DeletePrefixResult};
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};

@@ -13,10 +13,9 @@ use steadfast_client::api::session::{
 };
 use steadfast_codec::limits;
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
-use steadfast_raft::service::Node;
-use steadfast_raft::service::modifiers::WriteModifiers;
-use steadfast_raft::service::sessions::SessionTtl;
-use steadfast_raft::service::sessions::{KnownHolder, LockRelease, LockWait};
+use steadfast_service::Node;
+use steadfast_service::modifiers::WriteModifiers;
+use steadfast_service::sessions::{KnownHolder, LockRelease, LockWait, SessionTtl};
 use steadfast_state::entry::session::{
     ClaimId, ClaimState, LockClaim, LockInfo, LockName, LockRequest, LockSummary, SessionId, SessionInfo,
 };

@@ -9,7 +9,7 @@
 
 use std::future::pending;
 
-use steadfast_raft::service::sessions::LockWaitAbort;
+use steadfast_service::sessions::LockWaitAbort;
 use tokio::sync::watch;
 
 use super::socket::SharedSocketReadHalf;

@@ -11,7 +11,7 @@ use steadfast_client::api::activity::ClientProtocol;
 use steadfast_codec::limits::RequestLimits;
 use steadfast_codec::types::{Database, ReleaseVersion, TtlMs};
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::namespace::NamespaceConfig;
 use steadfast_sys::runtime::spawn;

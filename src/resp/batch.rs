@@ -8,7 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_lua::KILLED;
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;

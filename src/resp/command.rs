@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_raft::service::events::pubsub::SubscriptionKind;
+use steadfast_service::events::pubsub::SubscriptionKind;
 use steadfast_state::commands::args::{
     ECHOED_BYTES_MAX, SYNTAX_ERROR, subcommand_arity_error, truncate_for_error, wrong_arity_error,
 };

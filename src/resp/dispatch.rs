@@ -8,7 +8,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Value;
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::commands::args::CommandArity;
 use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::commands::script::is_evalsha;
@@ -25,11 +25,9 @@ use super::batch::RespShardBatchExecutor;
 use super::clients::RedisClientDisconnected;
 use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, is_keyword};
 use super::commands::{COMMANDS, add_modifier, is_memory_stats, memory_stats};
-use super::monitor;
 use super::parser::RespRequest;
 use super::pause::is_write_operation;
 use super::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline};
-use super::pop;
 use super::publish::{PendingPublish, is_publish};
 use super::rdb::send_rdb_file;
 use super::reply::is_definitely_not_applied;
@@ -40,6 +38,7 @@ use super::stream::{open_large_read, send_streamed};
 use super::tracking::connection::push_while;
 use super::transaction::{concerns_all_keys, deep_copy_args, is_fcall};
 use super::wire::BufferedRedisConnection;
+use super::{monitor, pop};
 use crate::access::audit::AuditActor;
 
 enum ClassifiedRedisCommand {

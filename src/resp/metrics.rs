@@ -1,14 +1,15 @@
 //! What a node's Redis and memcached ports report to Prometheus and to the HTTP API, together.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use steadfast_client::api::activity::{ClientProtocol, ClientView, SlowRequest};
-use steadfast_raft::latency::LatencyHistogram;
+use steadfast_service::latency::LatencyHistogram;
 
 use super::counters::CommandCounters;
 use super::port::RedisPortState;

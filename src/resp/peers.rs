@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use steadfast_codec::types::NodeId;
 use steadfast_codec::{Decode, Encode};
-use steadfast_raft::service::status::inspect::InspectionTopic;
+use steadfast_service::status::inspect::InspectionTopic;
 
 use super::client_id::is_id_of_node;
 use super::port::RedisPortState;

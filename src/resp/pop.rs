@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::service::keys::blocking::{BlockingCall, QueuePlace};
+use steadfast_service::keys::blocking::{BlockingCall, QueuePlace};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};

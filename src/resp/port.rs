@@ -1,16 +1,17 @@
 //! State shared by a port's connections.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use steadfast_client::api::activity::ClientProtocol;
 use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, WriteTimings};
-use steadfast_raft::service::Node;
-use steadfast_raft::service::commands::placement::CallPlacement;
-use steadfast_raft::service::keys::blocking::BlockedClientQueues;
+use steadfast_service::Node;
+use steadfast_service::commands::placement::CallPlacement;
+use steadfast_service::keys::blocking::BlockedClientQueues;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};

@@ -2,7 +2,7 @@
 //! sent before the first reply is awaited.
 
 use bytes::Bytes;
-use steadfast_raft::service::events::pubsub::{PendingPublishReply, SubscriptionKind};
+use steadfast_service::events::pubsub::{PendingPublishReply, SubscriptionKind};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 

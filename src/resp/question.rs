@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::types::NodeId;
 use steadfast_codec::{Decode, DecodeError, Encode, LIST32, layout};
-use steadfast_raft::service::Node;
-use steadfast_raft::service::status::inspect::InspectionTopic;
+use steadfast_service::Node;
+use steadfast_service::status::inspect::InspectionTopic;
 use tokio::time::timeout;
 
 use super::tracking::inbox::Invalidations;

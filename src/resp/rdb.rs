@@ -5,8 +5,8 @@
 
 use anyhow::Context;
 use steadfast_codec::limits;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::admin::backup::{BackupKind, BackupStream};
+use steadfast_service::Node;
+use steadfast_service::admin::backup::{BackupKind, BackupStream};
 use steadfast_state::commands::key::dump::serialize::FieldDeadlines;
 use steadfast_sys::runtime::spawn_blocking;
 use tokio::io::AsyncWrite;

@@ -8,7 +8,7 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
-use steadfast_raft::service::commands::placement::CallPlacement;
+use steadfast_service::commands::placement::CallPlacement;
 
 use super::batch::PipelinedCall;
 use crate::config::PipelineOrder;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use steadfast_codec::types::NodeId;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::SWITCH_MASTER_CHANNEL;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use steadfast_codec::types::Database;
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use tokio::time::Instant;
 
 use super::clients::{RedisClientDetails, RedisClientInfo};

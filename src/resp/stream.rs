@@ -2,8 +2,8 @@
 
 use steadfast_codec::limits;
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::keys::large_replies::ReplyStream;
+use steadfast_service::Node;
+use steadfast_service::keys::large_replies::ReplyStream;
 use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
 use steadfast_state::failure::Failure;
 use tokio::io::AsyncWrite;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::events::pubsub::{Delivery, PubSubMessage, Subscriber, SubscriptionKind};
+use steadfast_service::Node;
+use steadfast_service::events::pubsub::{Delivery, PubSubMessage, Subscriber, SubscriptionKind};
 use steadfast_state::entry::call::RedisReply;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;

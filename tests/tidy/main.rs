@@ -61,13 +61,14 @@ const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "
 
 /// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
-    ("steadfast", "bench cli client codec io jepsen lua raft rdb state sys"),
+    ("steadfast", "bench cli client codec io jepsen lua raft rdb service state sys"),
     ("steadfast-bench", "cli"),
     ("steadfast-cli", "client rdb"),
     ("steadfast-io", "codec sys"),
     ("steadfast-jepsen", "cli"),
     ("steadfast-lua", "codec state"),
     ("steadfast-raft", "codec io lua state sys"),
+    ("steadfast-service", "codec io lua raft state sys"),
     ("steadfast-sim", "codec sys"),
     ("steadfast-state", "codec rdb"),
     ("steadfast-sys", "codec"),
@@ -183,7 +184,7 @@ fn check_wall_clock_use(source: &RepoFile) -> Vec<String> {
 /// An `async fn` is compiled in each crate that awaits it, with all that it awaits. One that is generic has to be,
 /// and one that is worth it says so in its name.
 fn check_boxed_border(source: &RepoFile) -> Vec<String> {
-    if !source.path.starts_with("raft/src/service/") {
+    if !source.path.starts_with("raft/service/src/") {
         return Vec::new();
     }
     let is_unboxed = |line: &str| {
@@ -431,7 +432,7 @@ mod bite {
 
     #[test]
     fn boxed_border_rule_catches_violations() {
-        let keys = "raft/src/service/keys/mod.rs";
+        let keys = "raft/service/src/keys/mod.rs";
         assert_rule_catches(check_boxed_border, keys, "    pub async fn get(", "    pub(crate) async fn get(");
         assert_rule_catches(check_boxed_border, keys, "    pub async fn get<'a>(", "    pub async fn run<T>(");
     }

@@ -15,10 +15,11 @@ use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::namespace::NamespaceViolation;
 use steadfast_state::entry::session::SessionError;
 use steadfast_state::machine::meta::NodePhase;
+use steadfast_state::permissions::AccessDenied;
 pub use steadfast_state::values::collection::{Collection, KeyContent, ReportedValue, ValueType};
 use steadfast_sys::net::PeerAddress;
 
-pub use crate::replica::read::scan::{CollectionItemPage, ListedKey, ScanRequest, ShardScanPage};
+pub use crate::replica::read::scan::{ListedKey, ScanRequest, ShardScanPage};
 pub use crate::replica::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse, WriteTimings};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -406,4 +407,16 @@ pub struct ShardRoute {
     pub leader: Option<NodeId>,
     /// Milliseconds since last contact with `leader` or, if this node leads, since a quorum confirmed it.
     pub age_ms: Option<u64>,
+}
+
+impl From<AccessDenied> for RequestRefusal {
+    fn from(denied: AccessDenied) -> Self {
+        Self::Forbidden { why: denied.to_string() }
+    }
+}
+
+impl From<AccessDenied> for RequestError {
+    fn from(denied: AccessDenied) -> Self {
+        Self::NotApplied(denied.into())
+    }
 }

@@ -26,18 +26,18 @@ use tokio::time::Instant;
 use crate::replica::RaftTimers;
 
 pub mod api;
-pub(crate) mod context;
+pub mod context;
 pub mod directory;
 pub mod leaders;
 pub mod replicas;
 
-pub(crate) const BUILD_VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const BUILD_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Appended to the version that a node announces, while the node holds back the upgrade to that version.
-pub(crate) const HELD_UPGRADE_SUFFIX: &str = "+held";
+pub const HELD_UPGRADE_SUFFIX: &str = "+held";
 
 /// Ends the address of a leaving node whose own a new node has taken. No such name resolves (RFC 2606).
-pub(crate) const DISPLACED_SUFFIX: &str = ".invalid:1";
+pub const DISPLACED_SUFFIX: &str = ".invalid:1";
 
 /// A node's configuration. Membership is not part of it: that is replicated state.
 #[derive(Clone, Debug)]
@@ -101,7 +101,7 @@ pub struct NodeTuning {
 }
 
 impl NodeTuning {
-    pub(crate) fn timers(&self) -> RaftTimers {
+    pub fn timers(&self) -> RaftTimers {
         let Self { heartbeat, election_min, election_max, .. } = *self;
         RaftTimers { heartbeat, election_min, election_max }
     }
@@ -152,19 +152,19 @@ impl Default for NodeTuning {
     }
 }
 
-pub(crate) fn build_release() -> ReleaseVersion {
+pub fn build_release() -> ReleaseVersion {
     ReleaseVersion::parse(BUILD_VERSION).expect("a version has numbers")
 }
 
 /// Whether an age is known and below `max`.
-pub(crate) fn is_age_within(ms_ago: Option<u64>, max: Duration) -> bool {
+pub fn is_age_within(ms_ago: Option<u64>, max: Duration) -> bool {
     ms_ago.is_some_and(|ms| Duration::from_millis(ms) < max)
 }
 
-pub(crate) fn format_node_ids(nodes: &[NodeId]) -> String {
+pub fn format_node_ids(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-pub(crate) fn elapsed_ms(since: Instant) -> u64 {
+pub fn elapsed_ms(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }

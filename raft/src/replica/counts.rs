@@ -39,7 +39,7 @@ pub struct ShardStats {
 
 /// Histograms of a shard's entries and quorum checks for reads since the node started.
 #[derive(Clone, Debug)]
-pub(crate) struct ShardHistograms {
+pub struct ShardHistograms {
     /// Commands in an entry.
     pub entry_commands: Histogram,
     /// Seconds that an entry's first command was queued.
@@ -157,7 +157,7 @@ impl ShardCounters {
 
 impl Shard {
     /// Returns when this replica learnt of each of its latest leaders.
-    pub(crate) fn recent_elections(&self) -> VecDeque<(Instant, LeaderTerm)> {
+    pub fn recent_elections(&self) -> VecDeque<(Instant, LeaderTerm)> {
         self.inner.counts.elections.lock().clone()
     }
 }

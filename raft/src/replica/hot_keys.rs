@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicIsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,7 +26,7 @@ const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 pub(crate) type UseCounts = BTreeMap<u32, u64>;
 
 #[derive(Debug, Default)]
-pub(crate) struct HotKeys {
+pub struct HotKeys {
     /// How many uses pass before the next sample.
     to_skip: AtomicIsize,
     periods: Mutex<Periods>,
@@ -84,7 +85,7 @@ impl HotKeys {
     }
 
     /// Returns the uses of the last one to two minutes.
-    pub(crate) fn recent_uses(&self) -> UseCounts {
+    pub fn recent_uses(&self) -> UseCounts {
         let mut periods = self.periods.lock();
         if periods.roll() {
             self.to_skip.store(0, Relaxed);

@@ -53,7 +53,7 @@ impl ReplicaLoad {
 
 /// The slots of recent writes: of one write in each entry, from its lowest slot to its highest.
 #[derive(Debug, Default)]
-pub(crate) struct WrittenSlots(Mutex<VecDeque<RangeInclusive<Slot>>>);
+pub struct WrittenSlots(Mutex<VecDeque<RangeInclusive<Slot>>>);
 
 impl WrittenSlots {
     /// Samples the entry at `index`, which also chooses the write.
@@ -68,7 +68,7 @@ impl WrittenSlots {
         samples.push_back(slots);
     }
 
-    pub(crate) fn samples(&self) -> Vec<RangeInclusive<Slot>> {
+    pub fn samples(&self) -> Vec<RangeInclusive<Slot>> {
         self.0.lock().iter().cloned().collect()
     }
 }

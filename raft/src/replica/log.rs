@@ -26,7 +26,7 @@ use super::types::{
 
 /// One group's log, given to openraft.
 #[derive(Clone, Debug)]
-pub(crate) struct RaftLogStore(pub GroupLog);
+pub struct RaftLogStore(pub GroupLog);
 
 const READ_BYTES_MAX: u64 = limits::APPEND_BYTES_MAX as u64;
 

@@ -26,7 +26,7 @@ use super::read::linearizable::ReadConfirmError;
 use super::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ShardReadError {
+pub enum ShardReadError {
     /// This replica could not confirm that it leads. The read may be rerouted.
     NotLeader,
     Overloaded,
@@ -73,7 +73,7 @@ pub(crate) type UnconfirmedReadResult<T> = Result<Result<(ResponseHeader, T), Lo
 
 /// What a read finds in slots that a commit across shards has locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LockedSlots {
+pub enum LockedSlots {
     /// The read fails with [`ShardReadError::Locked`].
     Refused,
     /// The read finds the keys as they were before the commit, which may have taken effect. Only a stale read may.
@@ -90,7 +90,7 @@ impl LockedSlots {
 }
 
 /// What a read looks for: one or more reads of one shard.
-pub(crate) trait ReadQuery: Send + Sync {
+pub trait ReadQuery: Send + Sync {
     type Body: Send;
 
     fn slot(&self) -> Option<Slot>;
@@ -385,7 +385,7 @@ impl Shard {
     }
 
     /// Counts reads as hits or misses.
-    pub(crate) fn count_hits_and_misses<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
+    pub fn count_hits_and_misses<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
         let counted = Q::hit_flags(body).enumerate().filter(|(index, _)| query.is_counted(*index));
         let (reads, misses) = counted.fold((0, 0), |sum, (_, is_hit)| (sum.0 + 1, sum.1 + u64::from(!is_hit)));
         self.inner.counts.record_lookups(reads, misses);
@@ -399,7 +399,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn hot_keys(&self) -> &HotKeys {
+    pub fn hot_keys(&self) -> &HotKeys {
         &self.inner.replica.hot_keys
     }
 

@@ -54,7 +54,7 @@ type MachineSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Openraft
 const SHORTAGE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One node's copy of one shard, shared by readers and the task that applies entries.
-pub(crate) struct SharedReplicaState {
+pub struct SharedReplicaState {
     pub group: GroupId,
     /// The lock is that of `std`, which a panic poisons: nobody may read half an entry.
     content: RwLock<AppliedReplicaState>,
@@ -370,7 +370,7 @@ impl ApplyProgress {
 
 /// What openraft drives: the replica, its log and its snapshot store.
 #[derive(Clone, Debug)]
-pub(crate) struct StateMachineAdapter {
+pub struct StateMachineAdapter {
     pub replica: Arc<SharedReplicaState>,
     pub log: RaftLogStore,
     pub snapshots: ShardSnapshots,

@@ -23,10 +23,10 @@ const AGE_MAX: Duration = Duration::from_secs(600);
 const AGE_MAX_IF_SHORT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MarkedStates(Arc<Mutex<Vec<MarkedState>>>);
+pub struct MarkedStates(Arc<Mutex<Vec<MarkedState>>>);
 
 #[derive(Debug)]
-pub(crate) struct MarkedState {
+pub struct MarkedState {
     shard: ShardId,
     mark: Mark,
     state: ShardStateMachine,
@@ -58,16 +58,16 @@ impl MarkedStates {
     }
 
     /// Returns the states that this node has of a mark, by shard.
-    pub(crate) fn at(&self, mark: u64) -> Vec<(ShardId, ShardStateMachine)> {
+    pub fn at(&self, mark: u64) -> Vec<(ShardId, ShardStateMachine)> {
         self.0.lock().iter().filter(|it| it.mark.id == mark).map(|it| (it.shard, it.state.clone())).collect()
     }
 
-    pub(crate) fn time_since_last(&self) -> Option<Duration> {
+    pub fn time_since_last(&self) -> Option<Duration> {
         self.0.lock().last().map(|it| it.kept_at.elapsed())
     }
 
     /// Takes out the states that are too old or too costly, for the caller to free.
-    pub(crate) fn take_expired(&self, headroom: MemoryHeadroom) -> Vec<MarkedState> {
+    pub fn take_expired(&self, headroom: MemoryHeadroom) -> Vec<MarkedState> {
         let mut kept = self.0.lock();
         if kept.is_empty() {
             return Vec::new();

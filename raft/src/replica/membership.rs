@@ -20,6 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::impls::EmptyNode;
 use openraft::raft::Precondition;
@@ -34,20 +35,20 @@ use super::election::leadership::FollowerProgress;
 use super::types::RaftVote;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TargetMembership {
+pub struct TargetMembership {
     pub voters: BTreeSet<ReplicaId>,
     pub learners: BTreeSet<ReplicaId>,
 }
 
 /// The membership in effect, as the leader of one term knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EffectiveMembership {
+pub struct EffectiveMembership {
     vote: RaftVote,
     stored: AppliedMembership,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MembershipStepResult {
+pub enum MembershipStepResult {
     /// No step was needed: the membership matches the target.
     Complete,
     /// A step toward the target membership was taken. There may be another.
@@ -65,7 +66,7 @@ impl TargetMembership {
 
 impl EffectiveMembership {
     /// Returns the voters, unless they are being changed.
-    pub(crate) fn voters_unless_joint(&self) -> Option<BTreeSet<ReplicaId>> {
+    pub fn voters_unless_joint(&self) -> Option<BTreeSet<ReplicaId>> {
         match &self.stored.membership().get_joint_config()[..] {
             [voters] => Some(voters.iter().copied().map(ReplicaId).collect()),
             _joint => None,
@@ -81,31 +82,37 @@ impl EffectiveMembership {
         self.stored.membership().nodes().map(|(id, _)| ReplicaId(*id)).collect()
     }
 
-    pub(crate) fn matches(&self, wanted: &TargetMembership) -> bool {
+    pub fn matches(&self, wanted: &TargetMembership) -> bool {
         self.voters_unless_joint().as_ref() == Some(&wanted.voters) && self.replicas() == wanted.all_replicas()
     }
 }
 
 impl Shard {
     /// Returns the membership in effect, if this replica leads.
-    pub(crate) fn effective_membership_if_leader(&self) -> Option<EffectiveMembership> {
+    pub fn effective_membership_if_leader(&self) -> Option<EffectiveMembership> {
         let metrics = self.inner.metrics.borrow_watched();
         let leads = metrics.state == ServerState::Leader && metrics.vote.committed;
         leads.then(|| EffectiveMembership { vote: metrics.vote, stored: (*metrics.membership_config).clone() })
     }
 
     /// Returns the replicas in the group, voters and learners, as far as the local replica knows.
-    pub(crate) fn member_replicas(&self) -> BTreeSet<ReplicaId> {
+    pub fn member_replicas(&self) -> BTreeSet<ReplicaId> {
         let metrics = self.inner.metrics.borrow_watched();
         metrics.membership_config.membership().nodes().map(|(id, _)| ReplicaId(*id)).collect()
     }
 
     /// Returns whether `seen` is committed, and still in effect in a term that a majority confirms
     /// now.
-    pub(crate) async fn is_membership_committed(&self, seen: &EffectiveMembership, deadline: Instant) -> bool {
-        self.linearizable_barrier(deadline).await.is_ok()
-            && self.effective_membership_if_leader().as_ref() == Some(seen)
-            && self.read_applied_state().membership == seen.stored
+    pub fn is_membership_committed<'a>(
+        &'a self,
+        seen: &'a EffectiveMembership,
+        deadline: Instant,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            self.linearizable_barrier(deadline).await.is_ok()
+                && self.effective_membership_if_leader().as_ref() == Some(seen)
+                && self.read_applied_state().membership == seen.stored
+        })
     }
 
     /// Takes the next step from the members that were `seen` to those that are `wanted`.
@@ -113,43 +120,45 @@ impl Shard {
     /// # Errors
     ///
     /// Why the step may not have been taken. The next call sees any partial progress.
-    pub(crate) async fn step_toward_membership(
-        &self,
-        seen: &EffectiveMembership,
-        wanted: &TargetMembership,
+    pub fn step_toward_membership<'a>(
+        &'a self,
+        seen: &'a EffectiveMembership,
+        wanted: &'a TargetMembership,
         deadline: Instant,
-    ) -> Result<MembershipStepResult, String> {
-        if seen.matches(wanted) {
-            return Ok(MembershipStepResult::Complete);
-        }
-        let (there, all) = (seen.replicas(), wanted.all_replicas());
-        let missing = &all - &there;
-        if !missing.is_empty() {
-            let learners = missing.iter().map(|replica| (replica.0, EmptyNode {})).collect_map();
-            let what = format!("{} learn", format_replica_ids(&missing));
-            return self.change_membership(seen, &what, ChangeMembers::AddNodes(learners)).await;
-        }
-        if seen.voters_unless_joint().as_ref() != Some(&wanted.voters) {
-            if let Some(waits) = self.voter_change_blocker(seen, wanted) {
-                return Ok(waits);
+    ) -> BoxFuture<'a, Result<MembershipStepResult, String>> {
+        Box::pin(async move {
+            if seen.matches(wanted) {
+                return Ok(MembershipStepResult::Complete);
             }
-            let next = match seen.voters_unless_joint() {
-                // No voter stays that could take over, as in a cluster of one node. So both sets vote for a while.
-                Some(old) if old.is_disjoint(&wanted.voters) => &old | &wanted.voters,
-                Some(_) if !wanted.voters.contains(&self.replica_id()) => {
-                    return self.hand_leadership_to_kept_voter(seen, wanted, deadline).await;
+            let (there, all) = (seen.replicas(), wanted.all_replicas());
+            let missing = &all - &there;
+            if !missing.is_empty() {
+                let learners = missing.iter().map(|replica| (replica.0, EmptyNode {})).collect_map();
+                let what = format!("{} learn", format_replica_ids(&missing));
+                return self.change_membership(seen, &what, ChangeMembers::AddNodes(learners)).await;
+            }
+            if seen.voters_unless_joint().as_ref() != Some(&wanted.voters) {
+                if let Some(waits) = self.voter_change_blocker(seen, wanted) {
+                    return Ok(waits);
                 }
-                // A leader elected during a change that removes it can only finish that change.
-                _ => wanted.voters.clone(),
-            };
-            let voters = next.iter().map(|replica| replica.0).collect();
-            let what = format!("{} vote", format_replica_ids(&next));
-            return self.change_membership(seen, &what, ChangeMembers::ReplaceAllVoters(voters)).await;
-        }
-        let spare = &there - &all;
-        let gone = spare.iter().map(|replica| replica.0).collect();
-        let what = format!("{} may go", format_replica_ids(&spare));
-        self.change_membership(seen, &what, ChangeMembers::RemoveNodes(gone)).await
+                let next = match seen.voters_unless_joint() {
+                    // No voter stays that could take over, as in a cluster of one node. So both sets vote for a while.
+                    Some(old) if old.is_disjoint(&wanted.voters) => &old | &wanted.voters,
+                    Some(_) if !wanted.voters.contains(&self.replica_id()) => {
+                        return self.hand_leadership_to_kept_voter(seen, wanted, deadline).await;
+                    }
+                    // A leader elected during a change that removes it can only finish that change.
+                    _ => wanted.voters.clone(),
+                };
+                let voters = next.iter().map(|replica| replica.0).collect();
+                let what = format!("{} vote", format_replica_ids(&next));
+                return self.change_membership(seen, &what, ChangeMembers::ReplaceAllVoters(voters)).await;
+            }
+            let spare = &there - &all;
+            let gone = spare.iter().map(|replica| replica.0).collect();
+            let what = format!("{} may go", format_replica_ids(&spare));
+            self.change_membership(seen, &what, ChangeMembers::RemoveNodes(gone)).await
+        })
     }
 
     async fn change_membership(

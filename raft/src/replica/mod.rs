@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::InitializeError;
 use openraft::impls::EmptyNode;
@@ -57,13 +57,13 @@ pub mod read;
 mod recency;
 pub mod response;
 pub mod rpc;
-pub(crate) mod scrub;
+pub mod scrub;
 pub(crate) mod sealed;
 pub mod snapshots;
 pub mod time;
 pub mod types;
 pub mod waits;
-pub(crate) mod workspaces;
+pub mod workspaces;
 pub mod write;
 
 #[cfg(test)]
@@ -117,7 +117,7 @@ pub struct RaftTimers {
 impl RaftTimers {
     /// Returns the timeout for a peer's reply to a heartbeat or another immediate request: a round
     /// trip and a sync.
-    pub(crate) fn reply_timeout(self) -> Duration {
+    pub fn reply_timeout(self) -> Duration {
         self.election_min / 2
     }
 }
@@ -316,32 +316,32 @@ impl Shard {
         self.spawn(self.clone().run_heartbeat_loop());
     }
 
-    pub(crate) fn group(&self) -> GroupId {
+    pub fn group(&self) -> GroupId {
         self.inner.group
     }
 
-    pub(crate) fn replica_id(&self) -> ReplicaId {
+    pub fn replica_id(&self) -> ReplicaId {
         self.inner.me
     }
 
-    pub(crate) fn raft(&self) -> &Raft<OpenraftTypeConfig, StateMachineAdapter> {
+    pub fn raft(&self) -> &Raft<OpenraftTypeConfig, StateMachineAdapter> {
         &self.inner.raft
     }
 
-    pub(crate) fn log(&self) -> &GroupLog {
+    pub fn log(&self) -> &GroupLog {
         &self.inner.log
     }
 
-    pub(crate) fn snapshots(&self) -> &ShardSnapshots {
+    pub fn snapshots(&self) -> &ShardSnapshots {
         &self.inner.snapshots
     }
 
-    pub(crate) fn time(&self) -> &ShardClock {
+    pub fn time(&self) -> &ShardClock {
         &self.inner.time
     }
 
     /// Locks the replica's applied state for reading.
-    pub(crate) fn read_applied_state(&self) -> RwLockReadGuard<'_, AppliedReplicaState> {
+    pub fn read_applied_state(&self) -> RwLockReadGuard<'_, AppliedReplicaState> {
         self.inner.replica.read_content()
     }
 
@@ -350,12 +350,12 @@ impl Shard {
     }
 
     /// Returns the accounted bytes of the replica's state, as of the last batch applied.
-    pub(crate) fn state_bytes(&self) -> u64 {
+    pub fn state_bytes(&self) -> u64 {
         self.inner.replica.state_bytes()
     }
 
     /// Returns the bytes of the recent events that the replica keeps for watchers.
-    pub(crate) fn watch_history_bytes(&self) -> u64 {
+    pub fn watch_history_bytes(&self) -> u64 {
         self.inner.replica.history.memory_bytes() as u64
     }
 
@@ -371,51 +371,54 @@ impl Shard {
         &self.inner.arrivals
     }
 
-    pub(crate) fn written_slots(&self) -> &load::WrittenSlots {
+    pub fn written_slots(&self) -> &load::WrittenSlots {
         &self.inner.replica.written_slots
     }
 
-    pub(crate) fn watch_progress(&self) -> watch::LatestValueReceiver<ApplyProgress> {
+    pub fn watch_progress(&self) -> watch::LatestValueReceiver<ApplyProgress> {
         self.inner.replica.watch_progress()
     }
 
-    pub(crate) fn stats(&self) -> ShardStats {
+    pub fn stats(&self) -> ShardStats {
         let replica = &self.inner.replica;
         let (evicted, expired) = (replica.evicted_count(), replica.expired_count());
         ShardStats { evicted, expired, ..self.inner.counts.to_stats() }
     }
 
-    pub(crate) fn histograms(&self) -> &ShardHistograms {
+    pub fn histograms(&self) -> &ShardHistograms {
         self.inner.counts.histograms()
     }
 
-    pub(crate) fn apply_seconds(&self) -> &Histogram {
+    pub fn apply_seconds(&self) -> &Histogram {
         &self.inner.replica.apply_seconds
     }
 
     /// Initialises the Raft group with `replicas`. Idempotent: an existing group is left unchanged.
-    pub(crate) async fn initialize_group(&self, replicas: &[ReplicaId]) -> Result<(), ShardStartError> {
-        let nodes: BTreeMap<u64, EmptyNode> = replicas.iter().map(|replica| (replica.0, EmptyNode {})).collect_map();
-        let refused = |why: String| ShardStartError::Refused { group: self.group(), why };
-        match self.inner.raft.initialize(nodes).await {
-            Ok(()) => Ok(()),
-            Err(error) => match error.into_api_error() {
-                Some(InitializeError::NotAllowed(_)) => Ok(()),
-                Some(InitializeError::NotInMembers(error)) => Err(refused(error.to_string())),
-                Some(InitializeError::InvalidMembership(error)) => Err(refused(error.to_string())),
-                None => Err(refused("the replica stopped".into())),
-            },
-        }
+    pub fn initialize_group<'a>(&'a self, replicas: &'a [ReplicaId]) -> BoxFuture<'a, Result<(), ShardStartError>> {
+        Box::pin(async move {
+            let nodes: BTreeMap<u64, EmptyNode> =
+                replicas.iter().map(|replica| (replica.0, EmptyNode {})).collect_map();
+            let refused = |why: String| ShardStartError::Refused { group: self.group(), why };
+            match self.inner.raft.initialize(nodes).await {
+                Ok(()) => Ok(()),
+                Err(error) => match error.into_api_error() {
+                    Some(InitializeError::NotAllowed(_)) => Ok(()),
+                    Some(InitializeError::NotInMembers(error)) => Err(refused(error.to_string())),
+                    Some(InitializeError::InvalidMembership(error)) => Err(refused(error.to_string())),
+                    None => Err(refused("the replica stopped".into())),
+                },
+            }
+        })
     }
 
     /// Whether the replica has no vote and no log: its group was not initialised through it.
-    pub(crate) fn is_uninitialized(&self) -> bool {
+    pub fn is_uninitialized(&self) -> bool {
         let state = self.inner.log.state();
         state.vote.is_none() && state.last.is_none()
     }
 
     /// Returns why the replica no longer works, whatever ended it.
-    pub(crate) fn halt_reason(&self) -> Option<String> {
+    pub fn halt_reason(&self) -> Option<String> {
         if let Some(why) = self.inner.replica.halt_reason() {
             return Some(why.to_owned());
         }
@@ -434,24 +437,26 @@ impl Shard {
     }
 
     /// Stops the replica. Pending commands get no reply.
-    pub(crate) async fn stop(&self) {
-        self.inner.replica.is_stopped.store(true, Ordering::SeqCst);
-        if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(group = %self.group(), %error, "the replica did not stop cleanly");
-        }
-        let tasks = std::mem::take(&mut *self.inner.tasks.lock());
-        tasks.iter().for_each(Task::abort);
-        self.inner.reads.close();
-        self.inner.leases.close();
-        self.inner.indexes.close();
-        // Nothing more is applied here, so key waiters must move to another replica.
-        self.inner.replica.waits.wake_all();
-        // A task may still run on another thread, and the caller may be about to erase the log.
-        join_all(tasks).await;
+    pub fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.inner.replica.is_stopped.store(true, Ordering::SeqCst);
+            if let Err(error) = self.inner.raft.shutdown().await {
+                tracing::warn!(group = %self.group(), %error, "the replica did not stop cleanly");
+            }
+            let tasks = std::mem::take(&mut *self.inner.tasks.lock());
+            tasks.iter().for_each(Task::abort);
+            self.inner.reads.close();
+            self.inner.leases.close();
+            self.inner.indexes.close();
+            // Nothing more is applied here, so key waiters must move to another replica.
+            self.inner.replica.waits.wake_all();
+            // A task may still run on another thread, and the caller may be about to erase the log.
+            join_all(tasks).await;
+        })
     }
 
     /// Runs a task until the replica stops. If the task panics, the replica has halted.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.inner.tasks.lock().push(self.inner.load.tasks.spawn(task));
     }
 }

@@ -42,7 +42,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn namespace_counts(&self) -> Vec<(String, NamespaceCacheStats)> {
+    pub fn namespace_counts(&self) -> Vec<(String, NamespaceCacheStats)> {
         let content = self.read_applied_state();
         let (namespaces, reads) = (content.state.namespaces(), self.inner.counts.lock_namespace_hits_and_misses());
         let counts = namespaces.settings().list().iter().enumerate().map(|(index, it)| {

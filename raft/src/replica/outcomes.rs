@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// What became of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum WriteOutcome<T> {
+pub enum WriteOutcome<T> {
     Applied(T),
     NotApplied,
     /// The write may have been applied, but this replica does not have its result.

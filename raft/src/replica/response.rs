@@ -76,7 +76,7 @@ impl<T> ShardResponse<T> {
     }
 
     /// Converts the response's body.
-    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> ShardResponse<U> {
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> ShardResponse<U> {
         let Self { header, guarantee, stages, body } = self;
         ShardResponse { header, guarantee, stages, body: convert(body) }
     }

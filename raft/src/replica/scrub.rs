@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{LogPosition, NodeId, ReleaseVersion, ReplicaId};
 use steadfast_io::snapshot::SnapshotError;
 use steadfast_io::transport::PeerTransport;
@@ -19,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Shard;
 
-pub(crate) const STATE_HASH: PeerCall<LogPosition, Option<u128>> =
+pub const STATE_HASH: PeerCall<LogPosition, Option<u128>> =
     PeerCall::new(PeerRequestKind::StateHash).since(ReleaseVersion::V0_3).request_version(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -27,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StateComparison {
+pub enum StateComparison {
     /// A majority of the voters has the same state as this replica.
     Agrees,
     /// A majority of the voters shares a state that differs from this replica's.
@@ -40,41 +41,44 @@ pub(crate) enum StateComparison {
 
 impl Shard {
     /// Waits for an entry that asks for a hash of the state, and compares the state after that entry with the voters'.
-    pub(crate) async fn compare_next_state(
-        &self,
-        transport: &PeerTransport,
-    ) -> io::Result<(LogPosition, StateComparison)> {
-        let hashes = &self.inner.replica.hashes;
-        let content = hashes.next_unhashed().await;
-        let position = content.position.expect("an entry was applied");
-        let voters: Vec<NodeId> = content.membership.voter_ids().map(|id| ReplicaId(id).node()).collect();
-        let hash = move |pace: &mut BackgroundPace| content.state.content_hash_in_steps(|| pace.give_way());
-        let own = self.inner.snapshot_queue.run_in_turn(self.inner.replica.blocking_thread(), hash).await?;
-        hashes.record(position, own);
-        let (me, deadline) = (self.replica_id().node(), Instant::now() + COMPARE_TIMEOUT);
-        let mut known = BTreeMap::from_iter(voters.contains(&me).then_some((me, own)));
-        loop {
-            for node in &voters {
-                if !known.contains_key(node)
-                    && let Some(hash) = self.ask_for_hash(transport, *node, position).await
-                {
-                    known.insert(*node, hash);
+    pub fn compare_next_state<'a>(
+        &'a self,
+        transport: &'a PeerTransport,
+    ) -> BoxFuture<'a, io::Result<(LogPosition, StateComparison)>> {
+        Box::pin(async move {
+            let hashes = &self.inner.replica.hashes;
+            let content = hashes.next_unhashed().await;
+            let position = content.position.expect("an entry was applied");
+            let voters: Vec<NodeId> = content.membership.voter_ids().map(|id| ReplicaId(id).node()).collect();
+            let hash = move |pace: &mut BackgroundPace| content.state.content_hash_in_steps(|| pace.give_way());
+            let own = self.inner.snapshot_queue.run_in_turn(self.inner.replica.blocking_thread(), hash).await?;
+            hashes.record(position, own);
+            let (me, deadline) = (self.replica_id().node(), Instant::now() + COMPARE_TIMEOUT);
+            let mut known = BTreeMap::from_iter(voters.contains(&me).then_some((me, own)));
+            loop {
+                for node in &voters {
+                    if !known.contains_key(node)
+                        && let Some(hash) = self.ask_for_hash(transport, *node, position).await
+                    {
+                        known.insert(*node, hash);
+                    }
                 }
+                let is_majority =
+                    |hash: &&u128| voters.len() / 2 < known.values().filter(|other| other == hash).count();
+                let is_over = known.len() == voters.len() || hashes.has_unhashed() || deadline <= Instant::now();
+                let comparison = match known.values().find(is_majority) {
+                    Some(hash) if *hash == own => StateComparison::Agrees,
+                    Some(_) => StateComparison::Diverged,
+                    None if !is_over => {
+                        sleep(POLL_INTERVAL).await;
+                        continue;
+                    }
+                    None if known.values().all(|hash| *hash == own) => StateComparison::Unknown,
+                    None => StateComparison::NoMajority,
+                };
+                return Ok((position, comparison));
             }
-            let is_majority = |hash: &&u128| voters.len() / 2 < known.values().filter(|other| other == hash).count();
-            let is_over = known.len() == voters.len() || hashes.has_unhashed() || deadline <= Instant::now();
-            let comparison = match known.values().find(is_majority) {
-                Some(hash) if *hash == own => StateComparison::Agrees,
-                Some(_) => StateComparison::Diverged,
-                None if !is_over => {
-                    sleep(POLL_INTERVAL).await;
-                    continue;
-                }
-                None if known.values().all(|hash| *hash == own) => StateComparison::Unknown,
-                None => StateComparison::NoMajority,
-            };
-            return Ok((position, comparison));
-        }
+        })
     }
 
     async fn ask_for_hash(&self, transport: &PeerTransport, node: NodeId, position: LogPosition) -> Option<u128> {
@@ -83,23 +87,25 @@ impl Shard {
     }
 
     /// Returns the hash of this replica's state after the entry at `position`, if it has one.
-    pub(crate) fn state_hash_at(&self, position: LogPosition) -> Option<u128> {
+    pub fn state_hash_at(&self, position: LogPosition) -> Option<u128> {
         self.inner.replica.hashes.get(position)
     }
 
     /// Applies an entry to this replica alone, as a bug or a flipped bit might.
-    #[cfg(test)]
-    pub(crate) fn corrupt_with(&self, entry: &steadfast_state::entry::TimestampedLogCommands) {
+    #[cfg(feature = "test-hooks")]
+    pub fn corrupt_with(&self, entry: &steadfast_state::entry::TimestampedLogCommands) {
         self.inner.replica.write_content().state.apply(entry);
     }
 
     /// Reads this replica's snapshots, and replaces damaged ones by a new snapshot. Returns what was damaged.
-    pub(crate) async fn scrub_snapshots(&self) -> Result<Vec<SnapshotError>, SnapshotError> {
-        let turn = self.inner.snapshot_queue.acquire_for_request().await;
-        let damaged = self.snapshots().remove_damaged().await?;
-        if !damaged.is_empty() {
-            self.snapshot_and_purge(turn).await?;
-        }
-        Ok(damaged)
+    pub fn scrub_snapshots(&self) -> BoxFuture<'_, Result<Vec<SnapshotError>, SnapshotError>> {
+        Box::pin(async move {
+            let turn = self.inner.snapshot_queue.acquire_for_request().await;
+            let damaged = self.snapshots().remove_damaged().await?;
+            if !damaged.is_empty() {
+                self.snapshot_and_purge(turn).await?;
+            }
+            Ok(damaged)
+        })
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use steadfast_codec::types::LogPosition;
 use steadfast_state::entry::reply::WriteResult;
@@ -24,8 +25,8 @@ const LET_GO_TIME: Duration = Duration::from_millis(50);
 /// What is still asked of a sealed shard: its last events, and what became of its last writes. Both are final, so any
 /// replica that has applied the seal can answer, even after it is closed.
 #[derive(Clone, Debug)]
-pub(crate) struct SealedReplica {
-    pub(crate) history: Arc<ShardEventHistory>,
+pub struct SealedReplica {
+    pub history: Arc<ShardEventHistory>,
     outcomes: Arc<Mutex<WriteOutcomes>>,
     header: ResponseHeader,
 }
@@ -41,7 +42,7 @@ impl SealedReplica {
 }
 
 impl Shard {
-    pub(crate) fn is_sealed(&self) -> bool {
+    pub fn is_sealed(&self) -> bool {
         self.inner.replica.progress().is_sealed
     }
 
@@ -81,9 +82,11 @@ impl Shard {
         }
     }
 
-    pub(crate) async fn wait_until_sealed(&self) {
-        let sealed = self.watch_progress().wait_for(|progress| progress.is_sealed).await.map(drop);
-        sealed.expect("the replica keeps the sending end");
+    pub fn wait_until_sealed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let sealed = self.watch_progress().wait_for(|progress| progress.is_sealed).await.map(drop);
+            sealed.expect("the replica keeps the sending end");
+        })
     }
 
     /// Tells the followers at once of all that this leader has applied.
@@ -109,19 +112,21 @@ impl Shard {
     }
 
     /// Asks for votes until there is a leader, so that a new child does not wait for an election timeout.
-    pub(crate) async fn campaign_as_new_child(&self) {
-        let until = Instant::now() + self.inner.timers.election_min;
-        while Instant::now() < until && self.check_restart_guard().is_ok() {
-            // Another campaign would undo an election that has begun.
-            let Some(vote) = self.current_vote().await.filter(|vote| !vote.committed) else { return };
-            if 0 < vote.term.number {
-                drop(timeout(self.inner.timers.reply_timeout(), self.wait_leadership_change()).await);
-                return;
+    pub fn campaign_as_new_child(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let until = Instant::now() + self.inner.timers.election_min;
+            while Instant::now() < until && self.check_restart_guard().is_ok() {
+                // Another campaign would undo an election that has begun.
+                let Some(vote) = self.current_vote().await.filter(|vote| !vote.committed) else { return };
+                if 0 < vote.term.number {
+                    drop(timeout(self.inner.timers.reply_timeout(), self.wait_leadership_change()).await);
+                    return;
+                }
+                if self.raft().trigger().elect(true).await.is_err() {
+                    return;
+                }
+                sleep(FIRST_CAMPAIGN_INTERVAL).await;
             }
-            if self.raft().trigger().elect(true).await.is_err() {
-                return;
-            }
-            sleep(FIRST_CAMPAIGN_INTERVAL).await;
-        }
+        })
     }
 }

@@ -16,7 +16,7 @@ use super::Shard;
 use super::log_time::{LogTimestampClock, PeerClockSamples};
 
 #[derive(Debug)]
-pub(crate) struct ShardClock {
+pub struct ShardClock {
     me: NodeId,
     clock: Arc<dyn Clock>,
     samples: Arc<Mutex<PeerClockSamples>>,
@@ -44,12 +44,12 @@ impl ShardClock {
     }
 
     /// Returns the time to report to peers: the newest known entry timestamp plus the time since, if known.
-    pub(crate) fn current_log_time(&self) -> Option<LogTime> {
+    pub fn current_log_time(&self) -> Option<LogTime> {
         self.log_clock.lock().advance_and_read_log_time(self.clock.boottime())
     }
 
     /// Returns the current log time, if known, without committing this process to that time.
-    pub(crate) fn estimate(&self) -> Option<LogTime> {
+    pub fn estimate(&self) -> Option<LogTime> {
         self.log_clock.lock().clone().advance_and_read_log_time(self.clock.boottime())
     }
 
@@ -57,14 +57,14 @@ impl ShardClock {
         self.log_clock.lock().observe_applied(stamp, self.clock.boottime());
     }
 
-    pub(crate) fn observe_received(&self, time: LogTime) {
+    pub fn observe_received(&self, time: LogTime) {
         self.log_clock.lock().observe_received(time, self.clock.boottime());
     }
 }
 
 impl Shard {
     /// Returns [`ShardClock::next_stamp`] for the current voters.
-    pub(crate) fn next_stamp(&self) -> Option<LogTime> {
+    pub fn next_stamp(&self) -> Option<LogTime> {
         self.time().next_stamp(&self.voter_sets())
     }
 }

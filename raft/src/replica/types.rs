@@ -82,7 +82,7 @@ pub(crate) fn to_log_position(id: &RaftLogId) -> LogPosition {
     LogPosition { term: term_from_leader_id(id.committed_leader_id()), index: id.index }
 }
 
-pub(crate) fn to_raft_log_id(position: LogPosition) -> RaftLogId {
+pub fn to_raft_log_id(position: LogPosition) -> RaftLogId {
     RaftLogId::new(to_raft_leader_id(position.term), position.index)
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn from_raft_vote(vote: &RaftVote) -> Vote {
     Vote { term: term_from_leader_id(&vote.leader_id), committed: vote.committed }
 }
 
-pub(crate) fn to_raft_vote(vote: Vote) -> RaftVote {
+pub fn to_raft_vote(vote: Vote) -> RaftVote {
     RaftVote { leader_id: to_raft_leader_id(vote.term), committed: vote.committed }
 }
 

@@ -53,7 +53,7 @@ impl KeyWaitQueues {
     }
 
     /// Returns how many waiters are single requests.
-    pub(crate) fn request_count(&self) -> usize {
+    pub fn request_count(&self) -> usize {
         self.0.single_requests.load(Ordering::Acquire)
     }
 
@@ -65,7 +65,7 @@ impl KeyWaitQueues {
 
 impl KeyWaitRegistration {
     /// Registers a waiter for `key`, on behalf of a single request or of many.
-    pub(crate) fn new(waits: KeyWaitQueues, key: Key, is_single_request: bool) -> Self {
+    pub fn new(waits: KeyWaitQueues, key: Key, is_single_request: bool) -> Self {
         let woken = Arc::new(Notify::new());
         {
             let mut lines = waits.0.by_key.lock();
@@ -77,7 +77,7 @@ impl KeyWaitRegistration {
     }
 
     /// Waits until the key may have changed since the last call, or since the waiter registered.
-    pub(crate) async fn changed(&self) {
+    pub async fn changed(&self) {
         self.woken.notified().await;
     }
 }
@@ -104,7 +104,7 @@ impl std::fmt::Debug for KeyWaitRegistration {
 
 impl Shard {
     /// Returns how many waiters wait for keys of this shard.
-    pub(crate) fn key_waiter_count(&self) -> u64 {
+    pub fn key_waiter_count(&self) -> u64 {
         let content = self.read_applied_state();
         let lines = self.inner.replica.waits.0.by_key.lock();
         lines.iter().filter(|(key, _)| content.state.owns_slot(Slot::for_key(key))).map(|(_, it)| it.len() as u64).sum()

@@ -38,14 +38,14 @@ pub(crate) struct HoldOptions {
 /// A leader's word to the coordinator of a commit across shards that it has paused its shard's writes, and at which
 /// state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HoldGrant {
+pub struct HoldGrant {
     /// Names the hold and its workspace in the coordinator's later requests.
-    pub(crate) token: u64,
+    pub token: u64,
     /// The shard's last entry.
-    pub(crate) position: LogPosition,
+    pub position: LogPosition,
     pub(crate) revision: Revision,
     /// The shard's time, which the entry that ends the hold will carry.
-    pub(crate) time: LogTime,
+    pub time: LogTime,
 }
 
 layout!(struct HoldOptions { coordinator, release, hold_time: steadfast_codec::MILLIS32 });
@@ -145,7 +145,7 @@ impl Shard {
         })
     }
 
-    pub(crate) fn take_kept_state(&self, token: u64) -> Option<ShardStateMachine> {
+    pub fn take_kept_state(&self, token: u64) -> Option<ShardStateMachine> {
         self.inner.workspaces.kept.lock().remove(&token).map(|(state, _)| state)
     }
 

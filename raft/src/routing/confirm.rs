@@ -39,7 +39,7 @@ use super::RequestRouter;
 use crate::replica::read::confirm::QuorumCheck;
 use crate::replica::read::linearizable::ReadBatch;
 
-pub(crate) const CONFIRM_LEADERSHIP: PeerCall<VoteConfirmRequests, Vec<bool>> =
+pub const CONFIRM_LEADERSHIP: PeerCall<VoteConfirmRequests, Vec<bool>> =
     PeerCall::new(PeerRequestKind::ConfirmLeadership).version(1);
 
 /// Longest time that an unfinished quorum check for linearizable reads holds the next check up.
@@ -50,7 +50,7 @@ const FASTEST_PEER_PERIOD: Duration = Duration::from_millis(50);
 
 /// Asks a peer to confirm the vote of one group's leader, so that the leader may serve linearizable reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct VoteConfirmRequest {
+pub struct VoteConfirmRequest {
     group: GroupId,
     to: ReplicaId,
     /// The term that the asking replica leads in.
@@ -58,34 +58,36 @@ pub(crate) struct VoteConfirmRequest {
 }
 
 /// Confirms the reads of all shards that this node leads, in rounds, until the node stops.
-pub(crate) async fn run_read_confirmer(router: Arc<RequestRouter>) {
-    let mut late: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
-    let mut quickest: Option<(NodeId, Instant)> = None;
-    loop {
-        tokio::select! {
-            biased;
-            Some(()) = late.next() => continue,
-            () = router.replicas.wait_until_a_read_is_queued() => {}
-        }
-        let taken = router.replicas.take_pending_reads();
-        if taken.is_empty() {
-            continue;
-        }
-        let mut round = ReadConfirmRound::new(&router, taken);
-        {
-            let mut settling = pin!(round.query_peers(&router, &mut quickest));
-            loop {
-                tokio::select! {
-                    biased;
-                    () = &mut settling => break,
-                    Some(()) = late.next() => {}
+pub fn run_read_confirmer(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut late: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
+        let mut quickest: Option<(NodeId, Instant)> = None;
+        loop {
+            tokio::select! {
+                biased;
+                Some(()) = late.next() => continue,
+                () = router.replicas.wait_until_a_read_is_queued() => {}
+            }
+            let taken = router.replicas.take_pending_reads();
+            if taken.is_empty() {
+                continue;
+            }
+            let mut round = ReadConfirmRound::new(&router, taken);
+            {
+                let mut settling = pin!(round.query_peers(&router, &mut quickest));
+                loop {
+                    tokio::select! {
+                        biased;
+                        () = &mut settling => break,
+                        Some(()) = late.next() => {}
+                    }
                 }
             }
+            if !round.is_decided() {
+                late.push(round.await_late_acks_or_fall_back().boxed());
+            }
         }
-        if !round.is_decided() {
-            late.push(round.await_late_acks_or_fall_back().boxed());
-        }
-    }
+    })
 }
 
 /// One quorum check, for the reads that were taken before it was sent.
@@ -219,7 +221,7 @@ impl ReadConfirmRound {
 
 impl RequestRouter {
     /// Replies to each of a leader's questions whether this node's replica has seen no vote above that leader's.
-    pub(crate) fn confirm_leadership(&self, questions: &[VoteConfirmRequest]) -> Vec<bool> {
+    pub fn confirm_leadership(&self, questions: &[VoteConfirmRequest]) -> Vec<bool> {
         let confirms = |&VoteConfirmRequest { group, to, term }| {
             let vote = Vote { term, committed: true };
             self.replicas.get_by_group(group).is_some_and(|shard| shard.has_seen_no_higher_vote(to, vote))

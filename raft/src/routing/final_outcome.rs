@@ -21,13 +21,13 @@ use crate::replica::outcomes::WriteOutcome;
 /// What became of a write. `None`: the replica that was asked cannot be sure yet.
 type FinalOutcome = Option<WriteOutcome<ShardResponse<WriteResult>>>;
 
-pub(crate) const FINAL_OUTCOME: PeerCall<OutcomeQuery, FinalOutcome> =
+pub const FINAL_OUTCOME: PeerCall<OutcomeQuery, FinalOutcome> =
     PeerCall::new(PeerRequestKind::FinalOutcome).since(ReleaseVersion::V0_4).timeout(Duration::from_millis(250));
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl RequestRouter {
-    pub(crate) fn final_outcome_here(&self, OutcomeQuery { shard, id, sent_after }: OutcomeQuery) -> FinalOutcome {
+    pub fn final_outcome_here(&self, OutcomeQuery { shard, id, sent_after }: OutcomeQuery) -> FinalOutcome {
         let open = || self.replicas.get(shard)?.outcome_of_earlier_term(id, sent_after);
         self.replicas.sealed(shard).map(|sealed| sealed.outcome_of(id, sent_after)).or_else(open)
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{GroupId, Key, ReplicaId, ShardId};
 use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, limits};
 use steadfast_io::transport::frame::{BODY_BYTES_MAX, PeerRefusalReason, PeerRequestRefusal};
@@ -119,40 +120,42 @@ fn decode_known_command(input: &mut Bytes) -> Result<LogCommand, DecodeError> {
 }
 
 impl RequestRouter {
-    pub(crate) async fn handle_forward(
-        self: &Arc<Self>,
+    pub fn handle_forward(
+        self: Arc<Self>,
         group: GroupId,
         body: Bytes,
-        offloader: &RequestOffloader,
-    ) -> Result<Bytes, PeerRequestRefusal> {
-        let Some(body) = self.large_requests.add(body)? else { return Ok(Bytes::new()) };
-        let (request, header) = ForwardedRequest::decode(body)
-            .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::Malformed, error.to_string()))?;
-        // A shard checks that it owns a key. It cannot see whether a change was meant for another.
-        if let Some(shard) = request.shard().filter(|shard| *shard != group.shard) {
-            let text = format!("a request to shard {shard} came in a frame for {group}");
-            return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, text));
-        }
-        let terms = (Instant::now() + header.time_left.min(limits::TIMEOUT_MAX), header.sender_vote);
-        let thread = match request {
-            ForwardedRequest::Get(_)
-            | ForwardedRequest::Calls(_)
-            | ForwardedRequest::Sessions(_)
-            | ForwardedRequest::Scan(_) => runtime::current_thread(),
-            ForwardedRequest::Write(_)
-            | ForwardedRequest::Keyless(_)
-            | ForwardedRequest::Tagged(_)
-            | ForwardedRequest::DirectStep(_) => self.replicas.threads.thread_of(group.shard),
-            ForwardedRequest::Change(_)
-            | ForwardedRequest::MapVersion
-            | ForwardedRequest::Cut(_)
-            | ForwardedRequest::Outcome(_)
-            | ForwardedRequest::Leader(_)
-            | ForwardedRequest::Participant(_) => 0,
-        };
-        let router = Arc::clone(self);
-        let serve = move || async move { router.serve_forwarded(group, &request, terms).await };
-        Ok(offloader.run(&self.ctx.io.threads, thread, serve).await)
+        offloader: RequestOffloader,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRequestRefusal>> {
+        Box::pin(async move {
+            let Some(body) = self.large_requests.add(body)? else { return Ok(Bytes::new()) };
+            let (request, header) = ForwardedRequest::decode(body)
+                .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::Malformed, error.to_string()))?;
+            // A shard checks that it owns a key. It cannot see whether a change was meant for another.
+            if let Some(shard) = request.shard().filter(|shard| *shard != group.shard) {
+                let text = format!("a request to shard {shard} came in a frame for {group}");
+                return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, text));
+            }
+            let terms = (Instant::now() + header.time_left.min(limits::TIMEOUT_MAX), header.sender_vote);
+            let thread = match request {
+                ForwardedRequest::Get(_)
+                | ForwardedRequest::Calls(_)
+                | ForwardedRequest::Sessions(_)
+                | ForwardedRequest::Scan(_) => runtime::current_thread(),
+                ForwardedRequest::Write(_)
+                | ForwardedRequest::Keyless(_)
+                | ForwardedRequest::Tagged(_)
+                | ForwardedRequest::DirectStep(_) => self.replicas.threads.thread_of(group.shard),
+                ForwardedRequest::Change(_)
+                | ForwardedRequest::MapVersion
+                | ForwardedRequest::Cut(_)
+                | ForwardedRequest::Outcome(_)
+                | ForwardedRequest::Leader(_)
+                | ForwardedRequest::Participant(_) => 0,
+            };
+            let router = Arc::clone(&self);
+            let serve = move || async move { router.serve_forwarded(group, &request, terms).await };
+            Ok(offloader.run(&self.ctx.io.threads, thread, serve).await)
+        })
     }
 
     async fn serve_forwarded(&self, group: GroupId, request: &ForwardedRequest, terms: ServingTerms) -> Bytes {

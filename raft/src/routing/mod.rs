@@ -1,11 +1,13 @@
-//! Request routing. [`RequestRouter::route_and_serve_with_retries`] takes a [request](request::ShardRequest) to the leader of its shard, here
+//! Request routing. [`RequestRouter::send`] takes a [request](request::ShardRequest) to the leader of its shard, here
 //! or on a peer. [`resend`] takes a write across a failover, and [`confirm`] batches the quorum checks of reads.
 //! [`cross_shard`] commits requests whose keys are on several shards.
 //!
 //! This file has the requests to the meta shard. They return once the local table has caught up.
 
+use std::fmt;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ReleaseVersion, ShardId, SlotMapEpoch};
 use steadfast_state::entry::LogCommand;
@@ -25,30 +27,31 @@ use crate::node::context::NodeContext;
 use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::LocalReplicas;
 
-pub(crate) mod confirm;
-pub(crate) mod cross_shard;
-pub(crate) mod final_outcome;
-pub(crate) mod forward;
+pub mod confirm;
+pub mod cross_shard;
+pub mod final_outcome;
+pub mod forward;
 mod incoming;
 mod leader;
-pub(crate) mod read;
-pub(crate) mod request;
-pub(crate) mod resend;
+pub mod read;
+pub mod request;
+pub mod resend;
 mod router;
 mod sealing;
-pub(crate) mod sessions;
-pub(crate) mod write;
+pub mod send;
+pub mod sessions;
+pub mod write;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) struct RequestRouter {
+pub struct RequestRouter {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
     leaders: Arc<LeaderBalancer>,
     remote_leaders: RemoteLeaders,
     pending_writes: PendingWrites,
-    pub(crate) coordinator: CoordinatorQueue,
+    pub coordinator: CoordinatorQueue,
     direct: DirectCommitter,
     large_requests: RequestJoiner,
     /// A permit for each response to a peer that exceeds a frame.
@@ -56,7 +59,7 @@ pub(crate) struct RequestRouter {
 }
 
 impl RequestRouter {
-    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
+    pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
         let large_responses = Arc::new(Semaphore::new(limits::LARGE_RESPONSES_MAX));
         let pending_writes = PendingWrites::new(ctx.directory.current_boot());
         let large_requests = RequestJoiner::new(ctx.config.settings.request_limits);
@@ -75,38 +78,44 @@ impl RequestRouter {
     }
 
     /// Waits until this node's cluster map is at least as new as the meta shard's was when the wait began.
-    pub(crate) async fn wait_for_newest_map(&self, deadline: Instant) -> Result<(), String> {
-        let asked = self.route_and_serve_with_retries(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline).await;
-        let version = asked.map_err(|error| error.to_string())?;
-        if self.wait_for_map(version, deadline).await {
-            return Ok(());
-        }
-        Err(format!("version {version} of the map has not reached this node yet"))
+    pub fn wait_for_newest_map(&self, deadline: Instant) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let asked = self.send(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline).await;
+            let version = asked.map_err(|error| error.to_string())?;
+            if self.wait_for_map(version, deadline).await {
+                return Ok(());
+            }
+            Err(format!("version {version} of the map has not reached this node yet"))
+        })
     }
 
     /// Changes the cluster map and waits for this node's routing table. Returns the map's version, and whether it
     /// changed.
-    pub(crate) async fn change_map(
+    pub fn change_map(
         &self,
         command: MetaCommand,
         deadline: Instant,
-    ) -> Result<(SlotMapEpoch, bool), RequestError> {
-        let change = ShardAdminCommandRequest { shard: ShardId::META, command: LogCommand::Meta(command) };
-        let (version, changed) = self.route_and_serve_with_retries(&change, ForwardingMode::Proxy, deadline).await?;
-        // The change stands even if the local table does not catch up in time.
-        self.wait_for_map(version, deadline).await;
-        Ok((version, changed))
+    ) -> BoxFuture<'_, Result<(SlotMapEpoch, bool), RequestError>> {
+        Box::pin(async move {
+            let change = ShardAdminCommandRequest { shard: ShardId::META, command: LogCommand::Meta(command) };
+            let (version, changed) = self.send(&change, ForwardingMode::Proxy, deadline).await?;
+            // The change stands even if the local table does not catch up in time.
+            self.wait_for_map(version, deadline).await;
+            Ok((version, changed))
+        })
     }
 
     /// Waits until this node's cluster map is of `version` or newer. Returns `false` if the deadline passes first.
-    pub(crate) async fn wait_for_map(&self, version: SlotMapEpoch, deadline: Instant) -> bool {
-        let mut tables = self.ctx.watch_routing_table();
-        let known = tables.wait_for(|table| version <= table.version());
-        timeout_at(deadline, known).await.is_ok()
+    pub fn wait_for_map(&self, version: SlotMapEpoch, deadline: Instant) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let mut tables = self.ctx.watch_routing_table();
+            let known = tables.wait_for(|table| version <= table.version());
+            timeout_at(deadline, known).await.is_ok()
+        })
     }
 
     /// Waits until all nodes run release 0.2 or later, and so understand Redis calls in the log.
-    pub(crate) async fn wait_for_redis_capable_release(&self, deadline: Instant) -> Result<(), RequestRefusal> {
+    pub async fn wait_for_redis_capable_release(&self, deadline: Instant) -> Result<(), RequestRefusal> {
         let known = |release: ReleaseVersion| ReleaseVersion::V0_2 <= release;
         if self.ctx.with_cluster_map(|map| known(map.release())) {
             return Ok(());
@@ -121,5 +130,11 @@ impl RequestRouter {
         } else {
             self.replicas.no_map_refusal()
         })
+    }
+}
+
+impl fmt::Debug for RequestRouter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RequestRouter").finish_non_exhaustive()
     }
 }

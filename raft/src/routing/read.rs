@@ -26,22 +26,22 @@ use crate::replica::read::stale::StalenessBounds;
 
 /// Reads a key, or runs read-only calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ReadRequest<Q> {
-    pub(crate) query: Q,
-    pub(crate) consistency: ReadConsistency,
+pub struct ReadRequest<Q> {
+    pub query: Q,
+    pub consistency: ReadConsistency,
 }
 
 /// Lists keys of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ShardKeyScanRequest {
-    pub(crate) shard: ShardId,
-    pub(crate) scan: ScanRequest,
-    pub(crate) consistency: ReadConsistency,
+pub struct ShardKeyScanRequest {
+    pub shard: ShardId,
+    pub scan: ScanRequest,
+    pub consistency: ReadConsistency,
 }
 
 /// Asks for the version of the cluster map, linearizably. Nodes ask this of one another; no client can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ClusterMapVersionRequest;
+pub struct ClusterMapVersionRequest;
 
 /// How a read's query, and what the query finds, are encoded between nodes.
 pub(crate) trait ReadQueryWireCodec: ReadQuery + Encode {
@@ -303,7 +303,7 @@ impl RequestRouter {
     }
 }
 
-pub(crate) async fn read_shard<Q: ReadQuery>(
+pub async fn read_shard<Q: ReadQuery>(
     shard: &Shard,
     query: &Q,
     consistency: ReadConsistency,
@@ -337,7 +337,7 @@ async fn scan_shard(
 }
 
 /// Adds the time in transit to a stale response's staleness, and refuses the response if it is then too stale.
-pub(crate) fn add_transit_to_staleness<T>(
+pub fn add_transit_to_staleness<T>(
     response: &mut ShardResponse<T>,
     transit: Duration,
     consistency: ReadConsistency,

@@ -16,14 +16,14 @@ use crate::replica::Shard;
 use crate::replica::read::confirm::StoredVote;
 
 /// Declares the bytes of a [forwarded](super::forward) request: one tag precedes both the request and its response.
-pub(crate) trait ShardCall: Encode {
+pub trait ShardCall: Encode {
     const TAG: u8;
     type Response: Encode + Decode + Send;
 }
 
 /// The bytes of a forwarded request and of its response. Every [`ShardCall`] has this trait. Reads and writes implement
 /// it themselves, because their tags and layouts depend on their contents.
-pub(crate) trait ShardCodec {
+pub trait ShardCodec {
     type Response: Send;
 
     /// Appends the request, beginning with a tag.
@@ -59,7 +59,7 @@ pub(super) fn expect_tag(tag: u8, expected: u8) -> Result<(), DecodeError> {
 }
 
 /// Something that is asked of one shard: where it goes, when it may be sent again, and how a replica serves it.
-pub(crate) trait ShardRequest: ShardCodec + Send + Sync + Sized {
+pub trait ShardRequest: ShardCodec + Send + Sync + Sized {
     fn destination(&self) -> ShardDestination;
 
     /// Whether the request needs several shards of `table`, as it may once the shard that it was meant for is split.
@@ -144,17 +144,18 @@ pub(crate) trait ShardRequest: ShardCodec + Send + Sync + Sized {
 
 /// Which shard a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ShardDestination {
+pub enum ShardDestination {
     OwnerOf(Slot),
     Shard(ShardId),
 }
 
 /// Where a request goes, as of one attempt.
-pub(crate) struct RequestRoute {
+#[derive(Debug)]
+pub struct RequestRoute {
     pub(super) table: Arc<RoutingTable>,
     /// The request's shard; `None` while the cluster map is not known.
-    pub(crate) shard: Option<ShardId>,
-    pub(crate) local_replica: Option<Shard>,
+    pub shard: Option<ShardId>,
+    pub local_replica: Option<Shard>,
     /// Whether the shard was chosen for a key, as it is for the requests of clients.
     pub(super) is_for_key: bool,
 }
@@ -165,8 +166,8 @@ impl RequestRoute {
     }
 }
 
-#[derive(Clone, Copy)]
-pub(crate) struct Attempt<'a> {
+#[derive(Clone, Copy, Debug)]
+pub struct Attempt<'a> {
     pub(super) target: &'a RequestRoute,
     pub(super) route: ForwardingMode,
     /// The node that is said to lead the shard. Only a node without a replica needs this hint.
@@ -183,7 +184,7 @@ pub(crate) type AttemptResult<T> = Result<T, ServeAttemptError>;
 
 /// Why an attempt gave no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ServeAttemptError {
+pub enum ServeAttemptError {
     /// The request was not applied, and is worth retrying: at this leader, if one was named.
     Retry(Option<NodeId>),
     /// The request failed. The router retries only after a full disk or log, or an unknown outcome if resending is

@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, layout, limits};
@@ -48,19 +49,19 @@ const RETRY_LEADER_AGE_MAX: Duration = Duration::from_millis(20);
 /// One attempt of a write, with the tag by which its outcome can be looked up. A write for shard 0 spans shards, and
 /// shard 0's leader coordinates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TaggedWrite<R> {
-    pub(crate) shard: ShardId,
-    pub(crate) tag: TermTag,
-    pub(crate) request: R,
+pub struct TaggedWrite<R> {
+    pub shard: ShardId,
+    pub tag: TermTag,
+    pub request: R,
 }
 
 /// Asks a shard's leader what became of one attempt of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OutcomeQuery {
-    pub(crate) shard: ShardId,
-    pub(crate) id: WriteId,
+pub struct OutcomeQuery {
+    pub shard: ShardId,
+    pub id: WriteId,
     /// The term that the attempt was sent for, and an index that was committed before it was sent.
-    pub(crate) sent_after: LogPosition,
+    pub sent_after: LogPosition,
 }
 
 layout!(struct OutcomeQuery { shard, id, sent_after });
@@ -131,16 +132,18 @@ impl RequestRouter {
 
     /// Runs the deletion of all keys of database 0 that is scheduled for `time`, as the leader of shard 0, which is
     /// `meta`. Nobody needs to ask for the outcome: the cluster map shows it.
-    pub(crate) async fn commit_scheduled_flush(
-        &self,
-        meta: &Shard,
-        request: &WriteRequest,
+    pub fn commit_scheduled_flush<'a>(
+        &'a self,
+        meta: &'a Shard,
+        request: &'a WriteRequest,
         time: LogTime,
         deadline: Instant,
-    ) -> AttemptResult<()> {
-        let pending = self.pending_writes.begin(self.ctx.node_id(), ShardId::META);
-        let tag = TermTag { term: meta.leadership().term, tag: pending.tag };
-        self.coordinate(meta, request, RequestOrigin { tag, scheduled_flush: Some(time) }, deadline).await.map(drop)
+    ) -> BoxFuture<'a, AttemptResult<()>> {
+        Box::pin(async move {
+            let pending = self.pending_writes.begin(self.ctx.node_id(), ShardId::META);
+            let tag = TermTag { term: meta.leadership().term, tag: pending.tag };
+            self.coordinate(meta, request, RequestOrigin { tag, scheduled_flush: Some(time) }, deadline).await.map(drop)
+        })
     }
 
     /// Sends a write once. If no answer comes, finds out what became of it.
@@ -174,7 +177,7 @@ impl RequestRouter {
             return Err(ServeAttemptError::Retry(None));
         }
         let query = OutcomeQuery { shard, id: pending.tag.id, sent_after };
-        let outcome = match Box::pin(self.route_and_serve_with_retries(&query, ForwardingMode::Proxy, deadline)).await {
+        let outcome = match self.send(&query, ForwardingMode::Proxy, deadline).await {
             Ok(WriteOutcome::Forgotten) => {
                 let soon = deadline.min(Instant::now() + self.ctx.config.settings.election_min);
                 Box::pin(self.ask_all_replicas(query, soon)).await.or(Some(WriteOutcome::Forgotten))

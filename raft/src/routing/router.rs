@@ -61,7 +61,8 @@ struct DiskFullLeaders {
 }
 
 impl RequestRouter {
-    pub(crate) async fn route_and_serve_with_retries<R: ShardRequest>(
+    /// Does what [`Self::send`] does, without a box. Each crate that calls it compiles it again.
+    pub async fn route_and_serve_with_retries<R: ShardRequest>(
         &self,
         request: &R,
         route: ForwardingMode,
@@ -152,7 +153,7 @@ impl RequestRouter {
         error
     }
 
-    pub(crate) fn resolve_target(&self, destination: ShardDestination) -> RequestRoute {
+    pub fn resolve_target(&self, destination: ShardDestination) -> RequestRoute {
         let table = self.ctx.routing_table();
         let shard = match destination {
             ShardDestination::OwnerOf(slot) => table.shard_for_slot(slot),
@@ -238,7 +239,7 @@ impl RequestRouter {
     }
 
     /// Returns where to redirect a request. An unreachable leader may be dead, so it is not named.
-    pub(crate) fn redirect_target(&self, target: &RequestRoute) -> Option<Redirect> {
+    pub fn redirect_target(&self, target: &RequestRoute) -> Option<Redirect> {
         let shard = target.shard?;
         let (nodes, is_leader) = match &target.local_replica {
             Some(here) => (vec![here.leadership().leader?.node()], true),
@@ -322,7 +323,7 @@ impl RequestRouter {
     }
 
     /// Refuses a request that no retry can help: the node is stopping, or has no cluster map.
-    pub(crate) fn check_has_map_and_not_stopping(&self, target: &RequestRoute) -> Result<(), RequestRefusal> {
+    pub fn check_has_map_and_not_stopping(&self, target: &RequestRoute) -> Result<(), RequestRefusal> {
         match target.shard {
             Some(_) if !self.ctx.tasks.is_stopping() => Ok(()),
             None if self.replicas.get(ShardId::META).is_some() => Ok(()),

@@ -1,5 +1,6 @@
 //! The two entries that end the parent of a split or merge: the decision in shard 0, and its own seal (decision 46).
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::SlotMapEpoch;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{MetaCommand, Seal};
@@ -12,21 +13,25 @@ use crate::replica::Shard;
 impl RequestRouter {
     /// Changes the cluster map while this node, as the coordinator, runs no commit across shards. A part that a parent
     /// had prepared would delay its seal, for which requests wait.
-    pub(crate) async fn change_map_between_batches(
+    pub fn change_map_between_batches(
         &self,
         command: MetaCommand,
         deadline: Instant,
-    ) -> Result<(SlotMapEpoch, bool), RequestError> {
-        let _turn = self.coordinator.turn.lock().await;
-        self.change_map(command, deadline).await
+    ) -> BoxFuture<'_, Result<(SlotMapEpoch, bool), RequestError>> {
+        Box::pin(async move {
+            let _turn = self.coordinator.turn.lock().await;
+            self.change_map(command, deadline).await
+        })
     }
 
     /// Logs the seal of a shard that this node leads. Returns whether the entry was applied.
-    pub(crate) async fn seal(&self, shard: &Shard, seal: Seal, deadline: Instant) -> bool {
-        self.close_decisions(shard, |_| true).await;
-        let sealed = self.propose(shard, LogCommand::Meta(MetaCommand::Seal(seal)), None, deadline).await;
-        // Each follower begins the children once it knows of the commit.
-        shard.announce_commit_to_all();
-        sealed.is_ok() && shard.is_sealed()
+    pub fn seal<'a>(&'a self, shard: &'a Shard, seal: Seal, deadline: Instant) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            self.close_decisions(shard, |_| true).await;
+            let sealed = self.propose(shard, LogCommand::Meta(MetaCommand::Seal(seal)), None, deadline).await;
+            // Each follower begins the children once it knows of the commit.
+            shard.announce_commit_to_all();
+            sealed.is_ok() && shard.is_sealed()
+        })
     }
 }

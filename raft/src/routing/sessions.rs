@@ -4,6 +4,7 @@
 //! this module sends that form.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, RequestModifiers};
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
@@ -21,14 +22,14 @@ use crate::node::api::{
 };
 
 /// The type of what an operation on sessions returns. Logs and frames carry all such types as a `SessionResult`.
-pub(crate) trait SessionReply: Sized {
+pub trait SessionReply: Sized {
     /// Extracts the reply from `result`. `None`: the result is that of another kind of operation.
     fn from_result(result: SessionResult) -> Option<Self>;
 }
 
 impl RequestRouter {
     /// Logs a command in the shard that keeps the sessions.
-    pub(crate) async fn log_session_command<R: SessionReply>(
+    pub async fn log_session_command<R: SessionReply>(
         &self,
         command: SessionCommand,
         idempotency: Option<Idempotency>,
@@ -37,34 +38,35 @@ impl RequestRouter {
     ) -> Result<R, RequestError> {
         let modifiers = RequestModifiers { idempotency, ..RequestModifiers::default() }.boxed();
         let request = WriteRequest { modifiers, ..WriteRequest::session(command) };
-        session_reply(&self.route_and_serve_with_retries(&request, forwarding, deadline).await?)
+        session_reply(&self.send(&request, forwarding, deadline).await?)
     }
 
     /// Runs a command in one two-phase commit with the shards that hold its session's ephemeral keys.
-    pub(crate) async fn commit_session_command(
+    pub fn commit_session_command(
         &self,
         command: SessionCommand,
         deadline: Instant,
-    ) -> Result<(), RequestError> {
-        check_not_refused(&self.write_across_shards(&WriteRequest::session(command), deadline).await?.body)
+    ) -> BoxFuture<'_, Result<(), RequestError>> {
+        Box::pin(async move {
+            check_not_refused(&self.write_across_shards(&WriteRequest::session(command), deadline).await?.body)
+        })
     }
 
     /// Reads sessions or locks linearizably, and logs nothing. All nodes must run release 0.4.
-    pub(crate) async fn read_sessions<R: SessionReply>(
+    pub async fn read_sessions<R: SessionReply>(
         &self,
         query: SessionQuery,
         deadline: Instant,
     ) -> Result<R, RequestError> {
         let read = ReadRequest { query, consistency: ReadConsistency::Linearizable };
-        let ShardResponse { header, body, .. } =
-            self.route_and_serve_with_retries(&read, ForwardingMode::Proxy, deadline).await?;
+        let ShardResponse { header, body, .. } = self.send(&read, ForwardingMode::Proxy, deadline).await?;
         let result = body.map_err(|error| RequestError::NotApplied(RequestRefusal::Session(error)))?;
         R::from_result(result).ok_or_else(|| unreadable_reply(&header))
     }
 }
 
 /// Returns the reply to a write's session command, which is the last of the write's results.
-pub(crate) fn session_reply<R: SessionReply>(response: &ShardResponse<WriteResult>) -> Result<R, RequestError> {
+pub fn session_reply<R: SessionReply>(response: &ShardResponse<WriteResult>) -> Result<R, RequestError> {
     check_not_refused(&response.body)?;
     let Some(KeyCommandResult::Session(result)) = response.body.results().last() else {
         return Err(unreadable_reply(&response.header));
@@ -79,7 +81,7 @@ fn unreadable_reply(&ResponseHeader { node, .. }: &ResponseHeader) -> RequestErr
 }
 
 /// Returns an error if a write was aborted because of a session, a lock or its idempotency key.
-pub(crate) fn check_not_refused(result: &WriteResult) -> Result<(), RequestError> {
+pub fn check_not_refused(result: &WriteResult) -> Result<(), RequestError> {
     let WriteResult::Aborted { reason, .. } = *result else { return Ok(()) };
     match reason {
         AbortReason::Session(error) => Err(RequestError::NotApplied(RequestRefusal::Session(error))),

@@ -33,17 +33,17 @@ use crate::replica::write::tags::TermTag;
 
 /// A write for one shard, which does not follow its keys to another: it names none, or is a share of a direct commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeylessWriteRequest {
-    pub(crate) shard: ShardId,
-    pub(crate) request: WriteRequest,
+pub struct KeylessWriteRequest {
+    pub shard: ShardId,
+    pub request: WriteRequest,
 }
 
 /// Changes which slots a shard owns, or its cluster map. Nodes ask this of one another; no client can.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ShardAdminCommandRequest {
-    pub(crate) shard: ShardId,
+pub struct ShardAdminCommandRequest {
+    pub shard: ShardId,
     /// The command to log, which is never a `LogCommand::Write`.
-    pub(crate) command: LogCommand,
+    pub command: LogCommand,
 }
 
 impl ShardCodec for WriteRequest {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
-use steadfast_raft::backup::{BackupBlock, BackupEncoder, BackupHeader};
+use steadfast_service::backup::{BackupBlock, BackupEncoder, BackupHeader};
 use steadfast_state::machine::changes::ReplayedKeys;
 
 use crate::backup::create::shard_blocks;

@@ -16,8 +16,8 @@ use steadfast_client::ClientError;
 use steadfast_client::api::backup::{CheckRestoreRequest, FinishRestoreRequest, RestoreTarget, StartRestoreRequest};
 use steadfast_client::api::problem::code;
 use steadfast_codec::types::LogTime;
-use steadfast_raft::backup::BackupFileError;
-use steadfast_raft::service::admin::restore::ClusterSettings;
+use steadfast_service::admin::restore::ClusterSettings;
+use steadfast_service::backup::BackupFileError;
 use steadfast_sys::clock::{Clock, SystemClock};
 
 use self::input::BackupInput;

@@ -17,7 +17,7 @@ use steadfast_client::api::key::to_key64;
 use steadfast_client::api::problem::code;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::Encode;
-use steadfast_raft::service::admin::restore::ClusterSettings;
+use steadfast_service::admin::restore::ClusterSettings;
 use tokio::time::{Instant, sleep};
 
 use crate::backup::file::{BackedUpKeys, BackupReader, CheckedBackup};

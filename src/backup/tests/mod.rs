@@ -12,7 +12,7 @@ use steadfast_client::api::backup::{RestoreTarget, StartedRestore};
 use steadfast_client::api::routing::{Routing, Shard};
 use steadfast_codec::types::{Database, LogTime, NodeId, Slot, ValueMetadata};
 use steadfast_raft::node::api::KeyContent;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::namespace::NamespaceConfig;
 use tokio::time::{Instant, sleep};

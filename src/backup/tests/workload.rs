@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Database, Key};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::{BatchExecutionContext, Predicate, WriteRequest};

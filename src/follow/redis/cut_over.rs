@@ -25,7 +25,7 @@ use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::duration::duration_to_ms;
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, Key};
-use steadfast_raft::service::admin::follow::FollowRequest;
+use steadfast_service::admin::follow::FollowRequest;
 use steadfast_state::entry::call::RedisReply;
 use tokio::runtime::Handle;
 

@@ -11,7 +11,7 @@ use steadfast_cli::command::redis_source::SourceReply;
 use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::format_size;
-use steadfast_raft::service::admin::follow::FollowRequest;
+use steadfast_service::admin::follow::FollowRequest;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::library::FunctionLibraries;
 use steadfast_sys::clock::{Clock, SystemClock};

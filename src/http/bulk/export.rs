@@ -27,7 +27,7 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits::{self, VALUE_BYTES_MAX};
 use steadfast_codec::types::{ClusterId, Database, LogTime, Slot};
 use steadfast_raft::node::api::{KeyContent, ListedKey, ReadConsistency, RequestError, ResponseHeader, ScanRequest};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use tokio::time::Instant;
 
 use super::large::{CollectionExport, CollectionExportStep, ExportError};

@@ -11,11 +11,10 @@
 use bytes::Bytes;
 use steadfast_client::api::bulk::Line;
 use steadfast_codec::types::{Database, Key, Revision, Slot};
-use steadfast_raft::node::api::{
-    CollectionItemPage, ListedKey, ReadConsistency, RequestError, ResponseHeader, ValueType,
-};
-use steadfast_raft::service::Node;
-use steadfast_raft::service::keys::views::{CollectionView, PagedReadError};
+use steadfast_raft::node::api::{ListedKey, ReadConsistency, RequestError, ResponseHeader, ValueType};
+use steadfast_service::Node;
+use steadfast_service::keys::views::{CollectionView, PagedReadError};
+use steadfast_state::commands::item_page::CollectionItemPage;
 use steadfast_state::entry::call::RedisReply;
 use tokio::time::Instant;
 

@@ -16,9 +16,9 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_raft::node::NodeTuning;
-use steadfast_raft::service::admin::backup::{BackupKind, BackupStream};
-use steadfast_raft::service::admin::follow::FollowRequest;
-use steadfast_raft::service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
+use steadfast_service::admin::backup::{BackupKind, BackupStream};
+use steadfast_service::admin::follow::FollowRequest;
+use steadfast_service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
 use steadfast_state::entry::meta::RestoreFence;
 use tokio::time::Instant;
 

@@ -12,8 +12,8 @@ use steadfast_client::api::health::{
 use steadfast_codec::CollectMap;
 use steadfast_codec::limits::USER_SESSIONS_BYTES_MAX;
 use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport};
-use steadfast_raft::cluster::status::health::{ClusterConditions, TableSizes};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
+use steadfast_service::cluster::status::health::{ClusterConditions, TableSizes};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::sleep;
 

@@ -21,11 +21,11 @@ use steadfast_client::api::membership::{
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
-use steadfast_raft::cluster::membership::changes::{self, MembershipChangeError, MembershipChangeRequest};
-use steadfast_raft::cluster::membership::progress::MembershipOperationProgress;
-use steadfast_raft::cluster::placement::memory::PlannedNodeMemory;
-use steadfast_raft::cluster::placement::plan;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
+use steadfast_service::cluster::membership::changes::{self, MembershipChangeError, MembershipChangeRequest};
+use steadfast_service::cluster::membership::progress::MembershipOperationProgress;
+use steadfast_service::cluster::placement::memory::PlannedNodeMemory;
+use steadfast_service::cluster::placement::plan;
 use steadfast_state::entry::membership::MembershipRequest;
 use steadfast_sys::net::PeerAddress;
 use tokio::time::Instant;
@@ -463,8 +463,8 @@ mod tests {
     use steadfast_client::api::membership::{Kind, State};
     use steadfast_client::api::problem::{Outcome, Retry};
     use steadfast_codec::types::LogTime;
-    use steadfast_raft::cluster::membership::changes::RedundantMembershipChange;
-    use steadfast_raft::cluster::placement::plan::{PlacementBlockingShard, PlacementPlan};
+    use steadfast_service::cluster::membership::changes::RedundantMembershipChange;
+    use steadfast_service::cluster::placement::plan::{PlacementBlockingShard, PlacementPlan};
     use steadfast_state::entry::membership::NodeAddresses;
     use steadfast_state::machine::meta::MembershipOperationRecord;
 

@@ -6,7 +6,7 @@ use steadfast_client::api::key::to_key64;
 use steadfast_client::api::watch::ChangesAnswer;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::service::events::watch::changes::ConfirmedChanges;
+use steadfast_service::events::watch::changes::ConfirmedChanges;
 use tokio::time::Instant;
 
 use super::watch::KNOWN_PARAMETERS;

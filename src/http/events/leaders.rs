@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::extract::Request;
 use steadfast_client::api::session::{ObserveEvent, ObserveEventKind};
 use steadfast_codec::limits;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::sessions::{KnownHolder, LockWait};
+use steadfast_service::Node;
+use steadfast_service::sessions::{KnownHolder, LockWait};
 use steadfast_state::entry::session::{LockInfo, LockName};
 use tokio::time::Instant;
 

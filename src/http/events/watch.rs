@@ -8,8 +8,8 @@ use steadfast_client::api::problem::Problem;
 use steadfast_client::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::events::watch::{OpenWatchError, PrefixWatch, WatchItem};
+use steadfast_service::Node;
+use steadfast_service::events::watch::{OpenWatchError, PrefixWatch, WatchItem};
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 use tokio::time::Instant;
 

@@ -11,7 +11,7 @@ use steadfast_client::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
 use steadfast_codec::types::Database;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::number::float_for_client;
 use steadfast_state::commands::script::is_evalsha;

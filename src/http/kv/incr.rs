@@ -8,7 +8,7 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, ShardResponse};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementTtlPolicy};
 use steadfast_state::entry::reply::{AbortReason, WriteResult};
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};

@@ -1,8 +1,8 @@
 //! `GET /v1/kv/{key}?on_miss=lease`: one client that misses a key gets a lease to fetch the value, and names it in the
 //! `If-Match` of its PUT; the others wait for that.
 
-use steadfast_raft::service::Node;
-use steadfast_raft::service::keys::blocking::{FillPolicy, FillRead, LongPollReadError};
+use steadfast_service::Node;
+use steadfast_service::keys::blocking::{FillPolicy, FillRead, LongPollReadError};
 
 use super::wait::LongPoll;
 use crate::listener::DrainSignal;

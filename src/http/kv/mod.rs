@@ -6,8 +6,8 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use steadfast_client::api::problem::Problem;
 use steadfast_raft::node::api::{ForwardingMode, RequestError, WriteTimings};
-use steadfast_raft::service::Node;
-use steadfast_raft::service::keys::blocking::LongPollReadError;
+use steadfast_service::Node;
+use steadfast_service::keys::blocking::LongPollReadError;
 use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
@@ -30,11 +30,10 @@ mod stream;
 mod txn;
 mod wait;
 
-pub(super) use response::abort_problem;
-
 pub(super) use incr::write_and_get_ttl_if_bound_hit;
 use request::{KeyOperation, KeyRequestParams};
 pub(super) use request::{parse_consistency, parse_route_header, parse_ttl, parse_wait};
+pub(super) use response::abort_problem;
 
 /// Reads a key, or waits for it.
 pub(super) fn handle_get<'a>(

@@ -17,7 +17,7 @@ use steadfast_client::api::{duration, header};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
-use steadfast_raft::service::keys::blocking::FillPolicy;
+use steadfast_service::keys::blocking::FillPolicy;
 use steadfast_state::entry::request::Predicate;
 
 use super::condition::{self, ReadPreconditions};

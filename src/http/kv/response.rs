@@ -24,8 +24,8 @@ use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, FreshnessGuarantee, Redirect, ReportedValue, ResponseHeader, ShardResponse,
 };
-use steadfast_raft::service::keys::blocking::FillRead;
-use steadfast_raft::service::keys::large_replies::ReplyStream;
+use steadfast_service::keys::blocking::FillRead;
+use steadfast_service::keys::large_replies::ReplyStream;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::increment::{IncrementError, IncrementResult};
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};

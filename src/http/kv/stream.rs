@@ -6,7 +6,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use steadfast_client::api::key::to_key64;
-use steadfast_raft::service::keys::large_replies::ReplyStream;
+use steadfast_service::keys::large_replies::ReplyStream;
 use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
 
 use super::command::reply_to_json;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::{FoundKey, ShardResponse};
-use steadfast_raft::service::Node;
-use steadfast_raft::service::keys::blocking::{LongPollRead, LongPollReadError};
+use steadfast_service::Node;
+use steadfast_service::keys::blocking::{LongPollRead, LongPollReadError};
 
 use super::condition::ReadPreconditions;
 use crate::listener::DrainSignal;

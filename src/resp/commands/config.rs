@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::Database;
-use steadfast_raft::service::events::pubsub::notifications::NotifyFlags;
+use steadfast_service::events::pubsub::notifications::NotifyFlags;
 use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer, truncate_for_error};
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::entry::call::RedisReply;

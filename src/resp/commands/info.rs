@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use steadfast_codec::types::{Database, NodeId, SlotMapEpoch};
-use steadfast_raft::service::events::pubsub::SubscriptionKind;
-use steadfast_raft::service::status::key_counts::KeyCounts;
+use steadfast_service::events::pubsub::SubscriptionKind;
+use steadfast_service::status::key_counts::KeyCounts;
 use steadfast_state::entry::call::RedisReply;
 
 use crate::resp::cluster::redis_node_id;

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Slot};
-use steadfast_raft::service::Node;
-use steadfast_raft::service::keys::all_keys::DeletePrefixError;
-use steadfast_raft::service::keys::cursors::ScanCursorError;
-use steadfast_raft::service::keys::sequences::ListedSequentialKeys;
+use steadfast_service::Node;
+use steadfast_service::keys::all_keys::DeletePrefixError;
+use steadfast_service::keys::cursors::ScanCursorError;
+use steadfast_service::keys::sequences::ListedSequentialKeys;
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
 use steadfast_state::commands::key::keyspace::{KeyScanArgs, check_flush_args};
 use steadfast_state::commands::key::rename::parse_swapped;

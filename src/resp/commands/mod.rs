@@ -7,12 +7,14 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_raft::service::events::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
+use steadfast_service::events::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
 use steadfast_state::commands::KeySpec;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::permissions::{AclCategory, RequiredAccess};
 
+pub(crate) use self::info::cpu_seconds;
 pub(super) use self::info::{is_memory_stats, memory_stats};
+pub(crate) use self::keyspace::flush_keys;
 pub(super) use self::sessions::add_modifier;
 use super::command::ConnectionCommandFlag::{
     AllowedWhileSubscribed, Audit, Changes, DeferredInMulti, ExtraIsSyntaxError, FiltersByRights, ImmediateInMulti,
@@ -23,9 +25,6 @@ use super::command::{ConnectionCommandTable, RespHandlerResult, UNLIMITED_ARGS, 
 use super::reply::count_reply;
 use super::subscriptions::SubscriptionCommand;
 use crate::access::edit::AclChangeError;
-
-pub(crate) use self::info::cpu_seconds;
-pub(crate) use self::keyspace::flush_keys;
 
 mod acl;
 mod client;

@@ -1,8 +1,8 @@
 //! `PUBLISH` and `PUBSUB`. The latter answers as if only the caller's channels existed.
 
 use bytes::Bytes;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::events::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
+use steadfast_service::Node;
+use steadfast_service::events::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 

@@ -6,10 +6,9 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Value};
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::service::Node;
-use steadfast_raft::service::modifiers::{IdempotencyKey, WriteModifiers};
-use steadfast_raft::service::sessions::SessionTtl;
-use steadfast_raft::service::sessions::{KnownHolder, LockRelease, LockWait};
+use steadfast_service::Node;
+use steadfast_service::modifiers::{IdempotencyKey, WriteModifiers};
+use steadfast_service::sessions::{KnownHolder, LockRelease, LockWait, SessionTtl};
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::session::{

@@ -9,7 +9,7 @@ use steadfast_io::snapshot::plain::PlainSnapshotStore;
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::api::BootstrapRequest;
 use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_sim::clock::SimClock;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::net::SimNetwork;

@@ -2,7 +2,7 @@
 
 use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_raft::service::events::pubsub::SubscriptionKind::Channel;
+use steadfast_service::events::pubsub::SubscriptionKind::Channel;
 use tokio::time::sleep;
 
 use super::*;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use steadfast_codec::Encode;
 use steadfast_codec::types::NodeId;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_sys::runtime::spawn;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use steadfast_codec::types::{Database, Key, Value};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use steadfast_state::values::collection::ReportedValue;
 use steadfast_sys::runtime;

@@ -275,31 +275,33 @@ impl fmt::Debug for PeerTransport {
 
 impl PeerTransport {
     /// Listens for peers, accepting only those that know `token`. Call it inside [`steadfast_sys::runtime::with_seed`].
-    pub async fn start(
+    pub fn start(
         net: Arc<dyn PeerNetwork>,
         threads: RuntimeHandlePool,
         listen: &PeerAddress,
         token: ClusterToken,
         callbacks: TransportCallbacks,
-    ) -> io::Result<Self> {
-        let listener = net.listen(listen).await?;
-        let address = listener.address();
-        let inner = Arc::new(PeerTransportInner {
-            net,
-            threads,
-            token,
-            callbacks,
-            peers: Mutex::default(),
-            peer_states: ArcSwap::default(),
-            accepted_read_connections: AtomicUsize::new(0),
-            listening: Mutex::default(),
-            tasks: Mutex::new(Some(Vec::new())),
-            closing: watch::LatestValueSender::default(),
-            stop: watch::LatestValueSender::default(),
-            logged_rejections: Mutex::default(),
-        });
-        inner.listening.lock().push(runtime::spawn(inbound::accept_connections(Arc::clone(&inner), listener)));
-        Ok(Self { inner, address })
+    ) -> BoxFuture<'_, io::Result<Self>> {
+        Box::pin(async move {
+            let listener = net.listen(listen).await?;
+            let address = listener.address();
+            let inner = Arc::new(PeerTransportInner {
+                net,
+                threads,
+                token,
+                callbacks,
+                peers: Mutex::default(),
+                peer_states: ArcSwap::default(),
+                accepted_read_connections: AtomicUsize::new(0),
+                listening: Mutex::default(),
+                tasks: Mutex::new(Some(Vec::new())),
+                closing: watch::LatestValueSender::default(),
+                stop: watch::LatestValueSender::default(),
+                logged_rejections: Mutex::default(),
+            });
+            inner.listening.lock().push(runtime::spawn(inbound::accept_connections(Arc::clone(&inner), listener)));
+            Ok(Self { inner, address })
+        })
     }
 
     #[cfg(test)]
@@ -375,37 +377,43 @@ impl PeerTransport {
     }
 
     /// Resolves when a peer reports that this node must stop: its directory was replaced or rolled back.
-    pub async fn wait_for_stop_demand(&self) -> ConnectionRefusal {
-        let mut stop = self.inner.stop.subscribe();
-        let told = stop.wait_for(Option::is_some).await;
-        let told = told.expect("the sender lives as long as the transport");
-        told.expect("it was waited for")
+    pub fn wait_for_stop_demand(&self) -> BoxFuture<'_, ConnectionRefusal> {
+        Box::pin(async move {
+            let mut stop = self.inner.stop.subscribe();
+            let told = stop.wait_for(Option::is_some).await;
+            let told = told.expect("the sender lives as long as the transport");
+            told.expect("it was waited for")
+        })
     }
 
     /// Drains inbound connections: stops new requests, answers those received, then closes. At the deadline the rest
     /// are cut off.
     ///
     /// Outbound connections stay open.
-    pub async fn drain_inbound(&self, deadline: Instant) {
-        self.inner.closing.send_replace(true);
-        for mut task in self.inner.take_inbound_tasks() {
-            if timeout_at(deadline, &mut task).await.is_err() {
-                tracing::warn!("a peer was still waiting for responses at shutdown");
-                task.abort();
+    pub fn drain_inbound(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.inner.closing.send_replace(true);
+            for mut task in self.inner.take_inbound_tasks() {
+                if timeout_at(deadline, &mut task).await.is_err() {
+                    tracing::warn!("a peer was still waiting for responses at shutdown");
+                    task.abort();
+                }
             }
-        }
+        })
     }
 
     /// Closes all connections and ends all tasks. Unanswered requests are lost.
-    pub async fn shutdown(&self) {
-        let mut tasks = self.inner.take_inbound_tasks();
-        let peers = std::mem::take(&mut *self.inner.peers.lock());
-        self.inner.publish_peers(&BTreeMap::new());
-        tasks.extend(peers.into_values().map(|dialled| dialled.task));
-        tasks.iter().for_each(Task::abort);
-        for task in tasks {
-            // It was cancelled; its result does not matter.
-            drop(task.await);
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut tasks = self.inner.take_inbound_tasks();
+            let peers = std::mem::take(&mut *self.inner.peers.lock());
+            self.inner.publish_peers(&BTreeMap::new());
+            tasks.extend(peers.into_values().map(|dialled| dialled.task));
+            tasks.iter().for_each(Task::abort);
+            for task in tasks {
+                // It was cancelled; its result does not matter.
+                drop(task.await);
+            }
+        })
     }
 }

@@ -1,6 +1,7 @@
 //! Requests to nodes that are not peers yet, because they are about to form or join a cluster.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{GroupId, NodeId};
 use steadfast_sys::net::PeerAddress;
 
@@ -37,50 +38,57 @@ pub enum RequestToNonMemberError {
 
 impl PeerTransport {
     /// Sends a request to any node at `address`, member or not, and waits for the response: for bootstrap.
-    pub async fn request_non_member(
-        &self,
-        address: &PeerAddress,
+    pub fn request_non_member<'a>(
+        &'a self,
+        address: &'a PeerAddress,
         kind: PeerRequestKind,
         body: Bytes,
-    ) -> Result<Bytes, RequestToNonMemberError> {
-        let info = (self.inner.callbacks.handshake_info)();
-        let hello = HandshakeHello { purpose: ConnectionPurpose::Bootstrap, to: None, info };
-        let places = std::slice::from_ref(address);
-        let reached = connect::connect_to_any(&self.inner, places, &hello, |_| Ok(())).await;
-        let not_sent = |why: String| RequestToNonMemberError::NotSent { address: address.clone(), why };
-        let (connection, theirs) = reached.map_err(|missed| not_sent_error(address, missed.cause))?;
-        let node = theirs.member.map_or(NodeId::default(), |member| member.node);
-        let (link, known) = (PeerLink::new(node), PeerState::new(node, address.clone(), 1));
-        let opened = link.open();
-        let asked = link.enqueue_request(kind, GroupId::default(), body);
-        let waiting = asked.map_err(|error: RequestNotSent| not_sent(error.to_string()))?;
-        let serving = outbound::serve_outbound(&self.inner, &known, &link, connection);
-        let response = tokio::select! {
-            biased;
-            response = waiting => Some(response),
-            _end = serving => None,
-        };
-        drop(opened);
-        match response {
-            Some(Ok(response)) => Ok(response),
-            Some(Err(PeerResponseError::Refused(refused))) => {
-                Err(RequestToNonMemberError::Refused { address: address.clone(), refused })
+    ) -> BoxFuture<'a, Result<Bytes, RequestToNonMemberError>> {
+        Box::pin(async move {
+            let info = (self.inner.callbacks.handshake_info)();
+            let hello = HandshakeHello { purpose: ConnectionPurpose::Bootstrap, to: None, info };
+            let places = std::slice::from_ref(address);
+            let reached = connect::connect_to_any(&self.inner, places, &hello, |_| Ok(())).await;
+            let not_sent = |why: String| RequestToNonMemberError::NotSent { address: address.clone(), why };
+            let (connection, theirs) = reached.map_err(|missed| not_sent_error(address, missed.cause))?;
+            let node = theirs.member.map_or(NodeId::default(), |member| member.node);
+            let (link, known) = (PeerLink::new(node), PeerState::new(node, address.clone(), 1));
+            let opened = link.open();
+            let asked = link.enqueue_request(kind, GroupId::default(), body);
+            let waiting = asked.map_err(|error: RequestNotSent| not_sent(error.to_string()))?;
+            let serving = outbound::serve_outbound(&self.inner, &known, &link, connection);
+            let response = tokio::select! {
+                biased;
+                response = waiting => Some(response),
+                _end = serving => None,
+            };
+            drop(opened);
+            match response {
+                Some(Ok(response)) => Ok(response),
+                Some(Err(PeerResponseError::Refused(refused))) => {
+                    Err(RequestToNonMemberError::Refused { address: address.clone(), refused })
+                }
+                Some(Err(PeerResponseError::Lost { .. })) | None => {
+                    Err(RequestToNonMemberError::Lost { address: address.clone() })
+                }
             }
-            Some(Err(PeerResponseError::Lost { .. })) | None => {
-                Err(RequestToNonMemberError::Lost { address: address.clone() })
-            }
-        }
+        })
     }
 
     /// Returns the self-description of the node at `address`.
-    pub async fn fetch_node_info(&self, address: &PeerAddress) -> Result<HandshakeInfo, RequestToNonMemberError> {
-        let info = (self.inner.callbacks.handshake_info)();
-        let hello = HandshakeHello { purpose: ConnectionPurpose::Bootstrap, to: None, info };
-        let places = std::slice::from_ref(address);
-        match connect::connect_to_any(&self.inner, places, &hello, |_| Ok(())).await {
-            Ok((_connection, theirs)) => Ok(theirs),
-            Err(missed) => Err(not_sent_error(address, missed.cause)),
-        }
+    pub fn fetch_node_info<'a>(
+        &'a self,
+        address: &'a PeerAddress,
+    ) -> BoxFuture<'a, Result<HandshakeInfo, RequestToNonMemberError>> {
+        Box::pin(async move {
+            let info = (self.inner.callbacks.handshake_info)();
+            let hello = HandshakeHello { purpose: ConnectionPurpose::Bootstrap, to: None, info };
+            let places = std::slice::from_ref(address);
+            match connect::connect_to_any(&self.inner, places, &hello, |_| Ok(())).await {
+                Ok((_connection, theirs)) => Ok(theirs),
+                Err(missed) => Err(not_sent_error(address, missed.cause)),
+            }
+        })
     }
 }
 

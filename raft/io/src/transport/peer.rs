@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits::ROUND_TRIPS_KEPT;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
 use steadfast_codec::{Decode, Encode};
@@ -150,23 +151,25 @@ impl PeerHandle {
     }
 
     /// Opens a separate connection for a snapshot, which must not delay heartbeats.
-    pub async fn connect_for_snapshot(&self) -> Result<SnapshotLink, RequestNotSent> {
-        let node = self.state.node;
-        let connected = connect::connect_to_peer(&self.inner, &self.state, ConnectionPurpose::Snapshot).await;
-        let connection = connected.map_err(|PeerConnectError { cause, .. }| {
-            tracing::debug!(%node, %cause, "no connection for a snapshot");
-            RequestNotSent::NotConnected { node }
-        })?;
-        let address = connection.address.clone();
-        let link = PeerLink::new(node);
-        let opened = link.open();
-        let (inner, known, served) = (Arc::clone(&self.inner), Arc::clone(&self.state), link.clone());
-        let task = runtime::spawn(async move {
-            let cause = outbound::serve_outbound(&inner, &known, &served, connection).await;
-            drop(opened);
-            outbound::log_disconnect_maybe_stop_node(&inner, node, &address, &cause, true);
-        });
-        Ok(SnapshotLink { node, link, _task: AbortOnDrop(task) })
+    pub fn connect_for_snapshot(&self) -> BoxFuture<'_, Result<SnapshotLink, RequestNotSent>> {
+        Box::pin(async move {
+            let node = self.state.node;
+            let connected = connect::connect_to_peer(&self.inner, &self.state, ConnectionPurpose::Snapshot).await;
+            let connection = connected.map_err(|PeerConnectError { cause, .. }| {
+                tracing::debug!(%node, %cause, "no connection for a snapshot");
+                RequestNotSent::NotConnected { node }
+            })?;
+            let address = connection.address.clone();
+            let link = PeerLink::new(node);
+            let opened = link.open();
+            let (inner, known, served) = (Arc::clone(&self.inner), Arc::clone(&self.state), link.clone());
+            let task = runtime::spawn(async move {
+                let cause = outbound::serve_outbound(&inner, &known, &served, connection).await;
+                drop(opened);
+                outbound::log_disconnect_maybe_stop_node(&inner, node, &address, &cause, true);
+            });
+            Ok(SnapshotLink { node, link, _task: AbortOnDrop(task) })
+        })
     }
 }
 

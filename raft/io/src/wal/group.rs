@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, Vote, WalSequence};
 use steadfast_sys::disk::DiskIoThreadMode;
@@ -77,12 +78,14 @@ impl Wal {
     /// # Errors
     ///
     /// [`WalClosedError`] if the writer has stopped.
-    pub async fn drop_group(&self, group: GroupId) -> Result<(), WalClosedError> {
-        let (sender, durable) = oneshot::channel();
-        // The waiter may be gone.
-        let done = Box::new(move || sender.send(()).unwrap_or_default());
-        self.group_log(group).submit_record(WalRecord::Drop(group), Some(done)).await?;
-        durable.await.map_err(|_dropped| WalClosedError)
+    pub fn drop_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), WalClosedError>> {
+        Box::pin(async move {
+            let (sender, durable) = oneshot::channel();
+            // The waiter may be gone.
+            let done = Box::new(move || sender.send(()).unwrap_or_default());
+            self.group_log(group).submit_record(WalRecord::Drop(group), Some(done)).await?;
+            durable.await.map_err(|_dropped| WalClosedError)
+        })
     }
 
     /// Returns the number of the log's last batch that is known to be durable. Peers remember it, to notice if this
@@ -115,14 +118,16 @@ impl Wal {
 
     /// Reads all of the log that is durable. Fails with [`io::ErrorKind::InvalidData`] if recovery at startup would
     /// find it damaged.
-    pub async fn verify(&self) -> io::Result<()> {
-        let (archive, synced) = (Arc::clone(&self.shared.archive), self.last_synced());
-        self.shared.thread.run(move || archive::verify_segments(&archive, synced)).await
+    pub fn verify(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let (archive, synced) = (Arc::clone(&self.shared.archive), self.last_synced());
+            self.shared.thread.run(move || archive::verify_segments(&archive, synced)).await
+        })
     }
 
     /// Has snapshots replace all segments that are on disk now, because some of the log is damaged.
-    pub async fn retire_segments(&self) -> Result<(), WalClosedError> {
-        self.shared.queue.send(WalWriterRequest::RetireSegments).await.or(Err(WalClosedError))
+    pub fn retire_segments(&self) -> BoxFuture<'_, Result<(), WalClosedError>> {
+        Box::pin(async move { self.shared.queue.send(WalWriterRequest::RetireSegments).await.or(Err(WalClosedError)) })
     }
 
     /// Returns whether the disk has no space for the largest entry.
@@ -144,11 +149,13 @@ impl Wal {
     }
 
     /// Asks the writer to write and sync what is queued, and stop. Later changes are refused.
-    pub async fn close(&self) {
-        // If the writer has stopped already, there is nothing to do.
-        if let Ok(permit) = self.shared.queue.reserve().await {
-            permit.send(WalWriterRequest::Close);
-        }
+    pub fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // If the writer has stopped already, there is nothing to do.
+            if let Ok(permit) = self.shared.queue.reserve().await {
+                permit.send(WalWriterRequest::Close);
+            }
+        })
     }
 }
 
@@ -255,17 +262,19 @@ impl GroupLog {
     /// # Panics
     ///
     /// If the truncation would remove purged entries.
-    pub async fn truncate_after(&self, last: Option<u64>) -> Result<(), WalClosedError> {
-        let (purged, next) = {
-            let state = self.lock_cache().summary.state;
-            (state.first_unpurged_index(), state.next)
-        };
-        let cut = last.map_or(0, |last| last + 1).max(if last.is_none() { purged } else { 0 });
-        assert!(purged <= cut, "{}: truncates purged entries", self.id);
-        if next <= cut {
-            return Ok(());
-        }
-        self.submit_record(WalRecord::Truncate(self.id, cut.checked_sub(1)), None).await
+    pub fn truncate_after(&self, last: Option<u64>) -> BoxFuture<'_, Result<(), WalClosedError>> {
+        Box::pin(async move {
+            let (purged, next) = {
+                let state = self.lock_cache().summary.state;
+                (state.first_unpurged_index(), state.next)
+            };
+            let cut = last.map_or(0, |last| last + 1).max(if last.is_none() { purged } else { 0 });
+            assert!(purged <= cut, "{}: truncates purged entries", self.id);
+            if next <= cut {
+                return Ok(());
+            }
+            self.submit_record(WalRecord::Truncate(self.id, cut.checked_sub(1)), None).await
+        })
     }
 
     /// Purges the entries up to `upto`. Past the end of the log it empties the log, which then continues after `upto`.
@@ -274,17 +283,19 @@ impl GroupLog {
     /// # Errors
     ///
     /// [`WalClosedError`] if the writer has stopped.
-    pub async fn purge(&self, upto: LogPosition) -> Result<(), WalClosedError> {
-        let (purged, next) = {
-            let state = self.lock_cache().summary.state;
-            (state.first_unpurged_index(), state.next)
-        };
-        if upto.index < purged {
-            return Ok(());
-        }
-        let record =
-            if upto.index < next { WalRecord::Purge(self.id, Some(upto)) } else { WalRecord::Reset(self.id, upto) };
-        self.submit_record(record, None).await
+    pub fn purge(&self, upto: LogPosition) -> BoxFuture<'_, Result<(), WalClosedError>> {
+        Box::pin(async move {
+            let (purged, next) = {
+                let state = self.lock_cache().summary.state;
+                (state.first_unpurged_index(), state.next)
+            };
+            if upto.index < purged {
+                return Ok(());
+            }
+            let record =
+                if upto.index < next { WalRecord::Purge(self.id, Some(upto)) } else { WalRecord::Reset(self.id, upto) };
+            self.submit_record(record, None).await
+        })
     }
 
     /// Releases purged entries on disk up to `floor`, the position of the older of two verified snapshots. Not synced.
@@ -293,8 +304,8 @@ impl GroupLog {
     /// # Errors
     ///
     /// [`WalClosedError`] if the writer has stopped.
-    pub async fn raise_retention_floor(&self, floor: LogPosition) -> Result<(), WalClosedError> {
-        self.submit_record(WalRecord::Floor(self.id, floor), None).await
+    pub fn raise_retention_floor(&self, floor: LogPosition) -> BoxFuture<'_, Result<(), WalClosedError>> {
+        Box::pin(async move { self.submit_record(WalRecord::Floor(self.id, floor), None).await })
     }
 
     /// Saves the vote. `done` runs once it is durable: send no reply before that (design, invariant 1).
@@ -302,13 +313,15 @@ impl GroupLog {
     /// # Errors
     ///
     /// [`WalClosedError`] if the writer has stopped.
-    pub async fn save_vote(&self, vote: Vote, done: SyncCallback) -> Result<(), WalClosedError> {
-        if Mutant::VoteNotPersisted.is_enabled() {
-            self.submit_record(WalRecord::Vote(self.id, vote), None).await?;
-            done();
-            return Ok(());
-        }
-        self.submit_record(WalRecord::Vote(self.id, vote), Some(done)).await
+    pub fn save_vote(&self, vote: Vote, done: SyncCallback) -> BoxFuture<'_, Result<(), WalClosedError>> {
+        Box::pin(async move {
+            if Mutant::VoteNotPersisted.is_enabled() {
+                self.submit_record(WalRecord::Vote(self.id, vote), None).await?;
+                done();
+                return Ok(());
+            }
+            self.submit_record(WalRecord::Vote(self.id, vote), Some(done)).await
+        })
     }
 
     /// Saves the last position that is known to be committed: a hint for the next start. Not synced.
@@ -325,15 +338,19 @@ impl GroupLog {
     /// # Errors
     ///
     /// [`WalClosedError`] if the writer has stopped.
-    pub async fn note_snapshot_index_and_size(
+    pub fn note_snapshot_index_and_size(
         &self,
         snapshot: Option<LogPosition>,
         bytes: u64,
-    ) -> Result<(), WalClosedError> {
-        let Ok(permit) = self.shared.queue.reserve().await else { return Err(WalClosedError) };
-        permit
-            .send(WalWriterRequest::SnapshotCoverage(self.id, SnapshotCoverage { next: index_after(snapshot), bytes }));
-        Ok(())
+    ) -> BoxFuture<'_, Result<(), WalClosedError>> {
+        Box::pin(async move {
+            let Ok(permit) = self.shared.queue.reserve().await else { return Err(WalClosedError) };
+            permit.send(WalWriterRequest::SnapshotCoverage(
+                self.id,
+                SnapshotCoverage { next: index_after(snapshot), bytes },
+            ));
+            Ok(())
+        })
     }
 
     /// Returns whether the log continues after `snapshot` without a gap (an empty log does, and so does one that ends
@@ -354,21 +371,23 @@ impl GroupLog {
     /// # Panics
     ///
     /// If the log does not follow `snapshot`.
-    pub async fn reconcile_with_snapshot(&self, snapshot: Option<LogPosition>) -> Result<(), WalClosedError> {
-        assert!(self.has_no_gap_after_snapshot(snapshot), "{}: a log with a gap after {snapshot:?}", self.id);
-        let (rewinds, there) = {
-            let cache = self.lock_cache();
-            let there = snapshot.and_then(|snapshot| cache.summary.position_at(snapshot.index));
-            (index_after(snapshot) < cache.summary.state.first_unpurged_index(), there)
-        };
-        match snapshot {
-            // Among purged entries, the one at the snapshot may be gone while later ones remain.
-            Some(snapshot) if there != Some(snapshot) && !(rewinds && there.is_none()) => {
-                self.submit_record(WalRecord::Reset(self.id, snapshot), None).await
+    pub fn reconcile_with_snapshot(&self, snapshot: Option<LogPosition>) -> BoxFuture<'_, Result<(), WalClosedError>> {
+        Box::pin(async move {
+            assert!(self.has_no_gap_after_snapshot(snapshot), "{}: a log with a gap after {snapshot:?}", self.id);
+            let (rewinds, there) = {
+                let cache = self.lock_cache();
+                let there = snapshot.and_then(|snapshot| cache.summary.position_at(snapshot.index));
+                (index_after(snapshot) < cache.summary.state.first_unpurged_index(), there)
+            };
+            match snapshot {
+                // Among purged entries, the one at the snapshot may be gone while later ones remain.
+                Some(snapshot) if there != Some(snapshot) && !(rewinds && there.is_none()) => {
+                    self.submit_record(WalRecord::Reset(self.id, snapshot), None).await
+                }
+                _ if rewinds => self.submit_record(WalRecord::Purge(self.id, snapshot), None).await,
+                _ => Ok(()),
             }
-            _ if rewinds => self.submit_record(WalRecord::Purge(self.id, snapshot), None).await,
-            _ => Ok(()),
-        }
+        })
     }
 
     /// Applies a change in memory and queues its record atomically, so that both have the same order.

@@ -1,9 +1,11 @@
 //! What all parts of a node share: configuration, I/O, the data directory, the transport, the
 //! routing table and the background tasks. Every part holds a [`NodeContext`]; it knows none of them.
 
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, SlotMapEpoch};
 use steadfast_codec::{Decode, Encode, limits};
@@ -27,14 +29,14 @@ mod stalls;
 mod table;
 mod tasks;
 
-pub(crate) use table::RoutingTable;
+pub use table::RoutingTable;
 
-pub(crate) struct NodeContext {
-    pub(crate) config: NodeConfig,
-    pub(crate) io: NodeIo,
-    pub(crate) directory: Arc<DataDirectory>,
-    pub(crate) tasks: BackgroundTasks,
-    pub(crate) stalls: StallDetector,
+pub struct NodeContext {
+    pub config: NodeConfig,
+    pub io: NodeIo,
+    pub directory: Arc<DataDirectory>,
+    pub tasks: BackgroundTasks,
+    pub stalls: StallDetector,
     /// Set after the node's other parts exist, because the transport's callbacks lead to them.
     transport: OnceLock<PeerTransport>,
     /// The routing table, for watchers. Empty until the cluster map is known.
@@ -46,14 +48,14 @@ pub(crate) struct NodeContext {
 
 /// The circumstances in which this node last refused a write for lack of memory.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LastOutOfMemoryRefusal {
-    pub(crate) at: Instant,
-    pub(crate) state_bytes: u64,
-    pub(crate) policy: EvictionPolicy,
+pub struct LastOutOfMemoryRefusal {
+    pub at: Instant,
+    pub state_bytes: u64,
+    pub policy: EvictionPolicy,
 }
 
 impl NodeContext {
-    pub(crate) fn new(config: NodeConfig, io: NodeIo, directory: DataDirectory) -> Self {
+    pub fn new(config: NodeConfig, io: NodeIo, directory: DataDirectory) -> Self {
         let (tasks, transport, table, current_table, memory_refusal) = Default::default();
         let stalls = StallDetector::new(config.settings.heartbeat);
         Self {
@@ -70,40 +72,40 @@ impl NodeContext {
     }
 
     /// Returns this node's id, or 0 while it belongs to no cluster. Takes no lock.
-    pub(crate) fn node_id(&self) -> NodeId {
+    pub fn node_id(&self) -> NodeId {
         self.directory.node_id()
     }
 
-    pub(crate) fn set_transport(&self, transport: PeerTransport) {
+    pub fn set_transport(&self, transport: PeerTransport) {
         assert!(self.transport.set(transport).is_ok(), "a node has one transport");
     }
 
-    pub(crate) fn transport(&self) -> &PeerTransport {
+    pub fn transport(&self) -> &PeerTransport {
         self.transport.get().expect("the transport starts with the node")
     }
 
-    pub(crate) fn routing_table(&self) -> Arc<RoutingTable> {
+    pub fn routing_table(&self) -> Arc<RoutingTable> {
         self.current_table.load_full()
     }
 
     /// Reads the cluster map, without cloning the `Arc` as [`NodeContext::routing_table`] does.
-    pub(crate) fn with_cluster_map<T>(&self, read: impl FnOnce(&ClusterMap) -> T) -> T {
+    pub fn with_cluster_map<T>(&self, read: impl FnOnce(&ClusterMap) -> T) -> T {
         read(self.current_table.load().cluster_map())
     }
 
     /// Reads the routing table, without cloning the `Arc`.
-    pub(crate) fn with_routing_table<T>(&self, read: impl FnOnce(&RoutingTable) -> T) -> T {
+    pub fn with_routing_table<T>(&self, read: impl FnOnce(&RoutingTable) -> T) -> T {
         read(&self.current_table.load())
     }
 
     /// Returns the version of the slot map. A request that has failed while it changed is placed on shards again.
-    pub(crate) fn slot_map_epoch(&self) -> SlotMapEpoch {
+    pub fn slot_map_epoch(&self) -> SlotMapEpoch {
         self.current_table.load().slot_map_epoch()
     }
 
     /// Repeats `attempt`, which places a read or an idempotent request on shards, if it fails while shards are split or
     /// merged.
-    pub(crate) async fn place_again_if_resharded<T, E, F>(&self, mut attempt: impl FnMut() -> F) -> Result<T, E>
+    pub async fn place_again_if_resharded<T, E, F>(&self, mut attempt: impl FnMut() -> F) -> Result<T, E>
     where
         F: Future<Output = Result<T, E>>,
     {
@@ -115,15 +117,15 @@ impl NodeContext {
         }
     }
 
-    pub(crate) fn has_resharded_since(&self, epoch: SlotMapEpoch) -> bool {
+    pub fn has_resharded_since(&self, epoch: SlotMapEpoch) -> bool {
         epoch.max(ShardRecord::FIRST_EPOCH) < self.slot_map_epoch()
     }
 
-    pub(crate) fn watch_routing_table(&self) -> watch::LatestValueReceiver<Arc<RoutingTable>> {
+    pub fn watch_routing_table(&self) -> watch::LatestValueReceiver<Arc<RoutingTable>> {
         self.table.subscribe()
     }
 
-    pub(crate) fn set_routing_table(&self, table: RoutingTable) {
+    pub fn set_routing_table(&self, table: RoutingTable) {
         self.table.send_modify(|watched| {
             *watched = Arc::new(table);
             self.current_table.store(Arc::clone(watched));
@@ -131,10 +133,12 @@ impl NodeContext {
     }
 
     /// Waits until the cluster map no longer lists `replica` in `group`.
-    pub(crate) async fn wait_until_unlisted(&self, group: GroupId, replica: ReplicaId) {
-        let mut tables = self.watch_routing_table();
-        let unlisted = tables.wait_for(|table| !table.lists_replica(group, replica)).await;
-        unlisted.expect("the node keeps the sending end");
+    pub fn wait_until_unlisted(&self, group: GroupId, replica: ReplicaId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut tables = self.watch_routing_table();
+            let unlisted = tables.wait_for(|table| !table.lists_replica(group, replica)).await;
+            unlisted.expect("the node keeps the sending end");
+        })
     }
 
     /// Notes that a write was refused because the replicas hold `state_bytes`.
@@ -144,22 +148,22 @@ impl NodeContext {
         *self.memory_refusal.lock() = Some(refusal);
     }
 
-    pub(crate) fn last_memory_refusal(&self) -> Option<LastOutOfMemoryRefusal> {
+    pub fn last_memory_refusal(&self) -> Option<LastOutOfMemoryRefusal> {
         *self.memory_refusal.lock()
     }
 
-    pub(crate) fn own_addresses(&self) -> NodeAddresses {
+    pub fn own_addresses(&self) -> NodeAddresses {
         NodeAddresses { peer: self.config.peer_advertise.0.clone(), http: self.config.http_advertise.clone() }
     }
 
     /// Returns the nodes of a group's other replicas, in order of preference.
-    pub(crate) fn other_nodes(&self, replicas: &[ReplicaId]) -> Vec<NodeId> {
+    pub fn other_nodes(&self, replicas: &[ReplicaId]) -> Vec<NodeId> {
         let me = self.node_id();
         replicas.iter().map(|replica| replica.node()).filter(|node| *node != me).collect()
     }
 
     /// Makes a call to the node at `address`, which need not be a peer.
-    pub(crate) async fn call_for_bootstrap<Request: Encode + Decode>(
+    pub async fn call_for_bootstrap<Request: Encode + Decode>(
         &self,
         address: &PeerAddress,
         call: BootstrapCall<Request>,
@@ -174,7 +178,7 @@ impl NodeContext {
     }
 
     /// Runs `work` even if the caller is cancelled, as by a broken connection. `None`: the node is stopping.
-    pub(crate) async fn run_uncancellable<T: Send + 'static>(
+    pub async fn run_uncancellable<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
@@ -184,5 +188,11 @@ impl NodeContext {
             drop(sender.send(work.await));
         }));
         done.await.ok()
+    }
+}
+
+impl fmt::Debug for NodeContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeContext").finish_non_exhaustive()
     }
 }

@@ -17,7 +17,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const RECOVERY: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-pub(crate) struct StallDetector {
+pub struct StallDetector {
     heartbeat: Duration,
     state: Mutex<StallState>,
 }
@@ -48,7 +48,7 @@ impl StallDetector {
     }
 
     /// Whether a request that is read now may have lain in its socket during a pause of the process.
-    pub(crate) fn has_just_paused(&self) -> bool {
+    pub fn has_just_paused(&self) -> bool {
         self.observe();
         let state = self.state.lock();
         state.pause_ended_at.is_some_and(|at| at.elapsed() < RECOVERY)

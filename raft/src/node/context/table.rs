@@ -13,7 +13,7 @@ use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
 
 #[derive(Debug, Default)]
-pub(crate) struct RoutingTable {
+pub struct RoutingTable {
     meta: Arc<ClusterMap>,
     /// The ranges of slots, ascending and disjoint, each with its shard.
     slots: Vec<(RangeInclusive<Slot>, ShardId)>,
@@ -21,7 +21,7 @@ pub(crate) struct RoutingTable {
 }
 
 impl RoutingTable {
-    pub(crate) fn from_map(meta: Arc<ClusterMap>) -> Self {
+    pub fn from_map(meta: Arc<ClusterMap>) -> Self {
         let ranges = |record: &ShardRecord| {
             let shard = record.group.shard;
             record.slots.clone().into_iter().map(move |range| (range, shard))
@@ -31,47 +31,47 @@ impl RoutingTable {
         Self { slot_map_epoch: meta.slot_map_epoch(), meta, slots }
     }
 
-    pub(crate) fn cluster_map(&self) -> &ClusterMap {
+    pub fn cluster_map(&self) -> &ClusterMap {
         &self.meta
     }
 
     /// Returns the cluster map's count of changes. 0: the map is not known.
-    pub(crate) fn version(&self) -> SlotMapEpoch {
+    pub fn version(&self) -> SlotMapEpoch {
         self.meta.version()
     }
 
-    pub(crate) fn has_cluster_map(&self) -> bool {
+    pub fn has_cluster_map(&self) -> bool {
         self.version() != SlotMapEpoch(0)
     }
 
     /// Returns the shard that should own `slot`, if the cluster map is known.
-    pub(crate) fn shard_for_slot(&self, slot: Slot) -> Option<ShardId> {
+    pub fn shard_for_slot(&self, slot: Slot) -> Option<ShardId> {
         let at = self.slots.partition_point(|(range, _)| *range.end() < slot);
         let (range, shard) = self.slots.get(at)?;
         range.contains(&slot).then_some(*shard)
     }
 
-    pub(crate) fn slot_ranges(&self) -> &[(RangeInclusive<Slot>, ShardId)] {
+    pub fn slot_ranges(&self) -> &[(RangeInclusive<Slot>, ShardId)] {
         &self.slots
     }
 
-    pub(crate) fn slot_map_epoch(&self) -> SlotMapEpoch {
+    pub fn slot_map_epoch(&self) -> SlotMapEpoch {
         self.slot_map_epoch
     }
 
     /// Whether a shard has ever been split or merged.
-    pub(crate) fn has_resharded(&self) -> bool {
+    pub fn has_resharded(&self) -> bool {
         ShardRecord::FIRST_EPOCH < self.slot_map_epoch
     }
 
     /// Returns the shards that own slots, ascending.
-    pub(crate) fn data_shards(&self) -> Vec<ShardId> {
+    pub fn data_shards(&self) -> Vec<ShardId> {
         self.meta.shards().keys().copied().filter(|shard| *shard != ShardId::META).collect()
     }
 
     /// Whether `keys` are on several shards, or the key patterns of `calls`, as in `SORT BY`, may name keys on several
     /// shards.
-    pub(crate) fn spans_shards<'a>(
+    pub fn spans_shards<'a>(
         &self,
         mut keys: impl Iterator<Item = &'a [u8]>,
         mut calls: impl Iterator<Item = &'a RedisCall>,
@@ -84,29 +84,29 @@ impl RoutingTable {
     }
 
     /// Returns the record of a shard that has replicas, even if it has lost its slots or has yet to get them.
-    pub(crate) fn shard_record(&self, shard: ShardId) -> Option<&ShardRecord> {
+    pub fn shard_record(&self, shard: ShardId) -> Option<&ShardRecord> {
         self.meta.running_shard(shard)
     }
 
     /// Whether `node` is to have a replica of `shard`, which is the child of a split or merge under way.
-    pub(crate) fn is_new_child_on(&self, shard: ShardId, node: NodeId) -> bool {
+    pub fn is_new_child_on(&self, shard: ShardId, node: NodeId) -> bool {
         let child = self.meta.unfinished_reshard_of(shard).and_then(|reshard| reshard.child(shard));
         child.is_some_and(|record| record.replicas.iter().any(|replica| replica.node() == node))
     }
 
     /// Returns the record of a group's shard, unless another group has replaced `group`.
-    pub(crate) fn group_record(&self, group: GroupId) -> Option<&ShardRecord> {
+    pub fn group_record(&self, group: GroupId) -> Option<&ShardRecord> {
         self.shard_record(group.shard).filter(|record| record.group == group)
     }
 
     /// Whether the cluster map lists `replica` in `group`: joining, staying or leaving.
-    pub(crate) fn lists_replica(&self, group: GroupId, replica: ReplicaId) -> bool {
+    pub fn lists_replica(&self, group: GroupId, replica: ReplicaId) -> bool {
         self.group_record(group).is_some() && self.meta.current_and_pending_replicas(group.shard).contains(&replica)
     }
 
     /// Divides [`limits::HISTORY_BYTES_MAX`] among the shards. Those with a replica on `node` get at least half of it,
     /// since watchers resume from them.
-    pub(crate) fn watch_history_shares(&self, node: NodeId) -> WatchHistoryShares {
+    pub fn watch_history_shares(&self, node: NodeId) -> WatchHistoryShares {
         let shards = || self.meta.shards().values().filter(|record| !record.slots.is_empty());
         let is_own = |record: &&ShardRecord| record.replicas.iter().any(|replica| replica.node() == node);
         let (all, own) = (shards().count().max(1), shards().filter(is_own).count());
@@ -118,66 +118,8 @@ impl RoutingTable {
 
 /// How many bytes of a shard's recent events a node keeps.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct WatchHistoryShares {
+pub struct WatchHistoryShares {
     pub(crate) replica_bytes: usize,
     /// For a shard that has no replica on the node.
-    pub(crate) mirror_bytes: usize,
-}
-
-#[cfg(test)]
-mod tests {
-
-    use steadfast_codec::types::{ClusterId, LogTime};
-    use steadfast_state::entry::membership::NodeAddresses;
-    use steadfast_state::entry::meta::{InitialClusterMap, MetaCommand};
-    use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
-    use steadfast_state::machine::ShardStateMachine;
-
-    use super::*;
-    use crate::cluster::placement;
-
-    fn table_with_shards(shards: u32) -> RoutingTable {
-        let nodes = [NodeId(1), NodeId(2), NodeId(3)];
-        let first = InitialClusterMap {
-            cluster: ClusterId(7),
-            nodes: nodes.map(|node| (node, NodeAddresses::default())).to_vec(),
-            shards: placement::initial_placement(&nodes, shards, 3),
-        };
-        let commands = vec![LogCommand::Meta(MetaCommand::Bootstrap(first))];
-        let mut state = ShardStateMachine::default();
-        state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
-        RoutingTable::from_map(Arc::clone(state.cluster_map()))
-    }
-
-    #[test]
-    fn every_slot_routes_to_its_shard_in_the_map() {
-        for shards in [1, 6, 256] {
-            let table = table_with_shards(shards);
-            assert!(table.has_cluster_map());
-            for number in 0..Slot::COUNT {
-                let slot = Slot::new(number).expect("a slot");
-                let shard = table.shard_for_slot(slot).expect("every slot has a shard");
-                let record = table.shard_record(shard).expect("it is in the map");
-                assert!(record.slots.iter().any(|range| range.contains(&slot)), "slot {slot}");
-            }
-        }
-    }
-
-    #[test]
-    fn empty_routing_table_routes_nothing() {
-        let table = RoutingTable::default();
-        assert!(!table.has_cluster_map());
-        assert_eq!(table.shard_for_slot(Slot::new(0).expect("a slot")), None);
-        assert_eq!(table.shard_record(ShardId::META), None);
-    }
-
-    #[test]
-    fn routing_table_does_not_list_another_incarnation_of_a_replica() {
-        let table = table_with_shards(2);
-        let group = GroupId::first_attempt(ShardId(1));
-        let replica = ReplicaId::new(NodeId(1), 1);
-        assert!(table.lists_replica(group, replica));
-        assert!(!table.lists_replica(group, ReplicaId::new(NodeId(1), 2)));
-        assert!(!table.lists_replica(GroupId { attempt: 2, ..group }, replica));
-    }
+    pub mirror_bytes: usize,
 }

@@ -26,7 +26,7 @@ pub(crate) struct AtomicFileFormat {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AtomicFileError {
+pub enum AtomicFileError {
     /// Nothing was changed.
     #[error("{path} cannot be read: {error}; check the disk, its mount and its permissions")]
     Io { path: PathBuf, error: io::Error },

@@ -71,7 +71,7 @@ struct IdentityFileContents {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BootstrapClaimOutcome {
+pub enum BootstrapClaimOutcome {
     /// The claim was taken, and is durable.
     New,
     AlreadyHeld,
@@ -79,7 +79,7 @@ pub(crate) enum BootstrapClaimOutcome {
 
 /// Why a bootstrap's claim on this node was not taken, or not released.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BootstrapClaimError {
+pub enum BootstrapClaimError {
     #[error(
         "this node is already {node} of cluster {cluster}; to use it elsewhere, stop it and start \
          it on an empty directory"

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::Rng;
 use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ReleaseVersion, WalSequence};
@@ -51,7 +52,7 @@ const RECOVERED_DIRECTORY: &str = "recovered";
 const PEER_HISTORY_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct DataDirectory {
+pub struct DataDirectory {
     path: PathBuf,
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
@@ -60,7 +61,7 @@ pub(crate) struct DataDirectory {
     zone: String,
     holds_upgrade: bool,
     /// Whether the directory has been that of a node that was removed from its cluster.
-    pub(crate) has_left_a_cluster: bool,
+    pub has_left_a_cluster: bool,
     /// The lease this process grants a leader with each accepted message.
     lease: Duration,
     identity: Mutex<DataDirIdentityFile>,
@@ -75,7 +76,7 @@ pub(crate) struct DataDirectory {
 }
 
 /// Opens the data directory for this process alone. The call waits for the disk, and reads the whole log.
-pub(crate) fn open_data_directory(
+pub fn open_data_directory(
     config: &NodeConfig,
     seams: &NodeIo,
     mut random: impl Rng,
@@ -203,7 +204,7 @@ fn directory_io_error(path: &Path, what: &str, error: &io::Error) -> NodeStartEr
 
 impl DataDirectory {
     /// Returns the ids of this node and its cluster, if a cluster has claimed the node.
-    pub(crate) fn member(&self) -> Option<MemberId> {
+    pub fn member(&self) -> Option<MemberId> {
         self.identity.lock().member()
     }
 
@@ -212,46 +213,53 @@ impl DataDirectory {
         NodeId(self.node.load(Ordering::Acquire))
     }
 
-    pub(crate) fn current_boot(&self) -> BootNumber {
+    pub fn current_boot(&self) -> BootNumber {
         self.identity.lock().current_boot()
     }
 
-    pub(crate) fn current_claim(&self) -> Option<BootstrapClaim> {
+    pub fn current_claim(&self) -> Option<BootstrapClaim> {
         self.identity.lock().current_claim().cloned()
     }
 
     /// Binds the node to the cluster that claims it, durably. Peers remembered under a released claim are forgotten
     /// first: their ids now mean other nodes.
-    pub(crate) async fn accept_claim(
+    pub fn accept_claim(
         self: &Arc<Self>,
         claim: BootstrapClaim,
-    ) -> Result<BootstrapClaimOutcome, BootstrapClaimError> {
-        let claiming = self.run_disk_write(move |directory| {
-            if directory.current_claim().is_none() {
-                directory.peer_history.lock().forget_all();
-                directory.write_peer_history_file()?;
-            }
-            directory.change_identity(|identity| identity.accept_claim(&claim))
-        });
-        claiming.await
+    ) -> BoxFuture<'_, Result<BootstrapClaimOutcome, BootstrapClaimError>> {
+        Box::pin(async move {
+            let claiming = self.run_disk_write(move |directory| {
+                if directory.current_claim().is_none() {
+                    directory.peer_history.lock().forget_all();
+                    directory.write_peer_history_file()?;
+                }
+                directory.change_identity(|identity| identity.accept_claim(&claim))
+            });
+            claiming.await
+        })
     }
 
     /// Forgets that `cluster` has claimed this node, durably, if no Raft state was made under that claim.
-    pub(crate) async fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> Result<(), BootstrapClaimError> {
-        let releasing =
-            self.run_disk_write(move |directory| directory.change_identity(|identity| identity.release_claim(cluster)));
-        releasing.await
+    pub fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> BoxFuture<'_, Result<(), BootstrapClaimError>> {
+        Box::pin(async move {
+            let releasing = self
+                .run_disk_write(move |directory| directory.change_identity(|identity| identity.release_claim(cluster)));
+            releasing.await
+        })
     }
 
     /// Notes, durably, that no release before `needed` can read what this data directory will hold.
-    pub(crate) async fn persist_min_required_release(self: &Arc<Self>, needed: ReleaseVersion) -> io::Result<()> {
-        let noting =
-            move |directory: &Self| directory.change_identity(|identity| identity.persist_min_required_release(needed));
-        self.run_disk_write(noting).await
+    pub fn persist_min_required_release(self: &Arc<Self>, needed: ReleaseVersion) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let noting = move |directory: &Self| {
+                directory.change_identity(|identity| identity.persist_min_required_release(needed))
+            };
+            self.run_disk_write(noting).await
+        })
     }
 
     /// Whether an earlier release can still read the data directory, and the operator wants to keep it so.
-    pub(crate) fn is_holding_upgrade(&self) -> bool {
+    pub fn is_holding_upgrade(&self) -> bool {
         let identity = self.identity.lock();
         self.holds_upgrade && identity.member().is_some() && identity.required_release() < build_release()
     }
@@ -263,21 +271,23 @@ impl DataDirectory {
 
     /// Waits until the leader leases of the node's earlier boots have expired, and forgets them. A full disk only
     /// delays that.
-    pub(crate) async fn wait_out_previous_boot_lease(self: &Arc<Self>) -> io::Result<()> {
-        tokio::time::sleep(self.longest_lease()).await;
-        let forgetting = self.run_disk_write(|directory| {
-            let lease = directory.lease;
-            directory.change_identity(|identity| identity.lower_recorded_lease_duration(lease))
-        });
-        forgetting.await.or_else(ignore_transient_error)
+    pub fn wait_out_previous_boot_lease(self: &Arc<Self>) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            tokio::time::sleep(self.longest_lease()).await;
+            let forgetting = self.run_disk_write(|directory| {
+                let lease = directory.lease;
+                directory.change_identity(|identity| identity.lower_recorded_lease_duration(lease))
+            });
+            forgetting.await.or_else(ignore_transient_error)
+        })
     }
 
-    pub(crate) fn wal(&self) -> &Wal {
+    pub fn wal(&self) -> &Wal {
         &self.wal
     }
 
     /// Returns whether any replica on this node has voted or holds any log.
-    pub(crate) fn has_raft_state(&self) -> bool {
+    pub fn has_raft_state(&self) -> bool {
         let wal = self.wal();
         wal.group_ids().into_iter().any(|group| {
             let state = wal.group_log(group).state();
@@ -285,7 +295,7 @@ impl DataDirectory {
         })
     }
 
-    pub(crate) fn handshake_info(&self) -> HandshakeInfo {
+    pub fn handshake_info(&self) -> HandshakeInfo {
         let suffix = if self.is_holding_upgrade() { HELD_UPGRADE_SUFFIX } else { "" };
         let identity = self.identity.lock();
         HandshakeInfo {
@@ -303,7 +313,7 @@ impl DataDirectory {
     }
 
     /// Checks a peer's handshake, and remembers the peer if it passes.
-    pub(crate) fn accept_handshake(&self, presented: &HandshakeInfo) -> Result<(), ConnectionRefusal> {
+    pub fn accept_handshake(&self, presented: &HandshakeInfo) -> Result<(), ConnectionRefusal> {
         let mut memory = self.peer_history.lock();
         memory.check_handshake(presented)?;
         memory.record_handshake(presented);
@@ -311,13 +321,13 @@ impl DataDirectory {
     }
 
     /// Returns the disk's free and total bytes, as the log's writer last saw them.
-    pub(crate) fn disk_space(&self) -> DiskSpace {
+    pub fn disk_space(&self) -> DiskSpace {
         let counts = self.wal.stats();
         DiskSpace { free_bytes: counts.disk_free_bytes, total_bytes: counts.disk_total_bytes }
     }
 
     /// Builds this node's status message for a peer, without the parts about the disk and the replicas.
-    pub(crate) fn build_status_exchange(&self) -> PeerStatusMessage {
+    pub fn build_status_exchange(&self) -> PeerStatusMessage {
         let identity = self.identity.lock();
         PeerStatusMessage {
             hash: identity.boots().chain_hash(),
@@ -330,7 +340,7 @@ impl DataDirectory {
 
     /// Checks a peer's status against what this node remembers of the peer, and records it. Fails if the peer must
     /// stop.
-    pub(crate) fn verify_and_record_peer_status(
+    pub fn verify_and_record_peer_status(
         &self,
         node: NodeId,
         exchange: &PeerStatusMessage,
@@ -343,26 +353,28 @@ impl DataDirectory {
         self.peer_history.lock().mark_lost_data(node);
     }
 
-    pub(crate) fn forget_departed_peers(&self, has_left: impl Fn(NodeId) -> bool) {
+    pub fn forget_departed_peers(&self, has_left: impl Fn(NodeId) -> bool) {
         self.peer_history.lock().forget_departed(has_left);
     }
 
     /// Saves what this node remembers of its peers each second, until that fails. A full disk is no failure: the old
     /// file is intact, and the node must still read, vote and hand over.
-    pub(crate) async fn run_peer_history_saver(self: &Arc<Self>) -> io::Error {
-        loop {
-            // Other processes may fill the disk.
-            self.wal.refresh_free_space();
-            tokio::time::sleep(PEER_HISTORY_SAVE_INTERVAL).await;
-            if let Err(error) = self.save_peer_history().await.or_else(ignore_transient_error) {
-                return error;
+    pub fn run_peer_history_saver(self: &Arc<Self>) -> BoxFuture<'_, io::Error> {
+        Box::pin(async move {
+            loop {
+                // Other processes may fill the disk.
+                self.wal.refresh_free_space();
+                tokio::time::sleep(PEER_HISTORY_SAVE_INTERVAL).await;
+                if let Err(error) = self.save_peer_history().await.or_else(ignore_transient_error) {
+                    return error;
+                }
             }
-        }
+        })
     }
 
     /// Saves what this node remembers of its peers, if that has changed. After a failure, the next call tries again.
-    pub(crate) async fn save_peer_history(self: &Arc<Self>) -> io::Result<()> {
-        self.run_disk_write(Self::write_peer_history_file).await
+    pub fn save_peer_history(self: &Arc<Self>) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move { self.run_disk_write(Self::write_peer_history_file).await })
     }
 
     fn write_peer_history_file(&self) -> io::Result<()> {
@@ -375,8 +387,10 @@ impl DataDirectory {
     }
 
     /// Reserves `bytes` of disk space for the node's next start, or as many as fit. Returns whether all fit.
-    pub(crate) async fn reserve_disk_space(self: &Arc<Self>, bytes: u64) -> io::Result<bool> {
-        self.run_disk_write(move |directory| reserve::grow_reserve(&*directory.disk, &directory.path, bytes)).await
+    pub fn reserve_disk_space(self: &Arc<Self>, bytes: u64) -> BoxFuture<'_, io::Result<bool>> {
+        Box::pin(async move {
+            self.run_disk_write(move |directory| reserve::grow_reserve(&*directory.disk, &directory.path, bytes)).await
+        })
     }
 
     /// Runs disk I/O off the runtime, in order, and to completion even if the caller is cancelled.

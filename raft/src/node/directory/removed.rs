@@ -8,6 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use steadfast_sys::disk::Disk;
 
 use super::{DataDirectory, directory_io_error, lock_directory};
@@ -20,13 +21,15 @@ const ERASED_FILES: [&str; 3] = ["identity", "memory", "holdings"];
 const ERASED_DIRECTORIES: [&str; 2] = ["log", "snapshots"];
 
 impl DataDirectory {
-    pub(crate) async fn mark_for_erasure(self: &Arc<Self>) -> io::Result<()> {
-        let marking = |directory: &Self| {
-            let (disk, path) = directory.disk_and_path();
-            disk.rename(&path.join("identity"), &path.join(ERASING_FILE))?;
-            disk.sync_dir(path)
-        };
-        self.run_disk_write(marking).await
+    pub fn mark_for_erasure(self: &Arc<Self>) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let marking = |directory: &Self| {
+                let (disk, path) = directory.disk_and_path();
+                disk.rename(&path.join("identity"), &path.join(ERASING_FILE))?;
+                disk.sync_dir(path)
+            };
+            self.run_disk_write(marking).await
+        })
     }
 }
 

@@ -17,10 +17,11 @@
 //! differ.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{CollectMap, limits};
@@ -53,7 +54,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Decides which shards this node should lead, and moves leadership.
-pub(crate) struct LeaderBalancer {
+pub struct LeaderBalancer {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
     state: Mutex<LeaderBalancerState>,
@@ -88,7 +89,7 @@ impl LeaderBalancerState {
 }
 
 impl LeaderBalancer {
-    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
+    pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
         Self { ctx, replicas, state: Mutex::default(), disk_full: Notify::new(), link_broken_since: Mutex::default() }
     }
 
@@ -98,21 +99,21 @@ impl LeaderBalancer {
     }
 
     /// Records a peer's eligibility to lead, and the leadership transfers that it knows of.
-    pub(crate) fn record_peer_status(&self, node: NodeId, standing: LeaderEligibility, moves: &[LeaderTransferRecord]) {
+    pub fn record_peer_status(&self, node: NodeId, standing: LeaderEligibility, moves: &[LeaderTransferRecord]) {
         let mut known = self.state.lock();
         known.eligibility.insert(node, standing);
         known.transfers.merge_from_peer(moves, Instant::now());
     }
 
-    pub(crate) fn record_peer_links(&self, node: NodeId, its_peers: BTreeSet<NodeId>) {
+    pub fn record_peer_links(&self, node: NodeId, its_peers: BTreeSet<NodeId>) {
         self.state.lock().links.insert(node, its_peers);
     }
 
-    pub(crate) fn record_arrivals(&self, node: NodeId, arrivals: NodeArrivals) {
+    pub fn record_arrivals(&self, node: NodeId, arrivals: NodeArrivals) {
         self.state.lock().arrivals.insert(node, arrivals);
     }
 
-    pub(crate) fn own_arrivals(&self) -> NodeArrivals {
+    pub fn own_arrivals(&self) -> NodeArrivals {
         self.state.lock().arrivals.get(&self.ctx.node_id()).cloned().unwrap_or_default()
     }
 
@@ -134,7 +135,7 @@ impl LeaderBalancer {
         }
     }
 
-    pub(crate) fn connected_peers(&self) -> Vec<NodeId> {
+    pub fn connected_peers(&self) -> Vec<NodeId> {
         let connected = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
         connected.map(|peer| peer.node_id()).take(limits::NODES_MAX).collect()
     }
@@ -154,16 +155,16 @@ impl LeaderBalancer {
         *since = is_broken.then(|| since.unwrap_or_else(Instant::now));
     }
 
-    pub(crate) fn is_peer_disk_full(&self, node: NodeId) -> bool {
+    pub fn is_peer_disk_full(&self, node: NodeId) -> bool {
         self.state.lock().eligibility.get(&node) == Some(&LeaderEligibility::DiskFull)
     }
 
-    pub(crate) fn transfers_to_report(&self) -> Vec<LeaderTransferRecord> {
+    pub fn transfers_to_report(&self) -> Vec<LeaderTransferRecord> {
         self.state.lock().transfers.prune_and_report(Instant::now())
     }
 
     /// Whether this node can be asked to lead.
-    pub(crate) fn own_eligibility(&self) -> LeaderEligibility {
+    pub fn own_eligibility(&self) -> LeaderEligibility {
         if self.ctx.tasks.is_stopping() || self.is_drained() {
             return LeaderEligibility::Draining;
         }
@@ -183,55 +184,59 @@ impl LeaderBalancer {
     }
 
     /// Moves the shards that this node leads to their preferred leaders, until the node stops.
-    pub(crate) async fn run_balancer(&self) {
-        let mut located_at = Instant::now();
-        loop {
-            drop(timeout(limits::LEADER_BALANCE_INTERVAL, self.disk_full.notified()).await);
-            if limits::LEADER_BALANCE_INTERVAL <= located_at.elapsed() {
-                self.locate_clients(std::mem::replace(&mut located_at, Instant::now()).elapsed());
-            }
-            self.check_links();
-            // A stopping node hands over in `Node::hand_over_leadership`.
-            if self.own_eligibility() != LeaderEligibility::Ready && !self.ctx.tasks.is_stopping() {
-                self.hand_over_all(Instant::now() + limits::LEADER_BALANCE_INTERVAL).await;
-                // Where all disks are full each refused write asks for this again.
-                sleep(RETRY_INTERVAL).await;
-            }
-            while let Some(transfer) = policy::next_leader_transfer(&self.balancing_view()) {
-                if !self.transfer_to_preferred(transfer).await {
-                    break;
+    pub fn run_balancer(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut located_at = Instant::now();
+            loop {
+                drop(timeout(limits::LEADER_BALANCE_INTERVAL, self.disk_full.notified()).await);
+                if limits::LEADER_BALANCE_INTERVAL <= located_at.elapsed() {
+                    self.locate_clients(std::mem::replace(&mut located_at, Instant::now()).elapsed());
+                }
+                self.check_links();
+                // A stopping node hands over in `Node::hand_over_leadership`.
+                if self.own_eligibility() != LeaderEligibility::Ready && !self.ctx.tasks.is_stopping() {
+                    self.hand_over_all(Instant::now() + limits::LEADER_BALANCE_INTERVAL).await;
+                    // Where all disks are full each refused write asks for this again.
+                    sleep(RETRY_INTERVAL).await;
+                }
+                while let Some(transfer) = policy::next_leader_transfer(&self.balancing_view()) {
+                    if !self.transfer_to_preferred(transfer).await {
+                        break;
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Hands over all shards that this node leads, until `deadline`. Returns whether none is left.
-    pub(crate) async fn hand_over_all(&self, deadline: Instant) -> bool {
-        loop {
-            let mut given = BTreeMap::new();
-            let mut attempts = Vec::new();
-            let view = self.balancing_view();
-            for shard in view.shards.iter().filter(|shard| shard.leader_view.is_some()) {
-                let Some(to) = policy::pick_successor(&view, shard, &given) else { continue };
-                given.insert(shard.shard, to);
-                attempts.extend(self.replicas.get(shard.shard).map(|shard| (shard, to)));
+    pub fn hand_over_all(&self, deadline: Instant) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            loop {
+                let mut given = BTreeMap::new();
+                let mut attempts = Vec::new();
+                let view = self.balancing_view();
+                for shard in view.shards.iter().filter(|shard| shard.leader_view.is_some()) {
+                    let Some(to) = policy::pick_successor(&view, shard, &given) else { continue };
+                    given.insert(shard.shard, to);
+                    attempts.extend(self.replicas.get(shard.shard).map(|shard| (shard, to)));
+                }
+                if attempts.is_empty() {
+                    return view.shards.iter().all(|shard| shard.leader_view.is_none());
+                }
+                let round = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
+                join_all(attempts.iter().map(|(shard, to)| hand_over_shard(shard, *to, round))).await;
+                if deadline <= Instant::now() {
+                    return self.replicas.all().iter().all(|shard| !shard.is_leader());
+                }
+                if self.replicas.all().iter().any(Shard::is_leader) {
+                    sleep(RETRY_INTERVAL).await;
+                }
             }
-            if attempts.is_empty() {
-                return view.shards.iter().all(|shard| shard.leader_view.is_none());
-            }
-            let round = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
-            join_all(attempts.iter().map(|(shard, to)| hand_over_shard(shard, *to, round))).await;
-            if deadline <= Instant::now() {
-                return self.replicas.all().iter().all(|shard| !shard.is_leader());
-            }
-            if self.replicas.all().iter().any(Shard::is_leader) {
-                sleep(RETRY_INTERVAL).await;
-            }
-        }
+        })
     }
 
     /// Tells the local replicas of the shards that `node` leads that its process seems to be gone.
-    pub(crate) fn notify_shards_of_lost_leader(&self, node: NodeId) {
+    pub fn notify_shards_of_lost_leader(&self, node: NodeId) {
         for shard in self.replicas.all() {
             if shard.leadership().leader.is_some_and(|leader| leader.node() == node) {
                 shard.notify_leader_lost();
@@ -449,5 +454,11 @@ impl RecentLeaderTransfers {
         while limits::TRANSFERS_KEPT_MAX < self.entries.len() {
             self.entries.pop_front();
         }
+    }
+}
+
+impl fmt::Debug for LeaderBalancer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaderBalancer").finish_non_exhaustive()
     }
 }

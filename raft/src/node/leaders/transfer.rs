@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, MILLIS32, NODE_OR_ZERO, layout, limits,
@@ -25,7 +26,7 @@ use super::LeaderBalancer;
 use crate::node::{elapsed_ms, format_node_ids};
 use crate::replica::election::leadership::{LocalLeaderTransferError, describe_lag};
 
-pub(crate) const OPERATOR_TRANSFER: PeerCall<LeaderTransferRequest, LeaderTransferResponse> =
+pub const OPERATOR_TRANSFER: PeerCall<LeaderTransferRequest, LeaderTransferResponse> =
     PeerCall::new(PeerRequestKind::OperatorTransfer).version(1);
 
 /// Longest pause before a leader is looked for again.
@@ -83,13 +84,13 @@ pub enum LeaderTransferRefusal {
 
 /// Asks a shard's leader to hand over to the node `to`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LeaderTransferRequest {
-    pub(crate) to: NodeId,
-    pub(crate) time_left: Duration,
+pub struct LeaderTransferRequest {
+    pub to: NodeId,
+    pub time_left: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LeaderTransferResponse {
+pub enum LeaderTransferResponse {
     /// The transfer's target node leads.
     Done,
     /// This node is not the shard's confirmed leader.
@@ -100,54 +101,58 @@ pub(crate) enum LeaderTransferResponse {
 }
 
 impl LeaderBalancer {
-    pub(crate) async fn transfer_leader(
+    pub fn transfer_leader(
         &self,
         shard: ShardId,
         to: NodeId,
         deadline: Instant,
-    ) -> Result<(), LeaderTransferError> {
-        let started = Instant::now();
-        self.ctx.directory.member().ok_or(LeaderTransferError::NoCluster)?;
-        let (group, nodes) = self.preferred_leaders_of(shard).ok_or(LeaderTransferError::NoShard { shard })?;
-        if to != self.ctx.node_id() && self.ctx.transport().peer(to).is_none() {
-            return Err(LeaderTransferError::NoNode { node: to });
-        }
-        // Where there is no replica here, those who have one are asked in turn.
-        let mut others = nodes.into_iter().cycle();
-        loop {
-            let leader = match self.replicas.get_by_group(group) {
-                Some(shard) => shard.leadership().leader.map(|leader| leader.node()),
-                None => others.next(),
-            };
-            let verdict = match leader {
-                Some(leader) if leader == self.ctx.node_id() => self.transfer_locally(group, to, deadline).await,
-                Some(leader) => self.forward_transfer(leader, group, to, deadline).await,
-                None => LeaderTransferResponse::NotHere,
-            };
-            match verdict {
-                LeaderTransferResponse::Done => return Ok(()),
-                LeaderTransferResponse::Refused(why) => return Err(LeaderTransferError::Refused { shard, why }),
-                LeaderTransferResponse::TimedOut(leader) => {
-                    return Err(LeaderTransferError::TimedOut { shard, node: to, leader });
+    ) -> BoxFuture<'_, Result<(), LeaderTransferError>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            self.ctx.directory.member().ok_or(LeaderTransferError::NoCluster)?;
+            let (group, nodes) = self.preferred_leaders_of(shard).ok_or(LeaderTransferError::NoShard { shard })?;
+            if to != self.ctx.node_id() && self.ctx.transport().peer(to).is_none() {
+                return Err(LeaderTransferError::NoNode { node: to });
+            }
+            // Where there is no replica here, those who have one are asked in turn.
+            let mut others = nodes.into_iter().cycle();
+            loop {
+                let leader = match self.replicas.get_by_group(group) {
+                    Some(shard) => shard.leadership().leader.map(|leader| leader.node()),
+                    None => others.next(),
+                };
+                let verdict = match leader {
+                    Some(leader) if leader == self.ctx.node_id() => self.transfer_locally(group, to, deadline).await,
+                    Some(leader) => self.forward_transfer(leader, group, to, deadline).await,
+                    None => LeaderTransferResponse::NotHere,
+                };
+                match verdict {
+                    LeaderTransferResponse::Done => return Ok(()),
+                    LeaderTransferResponse::Refused(why) => return Err(LeaderTransferError::Refused { shard, why }),
+                    LeaderTransferResponse::TimedOut(leader) => {
+                        return Err(LeaderTransferError::TimedOut { shard, node: to, leader });
+                    }
+                    LeaderTransferResponse::NotHere => {}
                 }
-                LeaderTransferResponse::NotHere => {}
+                let now = Instant::now();
+                if deadline <= now {
+                    let waited_ms = elapsed_ms(started);
+                    return Err(LeaderTransferError::NoLeader { shard, waited_ms });
+                }
+                tokio::time::sleep_until(deadline.min(now + RETRY_INTERVAL)).await;
             }
-            let now = Instant::now();
-            if deadline <= now {
-                let waited_ms = elapsed_ms(started);
-                return Err(LeaderTransferError::NoLeader { shard, waited_ms });
-            }
-            tokio::time::sleep_until(deadline.min(now + RETRY_INTERVAL)).await;
-        }
+        })
     }
 
     /// Serves a forwarded transfer request, without forwarding it again.
-    pub(crate) async fn handle_transfer(
+    pub fn handle_transfer(
         &self,
         group: GroupId,
         request: LeaderTransferRequest,
-    ) -> LeaderTransferResponse {
-        self.transfer_locally(group, request.to, Instant::now() + request.time_left.min(limits::TIMEOUT_MAX)).await
+    ) -> BoxFuture<'_, LeaderTransferResponse> {
+        Box::pin(async move {
+            self.transfer_locally(group, request.to, Instant::now() + request.time_left.min(limits::TIMEOUT_MAX)).await
+        })
     }
 
     async fn transfer_locally(&self, group: GroupId, to: NodeId, deadline: Instant) -> LeaderTransferResponse {

@@ -27,7 +27,7 @@ use crate::replica::sealed::SealedReplica;
 use crate::replica::snapshots::first_content_of_child;
 use crate::replica::write::headroom::MemoryHeadroom;
 
-pub(crate) const CHILD_PROGRESS: PeerCall<(), ChildProgress> =
+pub const CHILD_PROGRESS: PeerCall<(), ChildProgress> =
     PeerCall::new(PeerRequestKind::ChildProgress).since(ReleaseVersion::V0_4).timeout(Duration::from_secs(1));
 
 /// How often a draft follows its parents' changes.
@@ -41,7 +41,7 @@ const SEALED_KEPT_TIME: Duration = limits::TIMEOUT_MAX.saturating_mul(2);
 
 /// How far a node has come with the child of a split or merge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum ChildProgress {
+pub enum ChildProgress {
     #[default]
     NotReady,
     /// A draft would take the process past its memory limit.
@@ -69,7 +69,7 @@ pub(super) struct DerivedChild {
 }
 
 impl LocalReplicas {
-    pub(crate) fn child_progress(&self, group: GroupId) -> ChildProgress {
+    pub fn child_progress(&self, group: GroupId) -> ChildProgress {
         match self.get_by_group(group) {
             Some(child) if child.snapshots().has_verified() => ChildProgress::Saved,
             Some(_) | None => self.lineage.drafts.lock().get(&group).copied().unwrap_or_default(),
@@ -77,7 +77,7 @@ impl LocalReplicas {
     }
 
     /// Returns what this node has of a sealed shard, whether its replica is still open or not.
-    pub(crate) fn sealed(&self, shard: ShardId) -> Option<SealedReplica> {
+    pub fn sealed(&self, shard: ShardId) -> Option<SealedReplica> {
         self.get(shard).and_then(|open| open.as_sealed()).or_else(|| {
             self.lineage.closed.lock().iter().find(|(id, ..)| *id == shard).map(|(_, sealed, _)| sealed.clone())
         })

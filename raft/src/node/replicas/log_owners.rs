@@ -28,6 +28,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{GroupId, ReplicaId};
 use steadfast_codec::{Decode, Encode, layout};
 use steadfast_io::wal::LOST_DATA_ADVICE;
@@ -40,7 +41,7 @@ const HOLDINGS_FILE: AtomicFileFormat = AtomicFileFormat { name: "holdings", mag
 
 /// For each Raft group, the replica that owns or last owned the group's log on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogOwnerReplicaByGroup {
+pub struct LogOwnerReplicaByGroup {
     owners: BTreeMap<GroupId, LogOwnerReplica>,
     /// The groups of which a replica is being opened: what that replica reads must not be erased.
     opening: BTreeSet<GroupId>,
@@ -69,7 +70,7 @@ enum LogOwnerRelativeAge {
 impl LogOwnerReplicaByGroup {
     /// Reads the `holdings` file, which says which replica owns each group's log. A new data directory has none, and so
     /// no owners.
-    pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
+    pub fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
         let Some(body) = HOLDINGS_FILE.read(disk, directory, LOST_DATA_ADVICE)? else {
             return Ok(Self::default());
         };
@@ -98,17 +99,19 @@ impl LogOwnerReplicaByGroup {
 impl LocalReplicas {
     /// Ensures that the group's log and snapshots are `replica`'s or empty, and protects them until
     /// [`Self::clear_opening_mark`]. `false`: they are a later replica's, so the cluster map is stale.
-    pub(crate) async fn claim_log_unless_newer_owner(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
-        let mut log_owners = self.log_owners.lock().await;
-        match log_owners.ownership(group, replica) {
-            LogOwnerRelativeAge::Own => {}
-            LogOwnerRelativeAge::Older => self.erase_group_data(&mut log_owners, group).await?,
-            LogOwnerRelativeAge::Newer => return Ok(false),
-        }
-        let held = LogOwnerReplica { replica, is_retired: false };
-        self.set_log_owner(&mut log_owners, group, held).await?;
-        log_owners.opening.insert(group);
-        Ok(true)
+    pub fn claim_log_unless_newer_owner(&self, group: GroupId, replica: ReplicaId) -> BoxFuture<'_, io::Result<bool>> {
+        Box::pin(async move {
+            let mut log_owners = self.log_owners.lock().await;
+            match log_owners.ownership(group, replica) {
+                LogOwnerRelativeAge::Own => {}
+                LogOwnerRelativeAge::Older => self.erase_group_data(&mut log_owners, group).await?,
+                LogOwnerRelativeAge::Newer => return Ok(false),
+            }
+            let held = LogOwnerReplica { replica, is_retired: false };
+            self.set_log_owner(&mut log_owners, group, held).await?;
+            log_owners.opening.insert(group);
+            Ok(true)
+        })
     }
 
     /// Records which replica owns a group's log, durably.
@@ -132,41 +135,47 @@ impl LocalReplicas {
         Ok(())
     }
 
-    pub(crate) async fn clear_opening_mark(&self, group: GroupId) {
-        self.log_owners.lock().await.opening.remove(&group);
+    pub fn clear_opening_mark(&self, group: GroupId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.log_owners.lock().await.opening.remove(&group);
+        })
     }
 
     /// Erases the data of groups without a replica on this node. The cluster map must be known to be current.
-    pub(crate) async fn erase_unlisted_groups(&self) -> io::Result<()> {
-        let mut log_owners = self.log_owners.lock().await;
-        for (group, held) in log_owners.owners.clone() {
-            let is_used = self.get_by_group(group).is_some() || log_owners.opening.contains(&group);
-            if !is_used
-                && !self.ctx.routing_table().lists_replica(group, held.replica)
-                && self.has_stored_data(group).await?
-            {
-                self.erase_group_data(&mut log_owners, group).await?;
+    pub fn erase_unlisted_groups(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let mut log_owners = self.log_owners.lock().await;
+            for (group, held) in log_owners.owners.clone() {
+                let is_used = self.get_by_group(group).is_some() || log_owners.opening.contains(&group);
+                if !is_used
+                    && !self.ctx.routing_table().lists_replica(group, held.replica)
+                    && self.has_stored_data(group).await?
+                {
+                    self.erase_group_data(&mut log_owners, group).await?;
+                }
             }
-        }
-        // So long after a split or merge, no map that this node may start with lists its parents. The next save drops them.
-        let table = self.ctx.routing_table();
-        let is_forgotten = |shard| {
-            table.cluster_map().is_past_shard(shard) && table.cluster_map().present_or_past_shard(shard).is_none()
-        };
-        log_owners.owners.retain(|group, held| !held.is_retired || !is_forgotten(group.shard));
-        Ok(())
+            // So long after a split or merge, no map that this node may start with lists its parents. The next save drops them.
+            let table = self.ctx.routing_table();
+            let is_forgotten = |shard| {
+                table.cluster_map().is_past_shard(shard) && table.cluster_map().present_or_past_shard(shard).is_none()
+            };
+            log_owners.owners.retain(|group, held| !held.is_retired || !is_forgotten(group.shard));
+            Ok(())
+        })
     }
 
     /// Whether data is left of groups without a replica on this node.
-    pub(crate) async fn has_leftover_data(&self) -> bool {
-        let (held, table) = (self.log_owners.lock().await.owners.clone(), self.ctx.routing_table());
-        for (group, held) in held {
-            // A disk that does not answer may have some.
-            if !table.lists_replica(group, held.replica) && self.has_stored_data(group).await.unwrap_or(true) {
-                return true;
+    pub fn has_leftover_data(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let (held, table) = (self.log_owners.lock().await.owners.clone(), self.ctx.routing_table());
+            for (group, held) in held {
+                // A disk that does not answer may have some.
+                if !table.lists_replica(group, held.replica) && self.has_stored_data(group).await.unwrap_or(true) {
+                    return true;
+                }
             }
-        }
-        false
+            false
+        })
     }
 
     async fn has_stored_data(&self, group: GroupId) -> io::Result<bool> {

@@ -1,6 +1,7 @@
 //! The memory limit. The cluster chooses the eviction policy, each node says how much must go, and
 //! each shard's leader evicts. See [`crate::replica::write::eviction`].
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_io::transport::call::PeerCall;
@@ -12,19 +13,19 @@ use crate::replica::Shard;
 use crate::replica::write::capacity::ReplicaGrowthBudget;
 
 /// Tells a shard's leader by how many bytes the shard may grow at this node, or must shrink.
-pub(crate) const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
+pub const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
 
 impl LocalReplicas {
-    pub(crate) fn state_bytes(&self) -> u64 {
+    pub fn state_bytes(&self) -> u64 {
         self.capacity.used_bytes()
     }
 
-    pub(crate) fn set_eviction_policy(&self, policy: EvictionPolicy) {
+    pub fn set_eviction_policy(&self, policy: EvictionPolicy) {
         self.capacity.set_policy(policy);
     }
 
     /// Has the leaders of the data shards evict keys if this node is nearly full.
-    pub(crate) fn request_evictions(&self) {
+    pub fn request_evictions(&self) {
         for (shard, budget) in self.recompute_memory_budgets() {
             if let Some(budget) = budget {
                 self.send_memory_budget(&shard, budget.growth);
@@ -35,23 +36,25 @@ impl LocalReplicas {
 
     /// Recomputes the shards' memory budgets as writes come in, between two calls of
     /// [`LocalReplicas::request_evictions`]. Never returns.
-    pub(crate) async fn update_budgets_on_pressure(&self) {
-        loop {
-            self.capacity.wait_for_pressure().await;
-            let budgets = self.recompute_memory_budgets();
-            for (shard, budget) in &budgets {
-                // A replica that lags would ask for the same bytes again and again.
-                let is_current = shard.is_leader() && !self.capacity.is_over_limit_and_replicas_lag();
-                if let Some(budget) = budget.filter(|it| it.is_warm || is_current) {
-                    self.send_memory_budget(shard, budget.growth);
-                    if budget.growth < 0 {
-                        shard.trigger_eviction_entry();
+    pub fn update_budgets_on_pressure(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                self.capacity.wait_for_pressure().await;
+                let budgets = self.recompute_memory_budgets();
+                for (shard, budget) in &budgets {
+                    // A replica that lags would ask for the same bytes again and again.
+                    let is_current = shard.is_leader() && !self.capacity.is_over_limit_and_replicas_lag();
+                    if let Some(budget) = budget.filter(|it| it.is_warm || is_current) {
+                        self.send_memory_budget(shard, budget.growth);
+                        if budget.growth < 0 {
+                            shard.trigger_eviction_entry();
+                        }
                     }
                 }
+                let replicas = u32::try_from(budgets.len()).expect("shards are few");
+                tokio::time::sleep(limits::MEMORY_POLL_PER_REPLICA * replicas).await;
             }
-            let replicas = u32::try_from(budgets.len()).expect("shards are few");
-            tokio::time::sleep(limits::MEMORY_POLL_PER_REPLICA * replicas).await;
-        }
+        })
     }
 
     /// Returns the replicas of data shards, each with its budget for growth if the node's memory is half full.
@@ -83,7 +86,7 @@ impl LocalReplicas {
     }
 
     /// Takes a peer's limit on the growth of a shard that this node leads.
-    pub(crate) fn handle_memory_budget(&self, node: NodeId, group: GroupId, growth: i64) {
+    pub fn handle_memory_budget(&self, node: NodeId, group: GroupId, growth: i64) {
         if let Some(shard) = self.get_by_group(group) {
             shard.record_node_memory_budget(node, growth);
             shard.trigger_eviction_entry();

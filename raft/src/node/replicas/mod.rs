@@ -1,5 +1,5 @@
 //! The replicas on this node. [`LocalReplicas`] owns them and their shared resources. Other parts look
-//! them up here; only [`crate::cluster::membership`] opens and closes them.
+//! them up here; only the cluster's `membership` opens and closes them.
 //!
 //! Two replicas on one log would vote twice, so each group has a single opener: the holder of the
 //! join lock for the meta shard, and the task that follows the map for all others.
@@ -8,11 +8,12 @@
 //! opens, the node ends: only then do a service manager and an operator notice.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId};
@@ -48,13 +49,13 @@ use crate::replica::write::script_runner::ScriptRunner;
 use crate::replica::{Shard, ShardOpenParams, ShardStartError};
 
 mod admission;
-pub(crate) mod children;
+pub mod children;
 mod log_owners;
-pub(crate) mod memory;
+pub mod memory;
 pub mod snapshot;
 mod threads;
 
-pub(crate) use log_owners::LogOwnerReplicaByGroup;
+pub use log_owners::LogOwnerReplicaByGroup;
 
 /// Time until peers are asked again for the snapshot that a replica needs in order to open.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,7 +70,7 @@ const REOPEN_PATIENCE: Duration = Duration::from_secs(60);
 const REPAIR_PATIENCE: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OpenReplicaError {
+pub enum OpenReplicaError {
     #[error(transparent)]
     Storage(#[from] ShardRecoveryError),
     /// The local log is of a later replica than the cluster map lists for this node: a newer map will list that
@@ -90,15 +91,15 @@ pub(crate) enum OpenReplicaError {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ReplicaAssignment {
-    pub(crate) group: GroupId,
-    pub(crate) me: ReplicaId,
-    pub(crate) replicas: Vec<ReplicaId>,
+pub struct ReplicaAssignment {
+    pub group: GroupId,
+    pub me: ReplicaId,
+    pub replicas: Vec<ReplicaId>,
 }
 
 impl ReplicaAssignment {
     /// Returns this node's place in the meta shard of the cluster that it was claimed for.
-    pub(crate) fn for_meta_shard(claim: &BootstrapClaim) -> Self {
+    pub fn for_meta_shard(claim: &BootstrapClaim) -> Self {
         Self {
             group: GroupId::first_attempt(ShardId::META),
             me: ReplicaId::in_meta_shard(claim.node),
@@ -107,7 +108,7 @@ impl ReplicaAssignment {
     }
 }
 
-pub(crate) struct LocalReplicas {
+pub struct LocalReplicas {
     ctx: Arc<NodeContext>,
     /// The open replicas. Every request reads them, so they have no lock.
     shards: ArcSwap<BTreeMap<ShardId, Shard>>,
@@ -120,19 +121,19 @@ pub(crate) struct LocalReplicas {
     pacer: ProposalPacer,
     /// A permit for each read that may run off the runtimes.
     long_reads: Arc<Semaphore>,
-    pub(crate) capacity: NodeMemoryCapacity,
-    pub(crate) cursors: Arc<ScanCursors>,
-    pub(crate) script_runner: ScriptRunner,
+    pub capacity: NodeMemoryCapacity,
+    pub cursors: Arc<ScanCursors>,
+    pub script_runner: ScriptRunner,
     snapshot_queue: SnapshotQueue,
-    pub(crate) waits: KeyWaitQueues,
-    pub(crate) marks: MarkedStates,
-    pub(crate) threads: ReplicaThreads,
+    pub waits: KeyWaitQueues,
+    pub marks: MarkedStates,
+    pub threads: ReplicaThreads,
     lineage: Lineage,
     opened: Notify,
 }
 
 impl LocalReplicas {
-    pub(crate) fn new(ctx: Arc<NodeContext>, log_owners: LogOwnerReplicaByGroup) -> Self {
+    pub fn new(ctx: Arc<NodeContext>, log_owners: LogOwnerReplicaByGroup) -> Self {
         let headroom = MemoryHeadroom(ctx.io.memory).unless_overcommitted(ctx.config.settings.memory_bytes_max);
         Self {
             shards: ArcSwap::default(),
@@ -155,31 +156,33 @@ impl LocalReplicas {
         }
     }
 
-    pub(crate) fn get(&self, shard: ShardId) -> Option<Shard> {
+    pub fn get(&self, shard: ShardId) -> Option<Shard> {
         self.shards.load().get(&shard).cloned()
     }
 
-    pub(crate) fn get_by_group(&self, group: GroupId) -> Option<Shard> {
+    pub fn get_by_group(&self, group: GroupId) -> Option<Shard> {
         self.get(group.shard).filter(|shard| shard.group() == group)
     }
 
-    pub(crate) fn all(&self) -> Vec<Shard> {
+    pub fn all(&self) -> Vec<Shard> {
         self.shards.load().values().cloned().collect()
     }
 
     /// Returns the open replicas but those of shards that have been split or merged, whose keys count in their children.
-    pub(crate) fn serving(&self) -> Vec<Shard> {
+    pub fn serving(&self) -> Vec<Shard> {
         self.shards.load().values().filter(|shard| !shard.is_sealed()).cloned().collect()
     }
 
-    pub(crate) async fn wait_until_open(&self, shard: ShardId) -> Shard {
-        loop {
-            let opened = self.opened.notified();
-            if let Some(replica) = self.get(shard) {
-                return replica;
+    pub fn wait_until_open(&self, shard: ShardId) -> BoxFuture<'_, Shard> {
+        Box::pin(async move {
+            loop {
+                let opened = self.opened.notified();
+                if let Some(replica) = self.get(shard) {
+                    return replica;
+                }
+                opened.await;
             }
-            opened.await;
-        }
+        })
     }
 
     /// Takes the waiting linearizable reads of all shards, for one quorum check.
@@ -190,16 +193,16 @@ impl LocalReplicas {
     }
 
     /// Returns the shards whose replicas should be on this node and are not open.
-    pub(crate) fn unopened_shards(&self) -> Vec<ShardId> {
+    pub fn unopened_shards(&self) -> Vec<ShardId> {
         self.absent.lock().keys().copied().collect()
     }
 
-    pub(crate) fn why_unopened(&self, shard: ShardId) -> Option<String> {
+    pub fn why_unopened(&self, shard: ShardId) -> Option<String> {
         self.absent.lock().get(&shard).cloned()
     }
 
     /// Says why this node has no cluster map to route by.
-    pub(crate) fn no_map_refusal(&self) -> RequestRefusal {
+    pub fn no_map_refusal(&self) -> RequestRefusal {
         let shard = ShardId::META;
         if self.ctx.tasks.is_stopping() {
             return RequestRefusal::Stopping { node: self.ctx.node_id() };
@@ -212,7 +215,7 @@ impl LocalReplicas {
     }
 
     /// Returns the shards that hold keys, or a refusal if the cluster map is not known.
-    pub(crate) fn all_data_shard_ids_in_cluster(&self) -> Result<Vec<ShardId>, RequestRefusal> {
+    pub fn all_data_shard_ids_in_cluster(&self) -> Result<Vec<ShardId>, RequestRefusal> {
         let table = self.ctx.routing_table();
         if !table.has_cluster_map() {
             return Err(self.no_map_refusal());
@@ -221,7 +224,7 @@ impl LocalReplicas {
     }
 
     /// Whether the replica leads and a quorum has confirmed that recently.
-    pub(crate) fn is_confirmed_leader(&self, shard: &Shard) -> bool {
+    pub fn is_confirmed_leader(&self, shard: &Shard) -> bool {
         is_age_within(shard.ms_since_quorum_ack(), 2 * self.ctx.config.settings.election_max)
     }
 
@@ -229,41 +232,47 @@ impl LocalReplicas {
         self.reads_wait.notified().await;
     }
 
-    pub(crate) fn observe_clock(&self, node: NodeId, wall_ms: u64) {
+    pub fn observe_clock(&self, node: NodeId, wall_ms: u64) {
         let mut samples = self.clock_samples.lock();
         samples.observe(node, wall_ms, self.ctx.io.clock.boottime());
     }
 
     /// Sends the heartbeats of all shards together, so that they take one write per peer.
-    pub(crate) async fn run_heartbeat_ticker(&self) {
-        let mut beat = tokio::time::interval(self.ctx.config.settings.heartbeat);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            beat.tick().await;
-            self.ctx.stalls.observe();
-            self.forget_old_sealed();
-            self.all().iter().for_each(Shard::trigger_heartbeats);
-        }
+    pub fn run_heartbeat_ticker(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut beat = tokio::time::interval(self.ctx.config.settings.heartbeat);
+            beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                beat.tick().await;
+                self.ctx.stalls.observe();
+                self.forget_old_sealed();
+                self.all().iter().for_each(Shard::trigger_heartbeats);
+            }
+        })
     }
 
     /// Waits until the outcome of every local proposal is known, or until `deadline`.
-    pub(crate) async fn wait_for_proposals(&self, deadline: Instant) {
-        let shards = self.all();
-        let running = shards.iter().filter(|shard| shard.halt_reason().is_none());
-        if timeout_at(deadline, join_all(running.map(Shard::wait_for_proposals))).await.is_err() {
-            tracing::warn!("the outcome of some writes was unknown at shutdown");
-        }
+    pub fn wait_for_proposals(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let shards = self.all();
+            let running = shards.iter().filter(|shard| shard.halt_reason().is_none());
+            if timeout_at(deadline, join_all(running.map(Shard::wait_for_proposals))).await.is_err() {
+                tracing::warn!("the outcome of some writes was unknown at shutdown");
+            }
+        })
     }
 
     /// Stops all replicas. The meta shard goes first, and with it the task that opens the other replicas.
-    pub(crate) async fn stop_all(&self) {
-        while let Some(shard) = self.all().into_iter().next() {
-            self.set_replica(shard.group().shard, None);
-            shard.stop().await;
-        }
+    pub fn stop_all(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            while let Some(shard) = self.all().into_iter().next() {
+                self.set_replica(shard.group().shard, None);
+                shard.stop().await;
+            }
+        })
     }
 
-    pub(crate) fn fail_node_if_halted(&self) {
+    pub fn fail_node_if_halted(&self) {
         for shard in self.all() {
             if let Some(why) = shard.failure() {
                 let advice = "its log is kept; start the node again, and if it halts again, report the log lines above";
@@ -278,45 +287,47 @@ impl LocalReplicas {
 
     /// Opens a replica, with a peer's snapshot if necessary. Disk errors are retried for a while. `None`: the cluster
     /// map no longer lists the replica, or it cannot be opened and the node ends.
-    pub(crate) async fn open_or_repair(&self, assignment: &ReplicaAssignment) -> Option<Shard> {
-        let ReplicaAssignment { group, me, .. } = *assignment;
-        let (mut pause, mut give_up_at) = (REOPEN_BACKOFF_MIN, None);
-        loop {
-            let why = match self.try_open_or_repair(assignment).await {
-                Ok(shard) => return Some(shard),
-                Err(OpenReplicaError::Storage(ShardRecoveryError::Io { source, .. }))
-                    if is_disk_full_or_out_of_fds(&source)
-                        || Instant::now() < *give_up_at.get_or_insert(Instant::now() + REOPEN_PATIENCE) =>
-                {
-                    source.to_string()
-                }
-                Err(OpenReplicaError::StaleMap)
-                    if self.ctx.with_cluster_map(|map| {
-                        map.is_past_shard(group.shard) && map.running_shard(group.shard).is_none()
-                    }) =>
-                {
+    pub fn open_or_repair<'a>(&'a self, assignment: &'a ReplicaAssignment) -> BoxFuture<'a, Option<Shard>> {
+        Box::pin(async move {
+            let ReplicaAssignment { group, me, .. } = *assignment;
+            let (mut pause, mut give_up_at) = (REOPEN_BACKOFF_MIN, None);
+            loop {
+                let why = match self.try_open_or_repair(assignment).await {
+                    Ok(shard) => return Some(shard),
+                    Err(OpenReplicaError::Storage(ShardRecoveryError::Io { source, .. }))
+                        if is_disk_full_or_out_of_fds(&source)
+                            || Instant::now() < *give_up_at.get_or_insert(Instant::now() + REOPEN_PATIENCE) =>
+                    {
+                        source.to_string()
+                    }
+                    Err(OpenReplicaError::StaleMap)
+                        if self.ctx.with_cluster_map(|map| {
+                            map.is_past_shard(group.shard) && map.running_shard(group.shard).is_none()
+                        }) =>
+                    {
+                        self.absent.lock().remove(&group.shard);
+                        return None;
+                    }
+                    Err(error @ OpenReplicaError::StaleMap) => error.to_string(),
+                    Err(error) => {
+                        let what = format!("cannot be opened: {error}");
+                        self.fail_node(group.shard, &what);
+                        self.absent.lock().insert(group.shard, what);
+                        return None;
+                    }
+                };
+                tracing::warn!(%group, %why, "the replica cannot be opened yet");
+                let note = format!("cannot be opened yet: {why}; check the disk; retrying");
+                self.absent.lock().insert(group.shard, note);
+                if group.shard == ShardId::META {
+                    tokio::time::sleep(pause).await;
+                } else if tokio::time::timeout(pause, self.ctx.wait_until_unlisted(group, me)).await.is_ok() {
                     self.absent.lock().remove(&group.shard);
                     return None;
                 }
-                Err(error @ OpenReplicaError::StaleMap) => error.to_string(),
-                Err(error) => {
-                    let what = format!("cannot be opened: {error}");
-                    self.fail_node(group.shard, &what);
-                    self.absent.lock().insert(group.shard, what);
-                    return None;
-                }
-            };
-            tracing::warn!(%group, %why, "the replica cannot be opened yet");
-            let note = format!("cannot be opened yet: {why}; check the disk; retrying");
-            self.absent.lock().insert(group.shard, note);
-            if group.shard == ShardId::META {
-                tokio::time::sleep(pause).await;
-            } else if tokio::time::timeout(pause, self.ctx.wait_until_unlisted(group, me)).await.is_ok() {
-                self.absent.lock().remove(&group.shard);
-                return None;
+                pause = (2 * pause).min(REOPEN_BACKOFF_MAX);
             }
-            pause = (2 * pause).min(REOPEN_BACKOFF_MAX);
-        }
+        })
     }
 
     async fn try_open_or_repair(&self, assignment: &ReplicaAssignment) -> Result<Shard, OpenReplicaError> {
@@ -328,16 +339,20 @@ impl LocalReplicas {
 
     /// Stops a replica. It stays among the open replicas until it has stopped, so that a cancelled call cannot let a
     /// second replica open on the same log.
-    pub(crate) async fn close(&self, shard: &Shard) {
-        shard.stop().await;
-        self.keep_if_sealed(shard);
-        self.threads.release(shard.group().shard);
-        self.set_replica(shard.group().shard, None);
+    pub fn close<'a>(&'a self, shard: &'a Shard) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            shard.stop().await;
+            self.keep_if_sealed(shard);
+            self.threads.release(shard.group().shard);
+            self.set_replica(shard.group().shard, None);
+        })
     }
 
-    pub(crate) async fn close_for_rebuild(&self, shard: &Shard) {
-        self.absent.lock().insert(shard.group().shard, "differed from the majority, and is being rebuilt".into());
-        self.close(shard).await;
+    pub fn close_for_rebuild<'a>(&'a self, shard: &'a Shard) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.absent.lock().insert(shard.group().shard, "differed from the majority, and is being rebuilt".into());
+            self.close(shard).await;
+        })
     }
 
     fn insert(&self, shard: &Shard) {
@@ -395,19 +410,24 @@ impl LocalReplicas {
     }
 
     /// Opens a replica. `None`: its snapshots are gone.
-    pub(crate) async fn open(&self, assignment: &ReplicaAssignment) -> Result<Option<Shard>, OpenReplicaError> {
-        let ReplicaAssignment { group, me, .. } = *assignment;
-        // A node keeps one replica of the meta shard for life.
-        if group.shard == ShardId::META {
-            return self.recover_and_start_replica(assignment).await;
-        }
-        let is_own = self.claim_log_unless_newer_owner(group, me).await;
-        if !is_own.map_err(|source| ShardRecoveryError::Io { group, source })? {
-            return Err(OpenReplicaError::StaleMap);
-        }
-        let opened = self.recover_and_start_replica(assignment).await;
-        self.clear_opening_mark(group).await;
-        opened
+    pub fn open<'a>(
+        &'a self,
+        assignment: &'a ReplicaAssignment,
+    ) -> BoxFuture<'a, Result<Option<Shard>, OpenReplicaError>> {
+        Box::pin(async move {
+            let ReplicaAssignment { group, me, .. } = *assignment;
+            // A node keeps one replica of the meta shard for life.
+            if group.shard == ShardId::META {
+                return self.recover_and_start_replica(assignment).await;
+            }
+            let is_own = self.claim_log_unless_newer_owner(group, me).await;
+            if !is_own.map_err(|source| ShardRecoveryError::Io { group, source })? {
+                return Err(OpenReplicaError::StaleMap);
+            }
+            let opened = self.recover_and_start_replica(assignment).await;
+            self.clear_opening_mark(group).await;
+            opened
+        })
     }
 
     /// Reads a replica's stored state. The child of a split or merge that has none is derived from its parents, which
@@ -500,18 +520,18 @@ impl LocalReplicas {
     }
 
     /// Returns how many bytes of recent events each replica may keep.
-    pub(crate) fn watch_history_bytes_max(&self) -> usize {
+    pub fn watch_history_bytes_max(&self) -> usize {
         self.ctx.routing_table().watch_history_shares(self.ctx.node_id()).replica_bytes
     }
 
     /// Gives the replicas their shares of the memory for events, after the node's shards have changed.
-    pub(crate) fn divide_watch_history(&self) {
+    pub fn divide_watch_history(&self) {
         let bytes_max = self.watch_history_bytes_max();
         self.serving().iter().for_each(|shard| shard.limit_watch_history(bytes_max));
     }
 
-    #[cfg(test)]
-    pub(crate) fn snapshot_and_read_queues(&self) -> (&SnapshotQueue, &Semaphore) {
+    #[cfg(feature = "test-hooks")]
+    pub fn snapshot_and_read_queues(&self) -> (&SnapshotQueue, &Semaphore) {
         (&self.snapshot_queue, &self.long_reads)
     }
 }
@@ -524,4 +544,10 @@ fn script_host(ctx: &Arc<NodeContext>) -> ScriptHost {
         };
         ctx.upgrade().and_then(fewest_replicas).unwrap_or(0) / 2
     })
+}
+
+impl fmt::Debug for LocalReplicas {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocalReplicas").finish_non_exhaustive()
+    }
 }

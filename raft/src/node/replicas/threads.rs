@@ -15,7 +15,7 @@ use crate::replica::load::ReplicaLoad;
 const REPLICA_PERMILLE: u64 = 50;
 
 #[derive(Debug)]
-pub(crate) struct ReplicaThreads {
+pub struct ReplicaThreads {
     pool: RuntimeHandlePool,
     assigned: Mutex<BTreeMap<ShardId, (usize, Arc<ReplicaLoad>)>>,
 }
@@ -51,7 +51,7 @@ impl ReplicaThreads {
         self.assigned.lock().get(&shard).map_or(0, |(thread, _)| thread % self.pool.active_count())
     }
 
-    pub(crate) fn report(&self) -> NodeLoad {
+    pub fn report(&self) -> NodeLoad {
         let (mut threads, mut shards) = (vec![0_u16; self.pool.count()], Vec::new());
         for (shard, (thread, load)) in self.assigned.lock().iter() {
             let permille = load.permille();

@@ -134,7 +134,7 @@ fn campaign_interval_ms(voters: &[NodeId], leader: NodeId, me: NodeId) -> Range<
 /// Whether a restarted replica stays out of elections until the leader leases that it granted earlier expire. False
 /// only for a mutant, and in the test that shows why that guard is needed.
 pub(crate) fn honours_earlier_leases() -> bool {
-    #[cfg(test)]
+    #[cfg(feature = "test-hooks")]
     if !knob::is_guard_enabled() {
         return false;
     }
@@ -169,7 +169,7 @@ impl RestartElectionGuard {
 
 impl Shard {
     /// Rejects election requests while a leader lease that the replica granted before its restart may still hold.
-    pub(crate) fn check_restart_guard(&self) -> Result<(), PeerRequestRefusal> {
+    pub fn check_restart_guard(&self) -> Result<(), PeerRequestRefusal> {
         if self.inner.restart_guard.is_active() {
             let text = format!("{} has just started; it stays out of elections for one lease", self.replica_id());
             return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, text));
@@ -179,7 +179,7 @@ impl Shard {
 }
 
 /// A switch that lets tests show why the guard is needed.
-#[cfg(test)]
+#[cfg(feature = "test-hooks")]
 pub mod knob {
     use std::cell::Cell;
 

@@ -24,6 +24,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::{Instant as _, ServerState};
@@ -35,7 +36,7 @@ use crate::replica::Shard;
 use crate::replica::types::{self, OpenraftTypeConfig, RaftLogId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LeadershipView {
+pub struct LeadershipView {
     pub state: ServerState,
     /// Who leads, as far as the replica knows.
     pub leader: Option<ReplicaId>,
@@ -43,7 +44,7 @@ pub(crate) struct LeadershipView {
 }
 
 impl Shard {
-    pub(crate) fn leadership(&self) -> LeadershipView {
+    pub fn leadership(&self) -> LeadershipView {
         let metrics = self.inner.server_metrics.borrow_watched();
         LeadershipView {
             state: metrics.state,
@@ -54,12 +55,12 @@ impl Shard {
 
     /// Returns the term of the leader, if one is known, and an index that is committed. What is proposed from now on
     /// comes after this position.
-    pub(crate) fn leader_position(&self) -> Option<LogPosition> {
+    pub fn leader_position(&self) -> Option<LogPosition> {
         let LeadershipView { leader, term, .. } = self.leadership();
         leader.map(|_| LogPosition { term, index: self.inner.replica.applied_position().map_or(0, |it| it.index) })
     }
 
-    pub(crate) fn role(&self) -> ReplicaRole {
+    pub fn role(&self) -> ReplicaRole {
         if self.halt_reason().is_some() {
             return ReplicaRole::Halted;
         }
@@ -74,7 +75,7 @@ impl Shard {
 
     /// Returns the milliseconds since a majority last confirmed that this replica leads, if it does. A sole voter is
     /// its own majority and sends nothing to be acknowledged.
-    pub(crate) fn ms_since_quorum_ack(&self) -> Option<u64> {
+    pub fn ms_since_quorum_ack(&self) -> Option<u64> {
         let metrics = self.inner.metrics.borrow_watched();
         let is_alone = voter_sets_from_metrics(&metrics).iter().all(|set| *set == [self.replica_id().node()]);
         if is_alone && metrics.state == ServerState::Leader {
@@ -85,7 +86,7 @@ impl Shard {
     }
 
     /// Returns whether the local replica leads, as far as it knows.
-    pub(crate) fn is_leader(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.inner.metrics.borrow_watched().state == ServerState::Leader
     }
 
@@ -111,17 +112,21 @@ impl Shard {
     }
 
     /// Waits until what [`Shard::leadership`] returns may have changed.
-    pub(crate) async fn wait_leadership_change(&self) {
-        self.wait_leadership_change_from(&self.leadership()).await;
+    pub fn wait_leadership_change(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.wait_leadership_change_from(&self.leadership()).await;
+        })
     }
 
     /// Waits until the replica's view of leadership differs from `before`: for callers that acted on that view, which
     /// another thread may have changed.
-    pub(crate) async fn wait_leadership_change_from(&self, before: &LeadershipView) {
-        let mut changes = self.inner.leadership_changes.subscribe();
-        while *before == self.leadership() {
-            changes.changed().await.expect("the shard keeps the sender");
-        }
+    pub fn wait_leadership_change_from<'a>(&'a self, before: &'a LeadershipView) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let mut changes = self.inner.leadership_changes.subscribe();
+            while *before == self.leadership() {
+                changes.changed().await.expect("the shard keeps the sender");
+            }
+        })
     }
 
     /// Waits until this replica does not lead.
@@ -145,7 +150,7 @@ impl Shard {
     }
 
     /// Returns the voters in effect: one set, or two while the membership is joint.
-    pub(crate) fn voter_sets(&self) -> Vec<Vec<NodeId>> {
+    pub fn voter_sets(&self) -> Vec<Vec<NodeId>> {
         voter_sets_from_metrics(&self.inner.metrics.borrow_watched())
     }
 }
@@ -158,7 +163,7 @@ pub(crate) fn voter_sets_from_metrics(metrics: &RaftMetrics<OpenraftTypeConfig>)
 
 /// A follower or learner, as its leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FollowerProgress {
+pub struct FollowerProgress {
     pub replica: ReplicaId,
     pub is_voter: bool,
     /// The index of the follower's last entry, by its last reply.
@@ -177,7 +182,7 @@ impl FollowerProgress {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LocalLeaderTransferError {
+pub enum LocalLeaderTransferError {
     /// The local replica does not lead. Nothing was done.
     #[error("the replica here does not lead")]
     NotLeader,
@@ -242,27 +247,29 @@ impl Shard {
 
     /// Like [`Shard::transfer_leadership`], but the target may have to catch up first: for a leader that is leaving
     /// anyway.
-    pub(crate) async fn hand_over_leadership(
+    pub fn hand_over_leadership(
         &self,
         node: NodeId,
         deadline: Instant,
-    ) -> Result<(), LocalLeaderTransferError> {
-        let Some(FollowerProgress { replica, .. }) = self.validate_transfer_target(node)? else { return Ok(()) };
-        if self.raft().trigger().transfer_leader(replica.0).await.is_err() {
-            return Err(LocalLeaderTransferError::Halted);
-        }
-        let settled = deadline.min(Instant::now() + 2 * self.inner.timers.election_max);
-        // The result shows in who leads.
-        drop(timeout_at(settled, self.wait_for_other_leader()).await);
-        let leader = self.leadership().leader;
-        if leader == Some(replica) {
-            return Ok(());
-        }
-        Err(LocalLeaderTransferError::TimedOut { node, leader: leader.map(ReplicaId::node) })
+    ) -> BoxFuture<'_, Result<(), LocalLeaderTransferError>> {
+        Box::pin(async move {
+            let Some(FollowerProgress { replica, .. }) = self.validate_transfer_target(node)? else { return Ok(()) };
+            if self.raft().trigger().transfer_leader(replica.0).await.is_err() {
+                return Err(LocalLeaderTransferError::Halted);
+            }
+            let settled = deadline.min(Instant::now() + 2 * self.inner.timers.election_max);
+            // The result shows in who leads.
+            drop(timeout_at(settled, self.wait_for_other_leader()).await);
+            let leader = self.leadership().leader;
+            if leader == Some(replica) {
+                return Ok(());
+            }
+            Err(LocalLeaderTransferError::TimedOut { node, leader: leader.map(ReplicaId::node) })
+        })
     }
 
     /// Returns the progress of the shard's other replicas, if the local replica leads.
-    pub(crate) fn followers(&self) -> Option<Vec<FollowerProgress>> {
+    pub fn followers(&self) -> Option<Vec<FollowerProgress>> {
         let metrics = self.inner.metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
         let end = |last: Option<u64>| last.map_or(0, |index| index + 1);

@@ -13,6 +13,7 @@
 
 use std::collections::VecDeque;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::LogPosition;
@@ -52,7 +53,7 @@ struct WatchEventChunk {
 }
 
 impl ShardEventHistory {
-    pub(crate) fn new(start: WatchEventCursor, bytes_max: usize) -> Self {
+    pub fn new(start: WatchEventCursor, bytes_max: usize) -> Self {
         Self { ring: Mutex::new(WatchEventRing::new(start, bytes_max)), grown: Notify::new() }
     }
 
@@ -81,7 +82,7 @@ impl ShardEventHistory {
     }
 
     /// Appends an unfiltered page of watch events that another node read from this history's end.
-    pub(crate) fn append_page(&self, page: &WatchEventPage) {
+    pub fn append_page(&self, page: &WatchEventPage) {
         let mut ring = self.ring.lock();
         if ring.end < page.start {
             *ring = WatchEventRing::new(page.start, ring.bytes_max);
@@ -105,7 +106,7 @@ impl ShardEventHistory {
         self.grown.notify_waiters();
     }
 
-    pub(crate) fn is_sealed(&self) -> bool {
+    pub fn is_sealed(&self) -> bool {
         self.end_cursor() == WatchEventCursor::SEALED
     }
 
@@ -114,13 +115,13 @@ impl ShardEventHistory {
     }
 
     /// Returns the cursor after the newest event.
-    pub(crate) fn end_cursor(&self) -> WatchEventCursor {
+    pub fn end_cursor(&self) -> WatchEventCursor {
         self.ring.lock().end
     }
 
     /// Returns the events from `from` on of keys with `prefix`, in any database. If the first are gone, the page starts
     /// later.
-    pub(crate) fn read_page(&self, from: WatchEventCursor, prefix: &[u8]) -> WatchEventPage {
+    pub fn read_page(&self, from: WatchEventCursor, prefix: &[u8]) -> WatchEventPage {
         let ring = self.ring.lock();
         let start = from.max(ring.start);
         let (mut records, mut scanned, mut end) = (Vec::new(), 0, start.max(ring.end));
@@ -142,14 +143,16 @@ impl ShardEventHistory {
         WatchEventPage { start, end, records: records.into() }
     }
 
-    pub(crate) async fn wait_for_events_after(&self, cursor: WatchEventCursor) {
-        loop {
-            let grown = self.grown.notified();
-            if cursor < self.end_cursor() {
-                return;
+    pub fn wait_for_events_after(&self, cursor: WatchEventCursor) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                let grown = self.grown.notified();
+                if cursor < self.end_cursor() {
+                    return;
+                }
+                grown.await;
             }
-            grown.await;
-        }
+        })
     }
 }
 

@@ -37,7 +37,7 @@ pub struct WatchEventCursor {
 
 impl WatchEventCursor {
     /// The cursor after all events of a sealed shard. The events of its slots go on in its children.
-    pub(crate) const SEALED: Self = Self { index: u64::MAX, offset: 0 };
+    pub const SEALED: Self = Self { index: u64::MAX, offset: 0 };
 
     /// Returns the cursor after all events of the entry at `index`.
     pub(crate) fn after_entry(index: u64) -> Self {
@@ -45,7 +45,7 @@ impl WatchEventCursor {
     }
 
     /// Returns the cursor after all events of the entries up to `applied`.
-    pub(crate) fn after_applied(applied: Option<LogPosition>) -> Self {
+    pub fn after_applied(applied: Option<LogPosition>) -> Self {
         applied.map_or_else(Self::default, |applied| Self::after_entry(applied.index))
     }
 
@@ -67,21 +67,21 @@ pub struct WatchEventPage {
 
 impl WatchEventPage {
     /// Returns the page that starts and ends at `cursor`.
-    pub(crate) fn empty(cursor: WatchEventCursor) -> Self {
+    pub fn empty(cursor: WatchEventCursor) -> Self {
         Self { start: cursor, end: cursor, records: Bytes::new() }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
     /// Whether the page ended because of its size, so that more events are likely to follow.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         limits::HISTORY_PAGE_BYTES <= self.records.len()
     }
 
     /// Removes the first event, and moves the start past it.
-    pub(crate) fn pop(&mut self) -> Option<KeyEvent> {
+    pub fn pop(&mut self) -> Option<KeyEvent> {
         self.try_pop().expect("pages are validated when they are decoded")
     }
 

@@ -46,7 +46,7 @@ use super::types::{OpenraftTypeConfig, RaftVote};
 use crate::replica::write::pacer::ProposalPacer;
 
 mod deferral;
-pub(crate) mod serve;
+pub mod serve;
 mod snapshot;
 mod stream;
 

@@ -13,7 +13,7 @@ use crate::replica::rpc::messages::{AppendResponse, RaftCall, RaftRequest, RaftR
 use crate::replica::types::OpenraftTypeConfig;
 
 /// Serves a Raft call with the local replica of the frame's group, if the message is addressed to that replica.
-pub(crate) fn serve_raft<Message: Send + 'static, Answer: 'static, F>(
+pub fn serve_raft<Message: Send + 'static, Answer: 'static, F>(
     call: RaftCall<Message, Answer>,
     replica: Result<Shard, PeerRequestRefusal>,
     body: Bytes,
@@ -33,7 +33,7 @@ where
 
 impl Shard {
     /// Appends a leader's entries, if `reserve` finds space for them. A heartbeat needs none.
-    pub(crate) async fn handle_append<Reservation>(
+    pub async fn handle_append<Reservation>(
         self,
         request: AppendEntriesRequest<OpenraftTypeConfig>,
         reserve: impl FnOnce() -> Result<Reservation, PeerRequestRefusal>,
@@ -42,24 +42,28 @@ impl Shard {
         self.raft().append_entries(request).await.map(AppendResponse::from).map_err(|error| halted_refusal(&error))
     }
 
-    pub(crate) async fn handle_vote(
+    pub fn handle_vote(
         self,
         request: VoteRequest<OpenraftTypeConfig>,
-    ) -> Result<VoteResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
-        self.check_restart_guard()?;
-        self.raft().vote(request).await.map_err(|error| halted_refusal(&error))
+    ) -> BoxFuture<'static, Result<VoteResponse<OpenraftTypeConfig>, PeerRequestRefusal>> {
+        Box::pin(async move {
+            self.check_restart_guard()?;
+            self.raft().vote(request).await.map_err(|error| halted_refusal(&error))
+        })
     }
 
-    pub(crate) async fn handle_pre_vote(
+    pub fn handle_pre_vote(
         self,
         request: VoteRequest<OpenraftTypeConfig>,
-    ) -> Result<VoteResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
-        self.check_restart_guard()?;
-        self.raft().pre_vote(request).await.map_err(|error| halted_refusal(&error))
+    ) -> BoxFuture<'static, Result<VoteResponse<OpenraftTypeConfig>, PeerRequestRefusal>> {
+        Box::pin(async move {
+            self.check_restart_guard()?;
+            self.raft().pre_vote(request).await.map_err(|error| halted_refusal(&error))
+        })
     }
 
     /// Campaigns at the leader's request. `note_transfer` runs first, unless the replica stays out of elections.
-    pub(crate) async fn handle_transfer_leader(
+    pub async fn handle_transfer_leader(
         self,
         request: TransferLeaderRequest<OpenraftTypeConfig>,
         note_transfer: impl FnOnce(),

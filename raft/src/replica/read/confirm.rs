@@ -47,7 +47,7 @@ use crate::replica::{Shard, types};
 
 /// A leader's request that its voters confirm its vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct QuorumCheck {
+pub struct QuorumCheck {
     /// The vote that the leader leads with.
     pub vote: Vote,
     /// Who must confirm the vote: a majority of each set.
@@ -58,9 +58,9 @@ pub(crate) struct QuorumCheck {
 
 /// The vote that a replica had stored at some moment. It had voted for nobody above that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StoredVote {
+pub struct StoredVote {
     pub(crate) replica: ReplicaId,
-    pub(crate) vote: Vote,
+    pub vote: Vote,
 }
 
 layout!(struct StoredVote { replica, vote });
@@ -70,7 +70,7 @@ type ReplicaIds = SmallVec<[ReplicaId; 3]>;
 
 impl Shard {
     /// Returns the quorum check to send to the peers. `None`: no such check can confirm this replica as leader now.
-    pub(crate) fn new_quorum_check_if_leader(&self) -> Option<QuorumCheck> {
+    pub fn new_quorum_check_if_leader(&self) -> Option<QuorumCheck> {
         if self.halt_reason().is_some() {
             return None;
         }
@@ -109,18 +109,18 @@ impl Shard {
     }
 
     /// Returns whether `to` is the local replica, and has voted for nobody above `vote`.
-    pub(crate) fn has_seen_no_higher_vote(&self, to: ReplicaId, vote: Vote) -> bool {
+    pub fn has_seen_no_higher_vote(&self, to: ReplicaId, vote: Vote) -> bool {
         self.stored_vote().is_some_and(|stored| stored.replica == to && stored.vote <= vote)
     }
 
     /// Returns this replica's vote, unless the replica can confirm no leader.
-    pub(crate) fn stored_vote(&self) -> Option<StoredVote> {
+    pub fn stored_vote(&self) -> Option<StoredVote> {
         let vote = self.log().state().vote.filter(|_| self.halt_reason().is_none())?;
         Some(StoredVote { replica: self.replica_id(), vote })
     }
 
     /// Returns whether this replica leads, and has a majority with the vote that came with a forwarded read.
-    pub(crate) fn has_majority_with(&self, sender: StoredVote) -> bool {
+    pub fn has_majority_with(&self, sender: StoredVote) -> bool {
         self.new_quorum_check_if_leader().is_some_and(|mut check| {
             check.add_confirmation(sender.replica);
             sender.vote <= check.vote && check.is_confirmed() || Mutant::SenderIsMajority.is_enabled()

@@ -69,7 +69,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn prepared_parts(&self) -> Vec<PartId> {
+    pub fn prepared_parts(&self) -> Vec<PartId> {
         self.read_applied_state().state.prepared_parts().collect()
     }
 

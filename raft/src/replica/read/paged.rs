@@ -16,7 +16,7 @@ use crate::replica::Shard;
 use crate::replica::lookup::{LockedSlots, ReadQuery, ShardReadError, UnconfirmedReadResult};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PagedQuery {
+pub enum PagedQuery {
     Call(RedisCall),
     /// The keys that have one of the disjoint `prefixes`, and match `pattern`.
     Keys {
@@ -35,9 +35,9 @@ layout!(enum PagedQuery, "query" { 1 => Call(call), 2 => Keys { db: DATABASE, pr
 
 /// A query, and the memory that a reply may take if it must be built.
 #[derive(Debug)]
-pub(crate) struct PagedRead {
-    pub(crate) query: PagedQuery,
-    pub(crate) memory_bytes_max: usize,
+pub struct PagedRead {
+    pub query: PagedQuery,
+    pub memory_bytes_max: usize,
 }
 
 /// Hits and misses were counted by the read that found the reply too large.

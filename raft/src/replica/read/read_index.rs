@@ -44,6 +44,7 @@
 //! read retries until its deadline. A replica that has not reached the index by then fails the read, as does one
 //! that has halted.
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{LogTime, NodeId, Revision};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
@@ -59,7 +60,7 @@ use crate::replica::response::{FreshnessGuarantee, ShardResponse};
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{RaftCall, raft_call};
 
-pub(crate) const READ_INDEX: RaftCall<(), ReadIndexResponse> = raft_call(PeerRequestKind::ReadIndex);
+pub const READ_INDEX: RaftCall<(), ReadIndexResponse> = raft_call(PeerRequestKind::ReadIndex);
 
 /// A leader's reply to a read index request.
 ///
@@ -114,7 +115,7 @@ pub(crate) async fn run_read_index_loop(shard: Shard) {
 
 impl Shard {
     /// Looks `query` up, linearizably, at this replica, which need not lead.
-    pub(crate) async fn read_by_index<Q: ReadQuery>(
+    pub async fn read_by_index<Q: ReadQuery>(
         &self,
         query: &Q,
         deadline: Instant,
@@ -144,21 +145,25 @@ impl Shard {
 
     /// Returns the cursor after all events that any replica had applied before the call. `None`: no leader confirms one
     /// now.
-    pub(crate) async fn confirmed_cursor(&self) -> Option<WatchEventCursor> {
-        let ReadIndexResponse { index, is_sealed, .. } = self.inner.indexes.request().await.ok()??;
-        Some(if is_sealed { WatchEventCursor::SEALED } else { WatchEventCursor::after_entry(index) })
+    pub fn confirmed_cursor(&self) -> BoxFuture<'_, Option<WatchEventCursor>> {
+        Box::pin(async move {
+            let ReadIndexResponse { index, is_sealed, .. } = self.inner.indexes.request().await.ok()??;
+            Some(if is_sealed { WatchEventCursor::SEALED } else { WatchEventCursor::after_entry(index) })
+        })
     }
 
     /// Returns a cursor by which every write that was acknowledged or read before the call is applied. The read index
     /// is not enough: a commit across shards takes effect when it is decided, and its part in this shard may only be
     /// prepared.
-    pub(crate) async fn settled_cursor(&self, deadline: Instant) -> Option<WatchEventCursor> {
-        let index = self.inner.indexes.request().await.ok()??;
-        self.wait_for_read_index(&index, deadline).await.ok()?;
-        self.wait_for_finish(deadline).await.ok()?;
-        let content = self.read_applied_state();
-        let applied = content.position.map(|position| WatchEventCursor::after_entry(position.index));
-        content.state.seal().map(|_| WatchEventCursor::SEALED).or(applied)
+    pub fn settled_cursor(&self, deadline: Instant) -> BoxFuture<'_, Option<WatchEventCursor>> {
+        Box::pin(async move {
+            let index = self.inner.indexes.request().await.ok()??;
+            self.wait_for_read_index(&index, deadline).await.ok()?;
+            self.wait_for_finish(deadline).await.ok()?;
+            let content = self.read_applied_state();
+            let applied = content.position.map(|position| WatchEventCursor::after_entry(position.index));
+            content.state.seal().map(|_| WatchEventCursor::SEALED).or(applied)
+        })
     }
 
     async fn wait_for_read_index(&self, index: &ReadIndexResponse, deadline: Instant) -> Result<(), ShardReadError> {
@@ -192,12 +197,14 @@ impl Shard {
         }
     }
 
-    pub(crate) async fn handle_read_index(self, from: NodeId) -> Result<ReadIndexResponse, PeerRequestRefusal> {
-        let refuse =
-            || PeerRequestRefusal::new(PeerRefusalReason::NotNow, "this replica could not confirm its leadership");
-        let response = self.local_read_index().await.ok_or_else(refuse)?;
-        self.inner.network.announce_commit_to(from, response.index);
-        Ok(response)
+    pub fn handle_read_index(self, from: NodeId) -> BoxFuture<'static, Result<ReadIndexResponse, PeerRequestRefusal>> {
+        Box::pin(async move {
+            let refuse =
+                || PeerRequestRefusal::new(PeerRefusalReason::NotNow, "this replica could not confirm its leadership");
+            let response = self.local_read_index().await.ok_or_else(refuse)?;
+            self.inner.network.announce_commit_to(from, response.index);
+            Ok(response)
+        })
     }
 
     /// Returns the index and time required by a read that arrived before the call.

@@ -3,26 +3,21 @@
 //! A scan iterates over a view of the state, which is free to take, so it holds no lock. It stops at the
 //! first limit reached (keys returned, bytes, or keys examined), and reports how far it got.
 //!
-//! A collection too large for a page is cloned instead, and read in [`CollectionItemPage`]s.
+//! A collection too large for a page is cloned instead, and read in [pages](steadfast_state::commands::item_page).
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits::{self, VALUE_BYTES_MAX};
 use steadfast_codec::types::{Database, Key, LogTime, Revision, SlotMapEpoch, TtlMs};
-use steadfast_state::commands::number;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 use steadfast_state::values::collection::{Collection, KeyContent, ValueType};
-use steadfast_state::values::map::FieldPair;
-use steadfast_state::values::zset::ScoredMember;
 use tokio::time::Instant;
 
 use crate::replica::Shard;
 use crate::replica::lookup::{LockedSlots, ShardReadError};
 use crate::replica::read::stale::StalenessBounds;
-
-const ITEM_PAGE_ELEMENTS: usize = 4_096;
-const ITEM_PAGE_BYTES: usize = 256 << 10;
 
 /// One page of a shard's keys to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,73 +58,24 @@ pub struct ListedKey {
     pub expires_in: Option<TtlMs>,
 }
 
-/// Consecutive items of a collection, as an export has them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CollectionItemPage {
-    /// The items: fields alternate with values, and members with scores.
-    pub elements: Vec<Bytes>,
-    /// When each field expires, if any field of the hash has a deadline. 0 is never.
-    pub field_deadlines: Option<Vec<u64>>,
-    /// The index of the next item. `None`: there are no more.
-    pub next: Option<u64>,
-}
-
-impl CollectionItemPage {
-    /// Returns the items from index `start` on, without fields that have expired by `now`. So a page may be empty
-    /// without being the last.
-    pub fn from_collection(collection: &Collection, start: u64, now: LogTime) -> Self {
-        let len = collection.len();
-        let start = usize::try_from(start).unwrap_or(usize::MAX).min(len);
-        let mut page =
-            Self { field_deadlines: collection.first_field_deadline().map(|_| Vec::new()), ..Self::default() };
-        let (words, mut bytes) = (&mut page.elements, 0);
-        for (index, entry) in (start..).zip(collection.items_from(start)) {
-            if ITEM_PAGE_ELEMENTS <= words.len() || ITEM_PAGE_BYTES <= bytes {
-                page.next = Some(index as u64);
-                break;
-            }
-            bytes += entry.len();
-            if let Some(ends) = &mut page.field_deadlines {
-                match collection.item_deadline(entry) {
-                    Some(end) if end <= now => continue,
-                    end => ends.push(end.map_or(0, |end| end.0)),
-                }
-            }
-            match collection.kind() {
-                ValueType::String | ValueType::List | ValueType::Stream | ValueType::Bloom => {
-                    words.push(entry.to_bytes());
-                }
-                ValueType::Hash => {
-                    let FieldPair { name, value } = FieldPair::decode(entry);
-                    words.extend([name.to_bytes(), value.to_bytes()]);
-                }
-                ValueType::Set => words.push(FieldPair::decode(entry).name.to_bytes()),
-                ValueType::SortedSet => {
-                    let ScoredMember { member, score } = ScoredMember::decode(entry);
-                    words.extend([member.to_bytes(), number::format_float(score).into()]);
-                }
-            }
-        }
-        page
-    }
-}
-
 impl Shard {
     /// Returns a clone of a key's collection, the state's time and the key's time to live, once the
     /// local state has `min_applied` mutations.
-    pub(crate) async fn clone_collection(
-        &self,
-        key: &Key,
+    pub fn clone_collection<'a>(
+        &'a self,
+        key: &'a Key,
         min_applied: Revision,
         deadline: Instant,
-    ) -> Result<Option<(Collection, LogTime, Option<TtlMs>)>, ShardReadError> {
-        self.wait_for_revision(min_applied, deadline).await?;
-        let view = self.unlocked_view(|state| state.get(key).map(drop), deadline).await?;
-        let stored = view.get(key)?;
-        // The state's time does not advance without writes, but TTLs keep running.
-        let now = self.time().current_log_time().map_or(view.now(), |current| current.max(view.now()));
-        let left = |due: LogTime| TtlMs(due.0.saturating_sub(now.0).max(1));
-        Ok(stored.and_then(|it| Some((it.as_collection()?.into_owned(), view.now(), it.deadline().map(left)))))
+    ) -> BoxFuture<'a, Result<Option<(Collection, LogTime, Option<TtlMs>)>, ShardReadError>> {
+        Box::pin(async move {
+            self.wait_for_revision(min_applied, deadline).await?;
+            let view = self.unlocked_view(|state| state.get(key).map(drop), deadline).await?;
+            let stored = view.get(key)?;
+            // The state's time does not advance without writes, but TTLs keep running.
+            let now = self.time().current_log_time().map_or(view.now(), |current| current.max(view.now()));
+            let left = |due: LogTime| TtlMs(due.0.saturating_sub(now.0).max(1));
+            Ok(stored.and_then(|it| Some((it.as_collection()?.into_owned(), view.now(), it.deadline().map(left)))))
+        })
     }
 
     pub(crate) async fn scan_linearizable(

@@ -182,7 +182,7 @@ impl Shard {
 
     /// Whether the replica has applied all that its leader had committed [`CAUGHT_UP_STALENESS_MAX`] ago, or at any
     /// time since. Never before the leader has confirmed its state once since the start.
-    pub(crate) fn is_caught_up(&self) -> bool {
+    pub fn is_caught_up(&self) -> bool {
         self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
     }
 
@@ -197,15 +197,15 @@ impl Shard {
     }
 
     /// Returns the staleness that a child would admit which began from this replica now.
-    #[cfg(test)]
-    pub(crate) fn staleness_of_new_child(&self) -> Option<Duration> {
+    #[cfg(feature = "test-hooks")]
+    pub fn staleness_of_new_child(&self) -> Option<Duration> {
         let child = StalenessTracker::new(Arc::clone(&self.inner.freshness.clock));
         child.inherit([&self.inner.freshness].into_iter());
         child.current_staleness_bound()
     }
 
     /// Returns the replica's recent watch events, unless it has halted or fallen behind its leader.
-    pub(crate) fn watch_history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
+    pub fn watch_history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
         let is_fresh =
             self.is_sealed() || self.inner.freshness.current_staleness_bound()? <= limits::WATCH_STALENESS_MAX;
         (is_fresh && self.halt_reason().is_none()).then(|| Arc::clone(&self.inner.replica.history))

@@ -11,7 +11,7 @@
 //! Checking first would not do: a shard could lose its leader before the instant, and miss a write that precedes one
 //! which the read finds in another shard.
 
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use rand::RngExt as _;
 use steadfast_codec::types::Vote;
 use steadfast_state::context::CommandContext;
@@ -28,11 +28,16 @@ type ShardReplies = ShardResponse<Vec<RedisReply>>;
 
 /// Returns the replies to as many of each shard's calls as are quick to answer. `None`: a replica does not lead, or
 /// something would have to be waited for. The shards must differ.
-pub(crate) async fn read(reads: &[(&Shard, &Vec<RedisCall>)], deadline: Instant) -> Option<Vec<ShardReplies>> {
-    let votes = leading_votes(reads)?;
-    let found = read_at_one_instant(reads)?;
-    try_join_all(reads.iter().map(|(shard, _)| shard.linearizable_barrier(deadline))).await.ok()?;
-    (leading_votes(reads)? == votes).then_some(found)
+pub fn read<'a>(
+    reads: &'a [(&'a Shard, &'a Vec<RedisCall>)],
+    deadline: Instant,
+) -> BoxFuture<'a, Option<Vec<ShardReplies>>> {
+    Box::pin(async move {
+        let votes = leading_votes(reads)?;
+        let found = read_at_one_instant(reads)?;
+        try_join_all(reads.iter().map(|(shard, _)| shard.linearizable_barrier(deadline))).await.ok()?;
+        (leading_votes(reads)? == votes).then_some(found)
+    })
 }
 
 fn leading_votes(reads: &[(&Shard, &Vec<RedisCall>)]) -> Option<Vec<Vote>> {
@@ -59,7 +64,7 @@ fn read_at_one_instant(reads: &[(&Shard, &Vec<RedisCall>)]) -> Option<Vec<ShardR
 
 impl Shard {
     /// Counts the calls of a [`read`] whose replies went to the client.
-    pub(crate) fn count_read_together(&self, calls: &Vec<RedisCall>, replies: &Vec<RedisReply>) {
+    pub fn count_read_together(&self, calls: &Vec<RedisCall>, replies: &Vec<RedisReply>) {
         self.count_hits_and_misses(calls, replies);
         self.record_hits_for_eviction(calls, replies);
         self.arrivals().count(false);

@@ -19,21 +19,21 @@ use crate::replica::types::{OpenraftTypeConfig, RaftLogId, RaftVote};
 /// A call from one replica of a group to another.
 pub(crate) type RaftCall<Message, Answer> = PeerCall<RaftRequest<Message>, RaftResponse<Answer>>;
 
-pub(crate) const APPEND: RaftCall<AppendEntriesRequest<OpenraftTypeConfig>, AppendResponse> =
+pub const APPEND: RaftCall<AppendEntriesRequest<OpenraftTypeConfig>, AppendResponse> =
     raft_call(PeerRequestKind::Append);
-pub(crate) const VOTE: RaftCall<VoteRequest<OpenraftTypeConfig>, VoteResponse<OpenraftTypeConfig>> =
+pub const VOTE: RaftCall<VoteRequest<OpenraftTypeConfig>, VoteResponse<OpenraftTypeConfig>> =
     raft_call(PeerRequestKind::Vote);
-pub(crate) const PRE_VOTE: RaftCall<VoteRequest<OpenraftTypeConfig>, VoteResponse<OpenraftTypeConfig>> =
+pub const PRE_VOTE: RaftCall<VoteRequest<OpenraftTypeConfig>, VoteResponse<OpenraftTypeConfig>> =
     raft_call(PeerRequestKind::PreVote);
-pub(crate) const TRANSFER_LEADER: RaftCall<
+pub const TRANSFER_LEADER: RaftCall<
     TransferLeaderRequest<OpenraftTypeConfig>,
     TransferLeaderResponse<OpenraftTypeConfig>,
 > = raft_call(PeerRequestKind::TransferLeader);
-pub(crate) const SNAPSHOT_BEGIN: RaftCall<SnapshotBeginRequest, ()> =
+pub const SNAPSHOT_BEGIN: RaftCall<SnapshotBeginRequest, ()> =
     raft_call(PeerRequestKind::SnapshotBegin).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
-pub(crate) const SNAPSHOT_CHUNK: RaftCall<SnapshotChunkPush, ()> =
+pub const SNAPSHOT_CHUNK: RaftCall<SnapshotChunkPush, ()> =
     raft_call(PeerRequestKind::SnapshotChunk).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
-pub(crate) const SNAPSHOT_FINISH: RaftCall<SnapshotFinishRequest, SnapshotResponse<OpenraftTypeConfig>> =
+pub const SNAPSHOT_FINISH: RaftCall<SnapshotFinishRequest, SnapshotResponse<OpenraftTypeConfig>> =
     raft_call(PeerRequestKind::SnapshotFinish).timeout(limits::INSTALL_RESPONSE_TIMEOUT);
 
 pub(crate) const fn raft_call<Message, Answer>(kind: PeerRequestKind) -> RaftCall<Message, Answer>
@@ -46,18 +46,18 @@ where
 
 /// A Raft message, and the replica that it is for.
 #[derive(Debug)]
-pub(crate) struct RaftRequest<Message> {
-    pub(crate) to: ReplicaId,
-    pub(crate) message: Message,
+pub struct RaftRequest<Message> {
+    pub to: ReplicaId,
+    pub message: Message,
 }
 
 /// A replica's answer to a Raft message. The wrapper gives openraft's types an encoding.
 #[derive(Debug)]
-pub(crate) struct RaftResponse<Answer>(pub(crate) Answer);
+pub struct RaftResponse<Answer>(pub(crate) Answer);
 
 /// A follower's answer to an append. It names no position, because the leader knows which entries it sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AppendResponse {
+pub enum AppendResponse {
     Success,
     /// The follower lacks the entry that comes before those of the request.
     Conflict,

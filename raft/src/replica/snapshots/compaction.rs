@@ -39,6 +39,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LogPosition};
@@ -68,7 +69,7 @@ pub(crate) struct SnapshotRequestWaiter {
 }
 
 #[derive(Debug)]
-pub(crate) struct SnapshotRequestHandle {
+pub struct SnapshotRequestHandle {
     begun: oneshot::Receiver<()>,
     /// Receives the snapshot's position, or the error. Closed if the replica stopped.
     pub saved: oneshot::Receiver<Result<LogPosition, SnapshotError>>,
@@ -76,7 +77,7 @@ pub(crate) struct SnapshotRequestHandle {
 
 impl SnapshotRequestHandle {
     /// Whether work on the requested snapshot has begun; until then the request is queued.
-    pub(crate) fn has_begun(&mut self) -> bool {
+    pub fn has_begun(&mut self) -> bool {
         self.begun.try_recv().is_ok()
     }
 }
@@ -167,7 +168,7 @@ pub(crate) async fn acquire_snapshot_permit(
 
 impl Shard {
     /// Requests a snapshot, which is taken even if the caller stops waiting. `None`: queue full.
-    pub(crate) fn request_snapshot(&self) -> Option<SnapshotRequestHandle> {
+    pub fn request_snapshot(&self) -> Option<SnapshotRequestHandle> {
         let ((asker_begun, begun), (asker_saved, saved)) = (oneshot::channel(), oneshot::channel());
         let asker = SnapshotRequestWaiter { begun: asker_begun, saved: asker_saved };
         self.inner.snapshot_requests.try_send(asker).is_ok().then_some(SnapshotRequestHandle { begun, saved })
@@ -240,7 +241,7 @@ impl Shard {
 
 /// Makes a node's replicas take turns to load and write snapshots. Cheap to clone; clones share state.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotQueue {
+pub struct SnapshotQueue {
     /// Loading a snapshot takes one permit; writing one takes all.
     queue: Arc<Semaphore>,
     request_gate: Arc<Mutex<()>>,
@@ -248,7 +249,7 @@ pub(crate) struct SnapshotQueue {
 
 /// A turn to load or write a snapshot, which is released when dropped.
 #[derive(Debug)]
-pub(crate) struct SnapshotPermit {
+pub struct SnapshotPermit {
     _held: OwnedSemaphorePermit,
 }
 
@@ -273,8 +274,8 @@ impl SnapshotQueue {
         self.acquire(1).await
     }
 
-    pub(crate) async fn acquire_for_log_pressure(&self) -> SnapshotPermit {
-        self.acquire(limits::SNAPSHOT_LOADS_MAX).await
+    pub fn acquire_for_log_pressure(&self) -> BoxFuture<'_, SnapshotPermit> {
+        Box::pin(async move { self.acquire(limits::SNAPSHOT_LOADS_MAX).await })
     }
 
     pub(crate) async fn acquire_for_request(&self) -> SnapshotPermit {

@@ -10,6 +10,7 @@
 //!   chunk     1 | to u64 | log id | number u64                  answered by the chunk
 //! ```
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaId};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout, limits};
 use steadfast_io::snapshot::{SnapshotError, SnapshotManifest};
@@ -23,19 +24,19 @@ use crate::replica::Shard;
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{RaftCall, RaftRequest, RaftResponse, raft_call};
 
-pub(crate) const FETCH_MANIFEST: RaftCall<FetchManifestRequest, SnapshotManifest> =
+pub const FETCH_MANIFEST: RaftCall<FetchManifestRequest, SnapshotManifest> =
     raft_call(PeerRequestKind::SnapshotManifest).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
-pub(crate) const FETCH_CHUNK: RaftCall<FetchChunkRequest, RawBody> =
+pub const FETCH_CHUNK: RaftCall<FetchChunkRequest, RawBody> =
     raft_call(PeerRequestKind::SnapshotPull).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FetchManifestRequest {
+pub struct FetchManifestRequest {
     /// The minimum position that the snapshot must cover.
     pub at_least: Option<LogPosition>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FetchChunkRequest {
+pub struct FetchChunkRequest {
     pub position: LogPosition,
     /// Which chunk, counting from 0.
     pub number: u64,
@@ -96,21 +97,28 @@ pub(crate) async fn fetch_snapshot(
 }
 
 impl Shard {
-    pub(crate) async fn handle_fetch_manifest(
+    pub fn handle_fetch_manifest(
         self,
         request: FetchManifestRequest,
-    ) -> Result<SnapshotManifest, PeerRequestRefusal> {
-        let data = self.get_or_take_snapshot_covering(request.at_least).await?;
-        let manifest = data.manifest().clone();
-        *self.inner.served_snapshot.lock().await = Some(data);
-        Ok(manifest)
+    ) -> BoxFuture<'static, Result<SnapshotManifest, PeerRequestRefusal>> {
+        Box::pin(async move {
+            let data = self.get_or_take_snapshot_covering(request.at_least).await?;
+            let manifest = data.manifest().clone();
+            *self.inner.served_snapshot.lock().await = Some(data);
+            Ok(manifest)
+        })
     }
 
-    pub(crate) async fn handle_fetch_chunk(self, request: FetchChunkRequest) -> Result<RawBody, PeerRequestRefusal> {
-        let served = self.inner.served_snapshot.lock().await.clone();
-        let served = served.filter(|data| data.manifest().position == request.position);
-        let data = served.ok_or_else(|| fetch_refusal("that snapshot is no longer offered; request a new one"))?;
-        data.read_chunk(request.number).await.map(RawBody).map_err(|error| fetch_refusal(error.to_string()))
+    pub fn handle_fetch_chunk(
+        self,
+        request: FetchChunkRequest,
+    ) -> BoxFuture<'static, Result<RawBody, PeerRequestRefusal>> {
+        Box::pin(async move {
+            let served = self.inner.served_snapshot.lock().await.clone();
+            let served = served.filter(|data| data.manifest().position == request.position);
+            let data = served.ok_or_else(|| fetch_refusal("that snapshot is no longer offered; request a new one"))?;
+            data.read_chunk(request.number).await.map(RawBody).map_err(|error| fetch_refusal(error.to_string()))
+        })
     }
 
     /// Returns a snapshot that reaches `at_least`, a new one if none does yet.

@@ -21,6 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use openraft::storage::Snapshot;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -60,8 +61,7 @@ type RaftSnapshot = openraft::type_config::alias::SnapshotOf<OpenraftTypeConfig,
 
 /// The position of the first state of a split's or merge's child. No log has the entries up to it, so a replica that
 /// lacks that state cannot go on without a snapshot: it never applies the child's log to an empty state.
-pub(crate) const CHILD_START: LogPosition =
-    LogPosition { term: LeaderTerm { number: 0, leader: ReplicaId(0) }, index: 1 };
+pub const CHILD_START: LogPosition = LogPosition { term: LeaderTerm { number: 0, leader: ReplicaId(0) }, index: 1 };
 
 /// Returns what the replicas of a split's or merge's child begin with.
 pub(crate) fn first_content_of_child(state: ShardStateMachine, voters: &[ReplicaId]) -> AppliedReplicaState {
@@ -75,7 +75,7 @@ fn first_content(position: LogPosition, state: ShardStateMachine, voters: &[Repl
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ShardSnapshots {
+pub struct ShardSnapshots {
     group: GroupId,
     store: Arc<dyn SnapshotStore>,
     log: GroupLog,
@@ -93,18 +93,18 @@ pub(crate) struct ShardSnapshots {
     write_lock: Arc<tokio::sync::Mutex<()>>,
     /// When the last save of a snapshot failed, if it failed for lack of disk space.
     lacked_space_at: Arc<Mutex<Option<Instant>>>,
-    pub(crate) metrics: Arc<SnapshotMetrics>,
+    pub metrics: Arc<SnapshotMetrics>,
 }
 
 #[derive(Debug)]
-pub(crate) struct SnapshotMetrics {
-    pub(crate) taken: Counter,
-    pub(crate) failed: Counter,
-    pub(crate) installed: Counter,
+pub struct SnapshotMetrics {
+    pub taken: Counter,
+    pub failed: Counter,
+    pub installed: Counter,
     /// How long each snapshot took to write.
-    pub(crate) seconds: Histogram,
+    pub seconds: Histogram,
     /// The size of the snapshot that was verified last.
-    pub(crate) bytes: Gauge,
+    pub bytes: Gauge,
 }
 
 impl Default for SnapshotMetrics {
@@ -142,16 +142,18 @@ impl ShardSnapshots {
     /// Writes, publishes and checks a snapshot, then drops all but it and the previous verified one.
     ///
     /// On error, the earlier snapshots are unchanged.
-    pub(crate) async fn save(&self, content: AppliedReplicaState) -> Result<LogPosition, SnapshotError> {
-        let saved = self.write_and_prune(content).await;
-        self.metrics.failed.inc_by(saved.is_err().into());
-        let lacks_space = matches!(&saved, Err(SnapshotError::Io(error)) if is_disk_full(error));
-        *self.lacked_space_at.lock() = lacks_space.then(Instant::now);
-        saved
+    pub fn save(&self, content: AppliedReplicaState) -> BoxFuture<'_, Result<LogPosition, SnapshotError>> {
+        Box::pin(async move {
+            let saved = self.write_and_prune(content).await;
+            self.metrics.failed.inc_by(saved.is_err().into());
+            let lacks_space = matches!(&saved, Err(SnapshotError::Io(error)) if is_disk_full(error));
+            *self.lacked_space_at.lock() = lacks_space.then(Instant::now);
+            saved
+        })
     }
 
     /// Whether the last save of a snapshot failed for lack of disk space, at most `age_max` ago.
-    pub(crate) fn lacked_space_within(&self, age_max: Duration) -> bool {
+    pub fn lacked_space_within(&self, age_max: Duration) -> bool {
         self.lacked_space_at.lock().is_some_and(|at| at.elapsed() < age_max)
     }
 
@@ -244,12 +246,14 @@ impl ShardSnapshots {
     }
 
     /// Removes all snapshots of a stopped replica, which then opens from its log, or from a peer's snapshot.
-    pub(crate) async fn remove_all(&self) -> io::Result<()> {
-        let _turn = self.write_lock.lock().await;
-        for position in self.list().await? {
-            self.remove(position).await?;
-        }
-        Ok(())
+    pub fn remove_all(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let _turn = self.write_lock.lock().await;
+            for position in self.list().await? {
+                self.remove(position).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Saves the first snapshot of a group whose only member is `me`, and whose log is empty.
@@ -282,7 +286,7 @@ impl ShardSnapshots {
         Ok(self.log.note_snapshot_index_and_size(Some(position), bytes).await?)
     }
 
-    pub(crate) fn has_verified(&self) -> bool {
+    pub fn has_verified(&self) -> bool {
         !self.verified.lock().is_empty()
     }
 

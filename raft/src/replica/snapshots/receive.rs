@@ -9,6 +9,7 @@
 //! A snapshot is installed only if the log lacks its last entry. Otherwise it counts as a heartbeat that commits that
 //! entry, so the replica keeps its state and the history of its events.
 
+use futures_util::future::BoxFuture;
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use openraft::storage::Snapshot;
 use steadfast_codec::types::LogPosition;
@@ -37,50 +38,61 @@ struct IncomingSnapshotTransfer {
 }
 
 impl Shard {
-    pub(crate) async fn handle_snapshot_begin(self, begin: SnapshotBeginRequest) -> Result<(), PeerRequestRefusal> {
-        let mut transfer = self.inner.incoming_snapshot.transfer.lock().await;
-        // Abandon a stalled transfer first: its writer deletes what it wrote, and the next attempt
-        // is usually for the same position.
-        if let Some(stalled) = transfer.take().and_then(|stalled| stalled.writer) {
-            self.snapshots().abort_receive(stalled).await;
-        }
-        let position = begin.manifest.position;
-        let has = Some(position) <= self.read_applied_state().position;
-        let writer = match has {
-            true => None,
-            false => Some(self.snapshots().begin_receive(position).await.map_err(|error| snapshot_refusal(&error))?),
-        };
-        tracing::info!(group = %self.group(), %position, skipped = has, "receiving a snapshot");
-        let SnapshotBeginRequest { transfer: id, vote, manifest } = begin;
-        *transfer =
-            Some(IncomingSnapshotTransfer { id, vote, manifest, tally: SnapshotChunkHasher::default(), writer });
-        Ok(())
+    pub fn handle_snapshot_begin(
+        self,
+        begin: SnapshotBeginRequest,
+    ) -> BoxFuture<'static, Result<(), PeerRequestRefusal>> {
+        Box::pin(async move {
+            let mut transfer = self.inner.incoming_snapshot.transfer.lock().await;
+            // Abandon a stalled transfer first: its writer deletes what it wrote, and the next attempt
+            // is usually for the same position.
+            if let Some(stalled) = transfer.take().and_then(|stalled| stalled.writer) {
+                self.snapshots().abort_receive(stalled).await;
+            }
+            let position = begin.manifest.position;
+            let has = Some(position) <= self.read_applied_state().position;
+            let writer = match has {
+                true => None,
+                false => {
+                    Some(self.snapshots().begin_receive(position).await.map_err(|error| snapshot_refusal(&error))?)
+                }
+            };
+            tracing::info!(group = %self.group(), %position, skipped = has, "receiving a snapshot");
+            let SnapshotBeginRequest { transfer: id, vote, manifest } = begin;
+            *transfer =
+                Some(IncomingSnapshotTransfer { id, vote, manifest, tally: SnapshotChunkHasher::default(), writer });
+            Ok(())
+        })
     }
 
-    pub(crate) async fn handle_snapshot_chunk(self, chunk: SnapshotChunkPush) -> Result<(), PeerRequestRefusal> {
-        let mut slot = self.inner.incoming_snapshot.transfer.lock().await;
-        let transfer = current_transfer(&mut slot, chunk.transfer)?;
-        if chunk.number != transfer.tally.chunk_count() {
-            let text = format!("chunk {} came after {}", chunk.number, transfer.tally.chunk_count());
-            return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, text));
-        }
-        transfer.tally.add_chunk(&chunk.bytes);
-        let Some(writer) = transfer.writer.take() else { return Ok(()) };
-        let writer =
-            self.snapshots().append_chunk(writer, chunk.bytes).await.map_err(|error| snapshot_refusal(&error))?;
-        transfer.writer = Some(writer);
-        Ok(())
+    pub fn handle_snapshot_chunk(self, chunk: SnapshotChunkPush) -> BoxFuture<'static, Result<(), PeerRequestRefusal>> {
+        Box::pin(async move {
+            let mut slot = self.inner.incoming_snapshot.transfer.lock().await;
+            let transfer = current_transfer(&mut slot, chunk.transfer)?;
+            if chunk.number != transfer.tally.chunk_count() {
+                let text = format!("chunk {} came after {}", chunk.number, transfer.tally.chunk_count());
+                return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, text));
+            }
+            transfer.tally.add_chunk(&chunk.bytes);
+            let Some(writer) = transfer.writer.take() else { return Ok(()) };
+            let writer =
+                self.snapshots().append_chunk(writer, chunk.bytes).await.map_err(|error| snapshot_refusal(&error))?;
+            transfer.writer = Some(writer);
+            Ok(())
+        })
     }
 
-    pub(crate) async fn handle_snapshot_finish(
+    pub fn handle_snapshot_finish(
         self,
         finish: SnapshotFinishRequest,
-    ) -> Result<SnapshotResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
-        // In a task of its own: the connection may break, and this handler with it, while openraft
-        // installs; the slot must stay taken until it is done.
-        let installed =
-            self.inner.load.tasks.clone().spawn(async move { self.publish_and_install(finish).await }).await;
-        installed.map_err(|error| snapshot_refusal(&error))?
+    ) -> BoxFuture<'static, Result<SnapshotResponse<OpenraftTypeConfig>, PeerRequestRefusal>> {
+        Box::pin(async move {
+            // In a task of its own: the connection may break, and this handler with it, while openraft
+            // installs; the slot must stay taken until it is done.
+            let installed =
+                self.inner.load.tasks.clone().spawn(async move { self.publish_and_install(finish).await }).await;
+            installed.map_err(|error| snapshot_refusal(&error))?
+        })
     }
 
     async fn publish_and_install(

@@ -244,7 +244,7 @@ async fn log_pressure_snapshot_waits_for_at_most_one_requested_snapshot() {
     for one in &mut asked {
         assert!(poll!(one).is_pending());
     }
-    let mut pressed = Box::pin(turns.acquire_for_log_pressure());
+    let mut pressed = turns.acquire_for_log_pressure();
     assert!(poll!(&mut pressed).is_pending());
     drop(turn);
     let [first, second, third] = asked;

@@ -30,7 +30,7 @@ const OVERSHOOT_BYTES: u64 = 2 * limits::ENTRY_BYTES_MAX as u64;
 
 /// The memory usage and limit of a node's replicas. Clones share state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NodeMemoryCapacity(Arc<NodeMemoryCapacityInner>);
+pub struct NodeMemoryCapacity(Arc<NodeMemoryCapacityInner>);
 
 #[derive(Debug, Default)]
 struct NodeMemoryCapacityInner {
@@ -60,7 +60,7 @@ impl NodeMemoryCapacity {
         self.0.bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn in_flight(&self) -> &GrowthInFlight {
+    pub fn in_flight(&self) -> &GrowthInFlight {
         &self.0.in_flight
     }
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use steadfast_codec::types::ShardId;
@@ -14,7 +15,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The sum of a node's [`GrowthReservation`]s. Clones share state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GrowthInFlight(Arc<GrowthInFlightInner>);
+pub struct GrowthInFlight(Arc<GrowthInFlightInner>);
 
 #[derive(Debug, Default)]
 struct GrowthInFlightInner {
@@ -27,7 +28,7 @@ struct GrowthInFlightInner {
 
 /// The bytes that one write, or the scripts of one entry, will add. They count as used until this is dropped.
 #[derive(Debug)]
-pub(crate) struct GrowthReservation {
+pub struct GrowthReservation {
     total: GrowthInFlight,
     bytes: u64,
     passing: Option<ShardId>,
@@ -39,7 +40,7 @@ impl GrowthInFlight {
     }
 
     /// Reserves `bytes` if `fits` agrees, which is told how much is reserved already.
-    pub(crate) fn try_reserve(&self, bytes: u64, fits: impl Fn(u64) -> bool) -> Option<GrowthReservation> {
+    pub fn try_reserve(&self, bytes: u64, fits: impl Fn(u64) -> bool) -> Option<GrowthReservation> {
         let add = |reserved: u64| reserved.checked_add(bytes).filter(|_| fits(reserved));
         self.0.bytes.fetch_update(Relaxed, Relaxed, add).ok()?;
         Some(GrowthReservation { total: self.clone(), bytes, passing: None })

@@ -43,7 +43,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) const APPLY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MemoryHeadroom(pub(crate) Option<ProcessMemory>);
+pub struct MemoryHeadroom(pub Option<ProcessMemory>);
 
 impl MemoryHeadroom {
     pub(crate) fn is_limited(self) -> bool {
@@ -51,13 +51,13 @@ impl MemoryHeadroom {
     }
 
     /// Returns the process's resident size, or 0 if it has no limit.
-    pub(crate) fn resident_bytes(self) -> u64 {
+    pub fn resident_bytes(self) -> u64 {
         self.0.map_or(0, |memory| (memory.resident_bytes)())
     }
 
     /// If the process has no memory left for writes, returns a resident size: the views that were opened when it had at
     /// most that much must go. A process that is large for another reason can so still be backed up.
-    pub(crate) fn resident_bytes_to_blame(self) -> Option<u64> {
+    pub fn resident_bytes_to_blame(self) -> Option<u64> {
         let memory = self.0.filter(|memory| usable_bytes(*memory) == 0)?;
         Some(self.resident_bytes().saturating_sub(memory.limit_bytes / BLAMED_GROWTH_DIVISOR))
     }
@@ -68,12 +68,12 @@ impl MemoryHeadroom {
     }
 
     /// Whether `bytes` more fit within the process's memory limit.
-    pub(crate) fn has_room_for(self, bytes: u64) -> bool {
+    pub fn has_room_for(self, bytes: u64) -> bool {
         self.0.is_none_or(|memory| bytes <= usable_bytes(memory))
     }
 
     /// Returns how much a write may add now, beside writes in flight that add `reserved_bytes`.
-    pub(crate) fn growth_max(self, reserved_bytes: u64) -> u64 {
+    pub fn growth_max(self, reserved_bytes: u64) -> u64 {
         self.0.map_or(u64::MAX, |memory| {
             (usable_bytes(memory) / COPIES).saturating_sub(reserved_bytes).max(SMALL_WRITE_BYTES)
         })
@@ -87,7 +87,7 @@ impl MemoryHeadroom {
 
     /// Returns this headroom, or none if `data_bytes_max` alone can take the process to its limit: whoever has set
     /// that has been warned, and wants the data to be stored.
-    pub(crate) fn unless_overcommitted(self, data_bytes_max: Option<u64>) -> Self {
+    pub fn unless_overcommitted(self, data_bytes_max: Option<u64>) -> Self {
         let leaves_room =
             |memory: &ProcessMemory, max| max <= memory.limit_bytes - 2 * (memory.limit_bytes / RESERVE_DIVISOR);
         Self(self.0.filter(|memory| data_bytes_max.is_some_and(|max| leaves_room(memory, max))))

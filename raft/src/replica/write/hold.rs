@@ -28,7 +28,7 @@ pub(super) struct HoldRequest {
 
 /// A pause of a leader's proposals, at a known entry. Dropping the hold lets the leader go on.
 #[derive(Debug)]
-pub(crate) struct Hold {
+pub struct Hold {
     /// The last entry, which is of the leader's own term.
     pub(crate) position: LogPosition,
     /// The stamp of the entry that may be proposed under the hold.

@@ -3,7 +3,7 @@
 pub mod capacity;
 pub mod eviction;
 pub(crate) mod growth;
-pub(crate) mod headroom;
+pub mod headroom;
 pub mod hold;
 pub mod pacer;
 pub mod propose;

@@ -36,7 +36,7 @@ const SHORT_TRIAL_DIVISOR: u32 = 4;
 
 /// A node's limits on scripts, and its slow scripts that are running. Clones share state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ScriptRunner {
+pub struct ScriptRunner {
     limits: ScriptLimits,
     headroom: MemoryHeadroom,
     host: Arc<ScriptHost>,
@@ -78,7 +78,7 @@ impl ScriptRunner {
         Self { limits, headroom, host: host.into(), ..Self::default() }
     }
 
-    pub(crate) fn host(&self) -> &Arc<ScriptHost> {
+    pub fn host(&self) -> &Arc<ScriptHost> {
         &self.host
     }
 
@@ -108,7 +108,7 @@ impl ScriptRunner {
     }
 
     /// Ends the scripts that have outlasted their brief run. Returns whether there was one.
-    pub(crate) fn kill_slow_scripts(&self) -> bool {
+    pub fn kill_slow_scripts(&self) -> bool {
         0 < self.killable.lock().iter().filter_map(Weak::upgrade).filter(|interrupt| interrupt.kill()).count()
     }
 

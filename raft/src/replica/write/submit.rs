@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::raft::ClientWriteResult;
 use steadfast_io::wal::WalReservation;
 use steadfast_state::entry::reply::LogCommandResult;
@@ -54,13 +55,15 @@ impl Shard {
 
     /// Waits until no entry is in flight and no commit across shards is prepared in the shard, and [holds](super::hold)
     /// the shard. `None`: this replica does not lead.
-    pub(crate) async fn hold(&self, duration: Duration, deadline: Instant) -> Option<(Hold, AppliedReplicaState)> {
-        let (granted, hold) = oneshot::channel();
-        let asked = async {
-            self.inner.proposer.holds.send(HoldRequest { duration, granted }).await.ok()?;
-            hold.await.ok()
-        };
-        tokio::time::timeout_at(deadline, asked).await.ok()?
+    pub fn hold(&self, duration: Duration, deadline: Instant) -> BoxFuture<'_, Option<(Hold, AppliedReplicaState)>> {
+        Box::pin(async move {
+            let (granted, hold) = oneshot::channel();
+            let asked = async {
+                self.inner.proposer.holds.send(HoldRequest { duration, granted }).await.ok()?;
+                hold.await.ok()
+            };
+            tokio::time::timeout_at(deadline, asked).await.ok()?
+        })
     }
 
     /// Proposes the next entry after a pause of proposals, without expiring or evicting any key. Returns whether the

@@ -12,9 +12,9 @@ use crate::replica::outcomes::WriteOutcomes;
 
 /// A tag, which identifies one attempt of a write, and the only term in which that write may enter the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TermTag {
-    pub(crate) term: LeaderTerm,
-    pub(crate) tag: WriteTag,
+pub struct TermTag {
+    pub term: LeaderTerm,
+    pub tag: WriteTag,
 }
 
 layout!(struct TermTag { term, tag });

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_codec::{Encode, limits};
 use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, CrossShardKeyspace, Interruption, ShardPart};
@@ -63,17 +63,20 @@ enum CommitFailure {
 }
 
 /// Coordinates the requests across shards while this node leads shard 0, and sends requests away while it does not.
-pub(crate) async fn run_coordinator(router: Arc<RequestRouter>) {
-    let (queue, mut coordinator) = (&router.coordinator, Coordinator { router: &router, sequence: 0, undecided: None });
-    loop {
-        match coordinator.undecided {
-            Some(_) => drop(timeout(ABORT_RETRY_INTERVAL, queue.wait_until_not_empty()).await),
-            None => queue.wait_until_not_empty().await,
+pub fn run_coordinator(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (queue, mut coordinator) =
+            (&router.coordinator, Coordinator { router: &router, sequence: 0, undecided: None });
+        loop {
+            match coordinator.undecided {
+                Some(_) => drop(timeout(ABORT_RETRY_INTERVAL, queue.wait_until_not_empty()).await),
+                None => queue.wait_until_not_empty().await,
+            }
+            queue.pacer.linger_for_expected_writes().await;
+            let _turn = queue.turn.lock().await;
+            coordinator.run_batch(queue.take_batch()).await;
         }
-        queue.pacer.linger_for_expected_writes().await;
-        let _turn = queue.turn.lock().await;
-        coordinator.run_batch(queue.take_batch()).await;
-    }
+    })
 }
 
 impl Coordinator<'_> {

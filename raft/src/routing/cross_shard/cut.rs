@@ -4,14 +4,13 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
 use steadfast_codec::types::ShardId;
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode};
 use steadfast_state::entry::meta::Mark;
 use tokio::time::Instant;
 
 use super::participant::{ParticipantReply, ParticipantStep};
-use crate::backup::shards_in_order;
 use crate::node::api::{ForwardingMode, RequestError};
 use crate::replica::Shard;
 use crate::replica::workspaces::{HoldGrant, HoldOptions};
@@ -30,7 +29,7 @@ pub(crate) type Cut = Vec<(ShardId, HoldGrant)>;
 
 /// Asks the leader of shard 0 to have every shard's leader keep its state of one and the same instant, for a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BackupCutRequest {
+pub enum BackupCutRequest {
     Backup,
     /// The cut is a mark, whose id is the token of shard 0's grant. Since 0.4.
     Mark {
@@ -54,17 +53,17 @@ impl Decode for BackupCutRequest {
 
 impl RequestRouter {
     /// Has every shard's leader keep its state of one and the same instant. All nodes must run release 0.3 or later.
-    pub(crate) async fn cut_all_shards(
+    pub fn cut_all_shards(
         &self,
         request: BackupCutRequest,
         deadline: Instant,
-    ) -> Result<Cut, RequestError> {
-        self.route_and_serve_with_retries(&request, ForwardingMode::Proxy, deadline).await
+    ) -> BoxFuture<'_, Result<Cut, RequestError>> {
+        Box::pin(async move { self.route_and_serve_with_retries(&request, ForwardingMode::Proxy, deadline).await })
     }
 
     async fn try_cut(&self, meta: &Shard, options: HoldOptions, request: BackupCutRequest) -> Option<Cut> {
         let _turn = self.coordinator.turn.lock().await;
-        let shards_now = || shards_in_order(meta.read_applied_state().state.cluster_map());
+        let shards_now = || meta.read_applied_state().state.cluster_map().shards_in_backup_order();
         let shards = shards_now();
         let deadline = Instant::now() + options.hold_time;
         let hold =
@@ -107,7 +106,7 @@ impl ShardRequest for BackupCutRequest {
 
     async fn serve(&self, router: &RequestRouter, meta: &Shard, deadline: Instant) -> AttemptResult<Cut> {
         let table = router.ctx.routing_table();
-        let (shards, release) = (shards_in_order(table.cluster_map()), table.cluster_map().release());
+        let (shards, release) = (table.cluster_map().shards_in_backup_order(), table.cluster_map().release());
         for hold_time in HOLD_TIMES {
             let Some(position) = meta.leader_position().filter(|_| router.replicas.is_confirmed_leader(meta)) else {
                 break;

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use steadfast_codec::limits;
@@ -94,36 +94,38 @@ impl Abort {
 
 impl RequestRouter {
     /// Runs a request across shards as a direct commit. `None`: nothing has changed, and the coordinator must run it.
-    pub(crate) async fn commit_directly(
-        &self,
-        request: &WriteRequest,
+    pub fn commit_directly<'a>(
+        &'a self,
+        request: &'a WriteRequest,
         deadline: Instant,
-    ) -> Option<Result<ShardResponse<WriteResult>, RequestError>> {
-        let started = Instant::now();
-        // The coordinator needs time too.
-        let (gives_up_at, mut conflicts) = (started + RETRY_TIME.min((deadline - started) / 2), 0);
-        for tries in 1.. {
-            let shares = self.divide(request)?;
-            match self.try_direct_commit(&shares, deadline).await {
-                Ok(outcome) => return Some(outcome.map(|result| self.direct_response(result))),
-                Err(Abort::Ended(result)) => return Some(Ok(self.direct_response(*result))),
-                Err(Abort::NeedsCoordinator) => break,
-                Err(Abort::Conflict) => conflicts += 1,
-                Err(Abort::Busy) => {}
+    ) -> BoxFuture<'a, Option<Result<ShardResponse<WriteResult>, RequestError>>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            // The coordinator needs time too.
+            let (gives_up_at, mut conflicts) = (started + RETRY_TIME.min((deadline - started) / 2), 0);
+            for tries in 1.. {
+                let shares = self.divide(request)?;
+                match self.try_direct_commit(&shares, deadline).await {
+                    Ok(outcome) => return Some(outcome.map(|result| self.direct_response(result))),
+                    Err(Abort::Ended(result)) => return Some(Ok(self.direct_response(*result))),
+                    Err(Abort::NeedsCoordinator) => break,
+                    Err(Abort::Conflict) => conflicts += 1,
+                    Err(Abort::Busy) => {}
+                }
+                if conflicts == CONFLICTS_MAX || gives_up_at <= Instant::now() {
+                    break;
+                }
+                self.coordinator.stats.direct_retries.inc();
+                let pause_us = runtime::task_rng().random_range(..tries * RETRY_PAUSE_US);
+                sleep(Duration::from_micros(pause_us)).await;
             }
-            if conflicts == CONFLICTS_MAX || gives_up_at <= Instant::now() {
-                break;
+            self.coordinator.stats.direct_fallbacks.inc();
+            if 0 < conflicts {
+                let until = Instant::now() + CONTENTION_TIME;
+                self.direct.contended_until.lock().extend(request.keys().map(|key| (Slot::for_key_bytes(key), until)));
             }
-            self.coordinator.stats.direct_retries.inc();
-            let pause_us = runtime::task_rng().random_range(..tries * RETRY_PAUSE_US);
-            sleep(Duration::from_micros(pause_us)).await;
-        }
-        self.coordinator.stats.direct_fallbacks.inc();
-        if 0 < conflicts {
-            let until = Instant::now() + CONTENTION_TIME;
-            self.direct.contended_until.lock().extend(request.keys().map(|key| (Slot::for_key_bytes(key), until)));
-        }
-        None
+            None
+        })
     }
 
     fn divide<'a>(&self, request: &'a WriteRequest) -> Option<Shares<'a>> {

@@ -26,12 +26,12 @@
 //!    itself.
 //! 3. Timeouts only abort. A batch that was aborted runs again from the start.
 
-pub(crate) mod commit;
-pub(crate) mod cut;
+pub mod commit;
+pub mod cut;
 pub(super) mod direct;
 mod executor;
 pub(super) mod participant;
 pub(crate) mod queue;
-pub(crate) mod recovery;
+pub mod recovery;
 mod request;
 pub(super) mod settling;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{LeaderTerm, ShardId};
 use steadfast_codec::{Encode, layout};
 use steadfast_state::entry::LogCommand;
@@ -94,8 +95,8 @@ layout!(enum ParticipantReply, "reply of a participant" {
 
 impl RequestRouter {
     /// Waits until a shard could take part in a commit across shards, or fails as a read of that shard does.
-    pub(crate) async fn probe_shard(&self, shard: ShardId, deadline: Instant) -> Result<(), RequestError> {
-        self.ask_participant(shard, ParticipantStep::Probe, deadline).await.map(drop)
+    pub fn probe_shard(&self, shard: ShardId, deadline: Instant) -> BoxFuture<'_, Result<(), RequestError>> {
+        Box::pin(async move { self.ask_participant(shard, ParticipantStep::Probe, deadline).await.map(drop) })
     }
 
     /// Asks for a step of a batch. If the shard cannot answer, later batches go on without it until it can.

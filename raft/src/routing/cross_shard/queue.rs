@@ -27,7 +27,7 @@ const BATCH_WAIT_MAX: Duration = limits::ROUND_WAIT_MAX.saturating_mul(4);
 
 /// The requests across shards that wait for a batch while this node is the coordinator.
 #[derive(Debug)]
-pub(crate) struct CoordinatorQueue {
+pub struct CoordinatorQueue {
     waiting: Mutex<VecDeque<QueuedRequest>>,
     arrived: Notify,
     /// Gathers the clients that were just answered into one batch.
@@ -38,7 +38,7 @@ pub(crate) struct CoordinatorQueue {
     pub(in crate::routing) turn: tokio::sync::Mutex<()>,
     /// Locked while a request's slow scripts are tried, so that one trial runs at a time.
     pub(super) trial: tokio::sync::Mutex<()>,
-    pub(crate) stats: CrossShardStats,
+    pub stats: CrossShardStats,
 }
 
 /// One attempt of a request across shards, which waits for the coordinator's next batch.
@@ -141,15 +141,15 @@ impl CoordinatorQueue {
 
 /// A node's metrics of requests across shards. Clones share state.
 #[derive(Clone, Debug)]
-pub(crate) struct CrossShardStats {
+pub struct CrossShardStats {
     /// The latency of the requests that this node took from its clients.
     pub(crate) request_seconds: Histogram,
-    pub(crate) rerouted_scripts: Counter,
-    pub(crate) reads: Counter,
-    pub(crate) read_retries: Counter,
-    pub(crate) direct_commits: Counter,
+    pub rerouted_scripts: Counter,
+    pub reads: Counter,
+    pub read_retries: Counter,
+    pub direct_commits: Counter,
     pub(crate) direct_retries: Counter,
-    pub(crate) direct_fallbacks: Counter,
+    pub direct_fallbacks: Counter,
     /// The sizes of the batches that this node coordinated. The fields below also count only those batches.
     pub(super) batch_requests: Histogram,
     pub(super) hold_seconds: Histogram,
@@ -180,7 +180,7 @@ impl Default for CrossShardStats {
 }
 
 impl CrossShardStats {
-    pub(crate) fn register(&self, registry: &mut Registry) {
+    pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("cross_shard");
         for (name, help, histogram) in [
             (

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::ShardId;
 use steadfast_state::entry::LogCommand;
@@ -19,8 +19,10 @@ use crate::routing::RequestRouter;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run_recovery(router: Arc<RequestRouter>) {
-    join(finish_overdue_parts(&router), router.settle_direct_commits()).await;
+pub fn run_recovery(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        join(finish_overdue_parts(&router), router.settle_direct_commits()).await;
+    })
 }
 
 async fn finish_overdue_parts(router: &RequestRouter) {

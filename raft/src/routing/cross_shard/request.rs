@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Revision, ShardId, Slot};
 use steadfast_codec::{ByteSink, DecodeError, Encode};
 use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, Interruption};
@@ -90,16 +91,18 @@ impl ShardRequest for CrossShardWrite<'_> {
 
 impl RequestRouter {
     /// Runs a request on whichever shards it needs, exactly once. All nodes must run release 0.3 or later.
-    pub(crate) async fn write_across_shards(
-        &self,
-        request: &WriteRequest,
+    pub fn write_across_shards<'a>(
+        &'a self,
+        request: &'a WriteRequest,
         deadline: Instant,
-    ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        let started = Instant::now();
-        let result =
-            self.route_and_serve_with_retries(&CrossShardWrite(request), ForwardingMode::Proxy, deadline).await;
-        self.coordinator.stats.request_seconds.observe(started.elapsed().as_secs_f64());
-        result
+    ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let result =
+                self.route_and_serve_with_retries(&CrossShardWrite(request), ForwardingMode::Proxy, deadline).await;
+            self.coordinator.stats.request_seconds.observe(started.elapsed().as_secs_f64());
+            result
+        })
     }
 
     /// Serves a request as the leader of shard 0, which is `meta`.

@@ -93,7 +93,7 @@ pub(super) mod response_tag {
 
 /// What precedes a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RequestHeader {
+pub struct RequestHeader {
     pub(super) time_left: Duration,
     /// The vote of the sender's replica, read after the request had reached the sender.
     pub(super) sender_vote: Option<StoredVote>,
@@ -105,7 +105,7 @@ impl From<Duration> for RequestHeader {
     }
 }
 
-pub(crate) fn encode_request(request: &impl ShardRequest, header: impl Into<RequestHeader>) -> Bytes {
+pub fn encode_request(request: &impl ShardRequest, header: impl Into<RequestHeader>) -> Bytes {
     struct HeadedRequest<'a, R>(RequestHeader, &'a R);
     impl<R: ShardRequest> Encode for HeadedRequest<'_, R> {
         fn put(&self, out: &mut impl ByteSink) {

@@ -35,6 +35,7 @@ pub mod cross_shard;
 pub mod following;
 pub mod glob;
 pub mod hash;
+pub mod item_page;
 pub mod key;
 pub mod list;
 pub mod nulls;
@@ -56,11 +57,12 @@ pub mod zset;
 #[cfg(test)]
 mod tests;
 
-use crate::context::CommandContext;
-use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView, KeyspaceWriteView};
 use args::{CommandArity, CommandTarget, ReadReply, RedisArgParser, WriteReply};
 use cost::CommandCost;
 use script::ScriptScratchKeyspace;
+
+use crate::context::CommandContext;
+use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView, KeyspaceWriteView};
 
 macro_rules! operations {
     ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {

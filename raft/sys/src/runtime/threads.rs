@@ -121,13 +121,15 @@ impl RuntimeHandlePool {
     }
 
     /// Keeps as many threads active as the load needs. If the system does not tell how busy they are, all stay active.
-    pub async fn scale_with_load(self) {
-        if 1 < self.count()
-            && let Err(error) = self.follow_load().await
-        {
-            tracing::info!(%error, "the threads' load is unknown, so all are used");
-            self.activate(self.count());
-        }
+    pub fn scale_with_load(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if 1 < self.count()
+                && let Err(error) = self.follow_load().await
+            {
+                tracing::info!(%error, "the threads' load is unknown, so all are used");
+                self.activate(self.count());
+            }
+        })
     }
 
     async fn follow_load(&self) -> io::Result<()> {

@@ -13,7 +13,7 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::types::{Database, Key, ReleaseVersion, TtlMs, Value, ValueMetadata, ValueTooLong};
 use steadfast_raft::node::api::ValueType;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::commands::number::parse_float;
 use steadfast_state::commands::{CommandSpec, validate_call_within};
 use steadfast_state::entry::call::RedisCall;

@@ -18,7 +18,7 @@ use steadfast_client::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, KeyError, NodeId, Slot};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::lines::check_line;
@@ -490,10 +490,9 @@ mod tests {
     use axum::body::Body;
     use bytes::Bytes;
     use steadfast_codec::types::{TtlMs, Value};
-
-    use super::lines::ImportExpiry;
     use tokio::time::sleep;
 
+    use super::lines::ImportExpiry;
     use super::*;
     use crate::listener::MemoryReservation;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse, ValueType};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};

@@ -13,7 +13,7 @@ use steadfast_io::snapshot::PlainSnapshotStore;
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::directory::removed::erase_if_marked;
 use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_sim::clock::SimClock;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sys::disk::Disk;

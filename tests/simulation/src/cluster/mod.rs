@@ -38,7 +38,7 @@ use steadfast_codec::types::{ClusterId, LogPosition, NodeId, ShardId};
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::{LocalShardStatus, ReplicaStateHash};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use tokio::time::sleep;
 
 use self::log_time::LogTimeTracker;

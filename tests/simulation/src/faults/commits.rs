@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicBool;
 
 use futures_util::future::join_all;
 use steadfast_codec::types::ShardId;
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_sys::runtime;
 
 use super::*;

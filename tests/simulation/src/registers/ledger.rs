@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
-use steadfast_raft::service::Node;
+use steadfast_service::Node;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::FailureKind;
 use tokio::time::{Instant, sleep, timeout_at};

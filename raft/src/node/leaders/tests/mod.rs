@@ -6,7 +6,6 @@ use steadfast_codec::types::ReplicaId;
 use self::transfer::{LeaderTransferRefusal, LeaderTransferResponse, OPERATOR_TRANSFER};
 use super::*;
 
-mod cluster;
 mod faults;
 
 /// A moment long enough for anything to be stable.

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use steadfast_codec::types::{
-    ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, ShardId, SlotMapEpoch,
+    ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, ShardId, Slot, SlotMapEpoch,
 };
 use steadfast_codec::{CollectMap, limits};
 
@@ -42,6 +42,7 @@ use crate::entry::meta::{
     ShardRecord,
 };
 use crate::entry::namespace::NamespaceTable;
+use crate::entry::session::routing_key;
 
 mod bytes;
 mod decide;
@@ -179,6 +180,15 @@ impl ClusterMap {
 
     pub fn restore_fence(&self) -> RestoreFence {
         self.restore_fence
+    }
+
+    /// Returns all shards in the order of a backup: shard 0, the shard with the sessions, and then the others.
+    pub fn shards_in_backup_order(&self) -> Vec<ShardId> {
+        let sessions_slot = Slot::for_key_bytes(routing_key().as_bytes());
+        let has_sessions = |shard: &ShardId| self.shards()[shard].slots.iter().any(|it| it.contains(&sessions_slot));
+        let mut shards: Vec<_> = self.shards().keys().copied().collect();
+        shards.sort_by_key(|shard| (*shard != ShardId::META, !has_sessions(shard)));
+        shards
     }
 
     /// Whether a restore of a backup has begun, and has neither ended nor been abandoned. In release 0.3 a restore does

@@ -1,0 +1,143 @@
+//! Streams a [backup](crate::backup) of a consistent cut, from views at the shards' leaders.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, try_join_all};
+use steadfast_codec::types::{LogTime, ReleaseVersion, ShardId};
+use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_raft::replica::workspaces::HoldGrant;
+use steadfast_raft::routing::cross_shard::cut::BackupCutRequest;
+use steadfast_state::entry::meta::MetaCommand;
+use tokio::time::Instant;
+
+use super::AdminHandle;
+use crate::backup::{BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, FileMark};
+use crate::keys::views::{BackupView, PagedReadError};
+
+/// How often a backup's copies of the shards that it is not reading yet are kept alive.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The bytes of a backup file, produced on demand from copies of all shards as of one instant.
+#[derive(Debug)]
+pub struct BackupStream {
+    encoder: BackupEncoder,
+    /// Blocks to emit before the next page of a shard's content.
+    due: VecDeque<BackupBlock>,
+    /// The views of the shards that are not fully read yet. The first is being read.
+    views: VecDeque<BackupView>,
+    kept_alive_at: Instant,
+    is_increment: bool,
+}
+
+/// What a backup is taken for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupKind {
+    Plain,
+    /// The next file of a change stream, whose last stored mark is `previous`. It is an increment unless it `is_whole`.
+    Marked {
+        previous: Option<u64>,
+        is_whole: bool,
+    },
+}
+
+impl<'a> AdminHandle<'a> {
+    /// Fixes the instant of a backup. The caller must be an administrator.
+    pub fn begin_backup(
+        self,
+        kind: BackupKind,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<BackupStream, RequestError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            let (request, base) = match kind {
+                BackupKind::Plain => (BackupCutRequest::Backup, None),
+                BackupKind::Marked { .. } if self.node.cluster_release() < ReleaseVersion::V0_4 => {
+                    return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+                }
+                BackupKind::Marked { previous, is_whole } => {
+                    (BackupCutRequest::Mark { previous }, previous.filter(|_| !is_whole))
+                }
+            };
+            loop {
+                let cut = self.inner.router.cut_all_shards(request, deadline).await?;
+                let mark = (kind != BackupKind::Plain).then(|| FileMark { id: cut[0].1.token, base });
+                // Until an upgrade ends, the former release can restore the file.
+                let release = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().release();
+                let limits =
+                    (ReleaseVersion::V0_4 <= release).then(|| BackupBlock::MemoryLimits(self.memory_limits_of_nodes()));
+                let header = BackupHeader {
+                    cluster: self.node.cluster_id().unwrap_or_default(),
+                    release: release.min(FORMAT_RELEASE),
+                    taken_at: cut.iter().map(|(_, grant)| grant.time).max().unwrap_or_default(),
+                    shards: u32::try_from(cut.len()).expect("their number is bounded"),
+                };
+                let open = |(shard, grant): (ShardId, HoldGrant)| async move {
+                    match mark {
+                        Some(mark) => {
+                            self.node.keys().open_mark_view(shard, grant.position.term.leader.node(), mark).await
+                        }
+                        None => self.node.keys().open_shard_view(shard, grant).await,
+                    }
+                };
+                match try_join_all(cut.into_iter().map(open)).await {
+                    Ok(views) => {
+                        let first = views.first().map(|view| BackupBlock::Shard(view.summary));
+                        let due = std::iter::once(BackupBlock::Header(header))
+                            .chain(limits)
+                            .chain(mark.map(BackupBlock::Mark))
+                            .chain(first)
+                            .collect();
+                        let (encoder, kept_alive_at) = (BackupEncoder::default(), Instant::now());
+                        return Ok(BackupStream {
+                            encoder,
+                            due,
+                            views: views.into(),
+                            kept_alive_at,
+                            is_increment: base.is_some(),
+                        });
+                    }
+                    Err(error) => tracing::info!(%error, "a leader has lost its part of a backup, which begins again"),
+                }
+            }
+        })
+    }
+
+    /// Records that a backup is safely stored, which only the client that took it knows.
+    pub fn record_backup(self, taken_at: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            // A time in the future would hide all later backups.
+            let command = MetaCommand::BackupStored(taken_at.min(LogTime(self.node.wall_ms())));
+            self.inner.router.change_map(command, deadline).await.map(drop)
+        })
+    }
+}
+
+impl BackupStream {
+    /// Returns the next bytes of the backup file. `None`: the file is complete.
+    pub fn next_chunk(&mut self) -> BoxFuture<'_, Result<Option<Bytes>, PagedReadError>> {
+        Box::pin(async move {
+            if KEEP_ALIVE_INTERVAL < self.kept_alive_at.elapsed() {
+                try_join_all(self.views.iter().skip(1).map(BackupView::keep_alive)).await?;
+                self.kept_alive_at = Instant::now();
+            }
+            let block = match (self.due.pop_front(), self.views.front_mut()) {
+                (Some(block), _) => block,
+                (None, None) => return Ok(None),
+                (None, Some(view)) => match view.next_page().await? {
+                    Some(page) if self.is_increment && view.summary.shard != ShardId::META => {
+                        BackupBlock::Changes(page)
+                    }
+                    Some(page) => BackupBlock::Content(page),
+                    None => {
+                        self.views.pop_front();
+                        self.views.front().map_or(BackupBlock::End, |view| BackupBlock::Shard(view.summary))
+                    }
+                },
+            };
+            Ok(Some(self.encoder.encode(&block)))
+        })
+    }
+}

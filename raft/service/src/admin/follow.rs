@@ -1,0 +1,245 @@
+//! What a follower asks of the cluster that it fills: a standby, or the successor of a Redis (decision 49).
+//!
+//! ```text
+//!   Begin    raise the follower's fence on an empty cluster
+//!   Replay   apply the source's changes with their checkpoint, all or none       again and again
+//!   End      raise the revisions, and lower the fence
+//! ```
+//!
+//! Each request may be repeated. The checkpoint alone keeps a second follower out, and only the follower knows what is in
+//! it.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
+use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, LIST32, layout};
+use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
+use steadfast_state::commands::validate_call_within;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::library::FunctionLibraries;
+use steadfast_state::entry::meta::{FollowProgress, MetaCommand, RestoreFence, RestoreRefusal};
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::failure::Failure;
+use steadfast_state::machine::meta::ClusterMap;
+use steadfast_state::machine::recovery::revision_floor;
+use tokio::time::Instant;
+
+use super::AdminHandle;
+use super::restore::{ClusterSettings, RestoreError, check_has_fences};
+
+/// The checkpoint that every follower writes before its first key.
+pub const MAIN_CHECKPOINT: u16 = 0;
+
+const ENDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FollowRequest {
+    /// Closes a cluster without keys to clients' writes, unless it follows already.
+    Begin,
+    /// Runs reads. The reply is a list of theirs.
+    Read(Vec<RedisCall>),
+    /// The reply is the failure of the call that has undone all, if one has.
+    Replay(Vec<RedisCall>),
+    /// Shows the follower's progress in the cluster's status and metrics.
+    Report(FollowProgress),
+    Settings(ClusterSettings),
+    /// Replaces all function libraries by those with this code.
+    Libraries(Vec<Bytes>),
+    /// The reply lists how many keys each database has, overdue ones included.
+    CountKeys,
+    /// Opens the cluster to clients, with revisions above any that a source can have that has reached this one.
+    End(Revision),
+}
+
+layout!(enum FollowRequest, "request of a follower" {
+    1 => Begin,
+    2 => Read(calls: LIST32),
+    3 => Replay(calls: LIST32),
+    4 => Report(progress),
+    5 => Settings(settings),
+    6 => Libraries(codes),
+    7 => CountKeys,
+    8 => End(revision),
+});
+
+impl FollowRequest {
+    /// Begins every message, and ends with the version of its format.
+    const MAGIC: [u8; 8] = *b"stdf-fo\x01";
+
+    pub fn to_message(&self) -> Bytes {
+        (u64::from_be_bytes(Self::MAGIC), self).to_bytes()
+    }
+
+    pub fn from_message(mut message: Bytes) -> Result<Self, DecodeError> {
+        if message.read::<u64>()?.to_be_bytes() != Self::MAGIC {
+            return Err(DecodeError::invalid("its format is unknown"));
+        }
+        let request = Self::from_bytes(message)?;
+        if matches!(&request, Self::Settings(settings) if !settings.fits_into_entries()) {
+            return Err(DecodeError::OutOfBounds { what: "settings" });
+        }
+        Ok(request)
+    }
+}
+
+impl<'a> AdminHandle<'a> {
+    /// Serves a follower, who must be an administrator.
+    pub fn follow(self, request: FollowRequest, deadline: Instant) -> BoxFuture<'a, Result<RedisReply, RestoreError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            self.inner.ctx.with_cluster_map(check_has_fences)?;
+            let settings = self.node.settings();
+            match request {
+                FollowRequest::Begin => Box::pin(self.begin_following(deadline)).await?,
+                FollowRequest::Read(calls) => return Ok(self.read_for_follower(calls, deadline).await?),
+                FollowRequest::Replay(calls) => return Ok(Box::pin(self.replay(calls, deadline)).await?),
+                FollowRequest::Report(progress) => {
+                    self.inner.router.change_map(MetaCommand::Followed(progress), deadline).await?;
+                }
+                FollowRequest::Settings(new) => {
+                    let table = settings.routing_table_linearizable(deadline).await?;
+                    let node = self.node.for_restore(Some(following_number(table.cluster_map())?));
+                    Box::pin(node.admin().replace_settings(&new, table.cluster_map(), deadline)).await?;
+                }
+                FollowRequest::Libraries(codes) => return Ok(self.replace_libraries(codes, deadline).await?),
+                FollowRequest::CountKeys => {
+                    let counts = self.count_keys_by_database(deadline).await?.into_iter();
+                    return Ok(RedisReply::List(
+                        counts.map(|count| RedisReply::Integer(count.cast_signed())).collect(),
+                    ));
+                }
+                FollowRequest::End(revision) => self.end_following(revision, deadline).await?,
+            }
+            Ok(RedisReply::Done)
+        })
+    }
+
+    async fn begin_following(self, deadline: Instant) -> Result<(), RestoreError> {
+        let fence = loop {
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            let before = table.cluster_map().restore_fence();
+            if table.cluster_map().has_unfinished_restore() {
+                return Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::InProgress)).into());
+            }
+            let fence = if before.is_following() { before } else { before.next(Some(RestoreFence::FOLLOWER)) };
+            // A mistake must not close a cluster that serves, even for a moment.
+            if !before.is_following() {
+                self.check_no_keys_of_clients(deadline).await?;
+            }
+            self.replace_fence(fence, deadline).await?;
+            if self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence() == fence {
+                break fence;
+            }
+        };
+        // Only now can no write come after the check.
+        let checked = self.check_no_keys_of_clients(deadline).await;
+        if let Err(RestoreError::NotEmpty(_)) = checked {
+            self.replace_fence(fence.next(None), deadline).await?;
+        }
+        checked?;
+        self.raise_revisions(Revision(0), deadline).await?;
+        self.node.settings().wait_for_map_propagation(deadline).await;
+        Ok(())
+    }
+
+    async fn check_no_keys_of_clients(self, deadline: Instant) -> Result<(), RestoreError> {
+        // In this order, since another follower may be beginning.
+        let keys: u64 = self.count_keys_by_database(deadline).await?.iter().sum();
+        let checkpoint = self.read_for_follower(vec![RedisCall::get_checkpoint(MAIN_CHECKPOINT)], deadline).await?;
+        if keys == 0 || checkpoint != RedisReply::List(vec![RedisReply::Bytes(Bytes::new())]) {
+            return Ok(());
+        }
+        Err(RestoreError::NotEmpty(format!("{keys} key{}", if keys == 1 { "" } else { "s" })))
+    }
+
+    async fn raise_revisions(self, reached: Revision, deadline: Instant) -> Result<(), RequestError> {
+        let floor = revision_floor(reached, LogTime(self.node.wall_ms()));
+        self.send_to_all_data_shards(&MetaCommand::RaiseRevision(floor), deadline).await
+    }
+
+    async fn end_following(self, reached: Revision, deadline: Instant) -> Result<(), RequestError> {
+        let mut fence = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence();
+        if fence.is_following() {
+            self.raise_revisions(reached, deadline).await?;
+            fence = fence.next(None);
+        }
+        // If this is a repeat, some shard may not have heard.
+        self.replace_fence(fence, deadline).await?;
+        self.node.settings().wait_for_map_propagation(deadline).await;
+        Ok(())
+    }
+
+    async fn read_for_follower(self, mut calls: Vec<RedisCall>, deadline: Instant) -> Result<RedisReply, RequestError> {
+        if let Err(why) = calls.iter().try_for_each(|call| self.check_follower_call(call)) {
+            return Ok(why.into());
+        }
+        if calls.iter().any(|call| call.is_write() || call.slot().is_none()) {
+            return Ok(Failure::from("a follower's read must name a key").into());
+        }
+        let mut replies = Vec::with_capacity(calls.len());
+        while !calls.is_empty() {
+            let answered = self.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body;
+            calls.drain(..answered.len());
+            replies.extend(answered);
+        }
+        Ok(RedisReply::List(replies))
+    }
+
+    async fn replay(self, calls: Vec<RedisCall>, deadline: Instant) -> Result<RedisReply, RequestError> {
+        let number = match self.inner.ctx.with_cluster_map(following_number) {
+            Ok(number) => number,
+            Err(_) => following_number(self.node.settings().routing_table_linearizable(deadline).await?.cluster_map())?,
+        };
+        let calls = calls.into_iter().map(|call| {
+            self.check_follower_call(&call)?;
+            // A search that stores what it finds is logged by its effects.
+            let search = call.geosearchstore_args();
+            search.map(|args| self.node.commands().parse_call(call.db, b"GEOSEARCHSTORE", args)).unwrap_or(Ok(call))
+        });
+        let calls: Vec<_> = match calls.collect() {
+            Ok(calls) => calls,
+            Err(why) => return Ok(RedisReply::Failed(why)),
+        };
+        if calls.first().is_none_or(|call| call.slot().is_none()) {
+            return Ok(Failure::from("a follower's changes begin with their checkpoint").into());
+        }
+        let node = self.node.for_restore(Some(number));
+        Ok(match node.keys().exec_transaction(Vec::new(), calls, deadline).await? {
+            WriteResult::Undone(why) => why.into(),
+            WriteResult::Executed { .. } => RedisReply::Done,
+            WriteResult::ConditionFailed { .. } | WriteResult::Aborted { .. } => unreachable!("it has only calls"),
+        })
+    }
+
+    fn check_follower_call(self, call: &RedisCall) -> Result<(), Failure> {
+        let commands = self.node.commands();
+        call.keys().try_for_each(|key| commands.check_key_size(key))?;
+        validate_call_within(call, ReleaseVersion::LATEST, commands.request_limits()).map(drop)
+    }
+
+    async fn replace_libraries(self, codes: Vec<Bytes>, deadline: Instant) -> Result<RedisReply, RequestError> {
+        let table = self.node.settings().routing_table_linearizable(deadline).await?;
+        let node = self.node.for_restore(Some(following_number(table.cluster_map())?));
+        let mut new = FunctionLibraries::default();
+        for code in codes {
+            let parsed = node.settings().parse_library(code).await;
+            if let Err(why) = parsed.and_then(|(name, library)| new.add(&name, &library, false)) {
+                return Ok(why.into());
+            }
+        }
+        let replace = |libraries: &mut FunctionLibraries| {
+            libraries.by_name.clone_from(&new.by_name);
+            Ok(())
+        };
+        Ok(node
+            .settings()
+            .edit_libraries(&replace, deadline)
+            .await?
+            .map_or_else(RedisReply::from, |()| RedisReply::Done))
+    }
+}
+
+/// Returns the number that a follower's writes name.
+fn following_number(map: &ClusterMap) -> Result<u64, RequestError> {
+    Some(map.restore_fence()).filter(|fence| fence.is_following()).map(|fence| fence.number).ok_or(ENDED)
+}

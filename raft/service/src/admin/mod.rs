@@ -1,0 +1,196 @@
+//! What operators ask of a [`Node`]: bootstrap, membership changes, leader transfers and snapshots.
+
+use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
+use steadfast_codec::types::{LogPosition, MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
+use steadfast_raft::node::api::{BootstrapError, BootstrapRequest, BootstrappedCluster, ReplicaStateHash};
+use steadfast_raft::node::leaders::transfer::LeaderTransferError;
+use steadfast_raft::node::replicas::snapshot::SnapshotRequestError;
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest};
+use steadfast_state::entry::meta::MetaCommand;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Node, NodeInner};
+use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, to_membership_change_error};
+use crate::cluster::membership::progress::MembershipOperationProgress;
+use crate::cluster::placement::plan;
+use crate::cluster::placement::plan::{PlacementPlan, PlannedReplicaMove};
+
+pub mod backup;
+pub mod follow;
+mod formation;
+mod joins;
+pub mod restore;
+
+/// How often a membership change is planned, at most, while the cluster map keeps changing under it.
+const REPLAN_ATTEMPTS_MAX: usize = 8;
+
+/// Does an operator's work: bootstrap, membership changes, leader transfers, snapshots, backups and restores.
+#[derive(Clone, Copy, Debug)]
+pub struct AdminHandle<'a> {
+    node: &'a Node,
+    inner: &'a NodeInner,
+    allows_eviction: bool,
+}
+
+impl Node {
+    pub fn admin(&self) -> AdminHandle<'_> {
+        AdminHandle { node: self, inner: &self.inner, allows_eviction: false }
+    }
+}
+
+impl<'a> AdminHandle<'a> {
+    /// Creates a cluster of the nodes in `request`, which include this node, or resumes an earlier call.
+    pub fn init_cluster(
+        self,
+        request: BootstrapRequest,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<BootstrappedCluster, BootstrapError>> {
+        Box::pin(async move {
+            self.check_seeds_are_free().await?;
+            self.inner.bootstrap.init_cluster(request, deadline).await
+        })
+    }
+
+    /// Returns a handle whose changes of membership may, or may not, give a node more data than it has memory for.
+    #[must_use]
+    pub fn allowing_eviction(self, allows_eviction: bool) -> Self {
+        Self { allows_eviction, ..self }
+    }
+
+    /// Plans a change of membership without beginning it. `planned`: as in [`AdminHandle::begin_membership_change`].
+    pub fn plan_membership_change(
+        self,
+        asked: &'a MembershipChangeRequest,
+        planned: Option<SlotMapEpoch>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<PlacementPlan, MembershipChangeError>> {
+        Box::pin(async move { Ok(self.plan_change(asked, planned, deadline).await?.1) })
+    }
+
+    async fn plan_change(
+        self,
+        asked: &MembershipChangeRequest,
+        planned: Option<SlotMapEpoch>,
+        deadline: Instant,
+    ) -> Result<(MembershipRequest, PlacementPlan), MembershipChangeError> {
+        let (request, mut plan) = self.inner.membership.plan_change(asked, planned, deadline).await?;
+        if self.allows_eviction {
+            plan.allow_eviction();
+        }
+        Ok((request, plan))
+    }
+
+    /// Begins a change of membership if its plan is safe. `by`: who asks, and why. `planned`: the version of the
+    /// cluster map whose plan the operator saw; on any other version nothing begins.
+    pub fn begin_membership_change(
+        self,
+        asked: &'a MembershipChangeRequest,
+        by: &'a str,
+        planned: Option<SlotMapEpoch>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<MembershipOperationProgress, MembershipChangeError>> {
+        Box::pin(async move {
+            for _ in 0..REPLAN_ATTEMPTS_MAX {
+                let (request, plan) = self.plan_change(asked, planned, deadline).await?;
+                if !plan.blocked.is_empty() {
+                    return Err(MembershipChangeError::Unsafe(plan.into()));
+                }
+                let history_max = limits::OPERATIONS_KEPT_MAX;
+                let decision = MembershipOperationStep::Begin { request, requested_by: by.to_owned(), history_max };
+                let command = MetaCommand::Decide { at: plan.map_version, decision: Box::new(decision) };
+                let begun = self.inner.router.change_map(command, deadline).await;
+                let (version, changed) = begun.map_err(|error| to_membership_change_error(&error))?;
+                if changed {
+                    return self.operation_progress(MembershipOperationId(version.0)).ok_or_else(|| {
+                        MembershipChangeError::Unknown(format!("operation {version} has probably started"))
+                    });
+                }
+            }
+            Err(MembershipChangeError::Unavailable(
+                "the cluster map keeps changing; nothing was started; try again in a moment".into(),
+            ))
+        })
+    }
+
+    /// Ends an upgrade that nodes were set to hold back, after which no node can be downgraded. Returns the release in
+    /// effect.
+    pub fn finish_upgrade(self, deadline: Instant) -> BoxFuture<'a, Result<ReleaseVersion, MembershipChangeError>> {
+        Box::pin(async move {
+            self.node.cluster_id().ok_or(MembershipChangeError::NoCluster)?;
+            self.inner.membership.finish_upgrade(deadline).await
+        })
+    }
+
+    /// Returns the recent membership operations, oldest first, as far as this node knows.
+    pub fn membership_operations(self) -> Vec<MembershipOperationProgress> {
+        let inner = self.inner;
+        let table = inner.ctx.routing_table();
+        let records = table.cluster_map().operations();
+        // It is the same for all of them, and takes a while to find out.
+        let ahead = inner.membership.remaining_work(table.cluster_map(), records.values());
+        records
+            .iter()
+            .map(|(id, record)| inner.membership.build_progress(table.cluster_map(), *id, record, &ahead))
+            .collect()
+    }
+
+    /// Returns how far a membership operation has come, as far as this node knows.
+    pub fn operation_progress(self, operation: MembershipOperationId) -> Option<MembershipOperationProgress> {
+        self.inner.membership.operation_progress(self.inner.ctx.routing_table().cluster_map(), operation)
+    }
+
+    /// Returns the changes of shards' members that are still to begin, as far as this node knows.
+    pub fn pending_placement_changes(self) -> Vec<PlannedReplicaMove> {
+        plan::remaining_changes(
+            self.inner.ctx.routing_table().cluster_map(),
+            &self.inner.monitor.placement_observations(),
+        )
+        .0
+    }
+
+    /// Makes `to` the leader of `shard`. Balancing leaves the leadership there for [`limits::MANUAL_LEADER_HOLD`], or
+    /// until that leader's term ends.
+    pub fn transfer_leader(
+        self,
+        shard: ShardId,
+        to: NodeId,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(), LeaderTransferError>> {
+        Box::pin(async move { self.inner.leaders.transfer_leader(shard, to, deadline).await })
+    }
+
+    /// Snapshots the local replica and compacts its log. Returns the last entry covered.
+    pub fn take_snapshot(
+        self,
+        shard: ShardId,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<LogPosition, SnapshotRequestError>> {
+        Box::pin(async move {
+            let replica = self.inner.replicas.get(shard).ok_or(SnapshotRequestError::NoReplica { shard })?;
+            if replica.read_applied_state().position.is_none() {
+                return Err(SnapshotRequestError::NothingApplied { shard });
+            }
+            let mut asked = replica.request_snapshot().ok_or(SnapshotRequestError::Overloaded { shard })?;
+            match timeout_at(deadline, &mut asked.saved).await {
+                Ok(Ok(Ok(position))) => Ok(position),
+                Ok(Ok(Err(why))) => Err(SnapshotRequestError::Failed { shard, why: why.to_string() }),
+                Ok(Err(_stopped)) => Err(SnapshotRequestError::Failed { shard, why: "the replica stopped".into() }),
+                Err(_elapsed) if asked.has_begun() => Err(SnapshotRequestError::StillRunning { shard }),
+                Err(_elapsed) => Err(SnapshotRequestError::StillQueued { shard }),
+            }
+        })
+    }
+
+    pub fn state_hash(self, shard: ShardId) -> BoxFuture<'a, Option<ReplicaStateHash>> {
+        Box::pin(async move {
+            let content = self.inner.replicas.get(shard)?.read_applied_state().clone();
+            let thread = self.inner.ctx.io.snapshots.io_thread_mode();
+            let hashed = thread.run(move || {
+                let applied = content.position;
+                Ok::<_, std::io::Error>(ReplicaStateHash { shard, applied, hash: content.state.content_hash() })
+            });
+            hashed.await.ok()
+        })
+    }
+}

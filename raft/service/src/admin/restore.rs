@@ -1,0 +1,359 @@
+//! The first and last steps of a restore. Between them, its client imports the keys (decision 40).
+//!
+//! ```text
+//!   start    raise the fence in shard 0, then in the others | check that they are empty | record the backup
+//!   finish   settings | record it as complete | lower the fence in shard 0, then in the others
+//! ```
+//!
+//! Each start takes the [fence](RestoreFence) over, so the shards refuse whatever earlier attempts still send. Any step
+//! may be interrupted: leaders copy the fence from shard 0 by themselves, and a repeat goes by the record there.
+//!
+//! Settings come last, so that no quota or default TTL changes a key on its way in.
+
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, try_join_all};
+use steadfast_codec::types::{Database, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot};
+use steadfast_codec::{Encode, layout, limits};
+use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_state::entry::access::UserDirectory;
+use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::entry::library::FunctionLibraries;
+use steadfast_state::entry::meta::{MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal};
+use steadfast_state::entry::namespace::NamespaceTable;
+use steadfast_state::machine::meta::ClusterMap;
+use steadfast_state::machine::recovery::revision_floor;
+use tokio::time::Instant;
+
+use super::AdminHandle;
+use crate::settings::send_to_data_shards;
+
+/// The record that an abandoned restore leaves: complete, and of no backup.
+const ABANDONED: RestoreRecord = RestoreRecord { backup: 0, is_complete: true };
+/// The holder of the restore fence, which keeps clients' writes out, while a restore is being abandoned.
+const ABANDONING_HOLDER: u64 = u64::MAX;
+const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
+
+/// A client's request to begin restoring a backup, or to begin a new attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestoreStart {
+    /// The checksum of the backup's file.
+    pub backup: u64,
+    /// The highest revision among the backup's shards.
+    pub revision: Revision,
+    pub holder: u64,
+    /// Whether `holder` only wants a new attempt, to shut out its own requests whose outcome is unknown.
+    pub is_renewal: bool,
+}
+
+/// All that a backup's cluster map holds besides its nodes and shards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterSettings {
+    pub users: Arc<UserDirectory>,
+    pub libraries: Arc<FunctionLibraries>,
+    pub namespaces: Arc<NamespaceTable>,
+    pub eviction: EvictionPolicy,
+}
+
+layout!(struct ClusterSettings { users, libraries, namespaces, eviction });
+
+impl ClusterSettings {
+    pub fn of(map: &ClusterMap) -> Self {
+        Self {
+            users: Arc::clone(map.users()),
+            libraries: Arc::clone(map.libraries()),
+            namespaces: Arc::clone(map.namespaces()),
+            eviction: map.eviction_policy(),
+        }
+    }
+
+    pub fn fits_into_entries(&self) -> bool {
+        let sizes = [self.users.encoded_len(), self.libraries.encoded_len(), self.namespaces.encoded_len()];
+        sizes.iter().all(|bytes| *bytes <= limits::TRANSACTION_BYTES_MAX)
+    }
+}
+
+/// Why a restore cannot start or finish.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreError {
+    #[error("the cluster is not empty: it has {0}")]
+    NotEmpty(String),
+    #[error("the cluster has {0} of another backup, whose restore has not finished")]
+    OtherBackup(String),
+    #[error("this backup has already been restored into the cluster")]
+    AlreadyRestored,
+    #[error("the data would take {} MiB on {node}, whose memory_max is {} MiB", .bytes >> 20, .bytes_max >> 20)]
+    TooLarge { node: NodeId, bytes: u64, bytes_max: u64 },
+    #[error("no restore of this backup is in progress")]
+    NotBegun,
+    #[error("the cluster follows another store")]
+    Following,
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
+
+impl<'a> AdminHandle<'a> {
+    /// Returns the attempt number of a restore begun by release 0.3's command, if such a restore holds the restore
+    /// fence.
+    pub fn unnamed_restore_attempt(self) -> Option<u64> {
+        let fence = self.inner.ctx.with_cluster_map(ClusterMap::restore_fence);
+        (fence.holder == Some(RestoreFence::UNNAMED_HOLDER)).then_some(fence.number)
+    }
+
+    /// Checks, without a change, that [`Self::start_restore`] would accept this backup.
+    pub fn check_restore(self, backup: u64, deadline: Instant) -> BoxFuture<'a, Result<(), RestoreError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            check_has_fences(table.cluster_map())?;
+            self.check_empty(table.cluster_map(), backup, deadline).await
+        })
+    }
+
+    /// Returns the `memory_max` of each node that has one. A node that has not reported gets the lowest reported limit.
+    pub fn memory_limits_of_nodes(self) -> Vec<(NodeId, u64)> {
+        let (table, reports) = (self.inner.ctx.routing_table(), self.inner.monitor.health_of_nodes());
+        let lowest = reports.values().filter_map(|it| it.memory_bytes_max).min();
+        let limit = |node: &NodeId| Some((*node, reports.get(node).map_or(lowest, |it| it.memory_bytes_max)?));
+        table.cluster_map().nodes().keys().filter_map(limit).collect()
+    }
+
+    /// Closes a cluster that is empty, or has only a part of this backup, to all but a new attempt to restore it.
+    /// Returns that attempt's number.
+    pub fn start_restore(self, start: RestoreStart, deadline: Instant) -> BoxFuture<'a, Result<u64, RestoreError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            let (before, fence) = loop {
+                let table = self.node.settings().routing_table_linearizable(deadline).await?;
+                let (map, before) = (table.cluster_map(), table.cluster_map().restore_fence());
+                check_has_fences(map)?;
+                if before.is_following() {
+                    return Err(RestoreError::Following);
+                }
+                if start.is_renewal && before.holder != Some(start.holder) {
+                    return Err(SUPERSEDED.into());
+                }
+                // A mistake neither closes a cluster that serves, nor stops another restore. But a fence that a failed start or
+                // finish has left must come down.
+                if !before.is_up() || map.restore().is_some_and(|record| !record.is_complete) {
+                    self.check_empty(map, start.backup, deadline).await?;
+                }
+                if self.replace_fence(before.next(Some(start.holder)), deadline).await? {
+                    break (before, before.next(Some(start.holder)));
+                }
+            };
+            // Only now can no write come after the check.
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            if let Err(refusal) = self.check_empty(table.cluster_map(), start.backup, deadline).await {
+                let holder = before
+                    .holder
+                    .filter(|_| !matches!(refusal, RestoreError::NotEmpty(_) | RestoreError::AlreadyRestored));
+                self.replace_fence(fence.next(holder), deadline).await?;
+                return Err(refusal);
+            }
+            self.node.for_restore(Some(fence.number)).admin().record_start(start, deadline).await?;
+            Ok(fence.number)
+        })
+    }
+
+    /// Starts a restore for release 0.3's command, which knows only the `bytes` of all keys together. Until all nodes
+    /// know restore fences, the restore has no fence.
+    pub fn start_unnamed_restore(
+        self,
+        start: RestoreStart,
+        bytes: u64,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(), RestoreError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            self.check_empty(table.cluster_map(), start.backup, deadline).await?;
+            self.check_fits(table.cluster_map(), bytes)?;
+            if check_has_fences(table.cluster_map()).is_ok() {
+                return self.start_restore(start, deadline).await.map(drop);
+            }
+            Ok(self.record_start(start, deadline).await?)
+        })
+    }
+
+    async fn record_start(self, start: RestoreStart, deadline: Instant) -> Result<(), RequestError> {
+        let floor = revision_floor(start.revision, LogTime(self.node.wall_ms()));
+        self.send_to_all_data_shards(&MetaCommand::RaiseRevision(floor), deadline).await?;
+        let begun = RestoreRecord { backup: start.backup, is_complete: false };
+        self.node.settings().commit_meta_command_and_wait(MetaCommand::Restore(begun), deadline).await?;
+        // An earlier attempt may have got as far as the namespaces.
+        self.replace_namespaces(&NamespaceTable::default(), deadline).await
+    }
+
+    /// Replaces the cluster's settings by the backup's, and opens the cluster to clients. Idempotent.
+    pub fn finish_restore(
+        self,
+        backup: u64,
+        attempt: Option<u64>,
+        settings: &'a ClusterSettings,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(), RestoreError>> {
+        Box::pin(async move {
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            let (map, attempt) = (table.cluster_map(), attempt.or_else(|| self.unnamed_restore_attempt()));
+            let Some(record) = map.restore().filter(|it| it.backup == backup) else {
+                return Err(if attempt.is_some() { SUPERSEDED.into() } else { RestoreError::NotBegun });
+            };
+            if !record.is_complete {
+                let node = self.node.for_restore(attempt);
+                node.admin().replace_settings(settings, map, deadline).await?;
+                let complete = MetaCommand::Restore(RestoreRecord { backup, is_complete: true });
+                node.settings().commit_meta_command_and_wait(complete, deadline).await?;
+            }
+            // If this repeats a finish, the fence is down already, but some shard may not have heard.
+            if let Some(number) = attempt.filter(|attempt| *attempt <= map.restore_fence().number) {
+                self.replace_fence(RestoreFence { number: number + 1, holder: None }, deadline).await?;
+                self.node.settings().wait_for_map_propagation(deadline).await;
+            }
+            Ok(())
+        })
+    }
+
+    /// Opens a cluster whose restore has not ended, with the keys restored so far. Returns whether a restore was
+    /// unfinished.
+    pub fn abandon_restore(self, deadline: Instant) -> BoxFuture<'a, Result<bool, RequestError>> {
+        Box::pin(async move {
+            let attempt = loop {
+                let table = self.node.settings().routing_table_linearizable(deadline).await?;
+                let fence = table.cluster_map().restore_fence();
+                if !table.cluster_map().has_unfinished_restore() {
+                    return Ok(false);
+                }
+                // A restore that release 0.3 has left has no fence.
+                if !fence.is_up() {
+                    break None;
+                }
+                if self.replace_fence(fence.next(Some(ABANDONING_HOLDER)), deadline).await? {
+                    break Some(fence.number + 1);
+                }
+            };
+            self.node
+                .for_restore(attempt)
+                .settings()
+                .commit_meta_command_and_wait(MetaCommand::Restore(ABANDONED), deadline)
+                .await?;
+            if let Some(number) = attempt {
+                if !self.replace_fence(RestoreFence { number: number + 1, holder: None }, deadline).await? {
+                    return Err(SUPERSEDED);
+                }
+                self.node.settings().wait_for_map_propagation(deadline).await;
+            }
+            Ok(true)
+        })
+    }
+
+    /// Offers `fence`, which says which restore may write, to shard 0, and returns whether it was taken. Either way,
+    /// all shards then have the fence of shard 0.
+    pub(super) async fn replace_fence(self, fence: RestoreFence, deadline: Instant) -> Result<bool, RequestError> {
+        let (_, is_taken) = self.inner.router.change_map(MetaCommand::RestoreFence(fence), deadline).await?;
+        let current = if is_taken { fence } else { self.inner.ctx.with_cluster_map(ClusterMap::restore_fence) };
+        self.send_to_all_data_shards(&MetaCommand::RestoreFence(current), deadline).await?;
+        Ok(is_taken)
+    }
+
+    pub(super) async fn send_to_all_data_shards(
+        self,
+        command: &MetaCommand,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        let ctx = &self.inner.ctx;
+        let send = || send_to_data_shards(self.inner, command, ctx.routing_table().data_shards().into_iter(), deadline);
+        ctx.place_again_if_resharded(send).await
+    }
+
+    pub(super) async fn replace_settings(
+        self,
+        settings: &ClusterSettings,
+        map: &ClusterMap,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        let version = map.libraries().version + 1;
+        let libraries = FunctionLibraries { version, ..FunctionLibraries::clone(&settings.libraries) };
+        self.node.settings().commit_meta_command_and_wait(MetaCommand::Libraries(libraries.into()), deadline).await?;
+        self.replace_namespaces(&settings.namespaces, deadline).await?;
+        self.node.settings().set_eviction_policy(settings.eviction, deadline).await?;
+        loop {
+            let version = self.node.settings().users_linearizable(deadline).await?.version;
+            if self
+                .node
+                .settings()
+                .compare_and_set_users(UserDirectory { version, ..UserDirectory::clone(&settings.users) }, deadline)
+                .await?
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn replace_namespaces(self, namespaces: &NamespaceTable, deadline: Instant) -> Result<(), RequestError> {
+        let replace = |table: &mut NamespaceTable| {
+            let version = table.version;
+            table.clone_from(namespaces);
+            table.version = version;
+            Ok(())
+        };
+        self.node.settings().edit_namespaces(&replace, deadline).await?.expect("that edit cannot fail");
+        Ok(())
+    }
+
+    /// Fails if the cluster has anything but a part of this backup.
+    async fn check_empty(self, map: &ClusterMap, backup: u64, deadline: Instant) -> Result<(), RestoreError> {
+        if map.restore_fence().is_following() {
+            return Err(RestoreError::Following);
+        }
+        if map.restore() == Some(RestoreRecord { backup, is_complete: false }) {
+            return Ok(());
+        }
+        let Some(content) = self.describe_content(map, deadline).await? else { return Ok(()) };
+        Err(match map.restore() {
+            Some(record) if record.backup == backup => RestoreError::AlreadyRestored,
+            Some(record) if !record.is_complete => RestoreError::OtherBackup(content),
+            Some(_) | None => RestoreError::NotEmpty(content),
+        })
+    }
+
+    pub(super) async fn count_keys_by_database(self, deadline: Instant) -> Result<Vec<u64>, RequestError> {
+        try_join_all(Database::all().map(|db| self.node.keys().count_keys(db, deadline))).await
+    }
+
+    /// Names some of what a restore would overwrite.
+    async fn describe_content(self, map: &ClusterMap, deadline: Instant) -> Result<Option<String>, RequestError> {
+        let counts = [
+            (self.count_keys_by_database(deadline).await?.iter().sum(), "key"),
+            (map.users().users.len() as u64, "user"),
+            (map.users().roles.len() as u64, "role"),
+            (map.namespaces().list().len() as u64, "namespace"),
+            (map.libraries().by_name.values().map(|it| it.functions.len() as u64).sum(), "function"),
+        ];
+        let found = counts.into_iter().find(|(count, _)| 0 < *count);
+        Ok(found.map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" })))
+    }
+
+    /// Checks that `total_bytes` of keys fit into each node's memory, assuming that they spread evenly over the slots.
+    fn check_fits(self, map: &ClusterMap, total_bytes: u64) -> Result<(), RestoreError> {
+        let data_shards: Vec<_> = map.shards().values().filter(|record| record.group.shard != ShardId::META).collect();
+        for (node, health) in self.inner.monitor.health_of_nodes() {
+            let hosted = data_shards.iter().filter(|it| it.replicas.iter().any(|replica| replica.node() == node));
+            let slots: u64 = hosted.map(|record| record.slot_count()).sum();
+            let bytes = u64::try_from(u128::from(total_bytes) * u128::from(slots) / u128::from(Slot::COUNT))
+                .unwrap_or(u64::MAX);
+            if let Some(bytes_max) = health.memory_bytes_max.filter(|bytes_max| *bytes_max < bytes) {
+                return Err(RestoreError::TooLarge { node, bytes, bytes_max });
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn check_has_fences(map: &ClusterMap) -> Result<(), RequestError> {
+    if map.release() < ReleaseVersion::V0_4 {
+        Err(RequestError::NotApplied(RequestRefusal::OldRelease))
+    } else {
+        Ok(())
+    }
+}

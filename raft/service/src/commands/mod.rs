@@ -1,0 +1,130 @@
+//! [`CommandsHandle`]: what a protocol asks before it runs a call through [`KeysHandle`](super::keys::KeysHandle).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use steadfast_codec::types::{Database, ReleaseVersion, Slot};
+use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
+use steadfast_state::commands;
+use steadfast_state::commands::key::sort;
+use steadfast_state::commands::script_host::ScriptHost;
+use steadfast_state::entry::call::RedisCall;
+use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_sys::mutant::Mutant;
+
+use super::{Node, NodeInner};
+
+mod limits;
+pub mod placement;
+pub(super) mod scripts;
+
+pub const CROSSSLOT: Failure =
+    Failure::from_static(FailureKind::CrossSlot, "Keys in request don't hash to the same slot");
+
+/// Parses and checks Redis calls, tells which shards they need, and caches their scripts. No method changes a key.
+#[derive(Clone, Copy, Debug)]
+pub struct CommandsHandle<'a> {
+    node: &'a Node,
+    inner: &'a NodeInner,
+}
+
+impl Node {
+    pub fn commands(&self) -> CommandsHandle<'_> {
+        CommandsHandle { node: self, inner: &self.inner }
+    }
+}
+
+impl CommandsHandle<'_> {
+    /// Returns what answers scripts' questions about this node.
+    pub fn script_host(self) -> Arc<ScriptHost> {
+        Arc::clone(self.inner.replicas.script_runner.host())
+    }
+
+    /// Parses and validates a call from an operation's name and arguments.
+    pub fn parse_call(self, db: Database, name: &[u8], args: Vec<Bytes>) -> Result<RedisCall, Failure> {
+        let unknown = || {
+            let name = name.escape_ascii();
+            Failure::from(format!("unknown command '{name}'"))
+        };
+        let (operation, _) = commands::CommandSpec::by_name(name).ok_or_else(unknown)?;
+        self.validate_call(db, operation, args)
+    }
+
+    /// Validates a call from an operation's number and arguments.
+    pub fn validate_call(self, db: Database, operation: u16, args: Vec<Bytes>) -> Result<RedisCall, Failure> {
+        let call = RedisCall { operation, db, args };
+        // A new cluster has yet to record its release. The call waits for that, and is checked again.
+        let release = Some(self.node.cluster_release()).filter(|release| *release != ReleaseVersion::FIRST);
+        let release = release.unwrap_or(ReleaseVersion::LATEST);
+        let request_limits = self.request_limits_at(release);
+        let explain = |why: Failure| {
+            if why.kind() == FailureKind::Limit { why.with_suffix(self.request_limits_hint()) } else { why }
+        };
+        let spec = commands::validate_call_within(&call, release, request_limits).map_err(explain)?;
+        if Mutant::RestoreRefusesProducers.is_enabled()
+            && spec.name == "XLOAD"
+            && self.node.modifiers.as_ref().is_some_and(|it| it.restore_attempt.is_some())
+            && commands::validate_call_within(&call, ReleaseVersion::V0_3, request_limits).is_err()
+        {
+            return Err("an item is no part of a stream, as ITEMS returns them".into());
+        }
+        call.keys().try_for_each(|name| self.check_key_size(name))?;
+        if let Some(args) = call.geosearchstore_args() {
+            return self.parse_call(db, b"GEOSEARCHSTORE", args);
+        }
+        // Before it is measured: a script may be much longer than its name.
+        let call = self.fcall_to_script(spec, self.cache_eval_or_expand_evalsha(call))?;
+        let (bytes, bytes_max) = (call.encoded_bytes(), request_limits.request_bytes_max);
+        if bytes_max < bytes {
+            let why = format!("the command has {bytes} bytes, and request_bytes_max is {bytes_max}");
+            return Err(explain(Failure::limit_exceeded(why)));
+        }
+        let Some(first) = call.slot().filter(|_| spec.keys != commands::KeySpec::NONE) else {
+            return Err(format!("'{}' names no key", spec.name).into());
+        };
+        let is_apart = call.keys().skip(1).any(|key| Slot::for_key_bytes(key) != first);
+        if (is_apart || spec.keys.has_sort_options) && !self.allows_cross_slot() {
+            if spec.keys.has_sort_options {
+                sort::check_patterns_stay_in_slot(&call.args, first)?;
+            }
+            if is_apart {
+                return Err(CROSSSLOT.with_suffix(self.cross_slot_hint()));
+            }
+        }
+        Ok(sort::to_sort_ro_unless_store(call))
+    }
+
+    /// Returns the call by which a transaction runs a command about all keys in its place among the others.
+    pub fn keyspace_call(self, db: Database, words: Vec<Bytes>) -> Result<RedisCall, Failure> {
+        let why = if self.node.forwarding != ForwardingMode::Proxy {
+            "it concerns all keys, which takes the port of --redis"
+        } else if self.node.cluster_release() == ReleaseVersion::V0_2 {
+            "that needs release 0.3 on all nodes"
+        } else {
+            let call = RedisCall::of(&commands::script::KEYSPACE, db, words);
+            return commands::validate_call(&call, ReleaseVersion::LATEST).map(|_| call);
+        };
+        let name = words[0].to_ascii_lowercase();
+        Err(format!("'{}' cannot be part of a transaction here: {why}; send it without MULTI", name.escape_ascii())
+            .into())
+    }
+
+    /// Returns the version of Redis that this node reports to clients.
+    pub fn redis_version(self) -> &'static str {
+        commands::redis_version(self.node.cluster_release())
+    }
+
+    /// Checks calls again that may have been validated before a new cluster had recorded which release its nodes run.
+    pub(super) fn check_calls_supported<'a>(
+        self,
+        mut calls: impl Iterator<Item = &'a RedisCall>,
+    ) -> Result<(), RequestError> {
+        let release = self.node.cluster_release();
+        if release < ReleaseVersion::LATEST
+            && calls.any(|call| commands::validate_call_within(call, release, self.request_limits_at(release)).is_err())
+        {
+            return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+        }
+        Ok(())
+    }
+}

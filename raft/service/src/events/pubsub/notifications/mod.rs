@@ -1,0 +1,287 @@
+//! Redis's keyspace notifications. While they are on, each node watches all shards and publishes their events to its
+//! own subscribers, so no message is relayed and a change of leader loses none.
+//!
+//! ```text
+//!   CONFIG SET --> setting ==== version u64 | flags as text ====> each other node: at once, then each second
+//!   watch of each shard --> Redis's names of the event --> subscribers here
+//! ```
+//!
+//! # Invariants
+//!
+//! 1. Connected nodes agree on the setting: the highest version wins. It is in memory only, as in Redis.
+//! 2. A node confirms the setting once its watches are open, so the next write is notified.
+//! 3. A shard without a leader delays only its own notifications.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write};
+
+use futures_util::future::{BoxFuture, join, join_all};
+use parking_lot::Mutex;
+use steadfast_codec::types::{ReleaseVersion, ShardId};
+use steadfast_codec::{ByteSink, ByteSource, CollectMap, Decode, DecodeError, Encode, limits};
+use steadfast_io::transport::call::{PeerCall, RawBody};
+use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_raft::replica::history::WatchEventCursor;
+use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
+use steadfast_sys::runtime::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{PubSubBroker, SubscriptionKind};
+use crate::events::EventsHandle;
+use crate::events::watch::{PrefixWatch, WatchItem};
+
+mod names;
+
+pub(crate) const NOTIFY_FLAGS: PeerCall<NotifySetting, ()> =
+    PeerCall::new(PeerRequestKind::NotifyFlags).since(ReleaseVersion::V0_2).timeout(limits::NOTIFY_SETTING_TIMEOUT);
+
+/// A node's `notify-keyspace-events` setting, and whether the watches that publish those events are open.
+#[derive(Debug, Default)]
+pub(super) struct KeyspaceNotifications {
+    setting: watch::LatestValueSender<NotifySetting>,
+    is_watching: watch::LatestValueSender<bool>,
+}
+
+/// A value of `notify-keyspace-events` as nodes exchange it. The highest version wins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NotifySetting {
+    /// At least the wall clock's milliseconds at which the setting was made. 0: the flags were never set.
+    pub(crate) version: u64,
+    pub(crate) flags: NotifyFlags,
+}
+
+impl Encode for NotifySetting {
+    fn put(&self, out: &mut impl ByteSink) {
+        (self.version, RawBody(self.flags.to_string().into())).put(out);
+    }
+}
+
+impl Decode for NotifySetting {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let (version, RawBody(text)) = input.read()?;
+        let flags = NotifyFlags::parse(&text).map_err(|error| DecodeError::Invalid(error.to_string()))?;
+        Ok(Self { version, flags })
+    }
+}
+
+impl KeyspaceNotifications {
+    fn setting(&self) -> NotifySetting {
+        *self.setting.borrow()
+    }
+
+    async fn wait_for_setting(&self, holds: impl FnMut(&NotifySetting) -> bool) {
+        self.setting.subscribe().wait_for(holds).await.expect("the sender is borrowed");
+    }
+
+    /// Waits until notifications are off, and clears `is_watching` before they can be switched on again.
+    async fn wait_until_disabled(&self) {
+        loop {
+            self.wait_for_setting(|setting| !setting.flags.is_enabled()).await;
+            let setting = self.setting.borrow();
+            if !setting.flags.is_enabled() {
+                self.is_watching.send_replace(false);
+                return;
+            }
+        }
+    }
+
+    /// Adopts a setting unless this node has a newer one, and waits until the setting is in effect.
+    async fn adopt_setting(&self, setting: NotifySetting) {
+        self.setting.send_modify(|current| *current = setting.max(*current));
+        let (is_on, mut is_watching) = (self.setting().flags.is_enabled(), self.is_watching.subscribe());
+        let in_effect = is_watching.wait_for(|is_watching| *is_watching == is_on);
+        if timeout(limits::NOTIFY_SETTING_TIMEOUT, in_effect).await.is_err() {
+            tracing::debug!("notify-keyspace-events is not in effect yet");
+        }
+    }
+}
+
+impl<'a> EventsHandle<'a> {
+    pub fn notify_flags(self) -> NotifyFlags {
+        self.inner.channels.notifications.setting().flags
+    }
+
+    /// Sets `notify-keyspace-events` at all nodes. A node that cannot be reached gets the setting later.
+    pub fn set_notify_flags(self, flags: NotifyFlags) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let notifications = &self.inner.channels.notifications;
+            let version = self.node.wall_ms().max(notifications.setting().version.saturating_add(1));
+            let setting = NotifySetting { version, flags };
+            join(notifications.adopt_setting(setting), self.inner.channels.broadcast_notify_flags(setting)).await;
+        })
+    }
+}
+
+/// Spreads the `notify-keyspace-events` setting and publishes keyspace notifications, until the node stops.
+pub(super) async fn run_keyspace_notifier(channels: &PubSubBroker) {
+    let notifications = &channels.notifications;
+    let spread = async {
+        notifications.wait_for_setting(|setting| setting.version != 0).await;
+        loop {
+            sleep(limits::EXCHANGE_INTERVAL).await;
+            channels.broadcast_notify_flags(notifications.setting()).await;
+        }
+    };
+    let publish = async {
+        loop {
+            notifications.wait_for_setting(|setting| setting.flags.is_enabled()).await;
+            tokio::select! {
+                biased;
+                () = notifications.wait_until_disabled() => {}
+                () = channels.publish_events_of_all_shards() => {}
+            }
+            notifications.is_watching.send_replace(false);
+        }
+    };
+    join(spread, publish).await;
+}
+
+impl PubSubBroker {
+    async fn broadcast_notify_flags(&self, setting: NotifySetting) {
+        let responses = join_all(self.ctx.transport().call_all(NOTIFY_FLAGS, &setting)).await;
+        for error in responses.into_iter().filter_map(Result::err) {
+            tracing::debug!(%error, "notify-keyspace-events will be sent again");
+        }
+    }
+
+    pub(crate) async fn handle_notify_flags(&self, setting: NotifySetting) {
+        self.notifications.adopt_setting(setting).await;
+    }
+
+    /// Publishes the notifications of all shards. Returns only if the cluster's map does not say which to follow.
+    async fn publish_events_of_all_shards(&self) {
+        let Ok(shards) = self.replicas.all_data_shard_ids_in_cluster() else {
+            return sleep(limits::WATCH_RETRY_INTERVAL).await;
+        };
+        let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard, None))).await;
+        let opened: BTreeMap<_, _> = shards.iter().copied().zip(watches).collect_map();
+        let opened = Mutex::new(opened);
+        self.notifications.is_watching.send_replace(true);
+        let publish = |shard, start| self.publish_shard_events(shard, start, opened.lock().remove(&shard).flatten());
+        self.feed.follow_all(shards, publish).await;
+    }
+
+    async fn watch_shard(&self, shard: ShardId, start: Option<WatchEventCursor>) -> Option<PrefixWatch> {
+        let opened = self.feed.watch_shard(shard, start, Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+        opened.inspect_err(|error| tracing::debug!(%error, "notifications cannot begin yet")).ok()
+    }
+
+    /// Publishes a shard's events up to its seal: from `start`, or else from now on.
+    async fn publish_shard_events(
+        &self,
+        shard: ShardId,
+        start: Option<WatchEventCursor>,
+        mut watch: Option<PrefixWatch>,
+    ) {
+        // Nobody else would learn of a gap: the protocol has no message for it.
+        let mut warned: Option<Instant> = None;
+        while !watch.as_ref().is_some_and(PrefixWatch::has_ended) {
+            let Some(open) = &mut watch else {
+                if start.is_none() {
+                    sleep(limits::WATCH_RETRY_INTERVAL).await;
+                }
+                watch = self.watch_shard(shard, start).await;
+                continue;
+            };
+            match open.next_item().await {
+                Ok(Some(WatchItem::Event(_, event))) => self.publish_keyspace_event(&event),
+                Ok(Some(WatchItem::Gap(_)))
+                    if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
+                {
+                    tracing::warn!(%shard, "this node fell behind: its subscribers miss keyspace notifications");
+                    warned = Some(Instant::now());
+                }
+                Ok(Some(WatchItem::Gap(_)) | None) => {}
+                // The watch keeps its position, and catches up when the shard is back.
+                Err(_stalled) => sleep(limits::WATCH_RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    fn publish_keyspace_event(&self, event: &KeyEvent) {
+        let registry = &self.registry;
+        if registry.distinct_channel_count(SubscriptionKind::Channel)
+            + registry.distinct_channel_count(SubscriptionKind::Pattern)
+            == 0
+        {
+            return;
+        }
+        let (flags, key) = (self.notifications.setting().flags, event.key.as_bytes());
+        let db = event.key.db().to_string();
+        let channel = |prefix, name: &[u8]| [prefix, db.as_bytes(), DB_SUFFIX, name].concat();
+        for (_, name) in names::notifications_for(event).filter(|(class, _)| flags.has_flag(*class)) {
+            if flags.has_flag(b'K') {
+                self.deliver_locally(SubscriptionKind::Channel, &channel(KEYSPACE_PREFIX, key), name.as_bytes());
+            }
+            if flags.has_flag(b'E') {
+                self.deliver_locally(SubscriptionKind::Channel, &channel(KEYEVENT_PREFIX, name.as_bytes()), key);
+            }
+        }
+    }
+}
+
+/// The letter of each bit of `NotifyFlags`, in the order in which Redis prints them.
+const FLAG_LETTERS: &[u8] = b"g$lshzxetdnKE";
+/// The bits that `A` stands for in `notify-keyspace-events`: all classes of events but `n`.
+const ALL_CLASSES: u16 = (1 << 10) - 1;
+
+/// The letters of `notify-keyspace-events`, which say which changes of keys are published. By default none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NotifyFlags(u16);
+
+/// A letter of `notify-keyspace-events` that is unknown, or `m`: reads are not in the change feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the event class '{}' is not supported; use letters of 'Ag$lshzxetdnKE'", .0.escape_ascii())]
+pub struct UnknownNotifyFlag(u8);
+
+impl NotifyFlags {
+    pub fn parse(letters: &[u8]) -> Result<Self, UnknownNotifyFlag> {
+        let add = |Self(flags), letter: &u8| Ok(Self(flags | flag_bits(*letter).ok_or(UnknownNotifyFlag(*letter))?));
+        letters.iter().try_fold(Self::default(), add)
+    }
+
+    fn has_flag(self, letter: u8) -> bool {
+        flag_bits(letter).is_some_and(|bits| self.0 & bits == bits)
+    }
+
+    /// Whether any notification is published, which takes a kind of channel (`K` or `E`) and a class of events.
+    fn is_enabled(self) -> bool {
+        (self.has_flag(b'K') || self.has_flag(b'E')) && (self.0 & ALL_CLASSES != 0 || self.has_flag(b'n'))
+    }
+}
+
+fn flag_bits(letter: u8) -> Option<u16> {
+    match letter {
+        b'A' => Some(ALL_CLASSES),
+        _ => FLAG_LETTERS.iter().position(|it| *it == letter).map(|at| 1 << at),
+    }
+}
+
+impl fmt::Display for NotifyFlags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let letters = if self.has_flag(b'A') { b"AnKE" } else { FLAG_LETTERS };
+        letters.iter().filter(|it| self.has_flag(**it)).try_for_each(|it| f.write_char(char::from(*it)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom;
+
+    use super::*;
+
+    #[test]
+    fn notification_settings_round_trip_or_are_refused() {
+        let setting = NotifySetting { version: 2, flags: NotifyFlags::parse(b"Ex").unwrap() };
+        assert_eq!(setting.to_bytes(), b"\0\0\0\0\0\0\0\x02xE"[..]);
+        let mut random = StdRng::seed_from_u64(1);
+        for length in (0..20).cycle().take(2_000) {
+            let letter = |_| *b"AKEg$lshzxetdnm\xff".choose(&mut random).unwrap();
+            if let Ok(setting) = NotifySetting::from_bytes((0..length).map(letter).collect::<bytes::Bytes>()) {
+                assert_eq!(NotifySetting::from_bytes(setting.to_bytes()), Ok(setting));
+            }
+        }
+    }
+}

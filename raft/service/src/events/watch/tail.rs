@@ -1,0 +1,135 @@
+//! The keys that change from now on, for caches that must never stay stale (decision 26).
+//!
+//! Unlike a watch, a tail has no position to resume from. Where it cannot name the keys, it reports that all may have
+//! changed.
+//!
+//! # Invariants
+//!
+//! 1. A change is reported after it was applied, and within [`SILENCE_MAX`] of its acknowledgement: by
+//!    its key, or as [`InvalidatedKeys::All`].
+//! 2. Silence proves nothing. A shard counts as followed only while the tail keeps reaching positions that a quorum
+//!    has just confirmed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all, join3};
+use parking_lot::Mutex;
+use steadfast_codec::limits;
+use steadfast_codec::types::ShardId;
+use steadfast_raft::node::api::RequestRefusal;
+use steadfast_raft::replica::history::WatchEventCursor;
+use steadfast_state::entry::meta::ShardRecord;
+use steadfast_sys::runtime::watch;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::follower::ShardFollower;
+use super::remote::HistoryRequest;
+use super::{ChangeFeed, InvalidatedKeys};
+use crate::events::EventsHandle;
+
+/// How long a shard may go without a quorum confirming that its changes are all reported, before all keys count as
+/// changed.
+pub const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// How often an `InvalidationFeed` confirms that it has reported all that the shards have committed.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Reports every key that changes from now on, in all shards, to caches that must never stay stale.
+#[derive(Debug)]
+pub struct InvalidationFeed {
+    feed: Arc<ChangeFeed>,
+    /// For each shard, the cursor before which all its events, and those of its ancestors, have been reported.
+    reported: Mutex<BTreeMap<ShardId, Arc<watch::LatestValueSender<WatchEventCursor>>>>,
+    /// Every change that was acknowledged before this time has been reported.
+    confirmed_at: Mutex<Instant>,
+}
+
+impl EventsHandle<'_> {
+    /// Returns a feed of the changes of all keys, whatever the caller's rights. The feed does nothing until it is
+    /// [run](InvalidationFeed::run).
+    pub fn tail_changes(self) -> Result<InvalidationFeed, RequestRefusal> {
+        self.inner.replicas.all_data_shard_ids_in_cluster()?;
+        let (feed, confirmed_at) = (Arc::clone(&self.inner.feed), Mutex::new(Instant::now()));
+        Ok(InvalidationFeed { feed, reported: Mutex::default(), confirmed_at })
+    }
+}
+
+impl InvalidationFeed {
+    /// Passes the changed keys to `report`, and never returns.
+    pub fn run<'a>(&'a self, report: &'a (dyn Fn(InvalidatedKeys) + Sync)) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let following = async {
+                loop {
+                    let shards = self.feed.ctx.routing_table().data_shards();
+                    self.feed.follow_all(shards, |shard, start| self.follow(shard, start, &report)).await;
+                }
+            };
+            join3(following, self.keep_confirming(), self.report_silence(&report)).await;
+        })
+    }
+
+    /// Waits until every change that the chosen shards have acknowledged is reported. Returns false if that takes too
+    /// long.
+    pub fn catch_up<'a>(&'a self, is_chosen: &'a (dyn Fn(&ShardRecord) -> bool + Sync)) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let deadline = Instant::now() + SILENCE_MAX;
+            let Ok(heads) = self.feed.heads(is_chosen, &HistoryRequest::Head, deadline).await else { return false };
+            let reach = async |(shard, head): (ShardId, WatchEventCursor)| {
+                self.reported_of(shard).subscribe().wait_for(|cursor| head <= *cursor).await.is_ok()
+            };
+            timeout_at(deadline, join_all(heads.into_iter().map(reach))).await.is_ok_and(|all| !all.contains(&false))
+        })
+    }
+
+    fn reported_of(&self, shard: ShardId) -> Arc<watch::LatestValueSender<WatchEventCursor>> {
+        Arc::clone(self.reported.lock().entry(shard).or_default())
+    }
+
+    async fn keep_confirming(&self) {
+        loop {
+            let began = Instant::now();
+            if self.catch_up(&|_| true).await {
+                *self.confirmed_at.lock() = began;
+            }
+            sleep_until(began + CONFIRM_INTERVAL).await;
+        }
+    }
+
+    /// Keeps reporting that all keys may have changed while no quorum confirms a shard's position, because reads may
+    /// still succeed.
+    async fn report_silence(&self, report: &impl Fn(InvalidatedKeys)) {
+        loop {
+            let due = *self.confirmed_at.lock() + SILENCE_MAX;
+            if Instant::now() < due {
+                sleep_until(due).await;
+            } else {
+                report(InvalidatedKeys::All);
+                sleep(CONFIRM_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Reports a shard's changes up to its seal: from `start`, or else from now on.
+    async fn follow(&self, shard: ShardId, start: Option<WatchEventCursor>, report: &impl Fn(InvalidatedKeys)) {
+        let mut start = start;
+        while start.is_none() {
+            start = self.feed.find_head(shard, &HistoryRequest::Head, Instant::now() + SILENCE_MAX).await.ok();
+            match start {
+                // Keys may have been read before this position was known.
+                Some(_) => report(InvalidatedKeys::All),
+                None => sleep(limits::WATCH_RETRY_INTERVAL).await,
+            }
+        }
+        let (mut follower, reported) = (ShardFollower::new(shard, start.unwrap_or_default()), self.reported_of(shard));
+        reported.send_replace(follower.cursor);
+        while !follower.is_drained() {
+            report(follower.next_changes(&self.feed).await);
+            reported.send_replace(follower.cursor);
+            yield_now().await;
+        }
+        let table = self.feed.ctx.routing_table();
+        self.reported.lock().retain(|shard, _| table.cluster_map().present_or_past_shard(*shard).is_some());
+    }
+}

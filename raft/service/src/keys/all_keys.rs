@@ -1,0 +1,268 @@
+//! Requests about all keys of a database or prefix: deleting or swapping them, counting them and picking one.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all, try_join_all};
+use rand::RngExt as _;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
+use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_raft::replica::Shard;
+use steadfast_raft::replica::write::headroom::MemoryHeadroom;
+use steadfast_raft::routing::write::KeylessWriteRequest;
+use steadfast_state::commands;
+use steadfast_state::commands::key::delete::DELPREFIX;
+use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
+use steadfast_state::commands::key::rename::SWAPDB;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
+use steadfast_sys::runtime;
+use tokio::time::Instant;
+
+use super::KeysHandle;
+
+/// How far a deletion by prefix has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeletePrefixResult {
+    pub deleted: u64,
+    /// Whether no shard has a key with the prefix left. If one has, repeating the request continues the deletion.
+    pub complete: bool,
+}
+
+/// Why a deletion by prefix failed, and whether some keys may be gone nevertheless.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DeletePrefixError {
+    /// No step of the deletion was applied.
+    #[error("{0}")]
+    NotApplied(RequestError),
+    /// A step of the deletion was applied, or may have been, whatever the error says about the last step (decision 3).
+    #[error("{0}")]
+    Interrupted(RequestError),
+}
+
+impl<'a> KeysHandle<'a> {
+    /// Deletes the keys with `prefix` in `db`, or in all databases if `db` is `None`, in one commit. While a node still
+    /// runs 0.2, commits follow each other until no key is left or the deadline is near.
+    pub fn delete_prefix(
+        self,
+        db: Option<Database>,
+        prefix: &'a Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<DeletePrefixResult, DeletePrefixError>> {
+        Box::pin(async move {
+            let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
+            self.node
+                .check_db_supported(db.unwrap_or_default(), deadline)
+                .await
+                .map_err(DeletePrefixError::NotApplied)?;
+            loop {
+                let epoch = self.inner.ctx.slot_map_epoch();
+                let shards = self.destinations_for_all_keys().await.map_err(refuse)?;
+                match self.delete_prefix_in(shards, db, prefix, deadline).await {
+                    Err(DeletePrefixError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
+                    deleted => return deleted,
+                }
+            }
+        })
+    }
+
+    async fn delete_prefix_in(
+        self,
+        mut shards: Vec<ShardId>,
+        db: Option<Database>,
+        prefix: &Bytes,
+        deadline: Instant,
+    ) -> Result<DeletePrefixResult, DeletePrefixError> {
+        let mut sum = DeletePrefixResult { deleted: 0, complete: true };
+        // A step that deletes no key may still revoke miss leases.
+        let mut has_applied = false;
+        // In rounds, so that a shard that is being written to does not keep the others from their turn.
+        while !shards.is_empty() {
+            // Report partial progress rather than a timeout.
+            if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
+                return Ok(DeletePrefixResult { complete: false, ..sum });
+            }
+            let step = async |shard| (shard, self.delete_prefix_step(shard, db, prefix, deadline).await);
+            let mut failed = None;
+            for (shard, step) in join_all(std::mem::take(&mut shards).into_iter().map(step)).await {
+                match step {
+                    Ok((deleted, more)) => {
+                        has_applied = true;
+                        sum.deleted += deleted;
+                        shards.extend(more.then_some(shard));
+                    }
+                    Err(error) => {
+                        has_applied |= matches!(error, RequestError::Unknown(_));
+                        failed.get_or_insert(error);
+                    }
+                }
+            }
+            match failed {
+                Some(error) if has_applied => return Err(DeletePrefixError::Interrupted(error)),
+                Some(error) => return Err(DeletePrefixError::NotApplied(error)),
+                None => {}
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Checks that the caller may `DEL` every key with `prefix`. The empty prefix is `FLUSHALL`,
+    /// which roles allow separately from `DEL`: the protocol checks that command.
+    pub fn authorize_delete_prefix(self, db: Database, prefix: &[u8]) -> Result<(), AccessDenied> {
+        if prefix.is_empty() {
+            return self.authorize_all_keys(db, &DELPREFIX);
+        }
+        self.node.authorize(|rights| rights.in_db(db).check_access(&CommandPermission::DEL, [prefix])).map(drop)
+    }
+
+    /// Checks that the caller has the rights that `operation` needs on all keys.
+    fn authorize_all_keys(self, db: Database, operation: &commands::CommandSpec) -> Result<(), AccessDenied> {
+        let need = if operation.is_write() { RequiredAccess::Write } else { RequiredAccess::Read };
+        let denied = AccessDenied::Key(operation.name);
+        self.node.authorize(|rights| rights.in_db(db).has_prefix_for(need, b"").then_some(()).ok_or(denied)).map(drop)
+    }
+
+    pub(super) fn prefix_deletion_calls(self, db: Option<Database>, prefix: &Bytes) -> Vec<RedisCall> {
+        let args = if ReleaseVersion::V0_3 <= self.node.cluster_release() {
+            vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()]
+        } else {
+            vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
+        };
+        let dbs = self.node.databases().filter(|it| db.is_none_or(|db| db == *it));
+        dbs.map(|db| RedisCall::of(&DELPREFIX, db, args.clone())).collect()
+    }
+
+    async fn delete_prefix_step(
+        self,
+        shard: ShardId,
+        db: Option<Database>,
+        prefix: &Bytes,
+        deadline: Instant,
+    ) -> Result<(u64, bool), RequestError> {
+        self.node
+            .databases()
+            .filter(|it| db.is_none_or(|db| db == *it))
+            .try_for_each(|db| self.authorize_delete_prefix(db, prefix))?;
+        let calls = self.prefix_deletion_calls(db, prefix);
+        let (mut sum, mut has_more) = (0, false);
+        for output in self.run_on_shard(shard, calls, deadline).await? {
+            let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
+            for of_shard in list.chunks(2) {
+                let [RedisReply::Integer(deleted), RedisReply::Integer(more)] = *of_shard else {
+                    unreachable!("each shard answers with two numbers")
+                };
+                sum += u64::try_from(deleted).unwrap_or(0);
+                has_more |= more != 0;
+            }
+        }
+        Ok((sum, has_more))
+    }
+
+    /// Gives each of two databases the keys of the other, at one instant.
+    pub fn swap_databases(
+        self,
+        dbs: [Database; 2],
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<RedisReply, RequestError>> {
+        Box::pin(async move {
+            self.node.check_release_0_3(deadline).await?;
+            dbs.iter().try_for_each(|db| self.authorize_all_keys(*db, &SWAPDB))?;
+            let call = RedisCall::of(&SWAPDB, Database::ZERO, dbs.iter().map(|db| db.to_string().into()).collect());
+            self.node.commands().check_calls_supported([&call].into_iter())?;
+            let bytes_in = |shard: &Shard| {
+                let content = shard.read_applied_state();
+                dbs.iter().map(|db| content.state.keyspace().db_totals(*db).bytes).sum::<u64>()
+            };
+            if !MemoryHeadroom(self.inner.ctx.io.memory)
+                .has_room_for(self.node.local_data_shards().iter().map(bytes_in).sum())
+            {
+                let why =
+                    "a swap copies the keys of both databases, and memory_limit leaves no room for that".to_owned();
+                return Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }));
+            }
+            let swap = || async {
+                let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
+                let [shard] = shards[..] else { return Err(RequestError::NotApplied(RequestRefusal::OldRelease)) };
+                Ok(self.run_on_shard(shard, vec![call.clone()], deadline).await?.swap_remove(0))
+            };
+            loop {
+                let epoch = self.inner.ctx.slot_map_epoch();
+                match swap().await {
+                    Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
+                    swapped => return swapped,
+                }
+            }
+        })
+    }
+
+    /// Counts the keys of a database, those that have expired and are still to be removed included.
+    pub fn count_keys(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<u64, RequestError>> {
+        Box::pin(async move {
+            self.node.check_db_supported(db, deadline).await?;
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.authorize_all_keys(db, &DBSIZE)?;
+            let count_all = || async {
+                let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
+                let count = |shard| self.run_on_shard(shard, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline);
+                try_join_all(shards.into_iter().map(count)).await
+            };
+            let counts = self.inner.ctx.place_again_if_resharded(count_all).await?;
+            let count = |output: &RedisReply| {
+                let RedisReply::Integer(count) = output else { unreachable!("it answers with a number") };
+                u64::try_from(*count).unwrap_or(0)
+            };
+            Ok(counts.iter().flatten().map(count).sum())
+        })
+    }
+
+    pub fn random_key(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<Option<Bytes>, RequestError>> {
+        Box::pin(async move {
+            self.node.check_db_supported(db, deadline).await?;
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.authorize_all_keys(db, &RANDOMKEY)?;
+            self.inner.ctx.place_again_if_resharded(|| self.draw_key(db, deadline)).await
+        })
+    }
+
+    async fn draw_key(self, db: Database, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
+        let mut shards = self.all_or_locally_led_shards().await.map_err(RequestError::NotApplied)?;
+        while !shards.is_empty() {
+            let number = runtime::task_rng().random::<u64>();
+            let at = usize::try_from(number % shards.len() as u64).expect("a few shards");
+            let args = vec![number.cast_signed().to_string().into()];
+            let shard = shards.swap_remove(at);
+            let calls = vec![RedisCall::of(&RANDOMKEY, db, args)];
+            if let Some(RedisReply::Bytes(key)) = self.run_on_shard(shard, calls, deadline).await?.pop() {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the shards that calls about all keys go to. Where commits may cross shards, that is only shard 0, which
+    /// runs the calls on all others at one instant.
+    async fn destinations_for_all_keys(self) -> Result<Vec<ShardId>, RequestRefusal> {
+        let shards = self.all_or_locally_led_shards().await?;
+        Ok(if 1 < shards.len() && self.node.commands().allows_cross_slot() { vec![ShardId::META] } else { shards })
+    }
+
+    /// Runs keyless calls atomically on `shard`, or on all shards if that is shard 0. Permissions are not checked.
+    async fn run_on_shard(
+        self,
+        shard: ShardId,
+        calls: Vec<RedisCall>,
+        deadline: Instant,
+    ) -> Result<Vec<RedisReply>, RequestError> {
+        let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
+        let response = if shard == ShardId::META {
+            Box::pin(self.write_across_shards(&request, deadline)).await?
+        } else {
+            let request = KeylessWriteRequest { shard, request };
+            self.inner.router.send(&request, self.node.forwarding, deadline).await?
+        };
+        Ok(response.body.into_call_replies().expect("it has no conditions"))
+    }
+}

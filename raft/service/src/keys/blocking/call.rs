@@ -1,0 +1,254 @@
+//! Blocking pops and reads: `BLPOP`, `XREAD` and similar.
+//!
+//! ```text
+//!   check --> there is an item, and no earlier waiter -----> pop --> reply
+//!    |                                                        |
+//!    | nothing                                                | another client was faster
+//!    +--> queued ([`super::queues`]) <------------------------+
+//!           |              |                    |
+//!           a turn: pop    timeout: nil         the client disconnected: nothing is taken
+//! ```
+//!
+//! Waiting writes nothing to the log. A pop does, and its outcome is the reply, even if unknown: only a pop that was
+//! certainly not applied is retried. So each item is delivered at most once; if a client never saw one, it was popped
+//! just before the client disconnected, or the client got `UNKNOWN`.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
+use steadfast_codec::types::ReleaseVersion;
+use steadfast_raft::node::api::{ReadConsistency, RequestError};
+use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::failure::Failure;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::queues::{BlockedClientQueues, QueuePlace};
+use crate::Node;
+use crate::waiter::is_transient;
+
+/// Pause before a rejected pop is retried.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// The local replica's state is a free hint.
+const HINT: ReadConsistency = ReadConsistency::Stale { max_staleness: None, min_applied: None };
+
+/// A call such as `BLPOP`, which waits for an item. The protocol drives the call, and watches the client meanwhile.
+#[derive(Debug)]
+pub struct BlockingCall {
+    queues: Arc<BlockedClientQueues>,
+    /// Acts for the client, whose rights may change during the wait.
+    node: Node,
+    call: RedisCall,
+    wait: BlockingSpec,
+    deadline: Option<Instant>,
+    /// Whether the call's keys were seen empty since it arrived, which makes nil a correct reply.
+    saw_nothing: bool,
+    execution_time: Duration,
+}
+
+/// Why a blocked client stops waiting for its turn.
+#[derive(Debug)]
+pub enum WakeReason {
+    /// This key has an item for the client.
+    Key(Bytes),
+    /// The call's timeout has passed.
+    Timeout,
+}
+
+impl BlockingCall {
+    /// Prepares a call, with what [`RedisCall::blocking_spec`] has returned for it.
+    pub fn new(queues: Arc<BlockedClientQueues>, node: Node, call: RedisCall, wait: BlockingSpec) -> Self {
+        Self { queues, node, call, wait, deadline: None, saw_nothing: false, execution_time: Duration::ZERO }
+    }
+
+    /// Returns the Redis call that waits.
+    pub fn call(&self) -> &RedisCall {
+        &self.call
+    }
+
+    /// Returns how long the call has executed so far, without the wait.
+    pub fn execution_time(&self) -> Duration {
+        self.execution_time
+    }
+
+    /// Starts the call's timeout, and returns the reply if the call need not wait.
+    pub fn try_without_blocking(&mut self) -> BoxFuture<'_, Result<Option<RedisReply>, RequestError>> {
+        Box::pin(async move {
+            self.resolve_xread_dollar_ids().await?;
+            self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
+            if self.has_new_consumer().await {
+                // Only the logged read creates the consumer.
+                let taken = self.try_pop(self.call.clone()).await?;
+                self.saw_nothing = taken.is_none();
+                return Ok(taken);
+            }
+            self.try_pop_immediately().await
+        })
+    }
+
+    async fn has_new_consumer(&mut self) -> bool {
+        if self.node.cluster_release() < ReleaseVersion::V0_4 {
+            return false;
+        }
+        let missing = self.find_reply(self.call.consumer_probes(), HINT, |reply| *reply == RedisReply::Integer(0));
+        missing.await.is_ok_and(|(missing, _)| missing.is_some())
+    }
+
+    /// Joins the queue of each of the call's keys.
+    pub fn join_queues(&self) -> BoxFuture<'_, Result<QueuePlace, Failure>> {
+        Box::pin(async move { QueuePlace::join(&self.queues, &self.wait).await })
+    }
+
+    /// Waits for a turn to pop. Waiting takes no item, and so may be cancelled.
+    pub fn wait_for_turn<'a>(&'a self, place: &'a QueuePlace) -> BoxFuture<'a, WakeReason> {
+        Box::pin(async move {
+            let timeout = async {
+                match self.deadline {
+                    Some(until) => sleep_until(until).await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                key = place.wait_for_turn() => WakeReason::Key(key),
+                () = timeout => WakeReason::Timeout,
+            }
+        })
+    }
+
+    /// Uses the blocked client's turn to pop, and returns the reply. `None`: the call goes on waiting. Cancelling the
+    /// future may lose an item.
+    pub fn retry_on_turn<'a>(
+        &'a mut self,
+        place: &'a QueuePlace,
+        turn: WakeReason,
+    ) -> BoxFuture<'a, Result<Option<RedisReply>, RequestError>> {
+        Box::pin(async move {
+            let call = match turn {
+                WakeReason::Key(key) => self.call.restrict_to_key(&key),
+                WakeReason::Timeout if self.saw_nothing => return Ok(Some(RedisReply::Nil)),
+                // Other clients always came first, or the checks failed.
+                WakeReason::Timeout => return Ok(self.try_pop(self.call.clone()).await?.or(Some(RedisReply::Nil))),
+            };
+            match place.start_pop_then_wake_next(self.try_pop(call)).await {
+                Ok(None) => self.saw_nothing |= self.wait.keys.len() == 1,
+                Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
+                ended => return ended,
+            }
+            place.end_turn();
+            Ok(None)
+        })
+    }
+
+    /// Replaces each `$` of an `XREAD` by its stream's last id, after which the client waits for new entries.
+    async fn resolve_xread_dollar_ids(&mut self) -> Result<(), RequestError> {
+        let (places, mut calls): (Vec<_>, Vec<_>) = self.call.xinfo_calls_for_dollar_ids().into_iter().unzip();
+        if calls.is_empty() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + self.queues.timeout;
+        let mut places = places.into_iter();
+        // Large replies come a few at a time.
+        while !calls.is_empty() {
+            let mut some = calls[..calls.len().min(limits::BATCH_CALLS_MAX)].to_vec();
+            let response =
+                self.queues.node.keys().run_calls(&mut some, ReadConsistency::Linearizable, deadline).await?;
+            let infos = response.body;
+            calls.drain(..infos.len());
+            for (info, place) in infos.into_iter().zip(&mut places) {
+                let parts = if let RedisReply::Map(parts) = info { parts } else { Vec::new() };
+                let is_last = |name: &RedisReply| *name == RedisReply::Bytes("last-generated-id".into());
+                let last = parts.into_iter().find(|(name, _)| is_last(name));
+                self.call.args[place] = match last {
+                    Some((_, RedisReply::Bytes(id))) => id,
+                    // There is no such stream yet.
+                    Some(_) | None => "0-0".into(),
+                };
+            }
+        }
+        self.wait = self.call.blocking_spec().expect("it waited before");
+        Ok(())
+    }
+
+    /// Pops if there is an item and no earlier waiter.
+    async fn try_pop_immediately(&mut self) -> Result<Option<RedisReply>, RequestError> {
+        let mut found = self.find_ready_key(HINT).await.unwrap_or(None);
+        if found.is_none() {
+            found = self.find_ready_key(ReadConsistency::Linearizable).await?;
+        }
+        let Some((awaited, is_right)) = found else { return Ok(None) };
+        if is_right && self.queues.is_awaited(&awaited) {
+            return Ok(None);
+        }
+        // If the first key has an item, the others and their shards do not matter.
+        let takes_one = self.call.name().starts_with('B') && 1 < self.wait.keys.len();
+        if takes_one
+            && awaited == self.wait.keys[0]
+            && let Some(taken) = self.try_pop(self.call.restrict_to_key(&awaited.key)).await?
+        {
+            return Ok(Some(taken));
+        }
+        let taken = self.try_pop(self.call.clone()).await?;
+        self.saw_nothing = taken.is_none();
+        Ok(taken)
+    }
+
+    /// Returns the first of the call's keys that exists, and whether it has the type that the call needs.
+    async fn find_ready_key(
+        &mut self,
+        consistency: ReadConsistency,
+    ) -> Result<Option<(AwaitedKey, bool)>, RequestError> {
+        let probes = self.wait.keys.iter().map(|it| it.probe.clone()).collect();
+        let is_ready = |reply: &RedisReply| !matches!(reply, RedisReply::Integer(0) | RedisReply::Nil);
+        let (found, reads) = self.find_reply(probes, consistency, is_ready).await?;
+        // Several reads see no single instant.
+        self.saw_nothing = found.is_none() && reads == 1 && consistency == ReadConsistency::Linearizable;
+        Ok(found.map(|(at, reply)| (self.wait.keys[at].clone(), !matches!(reply, RedisReply::Failed(_)))))
+    }
+
+    /// Runs probes until one has a wanted reply. Returns that reply with its index, and the number of reads.
+    async fn find_reply(
+        &mut self,
+        probes: Vec<RedisCall>,
+        consistency: ReadConsistency,
+        is_wanted: impl Fn(&RedisReply) -> bool,
+    ) -> Result<(Option<(usize, RedisReply)>, usize), RequestError> {
+        let (mut done, mut reads, deadline) = (0, 0, Instant::now() + self.queues.timeout);
+        while done < probes.len() {
+            let (mut some, started) =
+                (probes[done..].iter().take(limits::BATCH_CALLS_MAX).cloned().collect(), Instant::now());
+            let answered = self.queues.node.keys().run_calls(&mut some, consistency, deadline).await;
+            self.execution_time += started.elapsed();
+            reads += 1;
+            for reply in answered?.body {
+                if is_wanted(&reply) {
+                    return Ok((Some((done, reply)), reads));
+                }
+                done += 1;
+            }
+        }
+        Ok((None, reads))
+    }
+
+    /// Runs a pop, and returns its reply. `None`: there was no item.
+    async fn try_pop(&mut self, call: RedisCall) -> Result<Option<RedisReply>, RequestError> {
+        let started = Instant::now();
+        let deadline = started + self.queues.timeout;
+        let mut calls = vec![call];
+        let mut answered =
+            self.node.keys().run_calls(&mut calls, ReadConsistency::default(), deadline).await.map(|it| it.body);
+        if !calls[0].is_write() && answered.as_ref().is_ok_and(|replies| replies.iter().any(RedisReply::is_too_large)) {
+            // A single large entry of a stream: the log allows a larger reply.
+            let logged = self.node.keys().exec_transaction(Vec::new(), calls, deadline).await;
+            answered = logged.map(|result| result.into_call_replies().unwrap_or_default());
+        }
+        self.execution_time += started.elapsed();
+        let response = answered?.into_iter().next();
+        Ok(response.filter(|response| *response != RedisReply::Nil))
+    }
+}

@@ -1,0 +1,411 @@
+//! Per-key FIFO queues of blocked clients.
+//!
+//! ```text
+//!   queue of a key: 3  7  8  12      watch: the key has changed --> count the items -----> as many get a turn
+//!                   |  |                     ^                                                      |
+//!                   turns                    +-------------- result of a turn <---------------------+
+//! ```
+//!
+//! So a push costs one check and one pop per item, however many clients wait, and the first client gets the first item.
+//! A client that finds nothing, because one on another node was faster, keeps its position. A client blocked on several
+//! keys is in each of their queues, and has one turn at a time.
+//!
+//! # Invariants
+//!
+//! 1. A queue's watch registers for the key at the replica ([`Node::register_shared_key_wait`]) before it checks the
+//!    key, so no change is missed.
+//! 2. Each turn ends with another check, so no item is left while a client waits, even if a client disconnects or pops
+//!    from another key.
+//! 3. Few watches check at once, and notified ones do not wait for the others: however many keys are awaited, they do
+//!    not crowd out other clients' reads.
+//! 4. Clients with many keys join and leave in steps, one at a time, so the thread's other tasks wait for one step
+//!    only.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join};
+use parking_lot::Mutex;
+use steadfast_codec::limits;
+use steadfast_codec::types::Key;
+use steadfast_raft::node::api::{ReadConsistency, RequestError};
+use steadfast_raft::replica::waits::KeyWaitRegistration;
+use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
+use steadfast_state::entry::call::RedisReply;
+use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_sys::runtime::{Task, spawn};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep};
+
+use crate::Node;
+use crate::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
+
+/// How often a key that clients are blocked on is checked when no local replica sees changes, or after a failed check.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Time after which a key that clients are blocked on is checked anyway: the replica may have moved to another node.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// How often a key that clients are blocked on is checked, if its items may become available by time alone.
+const RIPENING_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Most concurrent checks of keys by queue watchers that were asked to check. As many routine checks may run besides.
+const CONCURRENT_CHECKS_MAX: usize = 128;
+/// Most queues of keys that a client joins or leaves without yielding.
+const STEP_KEYS_MAX: usize = 64;
+
+/// The clients of one port that wait in `BLPOP` and similar calls, in a queue for each key.
+#[derive(Debug)]
+pub struct BlockedClientQueues {
+    /// Acts with full rights, because one check of a key serves all clients.
+    pub(super) node: Node,
+    entries_max: usize,
+    /// The timeout of each of a client's reads and pops.
+    pub(super) timeout: Duration,
+    state: Mutex<BlockedClientTable>,
+    urgent_checks: Semaphore,
+    routine_checks: Semaphore,
+    /// Taken for each step in which a client with many keys joins or leaves queues.
+    step: Semaphore,
+}
+
+/// The contents of [`BlockedClientQueues`], under their lock.
+#[derive(Debug, Default)]
+struct BlockedClientTable {
+    /// The number of the latest waiter.
+    last: u64,
+    clients: usize,
+    entries: usize,
+    /// How many turns to pop have been given to clients.
+    turns_given: usize,
+    key_queues: BTreeMap<AwaitedKey, KeyQueue>,
+    /// The clients that have a turn, and on which key.
+    turns: BTreeMap<u64, AwaitedKey>,
+    /// Clients that are being sent output, or join or leave queues in steps. Other clients do not wait for a busy
+    /// client.
+    busy: BTreeSet<u64>,
+}
+
+/// The blocked clients of one key, in order of arrival, and the task that gives them turns.
+#[derive(Debug)]
+struct KeyQueue {
+    /// What wakes each client, by the client's number.
+    waiting: BTreeMap<u64, Arc<Notify>>,
+    /// How many clients have a turn on this key.
+    trying: usize,
+    /// The clients with a turn whose pops are not yet submitted. They submit in order, whichever threads they are on.
+    starting: BTreeSet<u64>,
+    /// Makes the queue's watcher check the key again.
+    recheck: Arc<Notify>,
+    watch: Task<()>,
+}
+
+/// A blocked client's place in the queues of all its keys. Dropping the place leaves those queues.
+#[derive(Debug)]
+pub struct QueuePlace {
+    queues: Arc<BlockedClientQueues>,
+    number: u64,
+    /// How many entries the client has reserved: one for each key.
+    keys: usize,
+    /// The queues that the client has joined.
+    awaited: Vec<AwaitedKey>,
+    wakeup: Arc<Notify>,
+}
+
+impl BlockedClientQueues {
+    /// Makes queues with at most `entries_max` entries in all: a client has one for each key that it waits for.
+    pub fn new(node: Node, entries_max: usize, timeout: Duration) -> Arc<Self> {
+        let [urgent_checks, routine_checks, step] =
+            [CONCURRENT_CHECKS_MAX, CONCURRENT_CHECKS_MAX, 1].map(Semaphore::new);
+        Arc::new(Self { node, entries_max, timeout, state: Mutex::default(), urgent_checks, routine_checks, step })
+    }
+
+    pub fn blocked_count(&self) -> usize {
+        self.state.lock().clients
+    }
+
+    pub(super) fn is_awaited(&self, awaited: &AwaitedKey) -> bool {
+        self.state.lock().key_queues.contains_key(awaited)
+    }
+
+    pub fn queue_count(&self) -> usize {
+        self.state.lock().key_queues.len()
+    }
+
+    pub fn total_wakeups_granted(&self) -> usize {
+        self.state.lock().turns_given
+    }
+
+    /// Lets other tasks run before the next step of a client that waits for `keys` keys, if those are many.
+    pub fn yield_if_many_keys(&self, keys: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if STEP_KEYS_MAX < keys {
+                let _step = self.step.acquire().await;
+                yield_now().await;
+            }
+        })
+    }
+
+    /// Gives turns to pop to the clients that have been blocked the longest, one per item.
+    fn wake_one_waiter_per_item(&self, awaited: &AwaitedKey, items: usize) {
+        let mut all = self.state.lock();
+        let BlockedClientTable { key_queues, turns, turns_given, busy, .. } = &mut *all;
+        let Some(line) = key_queues.get_mut(awaited) else { return };
+        for (number, wakeup) in &line.waiting {
+            if items <= line.trying {
+                break;
+            }
+            if let Entry::Vacant(turn) = turns.entry(*number) {
+                turn.insert(awaited.clone());
+                line.trying += 1;
+                if !busy.contains(number) {
+                    line.starting.insert(*number);
+                }
+                wakeup.notify_one();
+                *turns_given += 1;
+            }
+        }
+    }
+}
+
+impl BlockedClientTable {
+    /// Returns the key of a client's turn, once all earlier clients have submitted their pops.
+    fn granted_key_if_clients_turn(&self, number: u64) -> Option<Bytes> {
+        let awaited = self.turns.get(&number)?;
+        let starting = &self.key_queues.get(awaited)?.starting;
+        let is_next = starting.first() == Some(&number) || !starting.contains(&number);
+        is_next.then(|| awaited.key.clone())
+    }
+
+    fn wake_next_starting_client(&mut self, number: u64) {
+        let line = self.turns.get(&number).and_then(|awaited| self.key_queues.get_mut(awaited));
+        if let Some(line) = line
+            && line.starting.remove(&number)
+            && let Some(next) = line.starting.first()
+        {
+            line.waiting[next].notify_one();
+        }
+    }
+
+    /// Removes the client `number` from `queues`, and ends its turn.
+    fn leave(&mut self, number: u64, queues: &[AwaitedKey]) {
+        self.end_turn(number);
+        for awaited in queues {
+            let Some(line) = self.key_queues.get_mut(awaited) else { continue };
+            line.waiting.remove(&number);
+            // It may have been passed over while it had a turn elsewhere.
+            line.recheck.notify_one();
+            if line.waiting.is_empty() {
+                line.watch.abort();
+                self.key_queues.remove(awaited);
+            }
+        }
+    }
+
+    fn end_turn(&mut self, number: u64) {
+        self.wake_next_starting_client(number);
+        let awaited = self.turns.remove(&number);
+        if let Some(line) = awaited.and_then(|awaited| self.key_queues.get_mut(&awaited)) {
+            line.trying -= 1;
+            line.recheck.notify_one();
+        }
+    }
+}
+
+impl QueuePlace {
+    pub(super) async fn join(queues: &Arc<BlockedClientQueues>, wait: &BlockingSpec) -> Result<Self, Failure> {
+        let mut place = Self::reserve(queues, wait.keys.len())?;
+        for step in wait.keys.chunks(STEP_KEYS_MAX) {
+            queues.yield_if_many_keys(wait.keys.len()).await;
+            place.join_key_queues(step);
+        }
+        queues.state.lock().busy.remove(&place.number);
+        Ok(place)
+    }
+
+    fn reserve(queues: &Arc<BlockedClientQueues>, keys: usize) -> Result<Self, Failure> {
+        let mut all = queues.state.lock();
+        if queues.entries_max < all.entries + keys {
+            return Err("clients of this node wait for too many keys already".into());
+        }
+        all.last += 1;
+        all.clients += 1;
+        all.entries += keys;
+        let (number, awaited) = (all.last, Vec::with_capacity(keys));
+        if STEP_KEYS_MAX < keys {
+            all.busy.insert(number);
+        }
+        Ok(Self { queues: Arc::clone(queues), number, keys, awaited, wakeup: Arc::default() })
+    }
+
+    fn join_key_queues(&mut self, step: &[AwaitedKey]) {
+        let mut all = self.queues.state.lock();
+        self.awaited.extend_from_slice(step);
+        for awaited in step {
+            let line = all.key_queues.entry(awaited.clone()).or_insert_with(|| {
+                let recheck = Arc::new(Notify::new());
+                let watch = spawn(wake_waiters_as_items_arrive(
+                    Arc::clone(&self.queues),
+                    awaited.clone(),
+                    Arc::clone(&recheck),
+                ));
+                KeyQueue { waiting: BTreeMap::new(), trying: 0, starting: BTreeSet::new(), recheck, watch }
+            });
+            // A new watch checks by itself.
+            if !line.waiting.is_empty() {
+                line.recheck.notify_one();
+            }
+            line.waiting.insert(self.number, Arc::clone(&self.wakeup));
+        }
+    }
+
+    /// Leaves the queues of the client's keys in steps. Dropping the place leaves them at once.
+    pub fn leave(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while STEP_KEYS_MAX < self.awaited.len() {
+                self.run_without_blocking_others(self.queues.yield_if_many_keys(self.keys)).await;
+                let step = self.awaited.split_off(self.awaited.len() - STEP_KEYS_MAX);
+                self.queues.state.lock().leave(self.number, &step);
+            }
+        })
+    }
+
+    /// Waits for the client's turn to pop, and returns the key that has an item for it.
+    pub(super) async fn wait_for_turn(&self) -> Bytes {
+        while !self.queues.state.lock().turns.contains_key(&self.number) {
+            self.wakeup.notified().await;
+        }
+        // Let the runtime poll the socket first, so that a disconnected client pops nothing.
+        yield_now().await;
+        loop {
+            let key = self.queues.state.lock().granted_key_if_clients_turn(self.number);
+            if let Some(key) = key {
+                return key;
+            }
+            self.wakeup.notified().await;
+        }
+    }
+
+    /// Runs a turn's pop. The first poll submits the pop to its shard, and then the next client's pop may follow.
+    pub(super) async fn start_pop_then_wake_next<T>(&self, pop: impl Future<Output = T>) -> T {
+        let let_next_start = async { self.queues.state.lock().wake_next_starting_client(self.number) };
+        join(pop, let_next_start).await.0
+    }
+
+    /// Runs work that the client can delay. Later clients go ahead meanwhile.
+    pub async fn run_without_blocking_others<T>(&self, work: impl Future<Output = T>) -> T {
+        {
+            let mut all = self.queues.state.lock();
+            all.busy.insert(self.number);
+            all.wake_next_starting_client(self.number);
+        }
+        let done = work.await;
+        self.queues.state.lock().busy.remove(&self.number);
+        done
+    }
+
+    /// Ends a client's turn to pop that found no item.
+    pub(super) fn end_turn(&self) {
+        self.queues.state.lock().end_turn(self.number);
+    }
+}
+
+impl Drop for QueuePlace {
+    fn drop(&mut self) {
+        let mut all = self.queues.state.lock();
+        all.leave(self.number, &self.awaited);
+        all.busy.remove(&self.number);
+        all.clients -= 1;
+        all.entries -= self.keys;
+    }
+}
+
+/// Gives turns to pop to the clients blocked on a key, for as long as their queue exists.
+async fn wake_waiters_as_items_arrive(
+    queues: Arc<BlockedClientQueues>,
+    awaited: AwaitedKey,
+    check_requested: Arc<Notify>,
+) {
+    let watch = QueueWatcher { queues: &queues, awaited, check_requested, permit: None, last_check_succeeded: None };
+    let mut registration = None;
+    watch.renew_registration(&mut registration);
+    let Err(error) = wait_for_key(watch, registration).await;
+    unreachable!("a failed count is tried again: {error}");
+}
+
+/// Counts the items of one key whenever it may have changed, and gives as many blocked clients a turn.
+struct QueueWatcher<'a> {
+    queues: &'a BlockedClientQueues,
+    awaited: AwaitedKey,
+    check_requested: Arc<Notify>,
+    /// The permit for a routine check, which nothing has asked for.
+    permit: Option<SemaphorePermit<'a>>,
+    /// Whether the last check succeeded, once there has been one.
+    last_check_succeeded: Option<bool>,
+}
+
+impl KeyWaiter for QueueWatcher<'_> {
+    type WaitOutcome = Infallible;
+
+    /// Registers for the key anew before each check, since a queue may outlive the local replica, or be older than it.
+    fn renew_registration(&self, registration: &mut Option<KeyWaitRegistration>) {
+        let key = Key::new(self.awaited.probe.db, self.awaited.key.clone()).expect("it was checked to be a key");
+        *registration = match self.queues.node.register_shared_key_wait(&key) {
+            Ok(KeyWaitLocation::Local(registration)) => Some(registration),
+            Ok(KeyWaitLocation::Redirect(_)) | Err(_) => None,
+        };
+    }
+
+    async fn wait_until_next_check(&mut self, is_registered: bool) {
+        let (queues, has_counted) = (self.queues, self.last_check_succeeded);
+        let longest = if self.awaited.ripens() { RIPENING_POLL_INTERVAL } else { POLL_INTERVAL_MAX };
+        let routine = async {
+            if let Some(has_counted) = has_counted {
+                sleep(if has_counted && is_registered { longest } else { POLL_INTERVAL }).await;
+            }
+            queues.routine_checks.acquire().await.ok()
+        };
+        self.permit = tokio::select! {
+            biased;
+            () = self.check_requested.notified() => None,
+            permit = routine => permit,
+        };
+    }
+
+    async fn check(&mut self, _is_woken: bool) -> Result<Option<Infallible>, RequestError> {
+        let permit = match self.permit.take() {
+            None => self.queues.urgent_checks.acquire().await.ok(),
+            routine => routine,
+        };
+        let items = count_available(&self.queues.node, &self.awaited).await;
+        // Yield to other tasks, even if the check did not wait.
+        yield_now().await;
+        drop(permit);
+        self.queues.wake_one_waiter_per_item(&self.awaited, items.unwrap_or(0));
+        self.last_check_succeeded = Some(items.is_some());
+        Ok(None)
+    }
+}
+
+/// Counts the items that an awaited key has for blocked clients. `None`: the number is unknown.
+async fn count_available(node: &Node, awaited: &AwaitedKey) -> Option<usize> {
+    let mut calls = vec![awaited.probe.clone()];
+    let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+    match node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await {
+        Ok(response) => match response.body.first() {
+            Some(RedisReply::Integer(count)) => usize::try_from(*count).ok(),
+            // The stream or the group is gone: all its clients get the error.
+            Some(RedisReply::Failed(why)) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),
+            Some(reply) if reply.is_too_large() => Some(usize::MAX),
+            // The key holds another type: nothing to pop.
+            Some(RedisReply::Failed(_) | RedisReply::Nil) | None => Some(0),
+            // A read consumes nothing, so wake all.
+            Some(_) => Some(usize::MAX),
+        },
+        // All clients must be redirected; each attempt tells them so.
+        Err(RequestError::Redirect(_)) => Some(usize::MAX),
+        Err(RequestError::NotApplied(_) | RequestError::Unknown(_)) => None,
+    }
+}

@@ -1,0 +1,128 @@
+//! Operations called by name. Writes go through the log, reads do not.
+
+use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Revision};
+use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, ShardResponse};
+use steadfast_raft::routing::read::ReadRequest;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
+use tokio::time::Instant;
+
+use super::{KeysHandle, LargeReply};
+
+impl<'a> KeysHandle<'a> {
+    /// Runs parsed calls atomically, leaving `calls` unchanged. If all are reads, `consistency` applies, and only the
+    /// leading calls may run, at least one: as many as fit into one response and could be read at one instant.
+    pub fn run_calls(
+        self,
+        calls: &'a mut Vec<RedisCall>,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ShardResponse<Vec<RedisReply>>, RequestError>> {
+        Box::pin(self.run_calls_unboxed(calls, consistency, deadline))
+    }
+
+    /// Like [`Self::run_calls`], for the hottest path: a read saves an allocation, and the caller's crate compiles it again.
+    pub async fn run_calls_unboxed(
+        self,
+        calls: &mut Vec<RedisCall>,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
+        if calls.iter().any(RedisCall::is_write) {
+            return self.log_calls(calls, deadline).await;
+        }
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        self.node.commands().check_calls_supported(calls.iter())?;
+        self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
+        self.wait_for_due_flush_to_read(consistency, deadline).await?;
+        loop {
+            let epoch = self.inner.ctx.slot_map_epoch();
+            let read = self.read_calls(calls, consistency, deadline).await;
+            if read.is_ok() || !self.inner.ctx.has_resharded_since(epoch) {
+                return read;
+            }
+        }
+    }
+
+    async fn read_calls(
+        self,
+        calls: &mut Vec<RedisCall>,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
+        if self.node.commands().spans_shards(calls.iter().flat_map(RedisCall::keys), calls.iter()) {
+            if let Some(response) = self.read_across_shards(calls, consistency, deadline).await? {
+                return Ok(response);
+            }
+            // Several would share a limit on their replies.
+            let count = calls.iter().take_while(|call| call.reply_bytes_max() == 0).count().max(1);
+            return Box::pin(self.log_calls(&mut calls[..count].to_vec(), deadline)).await;
+        }
+        // Reads that exceed a frame cannot be forwarded. A replica here serves them, or else the log.
+        let stays_here = self.node.forwarding == ForwardingMode::Proxy
+            && limits::FRAME_BYTES_MAX / 2 < calls.iter().map(RedisCall::encoded_bytes).sum();
+        let forwarding = if stays_here { ForwardingMode::Local } else { self.node.forwarding };
+        let read = ReadRequest { query: std::mem::take(calls), consistency };
+        let response = self.inner.router.route_and_serve_with_retries(&read, forwarding, deadline).await;
+        *calls = read.query;
+        if stays_here && matches!(response, Err(RequestError::Redirect(_))) {
+            return Box::pin(self.log_calls(calls, deadline)).await;
+        }
+        response
+    }
+
+    pub(super) async fn log_calls(
+        self,
+        calls: &mut Vec<RedisCall>,
+        deadline: Instant,
+    ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
+        let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchExecutionContext::default());
+        let response = self.write_with(&mut batch, LargeReply::Allowed, deadline).await;
+        calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
+        Ok(response?.map(|it| it.into_call_replies().expect("it has no conditions")))
+    }
+
+    /// Reads a key linearizably, and returns the condition that the key stays as it is.
+    pub fn read_unchanged_condition(
+        self,
+        key: Key,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Condition, RequestError>> {
+        Box::pin(async move {
+            let read = self.get(key.clone(), ReadConsistency::Linearizable, deadline).await?;
+            let revision = read.body.map_or(Revision(0), |found| found.revision);
+            let since = Some(read.header.applied);
+            Ok(Condition { key, predicate: Predicate::Unchanged { revision, since } })
+        })
+    }
+
+    /// Runs calls as `EXEC` does: not at all if a watched key has changed, even if it was changed back. Exceeding a
+    /// limit [undoes](WriteResult::Undone) all calls.
+    pub fn exec_transaction(
+        self,
+        watched: Vec<Condition>,
+        calls: Vec<RedisCall>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<WriteResult, RequestError>> {
+        Box::pin(async move { Ok(self.write(transaction_of(watched, calls), deadline).await?.body) })
+    }
+
+    /// Runs calls atomically, and undoes them if their replies exceed the ordinary limit on a reply's size: the caller
+    /// can then send the calls one by one.
+    pub fn run_calls_or_undo(
+        self,
+        calls: Vec<RedisCall>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<WriteResult, RequestError>> {
+        Box::pin(async move {
+            Ok(self.write_with(&mut transaction_of(Vec::new(), calls), LargeReply::Refused, deadline).await?.body)
+        })
+    }
+}
+
+fn transaction_of(watched: Vec<Condition>, calls: Vec<RedisCall>) -> WriteRequest {
+    WriteRequest::batch(watched, calls, BatchExecutionContext { is_transaction: true, ..Default::default() })
+}

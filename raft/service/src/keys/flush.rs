@@ -1,0 +1,144 @@
+//! A flush of database 0 at a later time, as memcached has it.
+//!
+//! The cluster map records its time, so it outlasts failovers and restarts. The leader of shard 0 then runs it as a commit
+//! across shards, whose decision also takes it off the map.
+//!
+//! # Invariants
+//!
+//! 1. It runs at most once: it is decided only while the map has it.
+//! 2. It deletes nothing that was sent after its time: from then on, requests for keys wait until it has run.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Database, LogTime, ReleaseVersion, ShardId, Slot};
+use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
+use steadfast_raft::node::elapsed_ms;
+use steadfast_raft::replica::Shard;
+use steadfast_state::entry::meta::MetaCommand;
+use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::machine::meta::ClusterMap;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::KeysHandle;
+use crate::{Node, NodeInner};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Longest sleep before a scheduled flush reads the log time again: log time may run faster than this node's clock.
+const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+impl<'a> KeysHandle<'a> {
+    /// Returns the log time of shard 0 or, until this node has learnt that time, the wall clock.
+    pub fn cluster_time(self) -> LogTime {
+        let meta = self.inner.replicas.get(ShardId::META);
+        meta.and_then(|meta| meta.time().estimate()).unwrap_or_else(|| LogTime(self.node.wall_ms()))
+    }
+
+    /// Has database 0 emptied at `time`, in place of any flush that is still to come.
+    pub fn schedule_flush(self, time: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            self.authorize_delete_prefix(Database::ZERO, b"")?;
+            self.node.check_release_0_3(deadline).await?;
+            if self.node.cluster_release() < ReleaseVersion::V0_4 {
+                return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+            }
+            self.wait_for_due_flush(deadline).await?;
+            self.inner.router.change_map(MetaCommand::ScheduleFlush(time), deadline).await.map(drop)
+        })
+    }
+
+    /// Returns the time of the flush that is still to come, at whichever node it was scheduled.
+    pub fn scheduled_flush(self, deadline: Instant) -> BoxFuture<'a, Result<Option<LogTime>, RequestError>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            if ReleaseVersion::V0_4 <= self.node.cluster_release()
+                && self.inner.router.wait_for_newest_map(deadline).await.is_err()
+            {
+                let refusal = RequestRefusal::NoLeader { shard: ShardId::META, waited_ms: elapsed_ms(started) };
+                return Err(RequestError::NotApplied(refusal));
+            }
+            Ok(self.inner.ctx.with_cluster_map(ClusterMap::scheduled_flush))
+        })
+    }
+
+    /// Drops the flush that is scheduled for `time`, if there still is one.
+    pub fn cancel_flush(self, time: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move { self.inner.router.change_map(MetaCommand::EndFlush(time), deadline).await.map(drop) })
+    }
+
+    /// Waits while a scheduled flush of database 0 is due and has not run.
+    pub(super) async fn wait_for_due_flush(self, deadline: Instant) -> Result<(), RequestError> {
+        let scheduled = self.inner.ctx.with_cluster_map(ClusterMap::scheduled_flush);
+        let Some(time) = scheduled.filter(|time| *time <= self.cluster_time()) else { return Ok(()) };
+        let ended = Box::pin(timeout_at(deadline, self.inner.wait_until_unscheduled(time))).await;
+        ended.or(Err(RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Locks })))
+    }
+
+    /// Makes a read wait while a scheduled flush of database 0 is due and has not run, unless the read may be stale.
+    pub(super) async fn wait_for_due_flush_to_read(
+        self,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        if let ReadConsistency::Stale { .. } = consistency { Ok(()) } else { self.wait_for_due_flush(deadline).await }
+    }
+
+    /// Runs the flush that is scheduled for `time`, if this node leads shard 0 by then, and retries until the flush
+    /// succeeds.
+    async fn flush_at(self, time: LogTime) {
+        loop {
+            let meta = self.inner.replicas.get(ShardId::META).filter(Shard::is_leader);
+            let left = meta.as_ref().and_then(Shard::next_stamp).map(|now| time.0.saturating_sub(now.0));
+            match meta.zip(left) {
+                Some((meta, 0)) if self.try_flush(&meta, time).await => return,
+                Some((_, left_ms @ 1..)) => sleep(Duration::from_millis(left_ms).min(RECHECK_INTERVAL_MAX)).await,
+                Some(_) | None => sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn try_flush(self, meta: &Shard, time: LogTime) -> bool {
+        let calls = self.prefix_deletion_calls(Some(Database::ZERO), &Bytes::new());
+        let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
+        let deadline = Instant::now() + limits::TIMEOUT_MAX;
+        if let Err(error) = self.inner.router.commit_scheduled_flush(meta, &request, time, deadline).await {
+            tracing::debug!(?error, "the scheduled flush has not run yet");
+            return false;
+        }
+        // A flush that finds nothing to delete has no decision.
+        self.cancel_flush(time, deadline).await.is_ok()
+    }
+
+    /// Returns how far the log time of a key's shard is ahead of the wall clock, by which deadlines enter and leave the
+    /// cluster. The lead is 0 unless clocks are or were wrong. Without a replica of that shard, shard 0 stands in.
+    pub fn log_time_lead_ms(self, key: &[u8]) -> i64 {
+        let shard = self.inner.ctx.routing_table().shard_for_slot(Slot::for_key_bytes(key));
+        let replica = shard.into_iter().chain([ShardId::META]).find_map(|shard| self.inner.replicas.get(shard));
+        let lead_ms = replica.and_then(|it| it.time().current_log_time()?.0.checked_signed_diff(self.node.wall_ms()));
+        lead_ms.filter(|ms| limits::SAME_CLOCK_MS_MAX < ms.unsigned_abs()).unwrap_or(0)
+    }
+}
+
+impl NodeInner {
+    async fn wait_until_unscheduled(&self, time: LogTime) {
+        let mut tables = self.ctx.watch_routing_table();
+        let ended = tables.wait_for(|table| table.cluster_map().scheduled_flush() != Some(time));
+        ended.await.expect("the node keeps the sending end");
+    }
+}
+
+pub(crate) async fn run_scheduled_flushes(inner: Arc<NodeInner>) {
+    let mut tables = inner.ctx.watch_routing_table();
+    let node = Node::new(inner);
+    while let Ok(table) = tables.wait_for(|table| table.cluster_map().scheduled_flush().is_some()).await {
+        let time = table.cluster_map().scheduled_flush().expect("it was waited for");
+        tokio::select! {
+            biased;
+            () = node.inner.wait_until_unscheduled(time) => {}
+            () = Box::pin(node.keys().flush_at(time)) => {}
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! The two ways to keys: [`KeysHandle::write`], which every write of every protocol takes, and [`KeysHandle::get`].
+
+use std::borrow::BorrowMut;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use rand::RngExt as _;
+use steadfast_codec::types::{Key, LeaderTerm, ReleaseVersion, Revision, ShardId, TtlMs, Value};
+use steadfast_codec::{Encode, limits};
+use steadfast_raft::node::api::{
+    ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
+};
+use steadfast_raft::node::elapsed_ms;
+use steadfast_raft::replica::Shard;
+use steadfast_raft::routing::read::ReadRequest;
+use steadfast_raft::routing::sessions::{check_not_refused, session_reply};
+use steadfast_state::commands::cross_shard::sessions::sequential_key;
+use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
+use steadfast_state::entry::codec::untyped;
+use steadfast_state::entry::modifiers::RequestModifiers;
+use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
+use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, Predicate, WriteRequest};
+use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::permissions::{AccessDenied, CommandPermission};
+use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
+use tokio::time::{Instant, timeout_at};
+
+use super::events::pubsub::SubscriptionKind;
+use super::{Node, NodeInner};
+
+pub mod all_keys;
+pub mod blocking;
+mod call;
+mod cross_shard;
+pub mod cursors;
+pub(super) mod flush;
+pub mod large_replies;
+mod marks;
+mod scan;
+pub(super) mod script_reads;
+pub mod sequences;
+mod upload;
+pub mod views;
+pub mod walk;
+
+/// The least time for a write's second attempt: the first may have taken until the deadline to upload the request.
+const SECOND_ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// What becomes of a batch whose replies exceed [`limits::REPLY_BYTES_MAX`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LargeReply {
+    /// The batch runs again with a higher limit.
+    Allowed,
+    /// The batch stays undone, because the caller can send smaller batches.
+    Refused,
+}
+
+/// Reads and writes keys, with the user's rights and the write modifiers of the [`Node`] that lent this handle.
+#[derive(Clone, Copy, Debug)]
+pub struct KeysHandle<'a> {
+    node: &'a Node,
+    inner: &'a NodeInner,
+}
+
+impl Node {
+    pub fn keys(&self) -> KeysHandle<'_> {
+        KeysHandle { node: self, inner: &self.inner }
+    }
+}
+
+impl<'a> KeysHandle<'a> {
+    pub fn get(
+        self,
+        key: Key,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ShardResponse<Option<FoundKey>>, RequestError>> {
+        Box::pin(async move {
+            self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
+            if key.is_extended() {
+                self.node.check_release_0_3(deadline).await?;
+            }
+            self.wait_for_due_flush_to_read(consistency, deadline).await?;
+            self.inner.router.send(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline).await
+        })
+    }
+
+    /// Runs a request, owned or borrowed, on the shards of its keys. Of a batch's options, the caller sets only
+    /// `is_transaction`: this method fills in the others.
+    ///
+    /// # Panics
+    ///
+    /// If the request names no key.
+    pub fn write(
+        self,
+        mut request: impl BorrowMut<WriteRequest> + Send + 'a,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
+        Box::pin(async move { self.write_with(request.borrow_mut(), LargeReply::Allowed, deadline).await })
+    }
+
+    fn write_with(
+        self,
+        request: &'a mut WriteRequest,
+        large_reply: LargeReply,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
+        Box::pin(async move {
+            if request.batch_options().is_some() {
+                self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+                self.node.commands().check_calls_supported(request.calls())?;
+            }
+            if self.node.modifiers.is_some() || request.modifiers.is_some() {
+                Box::pin(self.node.add_modifiers(request, deadline)).await?;
+            }
+            if request.has_extended_key() || request.is_transaction_across_slots() {
+                self.node.check_release_0_3(deadline).await?;
+            }
+            let script_rights = self.node.authorize(|rights| {
+                rights.check_request(request)?;
+                Ok(request.has_scripts().then(|| rights.clone()))
+            })?;
+            self.wait_for_due_flush(deadline).await?;
+            // Also on one shard, which may be split before the script runs.
+            let may_cross_shards = request.has_scripts()
+                && ReleaseVersion::V0_3 <= self.node.cluster_release()
+                && self.node.commands().allows_cross_slot();
+            let reports_reads = self.asks_for_script_reads(request);
+            if let Atomicity::Batch(options) = &mut request.mode {
+                let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
+                *options = BatchExecutionContext {
+                    is_transaction,
+                    script_rights,
+                    may_cross_shards,
+                    reports_reads,
+                    ..self.new_batch_context()
+                };
+                // The log would not have these, and a leader must not run scripts by other rules than it logs.
+                if options.release < ReleaseVersion::V0_3 {
+                    options.is_transaction = false;
+                    for condition in &mut request.conditions {
+                        if let Predicate::Unchanged { since, .. } = &mut condition.predicate {
+                            *since = None;
+                        }
+                    }
+                }
+            }
+            let (mut response, spans_shards) = loop {
+                let epoch = self.inner.ctx.slot_map_epoch();
+                let spans_shards =
+                    request.needs_coordinator() || self.node.commands().spans_shards(request.keys(), request.calls());
+                match self.send_until_final(request, spans_shards, large_reply, deadline).await {
+                    Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
+                    sent => break (sent?, spans_shards),
+                }
+            };
+            if request.has_scripts() {
+                self.report_script_reads(request, &mut response.body);
+                Box::pin(self.publish_script_messages(&mut response.body)).await;
+            }
+            self.node.count_idempotency_record(request, &response.body);
+            check_not_refused(&response.body)?;
+            // An idempotency record may be of a request that spanned shards before they were merged.
+            let is_of_coordinator =
+                spans_shards || matches!(response.body.results(), [KeyCommandResult::OfShard { .. }]);
+            if is_of_coordinator && request.mode == Atomicity::Single {
+                self.restore_single_shard_response(request, &mut response);
+            }
+            Ok(response)
+        })
+    }
+
+    /// Sends a request, and again if it was [undone](WriteResult::Undone) for a reason that another attempt removes.
+    /// Each reason is acted on once.
+    async fn send_until_final(
+        self,
+        request: &mut WriteRequest,
+        mut spans_shards: bool,
+        large_reply: LargeReply,
+        mut deadline: Instant,
+    ) -> Result<ShardResponse<WriteResult>, RequestError> {
+        let (mut large_reply_turn, mut has_longest_deadline) = (None, false);
+        loop {
+            let mut response = if spans_shards {
+                Box::pin(self.write_across_shards(request, deadline)).await?
+            } else if request.encoded_len() <= limits::VALUE_BYTES_MAX {
+                self.send_write(request, deadline).await?
+            } else {
+                Box::pin(self.write_large(request, deadline)).await?
+            };
+            untyped::restore_undone(&mut response.body, request);
+            if response.body.was_undone_by(FailureKind::OtherShards) && !spans_shards {
+                self.node.commands().note_rerouted_scripts(request);
+                spans_shards = true;
+            } else if response.body.was_undone_by(FailureKind::Slow) {
+                if std::mem::replace(&mut has_longest_deadline, true) {
+                    return Err(RequestError::NotApplied(RequestRefusal::Overloaded {
+                        bound: InflightLimitKind::Proposals,
+                    }));
+                }
+                deadline = Instant::now() + limits::TIMEOUT_MAX;
+            } else if (response.body.was_undone_by(FailureKind::ReplyTooLarge)
+                || Mutant::ErrorTextRerunsWrite.is_enabled() && mutant_reads_as_too_large(request, &response.body))
+                && large_reply == LargeReply::Allowed
+                && large_reply_turn.is_none()
+                && ReleaseVersion::V0_3 <= self.node.cluster_release()
+            {
+                deadline = deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN);
+                large_reply_turn = Some(Box::pin(self.allow_large_reply(request, deadline)).await?);
+            } else {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Rewrites the response to a single command that ran across shards only because of its modifiers, such as a
+    /// session, as if the key's shard had answered.
+    fn restore_single_shard_response(self, request: &WriteRequest, response: &mut ShardResponse<WriteResult>) {
+        let header = &mut response.header;
+        header.shard = request.slot().and_then(self.node.commands().slot_to_shard_fn()).unwrap_or(header.shard);
+        // Those were of the coordinator.
+        (header.leader, header.term) = (None, LeaderTerm::default());
+        if let WriteResult::Executed { results, .. } = &mut response.body
+            && let KeyCommandResult::OfShard { result, revision, log_time } = results[0].clone()
+        {
+            (results[0], header.applied, header.log_time) = (*result, revision, log_time);
+        }
+    }
+
+    fn send_write(
+        self,
+        request: &'a WriteRequest,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
+        self.inner.router.send(request, self.node.forwarding, deadline)
+    }
+
+    pub(crate) fn new_batch_context(self) -> BatchExecutionContext {
+        let release = self.node.cluster_release();
+        let value_bytes_max =
+            if release < ReleaseVersion::V0_3 { 0 } else { self.node.tuning().request_limits.value_bytes_max };
+        BatchExecutionContext {
+            release,
+            value_bytes_max: u32::try_from(value_bytes_max).expect("the setting is bounded"),
+            output_bytes_max: u32::try_from(limits::REPLY_BYTES_MAX).expect("a few MiB"),
+            visits_max: u32::try_from(limits::VISITS_MAX).expect("a few million"),
+            seed: runtime::task_rng().random(),
+            ..BatchExecutionContext::default()
+        }
+    }
+
+    /// Reports what scripts were denied, publishes their messages, and removes the messages from the replies.
+    async fn publish_script_messages(self, result: &mut WriteResult) {
+        let WriteResult::Executed { results, .. } = result else { return };
+        for result in results {
+            let KeyCommandResult::Output(output) = result else { continue };
+            if output.failed_with(FailureKind::NoPermission) {
+                self.node.report_denied(&AccessDenied::Key("EVAL"));
+            }
+            let RedisReply::WithMessages(reply, messages) = output else { continue };
+            for ScriptPublishedMessage { is_sharded, channel, payload } in messages {
+                let to = if *is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
+                self.node.events().publish(to, channel, payload).await.expect("its name was checked");
+            }
+            *output = std::mem::replace(reply, RedisReply::Nil);
+        }
+    }
+
+    /// Returns the shards for a request about all keys: all data shards, or without forwarding those that this node
+    /// leads.
+    async fn all_or_locally_led_shards(self) -> Result<Vec<ShardId>, RequestRefusal> {
+        let mut shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
+        if self.node.forwarding != ForwardingMode::Proxy {
+            // Until its first election, no node would answer for the child of a split or merge.
+            let (table, deadline) = (self.inner.ctx.routing_table(), Instant::now() + limits::READ_TIMEOUT_DEFAULT);
+            for child in shards.iter().filter(|shard| table.is_new_child_on(**shard, self.node.id())) {
+                Box::pin(self.wait_for_leader(*child, deadline)).await?;
+            }
+            let led = |shard: Shard| shard.leadership().leader == Some(shard.replica_id());
+            shards.retain(|shard| self.inner.replicas.get(*shard).is_some_and(led));
+        }
+        Ok(shards)
+    }
+
+    /// Waits until this node's replica of a shard is open, and knows its leader.
+    async fn wait_for_leader(self, shard: ShardId, deadline: Instant) -> Result<(), RequestRefusal> {
+        let started = Instant::now();
+        let waiting = async {
+            let replica = self.inner.replicas.wait_until_open(shard).await;
+            while let leadership = replica.leadership()
+                && leadership.leader.is_none()
+            {
+                replica.wait_leadership_change_from(&leadership).await;
+            }
+        };
+        timeout_at(deadline, waiting)
+            .await
+            .map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })
+    }
+
+    /// Stores a value under `prefix` and a number that is greater than any before. Returns that key and its revision.
+    pub fn put_sequential(
+        self,
+        prefix: Key,
+        value: Value,
+        ttl: Option<TtlMs>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(Key, Revision), RequestError>> {
+        Box::pin(async move {
+            let modifiers = RequestModifiers { is_sequential: true, ..RequestModifiers::default() }.boxed();
+            let request = WriteRequest { modifiers, ..KeyCommand::Put { key: prefix.clone(), value, ttl }.into() };
+            let response = self.write(request, deadline).await?;
+            Ok((sequential_key(&prefix, session_reply(&response)?), response.header.applied))
+        })
+    }
+}
+
+/// For a bug that fault tests plant: tells by the text of its first reply whether a batch was undone for its size.
+fn mutant_reads_as_too_large(request: &WriteRequest, result: &WriteResult) -> bool {
+    const PHRASES: [&str; 3] =
+        ["the answer would be too large", "are too large together", "the answer of the script is too large"];
+    let is_atomic = request.commands.len() == 1 || request.batch_options().is_some_and(|it| it.is_transaction);
+    let Some(text) = result.call_replies().next().and_then(RedisReply::failure).map(Failure::to_string) else {
+        return false;
+    };
+    is_atomic
+        && matches!(Failure::parse(&text).kind(), FailureKind::Generic | FailureKind::RolledBack)
+        && PHRASES.iter().any(|phrase| text.contains(*phrase))
+}

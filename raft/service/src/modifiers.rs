@@ -1,0 +1,219 @@
+//! What a client may ask of any write: that it is fenced, that its keys are ephemeral, and that it takes effect once.
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use steadfast_codec::types::{ReleaseVersion, TtlMs};
+use steadfast_codec::{Encode, limits};
+use steadfast_lua::sha1_hex;
+use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
+use steadfast_state::entry::session::{Fence, SessionCommand, SessionId, SessionOperation};
+use steadfast_sys::mutant::Mutant;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Node;
+
+/// About what an idempotency record takes besides its reply.
+const RECORD_OVERHEAD_BYTES: usize = 128;
+
+/// What a client may add to any write: a lock that must still be held, an owning session, an idempotency key, or the
+/// attempt of a restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WriteModifiers {
+    /// The write is refused unless this grant of a lock still holds.
+    pub fence: Option<Fence>,
+    /// The written keys are deleted when this session ends.
+    pub session: Option<SessionId>,
+    pub idempotency_key: Option<IdempotencyKey>,
+    /// The attempt of a [restore](super::admin::restore) that the write, or the change of settings, belongs to.
+    pub restore_attempt: Option<u64>,
+}
+
+/// A client's name for one write, by which a repeat of that write takes effect only once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdempotencyKey {
+    text: Bytes,
+    /// A client may use a key again with a higher sequence number, and so needs only one key for each write in flight.
+    sequence: u64,
+    /// The index of the item of a batch that the key is for. Each item is a request of its own.
+    item: u32,
+}
+
+/// The refusal of an idempotency key that is empty or too long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an idempotency key has 1 to {} bytes", limits::IDEMPOTENCY_KEY_BYTES_MAX)]
+pub struct InvalidIdempotencyKey;
+
+impl IdempotencyKey {
+    pub fn new(text: &[u8], sequence: u64) -> Result<Self, InvalidIdempotencyKey> {
+        let is_valid = (1..=limits::IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len());
+        is_valid.then(|| Self { text: Bytes::copy_from_slice(text), sequence, item: 0 }).ok_or(InvalidIdempotencyKey)
+    }
+
+    /// Hashes the key with its user's `identity`: cryptographically, so that no user can find a key that names
+    /// another's record.
+    fn id_for(&self, identity: &String) -> u128 {
+        let hash = Sha256::digest((identity, &self.text, self.item).to_bytes());
+        u128::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
+    }
+}
+
+impl Node {
+    /// Returns a node whose idempotency key, if it has one, stands for one item of a batch.
+    #[must_use]
+    pub fn for_batch_item(&self, index: usize) -> Self {
+        let Some(mut modifiers) = self.modifiers.as_deref().cloned() else { return self.clone() };
+        if let Some(key) = &mut modifiers.idempotency_key {
+            key.item = u32::try_from(index).expect("a batch is short");
+        }
+        self.with_modifiers(modifiers)
+    }
+
+    /// Adds the modifiers of this handle to a request. A batch's options must not be filled in yet.
+    pub(super) async fn add_modifiers(
+        &self,
+        request: &mut WriteRequest,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        self.check_release_0_3(deadline).await?;
+        let WriteModifiers { fence, session, restore_attempt, .. } =
+            self.modifiers.as_deref().cloned().unwrap_or_default();
+        let mut modifiers = RequestModifiers {
+            fence: fence.filter(|_| !Mutant::FenceIgnored.is_enabled()),
+            is_sequential: request.modifiers().is_sequential,
+            restore_attempt,
+            ..RequestModifiers::default()
+        };
+        if let Some(session) = session.filter(|_| !Mutant::EphemeralKeyStays.is_enabled()) {
+            modifiers.owner = Some(KeyOwner { session, restricted_to: self.restricted_user()? });
+        }
+        if modifiers.needs_coordinator() {
+            check_key_lengths(request, modifiers.is_sequential)?;
+        }
+        modifiers.idempotency = self.idempotency(|| fingerprint(request, &modifiers))?;
+        if let Some(idempotency) = &modifiers.idempotency {
+            self.check_key_unused_here(idempotency)?;
+        }
+        request.modifiers = modifiers.boxed();
+        Ok(())
+    }
+
+    /// Returns what makes a command about a lock take effect once, if this handle was given an idempotency key.
+    pub(super) fn session_idempotency(&self, command: &SessionCommand) -> Result<Option<Idempotency>, RequestError> {
+        // Release 0.3 heeds no key on such commands.
+        if command.release.is_none() || !command.operation.takes_idempotency_key() {
+            return Ok(None);
+        }
+        if Mutant::ReleaseRunsAgain.is_enabled() && matches!(command.operation, SessionOperation::Release { .. }) {
+            return Ok(None);
+        }
+        self.idempotency(|| session_fingerprint(command.operation.clone()))
+    }
+
+    fn idempotency(&self, fingerprint: impl FnOnce() -> u64) -> Result<Option<Idempotency>, RequestError> {
+        let key = self.modifiers.as_ref().and_then(|it| it.idempotency_key.as_ref());
+        let Some(key) = key.filter(|_| !Mutant::IdempotencyKeyIgnored.is_enabled()) else { return Ok(None) };
+        let (user, ttl) = (self.caller_identity()?, self.tuning().idempotency_ttl);
+        let idempotency = Idempotency {
+            id: key.id_for(&user),
+            sequence: key.sequence,
+            fingerprint: fingerprint(),
+            ttl: TtlMs(u64::try_from(ttl.as_millis()).expect("the setting is bounded")),
+            table_bytes_max: self.inner.idempotency_shares.table_bytes_max(
+                &user,
+                self.idempotency_bytes_per_shard(),
+                ttl,
+            ),
+        };
+        Ok(Some(idempotency))
+    }
+
+    /// Counts the record of a request's result, if it has one, toward the share of this handle's user.
+    pub(super) fn count_idempotency_record(&self, request: &WriteRequest, result: &WriteResult) {
+        let is_recorded = request.modifiers().idempotency.is_some() && !matches!(result, WriteResult::Aborted { .. });
+        if is_recorded && let Ok(user) = self.caller_identity() {
+            let bytes = RECORD_OVERHEAD_BYTES + result.approx_bytes().min(limits::IDEMPOTENCY_REPLY_BYTES_MAX);
+            self.inner.idempotency_shares.count(user, bytes as u64, self.tuning().idempotency_ttl);
+        }
+    }
+
+    pub(super) fn idempotency_bytes_per_shard(&self) -> u64 {
+        let node_bytes_max = self.memory_bytes_max().map(|bytes| bytes / limits::IDEMPOTENCY_MEMORY_DIVISOR);
+        // Shard 0 has no keys.
+        let shards = self.inner.ctx.with_cluster_map(|map| map.shards().len().max(2) - 1);
+        node_bytes_max.unwrap_or(limits::IDEMPOTENCY_BYTES_DEFAULT) / shards as u64
+    }
+
+    /// Refuses an idempotency key that a local replica has seen with another request. A request's own shard knows only
+    /// the keys that were used on that shard.
+    fn check_key_unused_here(&self, request: &Idempotency) -> Result<(), RequestError> {
+        if 0 < request.sequence {
+            return Ok(());
+        }
+        for shard in self.local_data_shards() {
+            let (now, applied) = (shard.time().current_log_time(), shard.read_applied_state());
+            let found = applied.state.idempotency().find(request, now.unwrap_or_else(|| applied.state.now()));
+            if let Err(error @ IdempotencyError::KeyReused) = found {
+                return Err(RequestError::NotApplied(RequestRefusal::Idempotency(error)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a node whose writes belong to an attempt of a restore. Without an attempt, the restore fence treats them
+    /// as an ordinary client's writes.
+    #[must_use]
+    pub fn for_restore(&self, restore_attempt: Option<u64>) -> Self {
+        restore_attempt.map_or_else(
+            || self.clone(),
+            |_| self.with_modifiers(WriteModifiers { restore_attempt, ..WriteModifiers::default() }),
+        )
+    }
+}
+
+/// Refuses ephemeral and sequential keys that are too long for the table of sessions, which holds their names.
+fn check_key_lengths(request: &WriteRequest, is_sequential: bool) -> Result<(), RequestError> {
+    let suffix_bytes = if is_sequential { limits::SEQUENTIAL_SUFFIX_BYTES } else { 0 };
+    if request.written_keys().all(|key| key.as_bytes().len() + suffix_bytes <= limits::KEY_BYTES_MAX) {
+        return Ok(());
+    }
+    let why = format!("an ephemeral or sequential key has {} bytes at most", limits::KEY_BYTES_MAX);
+    Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }))
+}
+
+/// Hashes what a repeat must have in common with a request. Conditions of `WATCH` are left out: the repeat has new
+/// revisions.
+fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers) -> u64 {
+    let mut same = WriteRequest { modifiers: None, ..request.clone() };
+    if let Some(options) = same.batch_options_mut() {
+        *options = BatchExecutionContext { release: ReleaseVersion::V0_3, ..BatchExecutionContext::default() };
+        same.conditions.clear();
+        same.commands.iter_mut().for_each(name_script_by_hash);
+    }
+    let session = modifiers.owner.as_ref().map(|owner| owner.session);
+    xxh3_64(&(same, &modifiers.fence, session, modifiers.is_sequential).to_bytes())
+}
+
+/// Hashes what a repeat must have in common with an operation on a lock.
+fn session_fingerprint(mut operation: SessionOperation) -> u64 {
+    // Whether a request may wait depends on the node's load, and on how much of its time a client has left.
+    if let SessionOperation::Acquire { may_wait, .. } = &mut operation {
+        *may_wait = false;
+    }
+    fingerprint(&WriteRequest::session(operation.into()), &RequestModifiers::default())
+}
+
+/// Replaces a script by its hash, since whether a call carries the text depends on the node's cache.
+fn name_script_by_hash(command: &mut KeyCommand) {
+    if let KeyCommand::Call(call) = command
+        && let Some(script) = call.as_script()
+    {
+        let hash = if script.is_hash { script.text.to_ascii_lowercase() } else { sha1_hex(script.text).into() };
+        let name: &[u8] = if script.is_read_only { b"EVALSHA_RO" } else { b"EVALSHA" };
+        ((call.operation, _), call.args[0]) = (CommandSpec::by_name(name).expect("it is listed"), hash.into());
+    }
+}

@@ -1,0 +1,312 @@
+//! Cluster-wide settings, kept in the map: users, function libraries, eviction policy, namespaces.
+//!
+//! Data shards enforce namespaces, so the node that changes them copies them to every shard before
+//! it answers. If it fails midway, each leader catches up by itself. A shard ignores older copies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use steadfast_codec::limits;
+use steadfast_codec::types::{ShardId, Slot};
+use steadfast_lua::library;
+use steadfast_raft::node::api::{ForwardingMode, NodeReport, RequestError, RequestRefusal, UnknownOutcomeCause};
+use steadfast_raft::node::context::RoutingTable;
+use steadfast_raft::node::elapsed_ms;
+use steadfast_raft::replica::write::headroom::MemoryHeadroom;
+use steadfast_raft::routing::read::ClusterMapVersionRequest;
+use steadfast_raft::routing::write::ShardAdminCommandRequest;
+use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::access::UserDirectory;
+use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::entry::library::{FunctionLibraries, FunctionLibrary};
+use steadfast_state::entry::meta::MetaCommand;
+use steadfast_state::entry::namespace::{NamespaceError, NamespaceTable};
+use steadfast_state::failure::Failure;
+use steadfast_state::machine::meta::ClusterMap;
+use tokio::time::{Instant, sleep};
+
+use crate::{Node, NodeInner};
+
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a change of settings waits for nodes that do not have it yet.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reads and changes the settings of the whole cluster: users, function libraries, eviction policy and namespaces.
+#[derive(Clone, Copy, Debug)]
+pub struct SettingsHandle<'a> {
+    node: &'a Node,
+    inner: &'a NodeInner,
+}
+
+impl Node {
+    pub fn settings(&self) -> SettingsHandle<'_> {
+        SettingsHandle { node: self, inner: &self.inner }
+    }
+}
+
+impl<'a> SettingsHandle<'a> {
+    pub fn namespaces(self) -> Arc<NamespaceTable> {
+        Arc::clone(self.inner.ctx.routing_table().cluster_map().namespaces())
+    }
+
+    /// Changes the namespaces and waits until all shards enforce them. `edit` is retried on
+    /// conflict.
+    pub fn edit_namespaces(
+        self,
+        edit: &'a (dyn Fn(&mut NamespaceTable) -> Result<(), NamespaceError> + Sync),
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Result<NamespaceTable, NamespaceError>, RequestError>> {
+        Box::pin(async move {
+            loop {
+                let table = self.routing_table_linearizable(deadline).await?;
+                let mut edited = NamespaceTable::clone(table.cluster_map().namespaces());
+                if let Err(error) = edit(&mut edited) {
+                    return Ok(Err(error));
+                }
+                if edited != **table.cluster_map().namespaces() {
+                    edited.version += 1;
+                    let command = MetaCommand::Namespaces(edited.clone().into());
+                    if !self.commit_meta_command_and_wait(command, deadline).await? {
+                        continue;
+                    }
+                }
+                // Even if nothing changed: this may repeat a request that failed midway.
+                let replicate = || {
+                    replicate_namespaces_to_shards(
+                        self.inner,
+                        &edited,
+                        self.inner.ctx.routing_table().data_shards(),
+                        deadline,
+                    )
+                };
+                self.inner.ctx.place_again_if_resharded(replicate).await?;
+                return Ok(Ok(edited));
+            }
+        })
+    }
+
+    pub fn eviction_policy(self) -> EvictionPolicy {
+        self.inner.ctx.routing_table().cluster_map().eviction_policy()
+    }
+
+    /// Sets the eviction policy of the cluster, and returns whether that was a change.
+    pub fn set_eviction_policy(
+        self,
+        policy: EvictionPolicy,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<bool, RequestError>> {
+        Box::pin(
+            async move { self.commit_meta_command_and_wait(MetaCommand::SetEvictionPolicy(policy), deadline).await },
+        )
+    }
+
+    /// Returns users and roles as this node knows them, or why it knows none yet.
+    pub fn users(self) -> Result<Arc<UserDirectory>, RequestRefusal> {
+        let table = self.inner.ctx.routing_table();
+        if table.has_cluster_map() {
+            Ok(Arc::clone(table.cluster_map().users()))
+        } else {
+            Err(self.inner.replicas.no_map_refusal())
+        }
+    }
+
+    /// Returns users and roles with every change that was acknowledged before the call.
+    pub fn users_linearizable(self, deadline: Instant) -> BoxFuture<'a, Result<Arc<UserDirectory>, RequestError>> {
+        Box::pin(async move { Ok(Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().users())) })
+    }
+
+    /// Replaces users and roles by an edited copy. Returns `false` if they have changed since the copy was made.
+    pub fn compare_and_set_users(
+        self,
+        mut edited: UserDirectory,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<bool, RequestError>> {
+        Box::pin(async move {
+            if !self.node.has_release_0_4() {
+                edited.users.values_mut().for_each(|user| user.id = None);
+            }
+            let next = UserDirectory { version: edited.version + 1, ..edited };
+            self.commit_meta_command_and_wait(MetaCommand::Users(Arc::new(next)), deadline).await
+        })
+    }
+
+    pub fn libraries(self) -> Arc<FunctionLibraries> {
+        Arc::clone(self.inner.ctx.routing_table().cluster_map().libraries())
+    }
+
+    /// Parses the code of a function library, off the thread that serves requests.
+    pub fn parse_library(self, code: Bytes) -> BoxFuture<'a, Result<(String, FunctionLibrary), Failure>> {
+        Box::pin(async move {
+            let read = self.inner.ctx.io.snapshots.io_thread_mode().run(move || Ok(library::load_library(&code))).await;
+            read.unwrap_or_else(|error: std::io::Error| Err(error.to_string().into()))
+        })
+    }
+
+    /// Changes the function libraries, unless `edit` fails. `edit` is retried on conflict.
+    pub fn edit_libraries(
+        self,
+        edit: &'a (dyn Fn(&mut FunctionLibraries) -> Result<(), Failure> + Sync),
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Result<(), Failure>, RequestError>> {
+        Box::pin(async move {
+            loop {
+                let before = Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().libraries());
+                let mut after = FunctionLibraries::clone(&before);
+                let edited = edit(&mut after);
+                if edited.is_err() || after == *before {
+                    return Ok(edited);
+                }
+                if limits::LIBRARIES_BYTES_MAX < after.encoded_bytes() {
+                    return Ok(Err("all libraries together have 1 MiB at most".into()));
+                }
+                after.version += 1;
+                if self.commit_meta_command_and_wait(MetaCommand::Libraries(after.into()), deadline).await? {
+                    return Ok(Ok(()));
+                }
+            }
+        })
+    }
+
+    /// Returns a routing table whose cluster map has every change of settings that was acknowledged before the call.
+    pub(super) async fn routing_table_linearizable(self, deadline: Instant) -> Result<Arc<RoutingTable>, RequestError> {
+        let version = self.inner.router.send(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline).await?;
+        if self.inner.router.wait_for_map(version, deadline).await {
+            return Ok(self.inner.ctx.routing_table());
+        }
+        let (shard, node) = (ShardId::META, self.inner.ctx.node_id());
+        Err(RequestError::NotApplied(RequestRefusal::TooStale { shard, node, staleness_ms: None }))
+    }
+
+    /// Changes a setting and briefly waits for all nodes to apply it. Returns whether the setting changed.
+    pub(crate) async fn commit_meta_command_and_wait(
+        self,
+        command: MetaCommand,
+        deadline: Instant,
+    ) -> Result<bool, RequestError> {
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        let command = match self.node.modifiers.as_ref().and_then(|it| it.restore_attempt) {
+            Some(attempt) => MetaCommand::ByRestore { attempt, command: command.into() },
+            None => command,
+        };
+        let (_, changed) = self.inner.router.change_map(command, deadline).await?;
+        if changed {
+            self.wait_for_map_propagation(deadline).await;
+        }
+        Ok(changed)
+    }
+
+    /// Waits briefly until all reachable nodes report a cluster map as new as this node's.
+    pub(super) async fn wait_for_map_propagation(self, deadline: Instant) {
+        let deadline = deadline.min(Instant::now() + PROPAGATION_TIMEOUT);
+        let meta = self.inner.replicas.all().into_iter().find(|it| it.group().shard == ShardId::META);
+        let position = meta.and_then(|meta| meta.watch_progress().borrow().position);
+        let wanted = position.map(|position| position.index);
+        let is_behind = |facts: &NodeReport| {
+            let replica = facts.replicas.iter().find(|it| it.group.shard == ShardId::META);
+            facts.is_recently_received() && replica.is_some_and(|it| it.applied < wanted)
+        };
+        while self.inner.monitor.node_reports().iter().any(is_behind) && Instant::now() < deadline {
+            sleep(REPORT_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until a majority has confirmed that this node's cluster map has every change acknowledged before the call.
+    /// A node that was paused or cut off may have older settings, such as the code that an `FCALL` is parsed with.
+    pub fn confirm_latest(self, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move { self.routing_table_linearizable(deadline).await.map(drop) })
+    }
+}
+
+/// Keeps evicting keys while this node is nearly full, frees the states that change streams have left, and copies to lagging shards the cluster map's namespaces and
+/// restore fence, which blocks clients' writes while a backup is restored.
+pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
+    let mut tables = inner.ctx.watch_routing_table();
+    loop {
+        let table = inner.ctx.routing_table();
+        push_namespaces_to_led_shards(&inner).await;
+        push_restore_fence_to_led_shards(&inner).await;
+        inner.replicas.request_evictions();
+        let expired = inner.replicas.marks.take_expired(MemoryHeadroom(inner.ctx.io.memory));
+        if !expired.is_empty() {
+            inner.ctx.io.disk.io_thread_mode().drop_in_background(expired);
+        }
+        tokio::select! {
+            biased;
+            _changed = tables.wait_for(|new| new.version() != table.version()) => {}
+            () = sleep(limits::MEMORY_POLL_INTERVAL) => {}
+            () = inner.replicas.update_budgets_on_pressure() => {}
+        }
+    }
+}
+
+/// Copies the namespaces to the shards that this node leads and that lack the latest change.
+async fn push_namespaces_to_led_shards(inner: &NodeInner) {
+    let namespaces = Arc::clone(inner.ctx.routing_table().cluster_map().namespaces());
+    let mut behind = inner.replicas.serving();
+    behind.retain(|it| {
+        it.is_leader() && it.read_applied_state().state.namespaces().settings().version < namespaces.version
+    });
+    let behind = behind.iter().map(|it| it.group().shard).collect();
+    let deadline = Instant::now() + limits::MEMORY_POLL_INTERVAL;
+    if let Err(error) = replicate_namespaces_to_shards(inner, &namespaces, behind, deadline).await {
+        tracing::debug!(%error, "copying the namespaces will be retried");
+    }
+}
+
+/// Copies the restore fence, which blocks clients' writes while a backup is restored, to the shards that this node
+/// leads and that lack its latest change, so that no shard stays blocked because another node failed.
+async fn push_restore_fence_to_led_shards(inner: &NodeInner) {
+    let fence = inner.ctx.with_cluster_map(ClusterMap::restore_fence);
+    let mut behind = inner.replicas.serving();
+    behind.retain(|it| it.is_leader() && it.read_applied_state().state.restore_fence().number < fence.number);
+    let (behind, deadline) = (behind.iter().map(|it| it.group().shard), Instant::now() + limits::MEMORY_POLL_INTERVAL);
+    if let Err(error) = send_to_data_shards(inner, &MetaCommand::RestoreFence(fence), behind, deadline).await {
+        tracing::debug!(%error, "copying the fence of a restore will be retried");
+    }
+}
+
+/// Has the data shards among `shards` apply a command.
+pub(super) async fn send_to_data_shards(
+    inner: &NodeInner,
+    command: &MetaCommand,
+    shards: impl Iterator<Item = ShardId>,
+    deadline: Instant,
+) -> Result<(), RequestError> {
+    let send = async |shard: ShardId| {
+        let request = ShardAdminCommandRequest { shard, command: LogCommand::Meta(command.clone()) };
+        inner.router.send(&request, ForwardingMode::Proxy, deadline).await.map(drop)
+    };
+    join_all(shards.filter(|shard| *shard != ShardId::META).map(send)).await.into_iter().collect()
+}
+
+/// Copies namespaces that the meta shard has accepted to the data shards among `shards`.
+async fn replicate_namespaces_to_shards(
+    inner: &NodeInner,
+    namespaces: &NamespaceTable,
+    mut shards: Vec<ShardId>,
+    deadline: Instant,
+) -> Result<(), RequestError> {
+    shards.retain(|shard| *shard != ShardId::META);
+    if shards.is_empty() {
+        return Ok(());
+    }
+    let (table, started) = (inner.ctx.routing_table(), Instant::now());
+    let copies = shards.into_iter().map(|shard| {
+        let share = match table.shard_record(shard).filter(|_| table.has_resharded()) {
+            Some(record) => namespaces.with_part_of_quotas(record.slot_count(), Slot::COUNT.into()),
+            None => namespaces.with_part_of_quotas(1, table.data_shards().len() as u64),
+        };
+        let change =
+            ShardAdminCommandRequest { shard, command: LogCommand::Meta(MetaCommand::Namespaces(share.into())) };
+        async move {
+            inner.router.send(&change, ForwardingMode::Proxy, deadline).await.map(drop).map_err(|error| {
+                tracing::info!(%shard, %error, "the shard lacks the latest namespaces");
+                // Whatever this shard said, the change is decided and will reach it.
+                RequestError::Unknown(UnknownOutcomeCause::Deadline { shard, waited_ms: elapsed_ms(started) })
+            })
+        }
+    });
+    join_all(copies).await.into_iter().collect()
+}

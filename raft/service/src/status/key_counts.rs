@@ -1,0 +1,83 @@
+//! The numbers of keys in each database, for monitors. They come from any replica, so they need no majority.
+
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use steadfast_codec::layout;
+use steadfast_codec::types::{Database, GroupId, NodeId, ReleaseVersion, ShardId};
+use steadfast_io::transport::call::{PeerCall, Repeated};
+use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_raft::node::api::ForwardingMode;
+use steadfast_raft::replica::Shard;
+
+use super::StatusHandle;
+
+/// Asks a replica for the counts of its databases, in their order.
+pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<KeyCounts>> =
+    PeerCall::new(PeerRequestKind::KeyCounts).since(ReleaseVersion::V0_4).timeout(Duration::from_millis(300));
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyCounts {
+    pub keys: u64,
+    pub expiring_keys: u64,
+}
+
+layout!(struct KeyCounts { keys, expiring_keys });
+
+impl<'a> StatusHandle<'a> {
+    /// Returns the counts of all databases, in their order, without the shards of which no replica answers. A client
+    /// that asks each node itself gets those of the shards that this node leads.
+    pub fn key_counts(self) -> BoxFuture<'a, Vec<KeyCounts>> {
+        Box::pin(async move {
+            let shards = self.inner.replicas.all_data_shard_ids_in_cluster().unwrap_or_default();
+            let of_shards = join_all(shards.into_iter().map(|shard| self.key_counts_of(shard))).await;
+            let mut sums: Vec<_> = Database::all().map(|_| KeyCounts::default()).collect();
+            for counts in of_shards.into_iter().flatten() {
+                for (sum, count) in sums.iter_mut().zip(counts) {
+                    sum.keys = sum.keys.saturating_add(count.keys);
+                    sum.expiring_keys = sum.expiring_keys.saturating_add(count.expiring_keys);
+                }
+            }
+            sums
+        })
+    }
+
+    /// Returns the data shards that this node leads, and the number and bytes of their keys with each prefix.
+    pub fn prefix_totals(self, db: Database, prefixes: &[Vec<u8>]) -> (Vec<ShardId>, Vec<(u64, u64)>) {
+        let (mut shards, mut sums) = (Vec::new(), vec![(0, 0); prefixes.len()]);
+        for shard in self.node.local_data_shards().into_iter().filter(Shard::is_leader) {
+            shards.push(shard.group().shard);
+            for (sum, prefix) in sums.iter_mut().zip(prefixes) {
+                let totals = shard.read_applied_state().state.keyspace().prefix_totals(db, prefix);
+                *sum = (sum.0 + totals.keys as u64, sum.1 + totals.bytes);
+            }
+        }
+        (shards, sums)
+    }
+
+    async fn key_counts_of(self, shard: ShardId) -> Option<Vec<KeyCounts>> {
+        let local = self.inner.replicas.get(shard);
+        if self.node.forwarding != ForwardingMode::Proxy {
+            return local.filter(Shard::is_leader).map(|replica| count_keys(&replica));
+        }
+        let (group, nodes): (GroupId, Vec<NodeId>) = self.inner.ctx.with_cluster_map(|map| {
+            let record = map.shards().get(&shard)?;
+            Some((record.group, record.replicas.iter().map(|replica| replica.node()).collect()))
+        })?;
+        if let Some(replica) = local.filter(|_| nodes.contains(&self.node.id())) {
+            return Some(count_keys(&replica));
+        }
+        for peer in nodes.into_iter().filter_map(|node| self.inner.ctx.transport().peer(node)) {
+            if let Ok(counts) = peer.call(KEY_COUNTS, group, &()).await {
+                return Some(counts.0);
+            }
+        }
+        None
+    }
+}
+
+pub(crate) fn count_keys(replica: &Shard) -> Vec<KeyCounts> {
+    let applied = replica.read_applied_state();
+    let totals = Database::all().map(|db| applied.state.keyspace().db_totals(db));
+    totals.map(|it| KeyCounts { keys: it.keys as u64, expiring_keys: it.expiring_keys as u64 }).collect()
+}

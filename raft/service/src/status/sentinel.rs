@@ -1,0 +1,86 @@
+//! Chooses the node that Sentinel clients are sent to (decision 22).
+//!
+//! Any node accepts every command, but a switch makes clients drop their connections and resend what was in flight. So
+//! the choice is kept in the cluster map, and the leader of shard 0 changes it only once that node has stopped serving.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use steadfast_codec::types::{NodeId, ReleaseVersion, ShardId};
+use steadfast_raft::node::api::RequestError;
+use steadfast_state::entry::meta::{MetaCommand, SentinelMaster};
+use steadfast_state::machine::meta::NodePhase;
+use tokio::time::{Instant, sleep};
+
+use super::StatusHandle;
+use crate::{Node, NodeInner};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the node that Sentinel clients are sent to may be absent before it is replaced. By then a broken connection
+/// is made again, and a node that stops has answered its last commands.
+const ABSENCE_MAX: Duration = Duration::from_millis(300);
+
+impl StatusHandle<'_> {
+    /// Returns the node that Sentinel clients are sent to, by this node's cluster map. `None` until all nodes run 0.4.
+    pub fn sentinel_master(self) -> Option<SentinelMaster> {
+        self.inner.ctx.routing_table().cluster_map().sentinel_master()
+    }
+
+    /// Tells the peers whether this node has lost its majority. Peers may still hear this node, and must not send
+    /// clients to it.
+    pub fn set_cut_off(self, is_cut_off: bool) {
+        if self.inner.monitor.is_cut_off.swap(is_cut_off, Relaxed) != is_cut_off {
+            self.inner.ctx.transport().trigger_status_exchange();
+        }
+    }
+
+    pub fn is_cut_off(self) -> bool {
+        self.inner.monitor.is_cut_off.load(Relaxed)
+    }
+
+    /// Returns the next Sentinel master, if the present one has stopped serving and this node leads shard 0.
+    fn next_sentinel_master(self) -> Option<SentinelMaster> {
+        let (replicas, table) = (&self.inner.replicas, self.inner.ctx.routing_table());
+        let map = table.cluster_map();
+        if map.release() < ReleaseVersion::V0_4 || !replicas.is_confirmed_leader(&replicas.get(ShardId::META)?) {
+            return None;
+        }
+        let serving: Vec<_> = self.redis_nodes().into_iter().filter(|it| it.is_serving).map(|it| it.node).collect();
+        if map.sentinel_master().is_some_and(|master| serving.contains(&master.node)) {
+            return None;
+        }
+        // The first shard's leader is the one named so far, and its preferred leaders save commands a hop.
+        let route = self.first_shard_route()?;
+        let preferred = route.leader.iter().chain(&route.replicas).chain(&serving);
+        let is_staying = |node: &NodeId| map.nodes().get(node).is_some_and(|it| it.phase == NodePhase::Active);
+        let node = *preferred.filter(|node| serving.contains(node)).min_by_key(|node| !is_staying(node))?;
+        Some(SentinelMaster { epoch: map.sentinel_master().map_or(0, |master| master.epoch) + 1, node })
+    }
+
+    async fn replace_sentinel_master(self) -> Result<(), RequestError> {
+        let deadline = Instant::now() + self.node.tuning().election_max;
+        // A leader that has just lost its majority misses every node. Its entry could be committed much later.
+        self.node.settings().confirm_latest(deadline).await?;
+        if let Some(master) = self.next_sentinel_master() {
+            self.inner.router.change_map(MetaCommand::SetSentinelMaster(master), deadline).await?;
+            tracing::info!(node = %master.node, "Sentinel clients are sent to this node from now on");
+        }
+        Ok(())
+    }
+}
+
+/// Keeps a serving node named as the Sentinel master, while this node leads shard 0.
+pub(crate) async fn run_master_choice(inner: Arc<NodeInner>) {
+    let node = Node::new(inner);
+    let mut missed_since = None;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        missed_since = node.status().next_sentinel_master().map(|_| missed_since.unwrap_or_else(Instant::now));
+        if missed_since.take_if(|since| ABSENCE_MAX <= since.elapsed()).is_some()
+            && let Err(error) = node.status().replace_sentinel_master().await
+        {
+            tracing::debug!(%error, "no other master is named to Sentinel clients yet");
+        }
+    }
+}

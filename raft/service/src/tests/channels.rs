@@ -1,0 +1,146 @@
+//! Messages between nodes.
+
+use super::*;
+use crate::events::pubsub::notifications::NotifyFlags;
+use crate::events::pubsub::{Subscriber, SubscriptionKind};
+
+fn subscribe_to_news(host: &SimHost) -> Subscriber {
+    let mut subscriber = host.node.events().new_subscriber(|| panic!("he takes what comes"));
+    subscriber.subscribe(SubscriptionKind::Channel, b"news");
+    subscriber
+}
+
+async fn publish(host: &SimHost, number: usize) {
+    let payload = number.to_string();
+    let published = host.node.events().publish(SubscriptionKind::Channel, b"news", payload.as_bytes()).await;
+    published.expect("a short name");
+}
+
+/// Returns the numbers that come until this one does.
+async fn receive_until(subscriber: &mut Subscriber, last: usize) -> Vec<usize> {
+    let mut numbers = Vec::new();
+    while numbers.last() != Some(&last) {
+        let told = timeout(PATIENCE, subscriber.messages_ready()).await;
+        assert!(told.is_ok(), "nothing comes after {:?}", numbers.last());
+        for delivery in subscriber.take_messages(1_000) {
+            let text = str::from_utf8(&delivery.message.payload).expect("text");
+            numbers.push(text.parse().expect("a number"));
+        }
+    }
+    numbers
+}
+
+#[test]
+fn pubsub_messages_reach_subscribers_at_every_node_in_order() {
+    with_hosts(3, |hosts, _fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        let mut listeners: Vec<_> = hosts.iter().map(subscribe_to_news).collect();
+        for number in 0..5_000 {
+            publish(&hosts[0], number).await;
+        }
+        for listener in &mut listeners {
+            assert!(receive_until(listener, 4_999).await.into_iter().eq(0..5_000));
+        }
+        let names = [Bytes::from("news"), Bytes::from("other")];
+        assert_eq!(hosts[1].node.events().cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [3, 0]);
+        let here = hosts[1].node.with_forwarding(ForwardingMode::Redirect);
+        assert_eq!(here.events().cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [1, 0]);
+        listeners.remove(1);
+        let listened = hosts[1].node.events().cluster_active_channels(SubscriptionKind::Channel, b"n*").await;
+        assert_eq!(Vec::from_iter(listened), ["news"]);
+        assert!(here.events().cluster_active_channels(SubscriptionKind::Channel, b"n*").await.is_empty());
+    });
+}
+
+#[test]
+fn partitioned_node_misses_pubsub_messages_and_gets_no_duplicates() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        let mut listener = subscribe_to_news(&hosts[1]);
+        publish(&hosts[0], 0).await;
+        assert_eq!(receive_until(&mut listener, 0).await, [0]);
+        fabric.partition("m0", "m1");
+        for number in 1..=100 {
+            publish(&hosts[0], number).await;
+            sleep(Duration::from_millis(300)).await;
+        }
+        fabric.heal_all();
+        let mut number = 100;
+        while listener.queued_count() == 0 {
+            number += 1;
+            publish(&hosts[0], number).await;
+            sleep(Duration::from_millis(300)).await;
+            assert!(number < 1_000, "they find each other again");
+        }
+        publish(&hosts[0], number + 1).await;
+        let heard = receive_until(&mut listener, number + 1).await;
+        assert!(heard.is_sorted_by(|a, b| a < b), "{heard:?}");
+        assert!(heard.len() < number, "it was cut off");
+    });
+}
+
+#[test]
+fn publishers_wait_only_briefly_for_a_stuck_node() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        let mut listener = subscribe_to_news(&hosts[2]);
+        fabric.cut_link("m0", "m1");
+        let started = Instant::now();
+        let payload = vec![7; 1 << 20];
+        for _ in 0..3 * limits::RELAYED_BYTES_MAX / payload.len() {
+            let published = hosts[0].node.events().publish(SubscriptionKind::Channel, b"news", &payload).await;
+            assert_eq!(published, Ok(0));
+            while listener.take_messages(1).is_empty() {
+                listener.messages_ready().await;
+            }
+        }
+        assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
+    });
+}
+
+#[test]
+fn notifications_reach_every_node_once_and_outlive_a_restart() {
+    with_hosts(4, |mut hosts, fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        for host in &hosts {
+            host.wait_until_ready().await;
+        }
+        let mut listeners: Vec<_> = hosts.iter().map(subscribe_to_news).collect();
+        listeners.iter_mut().for_each(|it| it.subscribe(SubscriptionKind::Channel, b"__keyevent@0__:set"));
+        let flags = NotifyFlags::parse(b"E$").unwrap();
+        hosts[0].node.events().set_notify_flags(flags).await;
+        for (number, host) in hosts.iter().enumerate() {
+            host.node.keys().write(put_command(&number.to_string(), 1), Instant::now() + PATIENCE).await.unwrap();
+        }
+        for listener in &mut listeners {
+            assert_eq!(receive_until(listener, 3).await, [0, 1, 2, 3]);
+        }
+        let restarted = hosts.remove(0).crash_and_restart(&fabric, 0).await;
+        let learned = async {
+            while restarted.node.events().notify_flags() != flags {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(PATIENCE, learned).await.expect("its peers send the setting");
+        restarted.node.events().set_notify_flags(NotifyFlags::default()).await;
+        assert!(hosts.iter().all(|host| host.node.events().notify_flags() == NotifyFlags::default()));
+    });
+}
+
+#[test]
+fn a_message_that_exceeds_a_frame_reaches_other_nodes_in_order() {
+    with_hosts(3, |hosts, _fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        let mut listener = subscribe_to_news(&hosts[1]);
+        let large = "0".repeat(limits::FRAME_BYTES_MAX) + "1";
+        publish(&hosts[0], 0).await;
+        hosts[0]
+            .node
+            .events()
+            .publish(SubscriptionKind::Channel, b"news", large.as_bytes())
+            .await
+            .expect("a short name");
+        publish(&hosts[0], 2).await;
+        assert_eq!(receive_until(&mut listener, 2).await, [0, 1, 2]);
+    });
+}

@@ -1,0 +1,290 @@
+//! A node that is short of room: in its log, or in memory while a shard has two versions of its data.
+
+use std::cell::Cell;
+
+use steadfast_raft::replica::Shard;
+
+use super::sessions::run;
+use super::*;
+use crate::admin::backup::BackupKind;
+
+const LIMIT_BYTES: u64 = 16 << 20;
+/// Leaves 64 KiB before the reserve.
+const NEARLY_FULL_BYTES: u64 = (15 << 20) - (64 << 10);
+
+thread_local! {
+    static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
+    /// Fails once the memory is measured, which stops an installation halfway.
+    static FAILING_STORE: Cell<Option<UnreadableShardSetting>> = const { Cell::new(None) };
+}
+
+fn measure_memory() -> u64 {
+    if let Some(store) = FAILING_STORE.take() {
+        *store.lock() = Some((SHARD, io::ErrorKind::Other));
+    }
+    RESIDENT_BYTES.get()
+}
+
+async fn start_limited_hosts(fabric: &SimNetwork) -> Vec<SimHost> {
+    let memory = Some(ProcessMemory { limit_bytes: LIMIT_BYTES, resident_bytes: measure_memory });
+    let mut hosts = Vec::new();
+    for host in 0..3 {
+        hosts.push(start_fresh_host(fabric, host, SimHostOptions { memory, ..SimHostOptions::default() }).await);
+    }
+    hosts
+}
+
+/// Starts nodes with eight times the usual memory limit, and a limit on their data.
+async fn start_hosts_with_data_limit(fabric: &SimNetwork) -> Vec<SimHost> {
+    let memory = Some(ProcessMemory { limit_bytes: 8 * LIMIT_BYTES, resident_bytes: measure_memory });
+    let mut hosts = Vec::new();
+    for host in 0..3 {
+        let options = SimHostOptions { memory, memory_bytes_max: Some(2 * LIMIT_BYTES), ..SimHostOptions::default() };
+        hosts.push(start_fresh_host(fabric, host, options).await);
+    }
+    hosts
+}
+
+fn replica(host: &SimHost) -> Shard {
+    host.node.inner.replicas.get(SHARD).expect("every host has one")
+}
+
+/// Returns how long it takes until `reader` has applied ten writes.
+async fn time_of_ten_writes(leader: &SimHost, reader: &SimHost) -> Duration {
+    let began = Instant::now();
+    for number in 0..10 {
+        leader.put(number).await.expect("it is slowed, not refused");
+    }
+    let written = replica(leader).read_applied_state().position;
+    replica(reader).watch_progress().wait_for(|it| written <= it.position).await.expect("it runs");
+    began.elapsed()
+}
+
+#[test]
+fn backup_ends_if_the_process_has_grown_to_its_limit_since_it_began() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        for (resident_before, is_whole) in [(LIMIT_BYTES / 2, false), (LIMIT_BYTES, true)] {
+            RESIDENT_BYTES.set(resident_before);
+            let mut backup = hosts[0]
+                .node
+                .admin()
+                .begin_backup(BackupKind::Plain, Instant::now() + PATIENCE)
+                .await
+                .expect("all are up");
+            RESIDENT_BYTES.set(LIMIT_BYTES);
+            sleep(Duration::from_secs(1)).await;
+            let end = loop {
+                match backup.next_chunk().await {
+                    Ok(Some(_)) => {}
+                    end => break end,
+                }
+            };
+            assert_eq!(end.is_ok(), is_whole, "{end:?}");
+        }
+    });
+}
+
+#[test]
+fn write_waits_at_a_full_log_and_is_refused_only_near_its_deadline() {
+    with_hosts(3, |hosts, _| async move {
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let wal = hosts[leader].node.inner.ctx.directory.wal();
+        for host in [&hosts[leader], &hosts[follower]] {
+            let fill = |bytes| std::iter::from_fn(move || wal.reserve_for_proposal(bytes).ok());
+            let (taken, began): (Vec<_>, _) = ([1 << 16, 512].into_iter().flat_map(fill).collect(), Instant::now());
+            let refused = host.put(0).await.unwrap_err();
+            assert!(matches!(refused, RequestError::NotApplied(RequestRefusal::LogFull { .. })), "{refused}");
+            assert!(PATIENCE / 2 < began.elapsed());
+            let release = async {
+                sleep(Duration::from_secs(1)).await;
+                drop(taken);
+            };
+            tokio::join!(host.put(0), release).0.expect("it has waited");
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn writes_slow_down_before_the_log_is_full() {
+    with_hosts(3, |hosts, _| async move {
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let queues = hosts.iter().map(|host| host.node.inner.replicas.snapshot_and_read_queues().0);
+        let no_snapshots = futures_util::future::join_all(queues.map(|it| it.acquire_for_log_pressure())).await;
+        let key = Key::try_from(Bytes::from("key")).unwrap();
+        let value = Value::try_from(Bytes::from(vec![7; 32 << 10])).unwrap();
+        let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
+        let write_for = async |time| {
+            let (end, mut slowest) = (Instant::now() + time, Duration::ZERO);
+            while let Some(began) = Some(Instant::now()).filter(|now| *now < end) {
+                hosts[leader]
+                    .node
+                    .keys()
+                    .write(put.clone(), began + PATIENCE)
+                    .await
+                    .expect("it is slowed, not refused");
+                slowest = slowest.max(began.elapsed());
+            }
+            slowest.as_millis()
+        };
+        let slowest_ms = write_for(Duration::from_secs(15)).await;
+        assert!((100..600).contains(&slowest_ms), "{slowest_ms} ms");
+        drop(no_snapshots);
+        write_for(Duration::from_secs(2)).await;
+        assert!(write_for(Duration::from_millis(200)).await < 50);
+    });
+}
+
+#[test]
+fn pauses_for_a_nearly_full_log_hold_a_queued_write_for_two_seconds_at_most() {
+    with_hosts(0, |_, fabric| async move {
+        let options = SimHostOptions { has_large_segments: true, ..SimHostOptions::default() };
+        let hosts = [start_fresh_host(&fabric, 0, options).await];
+        bootstrap_one_shard(&hosts).await;
+        let node = &hosts[0].node;
+        let _no_snapshots = node.inner.replicas.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
+        let key = Key::try_from(Bytes::from("key")).unwrap();
+        let value = Value::try_from(Bytes::from(vec![7; 1 << 20])).unwrap();
+        let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
+        let time_of_writes = async |clients| {
+            let began = Instant::now();
+            let writes = (0..clients).map(|_| node.keys().write(put.clone(), began + limits::REDIS_TIMEOUT_DEFAULT));
+            futures_util::future::try_join_all(writes).await.expect("they are slowed, not refused");
+            began.elapsed().as_millis()
+        };
+        while time_of_writes(1).await < 200 {}
+        let took_ms = time_of_writes(16).await;
+        assert!((2_000..2_500).contains(&took_ms), "{took_ms} ms");
+    });
+}
+
+#[test]
+fn replica_is_slowed_only_while_it_has_a_view_and_little_memory() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        for at in [leader, follower] {
+            for (has_view, resident_bytes) in [(true, 0), (false, NEARLY_FULL_BYTES), (true, NEARLY_FULL_BYTES)] {
+                let view = has_view.then(|| replica(&hosts[at]).read_applied_state().state.clone());
+                RESIDENT_BYTES.set(resident_bytes);
+                let took = time_of_ten_writes(&hosts[leader], &hosts[at]).await;
+                let is_slowed = Duration::from_millis(500) < took;
+                assert_eq!(is_slowed, has_view && 0 < resident_bytes, "{took:?} at {at}, with {resident_bytes} bytes");
+                drop(view);
+            }
+        }
+    });
+}
+
+#[test]
+fn large_write_waits_for_room_in_the_process_and_small_ones_go_on() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_hosts_with_data_limit(&fabric).await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let node = &hosts[leader].node;
+        RESIDENT_BYTES.set(8 * NEARLY_FULL_BYTES);
+        let refused = run(node, &["SETRANGE", "long", "3000000", "x"]).await.expect_err("there is never room");
+        assert!(refused.to_string().contains("too near its memory_limit"), "{refused}");
+        let began = Instant::now();
+        let pad = async || run(node, &["SETRANGE", "long", "3000000", "x"]).await.map(|_| began.elapsed().as_secs());
+        let meanwhile = async {
+            assert!(time_of_ten_writes(&hosts[leader], &hosts[leader]).await < Duration::from_millis(500));
+            sleep(Duration::from_secs(1)).await;
+            RESIDENT_BYTES.set(0);
+        };
+        assert_eq!(tokio::join!(pad(), meanwhile).0.ok(), Some(1));
+    });
+}
+
+#[test]
+fn script_gets_less_memory_near_the_limit() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_hosts_with_data_limit(&fabric).await;
+        let node = &hosts[bootstrap_one_shard(&hosts).await.0].node;
+        sleep(Duration::from_secs(3)).await;
+        for (resident_bytes, mib, fits) in
+            [(0, "10", true), (8 * LIMIT_BYTES, "10", false), (8 * LIMIT_BYTES, "1", true)]
+        {
+            RESIDENT_BYTES.set(resident_bytes);
+            let script = "local mib = string.rep(string.rep('x', 1024), 1024) return #string.rep(mib, ARGV[1])";
+            let reply = run(node, &["EVAL", script, "1", "key", mib]).await.expect("it runs");
+            assert_eq!(reply.failure().is_none(), fits, "{mib} MiB with {resident_bytes} bytes: {reply:?}");
+        }
+    });
+}
+
+#[test]
+fn follower_with_a_view_waits_a_while_for_room_for_a_large_write() {
+    with_hosts(0, |_, fabric| async move {
+        // Their data has no limit, so the leader admits everything.
+        let hosts = start_limited_hosts(&fabric).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        RESIDENT_BYTES.set(LIMIT_BYTES - (2 << 20));
+        for (has_view, seconds) in [(false, 0), (true, 2)] {
+            let _view = has_view.then(|| replica(&hosts[follower]).read_applied_state().state.clone());
+            run(&hosts[leader].node, &["SETRANGE", "long", "3000000", "x"]).await.expect("it is admitted");
+            assert_eq!(time_of_ten_writes(&hosts[leader], &hosts[follower]).await.as_secs(), seconds);
+        }
+    });
+}
+
+#[test]
+fn commits_across_shards_are_slowed_as_other_writes() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let _view = replica(&hosts[leader]).read_applied_state().state.clone();
+        RESIDENT_BYTES.set(NEARLY_FULL_BYTES);
+        let (router, began) = (&hosts[leader].node.inner.router, Instant::now());
+        for number in 0..10 {
+            let put = put_command("key", number);
+            router.write_across_shards(&put, began + PATIENCE).await.expect("it is slowed, not refused");
+        }
+        assert!(Duration::from_millis(500) < began.elapsed(), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn follower_frees_its_state_only_for_a_snapshot_that_would_not_fit_and_serves_no_read_from_it() {
+    for (resident_bytes, keys_left) in [(0, 10), (LIMIT_BYTES, 0)] {
+        with_hosts(0, |_, fabric| async move {
+            let hosts = start_limited_hosts(&fabric).await;
+            let (leader, follower) = bootstrap_one_shard(&hosts).await;
+            sleep(Duration::from_secs(3)).await;
+            time_of_ten_writes(&hosts[leader], &hosts[follower]).await;
+            for other in (0..3).filter(|it| *it != follower) {
+                fabric.partition(&format!("m{other}"), &format!("m{follower}"));
+            }
+            for number in 10..13 {
+                hosts[leader].put(number).await.expect("two are a majority");
+                hosts[leader]
+                    .node
+                    .admin()
+                    .take_snapshot(SHARD, Instant::now() + PATIENCE)
+                    .await
+                    .expect("there is room");
+            }
+            sleep(2 * limits::PEER_SILENCE_MAX).await;
+            RESIDENT_BYTES.set(resident_bytes);
+            FAILING_STORE.set(Some(Arc::clone(&hosts[follower].unreadable)));
+            let outdated = replica(&hosts[follower]);
+            fabric.heal_all();
+            sleep(Duration::from_secs(3)).await;
+            assert!(FAILING_STORE.take().is_none(), "no snapshot arrived");
+            assert_eq!(outdated.read_applied_state().state.key_count(), keys_left);
+            let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
+            let key = Key::try_from(Bytes::from("key 1")).unwrap();
+            let read = hosts[follower].node.keys().get(key, stale, Instant::now() + PATIENCE).await;
+            assert!(!read.is_ok_and(|it| it.body.is_none()));
+        });
+    }
+}
