@@ -7,9 +7,9 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode, Uri};
 use parking_lot::Mutex;
 use steadfast_client::api::activity::{ActivitySample, ClientProtocol, SlowRequest};
+use steadfast_cluster::status::cache::NodeCacheStats;
 use steadfast_codec::types::ShardId;
 use steadfast_service::Node;
-use steadfast_service::cluster::status::cache::NodeCacheStats;
 use steadfast_service::latency::LatencyHistogram;
 use tokio::time::sleep;
 

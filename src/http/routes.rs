@@ -35,7 +35,7 @@ use steadfast_client::api::session::{
 use steadfast_client::api::txn::{TxnAnswer, TxnRequest};
 use steadfast_client::api::users::{Identity, NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
 use steadfast_client::api::watch::{CHANGES_PATH, ChangesAnswer, WATCH_PATH, WatchEvent};
-use steadfast_service::cluster::membership::changes::MembershipChangeRequest;
+use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::permissions::RequiredAccess;
 
 use super::control::{self, activity, backup, cache, init, libraries, membership, namespaces, shards, status, users};

@@ -61,14 +61,15 @@ const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "
 
 /// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
-    ("steadfast", "bench cli client codec io jepsen lua raft rdb service state sys"),
+    ("steadfast", "bench cli client cluster codec io jepsen lua raft rdb service state sys"),
     ("steadfast-bench", "cli"),
     ("steadfast-cli", "client rdb"),
+    ("steadfast-cluster", "codec io raft state sys"),
     ("steadfast-io", "codec sys"),
     ("steadfast-jepsen", "cli"),
     ("steadfast-lua", "codec state"),
     ("steadfast-raft", "codec io lua state sys"),
-    ("steadfast-service", "codec io lua raft state sys"),
+    ("steadfast-service", "cluster codec io lua raft state sys"),
     ("steadfast-sim", "codec sys"),
     ("steadfast-state", "codec rdb"),
     ("steadfast-sys", "codec"),

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use steadfast_cluster::membership::reshards::survey::SHARD_SURVEY;
+use steadfast_cluster::membership::upgrade::{PIN_RELEASE, check_release};
 use steadfast_codec::types::GroupId;
 use steadfast_io::transport::bootstrap::{CLAIM, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM};
 use steadfast_io::transport::call::{RawBody, Repeated};
@@ -38,8 +40,6 @@ use super::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS, InspectionTopi
 use super::status::key_counts::{KEY_COUNTS, KeyCounts, count_keys};
 use super::status::probe::PROBE_HISTORY;
 use super::{Node, NodeInner};
-use crate::cluster::membership::reshards::survey::SHARD_SURVEY;
-use crate::cluster::membership::upgrade::{PIN_RELEASE, check_release};
 
 /// The future answer to a peer's frame: its bytes, or why the frame is refused.
 type PeerResponse = BoxFuture<'static, Result<Bytes, PeerRequestRefusal>>;

@@ -16,7 +16,6 @@
 pub mod access;
 pub mod admin;
 pub mod backup;
-pub mod cluster;
 pub mod commands;
 pub(crate) mod dispatch;
 pub mod events;
@@ -39,6 +38,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use steadfast_cluster::bootstrap::ClusterBootstrapper;
+use steadfast_cluster::membership::LocalMembershipReconciler;
+use steadfast_cluster::status::StatusMonitor;
 use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ShardId};
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::NodeTuning;
@@ -62,9 +64,6 @@ use self::lifecycle::WalWriterHandle;
 use self::modifiers::WriteModifiers;
 use self::status::inspect::InspectionHandler;
 use self::status::probe::Probe;
-use crate::cluster::bootstrap::ClusterBootstrapper;
-use crate::cluster::membership::LocalMembershipReconciler;
-use crate::cluster::status::StatusMonitor;
 
 /// A running node, together with the user, modifiers and forwarding that requests through this value get. Cheap to
 /// clone; all clones are one node.

@@ -9,6 +9,9 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
+use steadfast_cluster::bootstrap::ClusterBootstrapper;
+use steadfast_cluster::membership::{LocalMembershipReconciler, peers};
+use steadfast_cluster::status::{StatusMonitor, outages};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_io::transport::PeerTransport;
@@ -32,9 +35,6 @@ use super::events::watch::ChangeFeed;
 use super::keys::large_replies::LargeReplyLimiter;
 use super::keys::views::ViewStore;
 use super::{Node, NodeInner, dispatch, settings};
-use crate::cluster::bootstrap::ClusterBootstrapper;
-use crate::cluster::membership::{LocalMembershipReconciler, peers};
-use crate::cluster::status::{StatusMonitor, outages};
 
 /// How long a node that stops waits for its replicas and its disk at the very end.
 const HALT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,8 +4,8 @@ use axum::http::{StatusCode, Uri};
 use steadfast_client::api::activity::{
     ActivityView, ClientProtocol, ClientView, ClientsView, Election, Outage, ProbeView, SlowlogView,
 };
+use steadfast_cluster::status::outages::{OutageEvent, ShardList};
 use steadfast_service::Node;
-use steadfast_service::cluster::status::outages::{OutageEvent, ShardList};
 
 use super::to_millis;
 use crate::http::activity::SAMPLE_INTERVAL_MS;

@@ -9,9 +9,9 @@ use steadfast_client::api::key::from_key64;
 use steadfast_client::api::namespace::NamespaceStats;
 use steadfast_client::api::ops::text_or_base64;
 use steadfast_client::api::problem::Problem;
+use steadfast_cluster::status::cache::TopKeysMetric;
 use steadfast_codec::{CollectMap, limits};
 use steadfast_raft::replica::namespaces::NamespaceCacheStats;
-use steadfast_service::cluster::status::cache::TopKeysMetric;
 use steadfast_state::entry::eviction::{EvictionPolicy, UnknownPolicyError};
 
 use super::setting;
@@ -49,7 +49,7 @@ pub(in crate::http) async fn handle_cache_stats(app: &HttpSharedState, uri: &Uri
 pub(in crate::http) async fn handle_top_keys(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
     let (rank, count) = parse_top_keys_query(uri)?;
     let top = app.node.status().top_keys(rank, count).await;
-    let key = |it: &steadfast_service::cluster::status::cache::RankedKey| {
+    let key = |it: &steadfast_cluster::status::cache::RankedKey| {
         let (key, key64) = text_or_base64(it.key.as_bytes());
         TopKey { key, key64, db: it.key.db().number(), bytes: it.bytes, uses: it.uses, recent_uses: it.recent_uses }
     };

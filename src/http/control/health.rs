@@ -9,11 +9,11 @@ use steadfast_client::api::duration::duration_to_ms;
 use steadfast_client::api::health::{
     Finding, FollowedSource, HealthFacts, NodeFacts, NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
 };
+use steadfast_cluster::status::health::{ClusterConditions, TableSizes};
 use steadfast_codec::CollectMap;
 use steadfast_codec::limits::USER_SESSIONS_BYTES_MAX;
 use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport};
 use steadfast_service::Node;
-use steadfast_service::cluster::status::health::{ClusterConditions, TableSizes};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::sleep;
 

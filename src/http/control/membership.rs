@@ -19,13 +19,13 @@ use steadfast_client::api::membership::{
     PlannedChange, PlannedMemory, REASON_BYTES_MAX, ReplicasRequest, ShardingRequest, State, Unsafe,
 };
 use steadfast_client::api::problem::Problem;
+use steadfast_cluster::membership::changes::{self, MembershipChangeError, MembershipChangeRequest};
+use steadfast_cluster::membership::progress::MembershipOperationProgress;
+use steadfast_cluster::placement::memory::PlannedNodeMemory;
+use steadfast_cluster::placement::plan;
 use steadfast_codec::limits;
 use steadfast_codec::types::{MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
 use steadfast_service::Node;
-use steadfast_service::cluster::membership::changes::{self, MembershipChangeError, MembershipChangeRequest};
-use steadfast_service::cluster::membership::progress::MembershipOperationProgress;
-use steadfast_service::cluster::placement::memory::PlannedNodeMemory;
-use steadfast_service::cluster::placement::plan;
 use steadfast_state::entry::membership::MembershipRequest;
 use steadfast_sys::net::PeerAddress;
 use tokio::time::Instant;
@@ -462,9 +462,9 @@ fn hint_for_blocked_plan(plan: &plan::PlacementPlan, asked: &MembershipChangeReq
 mod tests {
     use steadfast_client::api::membership::{Kind, State};
     use steadfast_client::api::problem::{Outcome, Retry};
+    use steadfast_cluster::membership::changes::RedundantMembershipChange;
+    use steadfast_cluster::placement::plan::{PlacementBlockingShard, PlacementPlan};
     use steadfast_codec::types::LogTime;
-    use steadfast_service::cluster::membership::changes::RedundantMembershipChange;
-    use steadfast_service::cluster::placement::plan::{PlacementBlockingShard, PlacementPlan};
     use steadfast_state::entry::membership::NodeAddresses;
     use steadfast_state::machine::meta::MembershipOperationRecord;
 

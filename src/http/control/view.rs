@@ -3,13 +3,13 @@
 use std::ops::RangeInclusive;
 
 use steadfast_client::api::{cluster as wire, routing};
+use steadfast_cluster::status::health::ClusterConditions;
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole, ShardId, Slot};
 use steadfast_io::transport::exchange::ReplicaReport;
 use steadfast_raft::node::api::{
     BootstrappedCluster, ClientRoutingTable, LocalClusterStatus, LocalShardStatus, NodeReachability, NodeReport,
     ReplicaStateHash, ShardReport, ShardRoute,
 };
-use steadfast_service::cluster::status::health::ClusterConditions;
 use steadfast_state::machine::meta::NodePhase;
 
 pub(super) fn status_to_wire(

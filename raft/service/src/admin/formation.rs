@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use steadfast_cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 use steadfast_codec::limits::{self, BOOTSTRAP_TIMEOUT};
 use steadfast_codec::types::{ClusterId, DirectoryId, NodeId};
 use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, IS_ABANDONED, JOIN};
@@ -31,7 +32,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::AdminHandle;
 use super::joins::REQUESTER;
-use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node may wait before it warns, and how often it warns again.

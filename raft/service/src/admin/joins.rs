@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use steadfast_cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 use steadfast_codec::limits::BOOTSTRAP_TIMEOUT;
 use steadfast_io::transport::bootstrap::BootstrapClaimResponse;
 use steadfast_io::transport::hello::HandshakeInfo;
@@ -13,7 +14,6 @@ use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::AdminHandle;
-use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 
 /// Who the history names for changes that nodes request by themselves.
 pub(super) const REQUESTER: &str = "cluster_size";

@@ -1,6 +1,12 @@
 //! What operators ask of a [`Node`]: bootstrap, membership changes, leader transfers and snapshots.
 
 use futures_util::future::BoxFuture;
+use steadfast_cluster::membership::changes::{
+    MembershipChangeError, MembershipChangeRequest, to_membership_change_error,
+};
+use steadfast_cluster::membership::progress::MembershipOperationProgress;
+use steadfast_cluster::placement::plan;
+use steadfast_cluster::placement::plan::{PlacementPlan, PlannedReplicaMove};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogPosition, MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
 use steadfast_raft::node::api::{BootstrapError, BootstrapRequest, BootstrappedCluster, ReplicaStateHash};
@@ -11,10 +17,6 @@ use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Node, NodeInner};
-use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, to_membership_change_error};
-use crate::cluster::membership::progress::MembershipOperationProgress;
-use crate::cluster::placement::plan;
-use crate::cluster::placement::plan::{PlacementPlan, PlannedReplicaMove};
 
 pub mod backup;
 pub mod follow;

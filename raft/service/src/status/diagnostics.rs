@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use steadfast_cluster::status::outages::OutageEvent;
 use steadfast_codec::types::{LogTime, NodeId};
 use steadfast_io::transport::peer::PeerHandle;
 use steadfast_raft::replica::RaftTimers;
 use tokio::time::Instant;
 
 use super::StatusHandle;
-use crate::cluster::status::outages::OutageEvent;
 
 /// What a node has measured of its disk and its peers, for `steadfast doctor`.
 #[derive(Clone, Debug)]

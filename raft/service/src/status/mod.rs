@@ -8,6 +8,11 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+use steadfast_cluster::status::cache::{
+    EvictedExpiredCounts, KEYS_PER_STEP, NodeCacheStats, RankedKey, SCAN_PAUSE, TopKeysMetric,
+};
+use steadfast_cluster::status::health::{ClusterConditions, RunningImportGuard};
+use steadfast_cluster::status::metrics::TwoMetricLabels;
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, LeaderTerm, ShardId, Slot};
 use steadfast_io::transport::exchange::ClientPorts;
@@ -22,11 +27,6 @@ use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep};
 
 use super::{Node, NodeInner};
-use crate::cluster::status::cache::{
-    EvictedExpiredCounts, KEYS_PER_STEP, NodeCacheStats, RankedKey, SCAN_PAUSE, TopKeysMetric,
-};
-use crate::cluster::status::health::{ClusterConditions, RunningImportGuard};
-use crate::cluster::status::metrics::TwoMetricLabels;
 
 pub mod diagnostics;
 pub mod inspect;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use steadfast_cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -11,7 +12,6 @@ use tokio::time::{Instant, sleep};
 
 use super::cross_shard::{bootstrap, call, leader_of, parse, shard_of};
 use super::{PATIENCE, SimHost, SimHostOptions, host_address, start_fresh_host, start_fresh_hosts, with_hosts};
-use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 
 const MIB: u64 = 1 << 20;
 /// The offset at which `SETBIT` makes a string of one MiB.

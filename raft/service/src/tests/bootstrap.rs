@@ -186,7 +186,7 @@ fn claim_release_completes_even_if_its_connection_breaks() {
     with_hosts(1, |hosts, _fabric| async move {
         hosts[0].accept_claim(&claim_for_host(7, 0, &[0, 1, 2])).await;
         let inner = &hosts[0].node.inner;
-        let mut releasing = Box::pin(inner.bootstrap.handle_unclaim(ClusterId(7)));
+        let mut releasing = inner.bootstrap.handle_unclaim(ClusterId(7));
         while futures_util::poll!(&mut releasing).is_pending() {
             tokio::task::yield_now().await;
             if inner.replicas.get(ShardId::META).is_some_and(|shard| shard.halt_reason().is_some()) {
@@ -210,7 +210,7 @@ fn node_stops_if_it_cannot_rejoin_after_a_failed_release() {
         *hosts[0].unreadable.lock() = unreadable;
         let inner = &hosts[0].node.inner;
         let log = inner.ctx.directory.wal().group_log(GroupId::first_attempt(ShardId::META));
-        let mut releasing = Box::pin(inner.bootstrap.handle_unclaim(ClusterId(7)));
+        let mut releasing = inner.bootstrap.handle_unclaim(ClusterId(7));
         assert!(futures_util::poll!(&mut releasing).is_pending());
         // It runs after the release has begun to stop the replica, and before that has stopped.
         runtime::spawn(async move {

@@ -3,13 +3,13 @@
 use std::cell::Cell;
 
 use futures_util::future::{join, join_all};
+use steadfast_cluster::membership::changes::MembershipChangeRequest::{Merge, Split};
 use steadfast_codec::types::{Database, ReleaseVersion};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::entry::call::RedisReply;
 
 use super::cross_shard::{bootstrap, call, count, is_anything_prepared, isolate, leader_of, parse, shard_of};
 use super::*;
-use crate::cluster::membership::changes::MembershipChangeRequest::{Merge, Split};
 
 const MS: Duration = Duration::from_millis(1);
 

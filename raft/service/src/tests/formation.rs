@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
+use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::machine::meta::NodePhase;
 
 use super::*;
-use crate::cluster::membership::changes::MembershipChangeRequest;
 
 /// Long enough for a cluster to form several times.
 const QUIET_TIME: Duration = Duration::from_secs(20);

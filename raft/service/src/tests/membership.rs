@@ -3,12 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use steadfast_cluster::membership::changes::{
+    MembershipChangeError, MembershipChangeRequest, RedundantMembershipChange,
+};
 use steadfast_codec::types::MembershipOperationId;
+use steadfast_io::transport::exchange::LeaderEligibility;
 use steadfast_state::entry::membership::MembershipOperationStep;
 use steadfast_state::entry::meta::MetaCommand;
+use steadfast_state::machine::meta::ClusterMap;
 
 use super::*;
-use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, RedundantMembershipChange};
 
 /// Longest time that an operation may take in these tests.
 const OPERATION_PATIENCE: Duration = Duration::from_secs(120);
@@ -422,5 +426,38 @@ fn new_node_with_a_full_disk_can_be_removed_again() {
         hosts[0].run_change(&MembershipChangeRequest::Remove { node: NodeId(4) }).await;
         assert_eq!(hosts[0].node_ids(), BTreeSet::from([1, 2, 3]));
         assert_every_shard_serves(&hosts[..3], 6).await;
+    });
+}
+
+/// Returns a map in which shard 1 is moving to the node that lacks it, and that node.
+fn map_with_move_to_new_node(map: &ClusterMap) -> (ClusterMap, NodeId) {
+    let shard = ShardId(1);
+    let mut nodes: Vec<_> = map.current_and_pending_replicas(shard).iter().map(|replica| replica.node()).collect();
+    let newcomer = map.nodes().keys().find(|node| !nodes.contains(node));
+    let newcomer = *newcomer.expect("it has three of four");
+    nodes[2] = newcomer;
+    let decision = Box::new(MembershipOperationStep::Place { shard, nodes });
+    let place = MetaCommand::Decide { at: map.version(), decision };
+    (map.preview(&place).expect("it may go there"), newcomer)
+}
+
+#[test]
+fn replica_move_to_a_full_disk_is_rolled_back_once() {
+    with_hosts(4, |hosts, _fabric| async move {
+        let deadline = Instant::now() + Duration::from_secs(10);
+        let founded = hosts[0].node.admin().init_cluster(bootstrap_request(&[0, 1, 2, 3]), deadline).await;
+        founded.expect("all are free");
+        let leads = |host: &&SimHost| host.node.inner.replicas.get(ShardId::META).is_some_and(|it| it.is_leader());
+        let leader = &hosts.iter().find(leads).expect("founding elects one").node.inner;
+        let change_to_cancel = |map: &ClusterMap| leader.membership.change_to_cancel(map, Instant::now());
+
+        let (map, newcomer) = map_with_move_to_new_node(leader.ctx.routing_table().cluster_map());
+        assert_eq!(change_to_cancel(&map), None, "it has room");
+        leader.leaders.record_peer_status(newcomer, LeaderEligibility::DiskFull, &[]);
+        let take_back = MembershipOperationStep::RollBack { shard: ShardId(1) };
+        assert_eq!(change_to_cancel(&map), Some(take_back.clone()));
+        let decided = MetaCommand::Decide { at: map.version(), decision: Box::new(take_back) };
+        let after = map.preview(&decided).expect("nobody has voted yet");
+        assert_eq!(change_to_cancel(&after), None, "that was said");
     });
 }

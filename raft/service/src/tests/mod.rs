@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
+use steadfast_cluster::membership::changes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, GroupId, Key, LogPosition, NodeId, ShardId, SlotMapEpoch, Value};
 use steadfast_io::snapshot::{
@@ -35,7 +36,6 @@ use steadfast_sys::runtime::{self, RuntimeHandlePool};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Node;
-use crate::cluster::membership::changes;
 
 mod admission;
 mod backup;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use steadfast_cluster::membership::upgrade::PIN_RELEASE;
 use steadfast_codec::types::{LeaderTerm, LogPosition, NodeId, ReleaseVersion, ReplicaId, ShardId};
 use steadfast_codec::{Decode, Encode};
 use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
@@ -14,7 +15,6 @@ use steadfast_raft::node::replicas::memory::MEMORY_BUDGET;
 use steadfast_raft::replica::history::{WatchEventCursor, WatchEventPage};
 use steadfast_raft::replica::scrub::STATE_HASH;
 
-use crate::cluster::membership::upgrade::PIN_RELEASE;
 use crate::events::pubsub::SubscriptionKind;
 use crate::events::pubsub::census::{CensusUpdate, SUBSCRIBER_COUNTS, SubscriberCount};
 use crate::events::pubsub::notifications::{NOTIFY_FLAGS, NotifyFlags, NotifySetting};

@@ -1,10 +1,10 @@
 //! What nodes know of each other without asking.
 
+use steadfast_cluster::status::reports::PeerReports;
 use steadfast_io::transport::exchange::{PeerStatusMessage, ReplicaReport};
 use steadfast_raft::node::api::NodeReport;
 
 use super::*;
-use crate::cluster::status::reports::PeerReports;
 
 /// Time in which every node has told all others how it is.
 const TOLD: Duration = Duration::from_secs(3);

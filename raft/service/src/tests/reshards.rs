@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use futures_util::future::join;
+use steadfast_cluster::membership::changes::MembershipChangeRequest::{self, Add, Merge, Remove, SetAutoShards, Split};
 use steadfast_codec::types::{Database, MembershipOperationId, ReleaseVersion};
 use steadfast_raft::node::replicas::children::ChildProgress;
 use steadfast_state::entry::call::RedisReply;
@@ -12,7 +13,6 @@ use steadfast_state::entry::membership::ReshardPhase;
 use super::cross_shard::{call, count, isolate};
 use super::paging::{put_keys, scan_page};
 use super::*;
-use crate::cluster::membership::changes::MembershipChangeRequest::{self, Add, Merge, Remove, SetAutoShards, Split};
 use crate::events::watch::WatchItem;
 
 /// Bootstraps the first three hosts, and waits until they may split and merge.

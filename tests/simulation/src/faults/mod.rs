@@ -25,7 +25,7 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
-use steadfast_service::cluster::membership::changes::MembershipChangeRequest;
+use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use steadfast_sim::disk::TornWriteMode;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 

@@ -1,0 +1,305 @@
+//! Status, readiness, metrics and outages. [`StatusMonitor`] owns the peers' latest [`reports`]. All
+//! answers come from local knowledge, so they need no quorum and may be stale.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use steadfast_codec::limits;
+use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
+use steadfast_io::transport::exchange::ClientPorts;
+use steadfast_io::transport::peer::PeerHandle;
+use steadfast_raft::node::api::{LocalShardStatus, NodeReachability, ShardRoute};
+use steadfast_raft::node::context::NodeContext;
+use steadfast_raft::node::leaders::LeaderBalancer;
+use steadfast_raft::node::replicas::LocalReplicas;
+use steadfast_raft::node::{DISPLACED_SUFFIX, is_age_within};
+use steadfast_raft::replica::Shard;
+use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
+use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
+use steadfast_sys::net::PeerAddress;
+
+use self::health::ImportEvictionTracker;
+use self::reports::PeerReports;
+
+pub mod cache;
+pub mod health;
+pub mod metrics;
+pub mod outages;
+pub mod reports;
+
+const DISK_FULL_REASON: &str = "its disk is full, so it takes no writes; free some space on the disk of its data \
+                         directory";
+
+pub struct StatusMonitor {
+    pub(crate) ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    leaders: Arc<LeaderBalancer>,
+    pub peer_reports: PeerReports,
+    pub ports: OnceLock<ClientPorts>,
+    pub redis_address: OnceLock<String>,
+    /// Whether the plain Redis port has found that this node has lost its majority.
+    pub is_cut_off: AtomicBool,
+    imports: Mutex<ImportEvictionTracker>,
+    pub outages: Mutex<VecDeque<(tokio::time::Instant, outages::OutageEvent)>>,
+    /// What a node that forms or joins its cluster by itself last waited for.
+    pub formation_wait: Mutex<Option<String>>,
+    /// Set if this process began outside any cluster, or once a quorum has confirmed to it that it is a member. Only a
+    /// node that forms its cluster by itself asks.
+    pub was_not_removed_at_start: AtomicBool,
+}
+
+impl StatusMonitor {
+    pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
+        let (peer_reports, ports, redis_address, is_cut_off, imports, outages, formation_wait) = Default::default();
+        Self {
+            was_not_removed_at_start: ctx.directory.current_claim().is_none().into(),
+            ctx,
+            replicas,
+            leaders,
+            peer_reports,
+            ports,
+            redis_address,
+            is_cut_off,
+            imports,
+            outages,
+            formation_wait,
+        }
+    }
+
+    pub fn why_not_ready(&self) -> Option<String> {
+        if self.ctx.tasks.is_stopping() {
+            return Some("the node is stopping".into());
+        }
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
+        if self.replicas.get(ShardId::META).is_none() {
+            let waits = self.formation_wait.lock().clone().filter(|_| self.ctx.directory.member().is_none());
+            return Some(waits.unwrap_or_else(|| self.replicas.no_map_refusal().to_string()));
+        }
+        if !table.has_cluster_map() {
+            return Some("it has not received the cluster map yet".into());
+        }
+        // An orchestrator that saw it ready would stop the next node, while the shards still lack a replica.
+        if let Some(why) = self.ctx.config.formation.and_then(|_| why_shards_wait_for(me, table.cluster_map())) {
+            return Some(why.into());
+        }
+        // Not the replicas that are being moved here: no quorum depends on them yet.
+        let records = table.cluster_map().shards().values();
+        let needed = records.filter(|record| record.replicas.iter().any(|it| it.node() == me));
+        let unserved = needed.clone().find_map(|record| self.why_shard_unavailable(record));
+        let is_full = self.ctx.directory.wal().is_disk_full();
+        unserved
+            .or_else(|| is_full.then(|| DISK_FULL_REASON.into()))
+            .or_else(|| self.why_catching_up(needed))
+            .or_else(|| self.why_unconfirmed())
+    }
+
+    /// A node that was removed now would believe that this happened while it was away, and would join again.
+    fn why_unconfirmed(&self) -> Option<String> {
+        let is_unsure = self.ctx.config.formation.is_some() && !self.was_not_removed_at_start.load(Ordering::Relaxed);
+        is_unsure.then(|| "it waits for a majority to confirm that it is still a member".into())
+    }
+
+    /// Says which replicas are still catching up. Until they have, writes would wait for them if another node stopped.
+    fn why_catching_up<'a>(&self, needed: impl Iterator<Item = &'a ShardRecord>) -> Option<String> {
+        let replicas = needed.filter_map(|record| self.replicas.get_by_group(record.group));
+        let mut behind = replicas.filter(|shard| !shard.is_leader() && !shard.is_caught_up());
+        let first = behind.next()?.group().shard;
+        Some(match behind.count() {
+            0 => format!("shard {first} is catching up with its leader"),
+            more => format!("shard {first} and {more} more are catching up with their leaders"),
+        })
+    }
+
+    /// Returns why a shard with a replica on this node cannot be served.
+    fn why_shard_unavailable(&self, record: &ShardRecord) -> Option<String> {
+        let id = record.group.shard;
+        // Or a node whose map is a little late would be ready before it had caught up with that shard.
+        if record.phase == GroupCreationPhase::Creating {
+            return Some(format!("shard {id} is still bootstrapping"));
+        }
+        let Some(shard) = self.replicas.get_by_group(record.group) else {
+            let why = self.replicas.why_unopened(id);
+            return Some(format!("shard {id} {}", why.as_deref().unwrap_or("is being opened")));
+        };
+        if let Some(why) = shard.halt_reason() {
+            return Some(format!("shard {id} has halted: {why}"));
+        }
+        if let Some(why) = self.why_leaderless(&shard) {
+            return Some(format!("shard {id} {why}"));
+        }
+        let owns = id == ShardId::META || record.epoch <= shard.read_applied_state().state.epoch();
+        (!owns).then(|| format!("shard {id} is still bootstrapping"))
+    }
+
+    /// Returns why the shard has no working leader. Raft does not say: a leader without a quorum stays leader, and its
+    /// followers keep it until they learn of another.
+    fn why_leaderless(&self, shard: &Shard) -> Option<String> {
+        let Some(leader) = shard.leadership().leader else { return Some("has no leader".into()) };
+        if leader == shard.replica_id() {
+            let confirmed = self.replicas.is_confirmed_leader(shard);
+            return (!confirmed).then(|| "is led here, but no majority confirms it".into());
+        }
+        let node = leader.node();
+        let heard = self.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago());
+        let silent = !is_age_within(heard, limits::PEER_SILENCE_MAX);
+        silent.then(|| format!("is led by {node}, which is not responding"))
+    }
+
+    /// Returns the addresses and reachability of all nodes, by id.
+    pub fn node_statuses(&self) -> Vec<NodeReachability> {
+        let Some(claim) = self.ctx.directory.current_claim() else { return Vec::new() };
+        let table = self.ctx.routing_table();
+        let recorded = table.cluster_map().nodes().iter();
+        let mut listed: Vec<(NodeId, NodeAddresses)> =
+            recorded.map(|(node, record)| (*node, record.addresses.clone())).collect();
+        if !table.has_cluster_map() {
+            let addresses = |it: &PeerAddress| NodeAddresses { peer: it.0.clone(), http: String::new() };
+            listed = claim.nodes.iter().map(|(node, it)| (*node, addresses(it))).collect();
+        }
+        listed.into_iter().map(|(node, it)| self.node_status(claim.node, node, it)).collect()
+    }
+
+    /// Returns a node's reachability, with the addresses that it announced, or else those that are `listed`.
+    fn node_status(&self, me: NodeId, node: NodeId, listed: NodeAddresses) -> NodeReachability {
+        let peer = self.ctx.transport().peer(node);
+        let told = peer.as_ref().and_then(PeerHandle::announcement);
+        let told = told.map(|told| NodeAddresses { peer: told.peer.0, http: told.http });
+        let newest = if node == me { self.ctx.own_addresses() } else { told.unwrap_or(listed) };
+        let phase = self.ctx.routing_table().cluster_map().nodes().get(&node).map(|record| record.phase);
+        NodeReachability {
+            node,
+            phase: phase.unwrap_or_default(),
+            peer: PeerAddress(newest.peer),
+            http: Some(newest.http).filter(|http| !http.is_empty()),
+            heard_ms_ago: match &peer {
+                _ if node == me => Some(0),
+                Some(peer) => peer.heard_ms_ago(),
+                None => None,
+            },
+            unreachable: peer.and_then(|peer| peer.unreachable_reason()),
+        }
+    }
+
+    /// Describes the local replicas, including those that cannot be opened.
+    pub fn shard_statuses(&self) -> Vec<LocalShardStatus> {
+        let mut statuses: Vec<_> = self.replicas.serving().iter().map(|it| self.shard_status(it)).collect();
+        let table = self.ctx.routing_table();
+        let absent = self.replicas.unopened_shards();
+        statuses.extend(absent.iter().map(|shard| {
+            let record = table.shard_record(*shard);
+            let replicas = record.map(|record| &record.replicas[..]).unwrap_or_default();
+            let voters = replicas.iter().map(|replica| replica.node()).collect();
+            unopened_replica_status(*shard, voters)
+        }));
+        statuses.sort_by_key(|status| status.shard);
+        statuses
+    }
+
+    pub fn shard_route(&self, record: &ShardRecord) -> ShardRoute {
+        let shard = record.group.shard;
+        let led = self.leader_and_ms_since_contact(shard);
+        ShardRoute {
+            shard,
+            slots: record.slots.clone(),
+            replicas: record.replicas.iter().map(|replica| replica.node()).collect(),
+            leader: led.map(|(leader, _)| leader),
+            age_ms: led.and_then(|(_, age_ms)| age_ms),
+        }
+    }
+
+    /// Returns a shard's leader as the local replica knows it, and the time since last contact.
+    pub fn leader_and_ms_since_contact(&self, shard: ShardId) -> Option<(NodeId, Option<u64>)> {
+        let replica = self.replicas.get(shard)?;
+        let node = self.credible_leader(&replica)?;
+        let age_ms = if node == self.ctx.node_id() {
+            replica.ms_since_quorum_ack()
+        } else {
+            self.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago())
+        };
+        Some((node, age_ms))
+    }
+
+    /// Returns a shard's leader as the local replica knows it, but this node only while a majority confirms that it
+    /// leads: in Raft, a leader without a quorum stays leader.
+    fn credible_leader(&self, shard: &Shard) -> Option<NodeId> {
+        let is_credible =
+            |leader: &ReplicaId| *leader != shard.replica_id() || self.replicas.is_confirmed_leader(shard);
+        shard.leadership().leader.filter(is_credible).map(ReplicaId::node)
+    }
+
+    fn shard_status(&self, shard: &Shard) -> LocalShardStatus {
+        let (leader, term) = (self.credible_leader(shard), shard.leadership().term);
+        let content = shard.read_applied_state();
+        LocalShardStatus {
+            shard: shard.group().shard,
+            role: shard.role(),
+            leader,
+            term,
+            voters: shard.voter_sets().concat(),
+            last: shard.log().state().last,
+            applied: content.position,
+            keys: content.state.key_count(),
+            bytes: content.state.bytes(),
+            confirmed_ms_ago: shard.ms_since_quorum_ack(),
+        }
+    }
+}
+
+/// Says why shards have too few replicas until a new node has received its own.
+fn why_shards_wait_for(node: NodeId, map: &ClusterMap) -> Option<&'static str> {
+    if !map.nodes().contains_key(&node) {
+        return Some("it has not received the newest cluster map yet");
+    }
+    let is_replaced_by_it = |it: &NodeRecord| {
+        it.phase == NodePhase::Leaving { replacement: Some(node) }
+            || it.addresses.peer.ends_with(DISPLACED_SUFFIX) && map.last_node_id() == node
+    };
+    if map.nodes().values().any(is_replaced_by_it) {
+        // The meta shard can outlive two losses in a row that a data shard does not, and then lets both heirs in.
+        if map.shards().values().any(|it| has_lost_most_disks(it, map)) {
+            return Some(
+                "a shard has lost most of its disks; if this lasts, stop all nodes, and run `steadfast cluster \
+                 recover` on a surviving one",
+            );
+        }
+        return Some("it is still taking over the replicas of the node that it replaces");
+    }
+    let least = limits::REPLICAS_MIN as usize;
+    let lacks_it = |it: &ShardRecord| it.replicas.len() < least && it.replicas.iter().all(|it| it.node() != node);
+    (least <= map.nodes().len() && map.shards().values().any(lacks_it))
+        .then_some("it waits for replicas of shards that have only one; that takes three running nodes")
+}
+
+/// Whether most replicas of a shard are on nodes whose addresses later nodes have taken.
+fn has_lost_most_disks(shard: &ShardRecord, map: &ClusterMap) -> bool {
+    let is_lost = |node: NodeId| {
+        let Some(peer) = map.nodes().get(&node).map(|it| &it.addresses.peer) else { return false };
+        peer.ends_with(DISPLACED_SUFFIX) || map.nodes().iter().any(|(id, it)| node < *id && it.addresses.peer == *peer)
+    };
+    shard.replicas.len() / 2 < shard.replicas.iter().filter(|it| is_lost(it.node())).count()
+}
+
+fn unopened_replica_status(shard: ShardId, voters: Vec<NodeId>) -> LocalShardStatus {
+    LocalShardStatus {
+        shard,
+        role: ReplicaRole::Halted,
+        leader: None,
+        term: LeaderTerm::default(),
+        voters,
+        last: None,
+        applied: None,
+        keys: 0,
+        bytes: 0,
+        confirmed_ms_ago: None,
+    }
+}
+
+impl fmt::Debug for StatusMonitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StatusMonitor").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,355 @@
+//! What nodes report of themselves: zone and build in the handshake, disk and replicas in the
+//! exchange of each second. The last report is kept, with its age.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
+use steadfast_codec::{CollectMap, limits};
+use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport, NodeLoad, PeerStatusMessage, ReplicaReport};
+use steadfast_io::transport::peer::PeerHandle;
+use steadfast_io::transport::refusal::ConnectionRefusal;
+use steadfast_raft::node::api::{NodeReachability, NodeReport, RedisNode, ShardReport};
+use steadfast_raft::node::{BUILD_VERSION, elapsed_ms, is_age_within};
+use steadfast_raft::replica::Shard;
+use steadfast_state::entry::meta::ShardRecord;
+use tokio::time::Instant;
+
+use super::StatusMonitor;
+use crate::placement::facts::PlacementFacts;
+
+#[derive(Debug, Default)]
+pub struct PeerReports {
+    latest: Mutex<BTreeMap<NodeId, ReceivedPeerReport>>,
+}
+
+#[derive(Clone, Debug)]
+struct ReceivedPeerReport {
+    received_at: Instant,
+    disk_free_bytes: u64,
+    disk_total_bytes: u64,
+    replicas: Vec<ReplicaReport>,
+    health: Option<NodeHealthReport>,
+    hazards: Option<NodeHazards>,
+    load: Option<NodeLoad>,
+    /// The peer's Redis address, from its last report that had one.
+    redis_address: Option<String>,
+    /// The peer's `memory_max`, from its last report that had its health.
+    memory_bytes_max: Option<u64>,
+}
+
+impl PeerReports {
+    pub fn record_report(&self, node: NodeId, exchange: &PeerStatusMessage) {
+        let PeerStatusMessage { disk_free_bytes, disk_total_bytes, .. } = *exchange;
+        let (received_at, replicas, health) = (Instant::now(), exchange.replicas.clone(), exchange.health.clone());
+        let mut latest = self.latest.lock();
+        let known_bytes_max = latest.get(&node).and_then(|it| it.memory_bytes_max);
+        let memory_bytes_max = health.as_ref().map_or(known_bytes_max, |it| it.memory_bytes_max);
+        let redis_address = health.as_ref().and_then(|it| it.redis_address.clone());
+        let redis_address = redis_address.or_else(|| latest.remove(&node)?.redis_address);
+        let report = ReceivedPeerReport {
+            received_at,
+            disk_free_bytes,
+            disk_total_bytes,
+            replicas,
+            health,
+            hazards: exchange.hazards.clone(),
+            load: exchange.load.clone(),
+            redis_address,
+            memory_bytes_max,
+        };
+        latest.insert(node, report);
+        // Nodes that have left the cluster are silent: they go first.
+        while limits::NODES_MAX < latest.len() {
+            let oldest = latest.iter().min_by_key(|(_, report)| report.received_at).map(|(node, _)| *node);
+            latest.remove(&oldest.expect("there are some"));
+        }
+    }
+
+    /// Returns the health of the peers that have reported it lately.
+    pub(super) fn recent_health(&self) -> BTreeMap<NodeId, NodeHealthReport> {
+        let latest = self.latest.lock();
+        let fresh = latest.iter().filter(|(_, it)| it.received_at.elapsed() < limits::PEER_SILENCE_MAX);
+        fresh.filter_map(|(node, report)| Some((*node, report.health.clone()?))).collect_map()
+    }
+
+    /// Returns the hazards, such as no disk space for snapshots, that a peer last reported: none, if its release is
+    /// before 0.4.
+    pub(super) fn hazards_of(&self, node: NodeId) -> NodeHazards {
+        self.latest.lock().get(&node).and_then(|report| report.hazards.clone()).unwrap_or_default()
+    }
+
+    /// Returns the peer that has most recently reported leading a group.
+    pub fn latest_leader(&self, group: GroupId) -> Option<NodeId> {
+        let latest = self.latest.lock();
+        let leads =
+            |report: &ReceivedPeerReport| report.replicas.iter().any(|it| it.group == group && it.is_confirmed_leader);
+        latest.iter().filter(|(_, it)| leads(it)).max_by_key(|(_, it)| it.received_at).map(|(node, _)| *node)
+    }
+
+    #[cfg(feature = "test-hooks")]
+    pub fn has_report_from(&self, node: NodeId) -> bool {
+        self.latest.lock().contains_key(&node)
+    }
+}
+
+impl StatusMonitor {
+    /// Makes this node's status report for a peer.
+    pub fn build_status_exchange(&self) -> PeerStatusMessage {
+        let space = self.ctx.directory.disk_space();
+        PeerStatusMessage {
+            disk_free_bytes: space.free_bytes,
+            disk_total_bytes: space.total_bytes,
+            replicas: self.replica_reports(),
+            eligibility: self.leaders.own_eligibility(),
+            transfers: self.leaders.transfers_to_report(),
+            health: Some(self.own_health()),
+            hazards: Some(self.own_hazards()),
+            load: Some(self.replicas.threads.report()),
+            arrivals: Some(self.leaders.own_arrivals()),
+            ..self.ctx.directory.build_status_exchange()
+        }
+    }
+
+    /// Takes in a peer's status report, or says why the peer must stop.
+    pub fn receive_status_exchange(&self, node: NodeId, exchange: &PeerStatusMessage) -> Result<(), ConnectionRefusal> {
+        self.ctx.directory.verify_and_record_peer_status(node, exchange)?;
+        // Log times first: with a majority of clocks, a shard without log time would take theirs.
+        for replica in &exchange.replicas {
+            if let (Some(shard), Some(time)) = (self.replicas.get_by_group(replica.group), replica.log_time) {
+                shard.time().observe_received(time);
+            }
+        }
+        self.peer_reports.record_report(node, exchange);
+        self.leaders.record_peer_status(node, exchange.eligibility, &exchange.transfers);
+        self.leaders
+            .record_peer_links(node, exchange.hazards.iter().flat_map(|it| &it.connected_peers).copied().collect());
+        self.leaders.record_arrivals(node, exchange.arrivals.clone().unwrap_or_default());
+        self.replicas.observe_clock(node, exchange.wall_ms);
+        Ok(())
+    }
+
+    /// Returns why a connected peer is not ready, if it runs a release that reports its health.
+    pub(crate) fn why_peer_unready(&self, peer: &PeerHandle) -> Option<String> {
+        // A report from before the connection may be that of an earlier process.
+        let age_max = peer.connected_for().filter(|_| peer.supports_health_reports())?;
+        let age_max = age_max.min(limits::PEER_SILENCE_MAX);
+        match self.peer_reports.latest.lock().get(&peer.node_id()) {
+            Some(report) if report.received_at.elapsed() <= age_max => report.health.as_ref()?.unready.clone(),
+            Some(_) | None => Some("it has not reported its state yet".into()),
+        }
+    }
+
+    /// Whether a node is ready, and has applied the meta shard's entry at `meta_index`. With an earlier cluster map,
+    /// the node may not count its new replicas yet.
+    pub(crate) fn is_ready_as_of(&self, node: NodeId, meta_index: u64) -> bool {
+        if node == self.ctx.node_id() {
+            return self.why_not_ready().is_none();
+        }
+        self.peer_reports.latest.lock().get(&node).is_some_and(|report| {
+            report.replicas.iter().any(|it| it.group.shard == ShardId::META && Some(meta_index) <= it.applied)
+                && report.health.as_ref().is_none_or(|health| health.unready.is_none())
+        })
+    }
+
+    /// Returns the nodes of the cluster map, by id, each with the Redis address that it last reported.
+    pub fn redis_nodes(&self) -> Vec<RedisNode> {
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
+        let of = |&node: &NodeId| {
+            if node == me {
+                let (address, is_up) = (self.redis_address.get().cloned(), !self.ctx.tasks.is_stopping());
+                let is_serving = address.is_some() && self.wants_redis_clients();
+                return RedisNode { node, is_local: true, address, is_up, is_serving, heard_ms_ago: Some(0) };
+            }
+            let peer = self.ctx.transport().peer(node).filter(PeerHandle::is_connected);
+            let is_up = is_age_within(peer.and_then(|it| it.heard_ms_ago()), RedisNode::UP_SILENCE_MAX);
+            let reports = self.peer_reports.latest.lock();
+            let report = reports.get(&node);
+            let is_serving = is_up && report.and_then(|it| it.health.as_ref()?.redis_address.as_ref()).is_some();
+            RedisNode {
+                node,
+                is_local: false,
+                address: report.and_then(|it| it.redis_address.clone()),
+                is_up,
+                is_serving,
+                heard_ms_ago: self.ctx.transport().peer(node).and_then(|it| it.heard_ms_ago()),
+            }
+        };
+        table.cluster_map().nodes().keys().map(of).collect()
+    }
+
+    pub fn node_reports(&self) -> Vec<NodeReport> {
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
+        let of = |status: NodeReachability| {
+            let mut facts = match status.node {
+                node if node == me => self.own_report(),
+                node => self.peer_report(node, status.heard_ms_ago),
+            };
+            // A node that names no zone keeps the one in the map.
+            let record = table.cluster_map().nodes().get(&status.node).filter(|_| facts.zone.is_empty());
+            if let Some(record) = record {
+                facts.zone.clone_from(&record.zone);
+            }
+            facts
+        };
+        let mut nodes: Vec<_> = self.node_statuses().into_iter().map(of).collect();
+        fill_in_lags(&mut nodes);
+        nodes
+    }
+
+    pub fn shard_reports(&self) -> Vec<ShardReport> {
+        let (nodes, table) = (self.node_reports(), self.ctx.routing_table());
+        let peer = |node| self.ctx.transport().peer(node);
+        let in_touch = |node| peer(node).is_none_or(|peer| peer.unreachable_reason().is_none());
+        let of = |(shard, record): (&ShardId, &ShardRecord)| {
+            let replica = |node: &NodeId| {
+                let facts = nodes.iter().find(|facts| facts.node == *node);
+                let report = facts.and_then(|it| it.replicas.iter().find(|it| it.group == record.group));
+                (*node, facts.and_then(|facts| facts.report_age_ms), report.cloned())
+            };
+            let keepers: Vec<NodeId> =
+                table.cluster_map().current_and_pending_replicas(*shard).into_iter().map(ReplicaId::node).collect();
+            let leads = |node: &&NodeId| {
+                let fresh = nodes.iter().find(|it| it.node == **node && it.is_recently_received());
+                let replicas = fresh.map(|facts| &facts.replicas[..]).unwrap_or_default();
+                replicas.iter().any(|it| it.group == record.group && it.is_confirmed_leader) && in_touch(**node)
+            };
+            let leader = keepers.iter().find(leads).copied();
+            ShardReport { shard: *shard, leader, replicas: keepers.iter().map(replica).collect() }
+        };
+        table.cluster_map().shards().iter().map(of).collect()
+    }
+
+    /// Returns the shards that a node leads according to its status report, if that report is fresh.
+    pub fn shards_led_by(&self, node: NodeId) -> Vec<ShardId> {
+        let facts = self.node_reports().into_iter().find(|it| it.node == node && it.is_recently_received());
+        let replicas = facts.map(|facts| facts.replicas).unwrap_or_default().into_iter();
+        replicas.filter(|replica| replica.is_confirmed_leader).map(|replica| replica.group.shard).collect()
+    }
+
+    /// Returns the input for placing replicas: reachable nodes, shard sizes, free disk space, load.
+    pub fn placement_observations(&self) -> PlacementFacts {
+        let peers = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
+        let reachable: BTreeSet<_> = peers.map(|peer| peer.node_id()).chain([self.ctx.node_id()]).collect();
+        let (mut shard_bytes, mut shard_keys, mut free_bytes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut degraded = BTreeSet::new();
+        for facts in self.node_reports() {
+            if 0 < facts.disk_total_bytes {
+                free_bytes.insert(facts.node, facts.disk_free_bytes);
+            }
+            let halted = facts.replicas.iter().any(|it| it.role == ReplicaRole::Halted);
+            if facts.is_recently_received() && halted || self.leaders.is_peer_disk_full(facts.node) {
+                degraded.insert(facts.node);
+            }
+            for replica in &facts.replicas {
+                let most: &mut u64 = shard_bytes.entry(replica.group.shard).or_default();
+                *most = replica.bytes.max(*most);
+                let most: &mut u64 = shard_keys.entry(replica.group.shard).or_default();
+                *most = replica.keys.max(*most);
+            }
+        }
+        let (table, own) = (self.ctx.routing_table(), self.ctx.node_id());
+        let latest = self.peer_reports.latest.lock();
+        // Of whatever age: a node that seemed to have no limit for a moment would get replicas, and lose them again.
+        let limits = latest.iter().map(|(node, report)| (*node, report.memory_bytes_max));
+        let limits = limits.chain([(own, self.ctx.config.settings.memory_bytes_max)]);
+        let limits = limits.filter(|(node, _)| table.cluster_map().nodes().contains_key(node));
+        let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect_map();
+        let unreported = reachable.iter().copied().filter(|node| *node != own && !latest.contains_key(node)).collect();
+        let loads = reachable.iter().filter_map(|node| Some((*node, latest.get(node)?.load.clone()?)));
+        let loads = loads.chain([(own, self.replicas.threads.report())]).collect_map();
+        PlacementFacts { reachable, shard_bytes, shard_keys, degraded, free_bytes, memory_bytes_max, unreported, loads }
+    }
+
+    fn own_report(&self) -> NodeReport {
+        let space = self.ctx.directory.disk_space();
+        NodeReport {
+            node: self.ctx.node_id(),
+            zone: self.ctx.config.zone.clone().unwrap_or_default(),
+            build: BUILD_VERSION.to_owned(),
+            heard_ms_ago: Some(0),
+            report_age_ms: Some(0),
+            disk_free_bytes: space.free_bytes,
+            disk_total_bytes: space.total_bytes,
+            replicas: self.replica_reports(),
+            lag_entries: None,
+        }
+    }
+
+    fn peer_report(&self, node: NodeId, heard_ms_ago: Option<u64>) -> NodeReport {
+        let announced = self.ctx.transport().peer(node).as_ref().and_then(PeerHandle::announcement);
+        let (zone, build) = announced.map(|it| (it.zone, it.build)).unwrap_or_default();
+        let report = self.peer_reports.latest.lock().get(&node).cloned();
+        NodeReport {
+            node,
+            zone,
+            build,
+            heard_ms_ago,
+            report_age_ms: report.as_ref().map(|report| elapsed_ms(report.received_at)),
+            disk_free_bytes: report.as_ref().map_or(0, |report| report.disk_free_bytes),
+            disk_total_bytes: report.as_ref().map_or(0, |report| report.disk_total_bytes),
+            replicas: report.map(|report| report.replicas).unwrap_or_default(),
+            lag_entries: None,
+        }
+    }
+
+    /// Reports the local replicas, including those that cannot be opened.
+    fn replica_reports(&self) -> Vec<ReplicaReport> {
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
+        let mut facts: Vec<_> = self.replicas.serving().iter().map(|it| self.replica_report(it)).collect();
+        let absent = self.replicas.unopened_shards();
+        facts.extend(absent.into_iter().filter_map(|shard| {
+            let replicas = table.cluster_map().current_and_pending_replicas(shard);
+            Some(ReplicaReport {
+                group: table.shard_record(shard)?.group,
+                replica: replicas.into_iter().find(|replica| replica.node() == me)?,
+                role: ReplicaRole::Halted,
+                is_confirmed_leader: false,
+                log_time: None,
+                last: None,
+                applied: None,
+                bytes: 0,
+                keys: 0,
+                behind: Vec::new(),
+            })
+        }));
+        facts.sort_by_key(|facts| facts.group);
+        facts
+    }
+
+    fn replica_report(&self, shard: &Shard) -> ReplicaReport {
+        let role = shard.role();
+        let followers = shard.followers().unwrap_or_default().into_iter();
+        let behind = followers.filter(|it| 0 < it.lag_entries).take(limits::NODES_MAX);
+        let (applied, bytes, keys) = {
+            let content = shard.read_applied_state();
+            (content.position, content.state.bytes(), content.state.key_count())
+        };
+        ReplicaReport {
+            group: shard.group(),
+            replica: shard.replica_id(),
+            role,
+            is_confirmed_leader: role == ReplicaRole::Leader && self.replicas.is_confirmed_leader(shard),
+            log_time: shard.time().current_log_time(),
+            last: shard.log().state().last.map(|last| last.index),
+            applied: applied.map(|applied| applied.index),
+            bytes,
+            keys,
+            behind: behind.map(|it| (it.replica, it.lag_entries)).collect(),
+        }
+    }
+}
+
+/// Fills in each node's lag from the leaders' reports. Comparing two nodes' log positions would
+/// count what was written between their reports.
+fn fill_in_lags(nodes: &mut [NodeReport]) {
+    let fresh = nodes.iter().filter(|node| node.is_recently_received());
+    let leaders = fresh.flat_map(|node| &node.replicas).filter(|replica| replica.is_confirmed_leader);
+    let behind: BTreeMap<GroupId, BTreeMap<ReplicaId, u64>> =
+        leaders.map(|leader| (leader.group, leader.behind.iter().copied().collect_map())).collect_map();
+    for node in nodes {
+        let lag =
+            |it: &ReplicaReport| behind.get(&it.group).map(|behind| behind.get(&it.replica).copied().unwrap_or(0));
+        node.lag_entries = node.replicas.iter().filter_map(lag).max();
+    }
+}
