@@ -70,7 +70,7 @@ const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast-lua", "codec state"),
     ("steadfast-raft", "codec io lua state sys"),
     ("steadfast-service", "cluster codec io lua raft state sys"),
-    ("steadfast-sim", "codec sys"),
+    ("steadfast-sim", "codec io raft sys"),
     ("steadfast-state", "codec rdb"),
     ("steadfast-sys", "codec"),
 ];

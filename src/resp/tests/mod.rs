@@ -1,21 +1,18 @@
 //! Client tests against a simulated single-node cluster. Time advances when all tasks wait.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits::{RequestLimits, ScriptLimits};
-use steadfast_io::snapshot::plain::PlainSnapshotStore;
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::api::BootstrapRequest;
-use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
+use steadfast_raft::node::{NodeConfig, NodeTuning};
 use steadfast_service::Node;
-use steadfast_sim::clock::SimClock;
 use steadfast_sim::disk::SimDisk;
+use steadfast_sim::machine::SimMachine;
 use steadfast_sim::net::SimNetwork;
-use steadfast_sys::disk::Disk;
 use steadfast_sys::net::PeerAddress;
-use steadfast_sys::runtime::{RuntimeHandlePool, spawn, with_seed};
+use steadfast_sys::runtime::spawn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::Instant;
 
@@ -79,19 +76,14 @@ pub(crate) fn with_request_limits(shards: u32, request_limits: RequestLimits, te
 }
 
 fn with_configured_node(shards: u32, token: ClusterToken, settings: NodeTuning, test: impl AsyncFnOnce(Node)) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .expect("a runtime needs nothing");
-    runtime.block_on(with_seed(7, async {
+    steadfast_sim::simulate(7, async {
         let node = start_node_with(token, &SimNetwork::new(7), "m1", settings).await;
         let nodes = vec![PeerAddress("m1:7401".into())];
         let request = BootstrapRequest { nodes, shards, replicas: 3 };
         let deadline = Instant::now() + Duration::from_secs(30);
         node.admin().init_cluster(request, deadline).await.expect("it is free");
         test(node).await;
-    }));
+    });
 }
 
 /// Does the same with the port of such a node, once it serves.
@@ -124,30 +116,9 @@ async fn start_node_on(token: ClusterToken, network: &SimNetwork, host: &str) ->
 }
 
 async fn start_node_with(token: ClusterToken, network: &SimNetwork, host: &str, settings: NodeTuning) -> Node {
-    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(7));
-    // As the server does: not on the thread that serves.
-    let open = || PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
-    let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
-    let seams = NodeIo {
-        memory: None,
-        threads: RuntimeHandlePool::default(),
-        clock: Arc::new(SimClock::new(1_800_000_000_000)),
-        disk: Arc::clone(&disk),
-        net: Arc::new(network.host_network(host)),
-        snapshots: Arc::new(plain.expect("there is room")),
-    };
-    let config = NodeConfig {
-        formation: None,
-        data: PathBuf::from("/data"),
-        peer_listen: PeerAddress(format!("{host}:7401")),
-        peer_advertise: PeerAddress(format!("{host}:7401")),
-        http_advertise: format!("http://{host}:7301"),
-        seeds: Vec::new(),
-        zone: None,
-        token,
-        settings,
-    };
-    Node::start(config, seams).await.expect("it starts")
+    let machine = SimMachine::new(host, SimDisk::new(7));
+    let io = machine.start_process(network).await.expect("there is room");
+    Node::start(NodeConfig { token, settings, ..machine.node_config() }, io).await.expect("it starts")
 }
 
 fn encode_command(args: &[impl AsRef<str>]) -> String {

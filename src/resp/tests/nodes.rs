@@ -27,8 +27,7 @@ fn open_port(node: &Node, cluster: Option<HttpToRedisClusterPortOffset>) -> Redi
 }
 
 pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(RedisTestNodes)) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    runtime.block_on(with_seed(7, async {
+    steadfast_sim::simulate(7, async {
         let (network, mut ports) = (SimNetwork::new(7), Vec::new());
         for at in 0..count {
             let mut port = open_port(&start_node_on(ClusterToken::default(), &network, &format!("m{at}")).await, None);
@@ -42,7 +41,7 @@ pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(Redis
         // Simulated time, in which all nodes report to each other.
         sleep(Duration::from_secs(3)).await;
         test(RedisTestNodes { network, ports }).await;
-    }));
+    });
 }
 
 impl RedisTestNodes {

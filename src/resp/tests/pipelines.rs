@@ -190,8 +190,7 @@ fn large_multi_slot_commands_are_atomic_per_slot() {
 
 #[test]
 fn retry_codes_are_sent_only_if_no_write_could_repeat() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime needs nothing").block_on(with_seed(7, async {
+    steadfast_sim::simulate(7, async {
         // It belongs to no cluster, so it refuses keys at once; but it can publish.
         let node = start_node(ClusterToken::default()).await;
         let settings = RedisPortSettings {
@@ -223,13 +222,12 @@ fn retry_codes_are_sent_only_if_no_write_could_repeat() {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             assert_eq!(codes(client.run_encoded(rest).await), ["-NOTAPPLIED"], "{start}");
         }
-    }));
+    });
 }
 
 #[test]
 fn connection_can_close_in_place_of_an_error_about_availability() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime needs nothing").block_on(with_seed(7, async {
+    steadfast_sim::simulate(7, async {
         // It belongs to no cluster, so no shard is available.
         let node = start_node(ClusterToken::default()).await;
         let timeout = RedisTimeout { duration: Duration::from_millis(700), closes_connection: true };
@@ -242,5 +240,5 @@ fn connection_can_close_in_place_of_an_error_about_availability() {
         let mut replies = Vec::new();
         client.stream.read_to_end(&mut replies).await.expect("it is closed");
         assert_eq!((replies, sent.elapsed().as_millis() / 100), (Vec::new(), 7));
-    }));
+    });
 }

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use steadfast_codec::types::{Database, Key, Value};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_service::Node;
+use steadfast_sim::paused_runtime;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use steadfast_state::values::collection::ReportedValue;
 use steadfast_sys::runtime;
@@ -19,7 +20,7 @@ use crate::cluster::SimCluster;
 use crate::cluster::bootstrap::bootstrap_cluster;
 use crate::cluster::machine::peer_address;
 use crate::env_number;
-use crate::run::{STACK_BYTES, build_runtime};
+use crate::run::STACK_BYTES;
 use crate::script::Script;
 
 const NODE_BYTES_MAX: usize = 1 << 20;
@@ -103,7 +104,7 @@ fn cluster_grows_by_adding_nodes_and_uses_them_all() {
     let spares = env_number("SIM_NODES").unwrap_or(5) - 3;
     let script = Script::parse(&format!("0 cluster nodes=3 spares={spares} memory_max={NODE_BYTES_MAX}"));
     let run = move || {
-        build_runtime().block_on(async {
+        paused_runtime().block_on(async {
             let cluster = SimCluster::new(&script, false);
             runtime::with_seed(cluster.seed, Box::pin(grow(&script, &Clients::new(&cluster, false)))).await;
         });

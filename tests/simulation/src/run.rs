@@ -6,8 +6,8 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use steadfast_sim::paused_runtime;
 use steadfast_sys::runtime;
-use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep};
 
 use crate::audit::Audit;
@@ -63,11 +63,6 @@ fn install_panic_hook() {
     });
 }
 
-pub(crate) fn build_runtime() -> Runtime {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_time().start_paused(true).build().expect("a runtime without I/O")
-}
-
 /// Runs a script on a thread of its own, so that nothing of an earlier one is left.
 pub(crate) fn run_script(script: &Script, keeps_trace: bool) -> RunReport {
     install_panic_hook();
@@ -84,7 +79,7 @@ pub(crate) fn run_script(script: &Script, keeps_trace: bool) -> RunReport {
 }
 
 fn run_and_judge(script: &Script, keeps_trace: bool) -> RunReport {
-    let (mut report, evidence) = build_runtime().block_on(async {
+    let (mut report, evidence) = paused_runtime().block_on(async {
         let cluster = SimCluster::new(script, keeps_trace);
         let clients = Clients::new(&cluster, script.mentions("-select"));
         let evidence = runtime::with_seed(cluster.seed, Box::pin(simulate(script, &clients))).await;

@@ -75,7 +75,7 @@ fn claimed_node_that_cannot_join_is_not_reported_free() {
 fn bootstrap_does_not_report_a_claimed_node_free_after_disk_failure() {
     with_hosts(1, |hosts, _fabric| async move {
         let inner = &hosts[0].node.inner;
-        hosts[0].disk.fail_next_sync();
+        hosts[0].machine.disk.fail_next_sync();
         let claimed = inner.bootstrap.handle_claim(claim_for_host(7, 0, &[0, 1, 2])).await;
         assert_eq!(claimed.expect_err("nobody knows").reason, PeerRefusalReason::NotNow);
         assert!(hosts[0].failure_reason().await.is_some());
@@ -267,15 +267,10 @@ fn concurrent_joins_open_only_one_replica() {
         );
         one.expect("it is claimed");
         other.expect("it is claimed");
-        let SimHost { life, node, .. } = hosts.remove(0);
+        let SimHost { machine, node, .. } = hosts.remove(0);
         node.stop_without_handover().await;
         drop(node);
-        let ended = timeout(PATIENCE, async {
-            while 0 < life.strong_count() {
-                sleep(Duration::from_millis(1)).await;
-            }
-        });
-        ended.await.expect("nobody runs a second replica");
+        timeout(PATIENCE, machine.wait_for_exit()).await.expect("nobody runs a second replica");
     });
 }
 

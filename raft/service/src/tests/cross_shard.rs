@@ -239,7 +239,7 @@ fn a_full_disk_and_a_vanished_client_leave_no_key_locked() {
             while !is_anything_prepared(&hosts) {
                 sleep(Duration::from_millis(1)).await;
             }
-            hosts.iter().for_each(|host| host.disk.set_free_bytes(0));
+            hosts.iter().for_each(|host| host.machine.disk.set_free_bytes(0));
         };
         let keys = [a, b, c];
         let (counted, ()) = tokio::join!(count(&hosts[1], &keys), fill);

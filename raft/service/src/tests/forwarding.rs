@@ -339,7 +339,7 @@ fn killed_leader_is_soon_replaced_by_a_stable_one() {
         bootstrap_one_shard(&hosts).await;
         let mut gaps_ms = Vec::new();
         for round in 0..steadfast_sim::test_rounds(KILLS) {
-            hosts.iter().for_each(|host| host.disk.set_sync_latency(Duration::from_millis(10)));
+            hosts.iter().for_each(|host| host.machine.disk.set_sync_latency(Duration::from_millis(10)));
             sleep(Duration::from_millis(3_000 + 37 * round)).await;
             let leads = |host: &SimHost| host.node.inner.replicas.get(SHARD).expect("it is open").is_leader();
             let leader = hosts.iter().position(leads).expect("somebody leads");
@@ -368,7 +368,7 @@ fn a_killed_leader_is_replaced_on_slow_disks_too() {
         let (leader, _) = bootstrap_one_shard(&hosts).await;
         sleep(PATIENCE).await;
         hosts.remove(leader).crash().await;
-        hosts.iter().for_each(|host| host.disk.set_sync_latency(Duration::from_millis(250)));
+        hosts.iter().for_each(|host| host.machine.disk.set_sync_latency(Duration::from_millis(250)));
         let killed = Instant::now();
         while write_bytes(&hosts[0], 0, 100).await.is_err() {
             let gap = killed.elapsed();
@@ -446,8 +446,8 @@ fn halted_replica_redirects_key_waiters_to_the_leader() {
 #[test]
 fn write_that_times_out_in_the_queue_is_refused_as_overloaded() {
     with_lease_cluster([LEASE; 3], |[a, b, c], _| async move {
-        for machine in [&a, &b, &c] {
-            machine.disk.set_sync_latency(Duration::from_millis(100));
+        for host in [&a, &b, &c] {
+            host.machine.disk.set_sync_latency(Duration::from_millis(100));
         }
         let (first, second) = tokio::join!(a.put("first", PATIENCE), async {
             sleep(Duration::from_millis(5)).await;

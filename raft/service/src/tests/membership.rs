@@ -390,7 +390,7 @@ async fn add_node_with_full_disk(hosts: &[SimHost]) -> MembershipOperationId {
     for number in 0..200 {
         hosts[number % 3].put(number).await.expect("it serves");
     }
-    hosts[3].disk.set_free_bytes(50_000);
+    hosts[3].machine.disk.set_free_bytes(50_000);
     // It looks once in a while.
     while 50_000 < hosts[3].node.inner.ctx.directory.disk_space().free_bytes {
         sleep(Duration::from_millis(100)).await;
@@ -412,7 +412,7 @@ async fn add_node_with_full_disk(hosts: &[SimHost]) -> MembershipOperationId {
 fn new_node_gets_replicas_only_once_its_disk_has_room() {
     with_hosts(4, |hosts, _fabric| async move {
         let adding = add_node_with_full_disk(&hosts).await;
-        hosts[3].disk.set_free_bytes(64 << 20);
+        hosts[3].machine.disk.set_free_bytes(64 << 20);
         hosts[0].wait_for_operation(adding).await;
         assert!(1 < hosts[3].node.status().cluster().shards.len(), "it has its share");
         assert_every_shard_serves(&hosts, 6).await;

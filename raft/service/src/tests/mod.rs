@@ -1,9 +1,9 @@
 //! Nodes in simulation: the hosts that the tests start, and helpers to bootstrap them.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,8 +12,7 @@ use steadfast_cluster::membership::changes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, GroupId, Key, LogPosition, NodeId, ShardId, SlotMapEpoch, Value};
 use steadfast_io::snapshot::{
-    DiskIoThreadMode, PlainSnapshotStore, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
-    SnapshotWriter,
+    DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter,
 };
 use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind};
@@ -25,6 +24,7 @@ use steadfast_raft::node::api::{
 use steadfast_raft::node::*;
 use steadfast_sim::clock::SimClock;
 use steadfast_sim::disk::SimDisk;
+use steadfast_sim::machine::{SimMachine, WALL_MS, peer_address};
 use steadfast_sim::net::SimNetwork;
 use steadfast_state::entry::meta::GroupCreationPhase;
 use steadfast_state::entry::reply::WriteResult;
@@ -32,7 +32,7 @@ use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use steadfast_sys::disk::Disk;
 use steadfast_sys::memory::ProcessMemory;
 use steadfast_sys::net::PeerAddress;
-use steadfast_sys::runtime::{self, RuntimeHandlePool};
+use steadfast_sys::runtime::{self};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Node;
@@ -74,9 +74,7 @@ mod uploads;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) struct SimHost {
-    disk: SimDisk,
-    /// Lives for as long as anything of the node does.
-    life: Weak<dyn Disk>,
+    machine: SimMachine,
     unreadable: UnreadableShardSetting,
     /// Whether its disk refuses to remove snapshots.
     keeps_snapshots: Arc<AtomicBool>,
@@ -92,7 +90,7 @@ type UnreadableShardSetting = Arc<Mutex<Option<(ShardId, io::ErrorKind)>>>;
 /// A store whose writers can be counted, and in which one shard's snapshots may be out of reach.
 #[derive(Debug)]
 struct FaultySnapshotStore {
-    plain: PlainSnapshotStore,
+    plain: Arc<dyn SnapshotStore>,
     /// The OS schedules blocking threads, so with them a seed does not fix the run. Only tests of threads have them.
     thread: DiskIoThreadMode,
     unreadable: UnreadableShardSetting,
@@ -193,7 +191,7 @@ impl SnapshotStore for FaultySnapshotStore {
 }
 
 fn host_address(host: usize) -> PeerAddress {
-    PeerAddress(format!("m{host}:7401"))
+    peer_address(&format!("m{host}"))
 }
 
 pub(crate) fn bootstrap_request(hosts: &[usize]) -> BootstrapRequest {
@@ -286,45 +284,27 @@ async fn start_host_with_options(
     let unreadable = UnreadableShardSetting::new(Mutex::new(unreadable));
     let (keeps_snapshots, unwritable) = (Arc::new(AtomicBool::new(false)), Arc::default());
     let writers = Arc::new(SnapshotWriterCounter { patience, ..SnapshotWriterCounter::default() });
-    let disk: Arc<dyn Disk> = Arc::new(sim.clone());
-    let life = Arc::downgrade(&disk);
-    // As the server does: not on the thread that serves.
-    let open = || {
-        // A test may hold the lock, and then expects the node to say so.
-        drop(directory::removed::erase_if_marked(&*disk, Path::new("/data")));
-        PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"))
-    };
-    let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
-    let plain = plain.expect("there is room");
-    let thread = if patience.is_zero() { disk.io_thread_mode() } else { DiskIoThreadMode::Blocking };
-    let seams = NodeIo {
-        memory: odd.memory,
-        threads: RuntimeHandlePool::default(),
-        clock: Arc::new(SimClock::new(1_800_000_000_000 + odd.later_by_ms)),
-        disk,
-        net: Arc::new(fabric.host_network(&format!("m{host}"))),
-        snapshots: Arc::new(FaultySnapshotStore {
-            plain,
-            thread,
-            unreadable: Arc::clone(&unreadable),
-            keeps: Arc::clone(&keeps_snapshots),
-            unwritable: Arc::clone(&unwritable),
-            writers: Arc::clone(&writers),
-        }),
-    };
+    let mut machine = SimMachine::new(&format!("m{host}"), sim);
+    machine.clock = Arc::new(SimClock::new(WALL_MS + odd.later_by_ms));
+    let io = machine.start_process(fabric).await.expect("there is room");
+    let snapshots = Arc::new(FaultySnapshotStore {
+        plain: io.snapshots,
+        thread: if patience.is_zero() { io.disk.io_thread_mode() } else { DiskIoThreadMode::Blocking },
+        unreadable: Arc::clone(&unreadable),
+        keeps: Arc::clone(&keeps_snapshots),
+        unwritable: Arc::clone(&unwritable),
+        writers: Arc::clone(&writers),
+    });
     let config = NodeConfig {
-        data: PathBuf::from("/data"),
-        peer_listen: host_address(host),
         peer_advertise: advertise.clone(),
-        http_advertise: format!("http://m{host}:7301"),
         seeds: seeds.iter().copied().map(host_address).collect(),
         formation: odd.formation,
         zone: (!odd.is_silent_of_zone).then(|| odd.zone.map_or_else(|| format!("z{host}"), str::to_owned)),
-        token: Default::default(),
         settings: odd.to_settings(),
+        ..machine.node_config()
     };
-    let node = Node::start(config, seams).await?;
-    Ok(SimHost { disk: sim, life, unreadable, keeps_snapshots, unwritable, writers, node })
+    let node = Node::start(config, NodeIo { memory: odd.memory, snapshots, ..io }).await?;
+    Ok(SimHost { machine, unreadable, keeps_snapshots, unwritable, writers, node })
 }
 
 /// Runs `test` with as many hosts.
@@ -337,19 +317,14 @@ fn with_seeded_hosts<F: Future<Output = ()>>(
     count: usize,
     test: impl FnOnce(Vec<SimHost>, SimNetwork) -> F,
 ) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .expect("a runtime needs nothing");
-    runtime.block_on(runtime::with_seed(seed, async {
+    steadfast_sim::simulate(seed, async {
         let fabric = SimNetwork::new(seed);
         let mut hosts = Vec::new();
         for host in 0..count {
             hosts.push(start_host(&fabric, host).await);
         }
         test(hosts, fabric).await;
-    }));
+    });
 }
 
 /// The claim of `host` for a cluster of `hosts`.
@@ -368,17 +343,12 @@ impl SimHost {
 
     /// Stops at once. What was not synced is lost.
     async fn crash(self) -> SimDisk {
-        let Self { life, node, disk, .. } = self;
+        let Self { machine, node, .. } = self;
         node.stop_without_handover().await;
         drop(node);
-        let ended = timeout(PATIENCE, async {
-            while 0 < life.strong_count() {
-                sleep(Duration::from_millis(1)).await;
-            }
-        });
-        ended.await.expect("nothing of the node is left");
-        disk.power_cut();
-        disk
+        timeout(PATIENCE, machine.wait_for_exit()).await.expect("nothing of the node is left");
+        machine.disk.power_cut();
+        machine.disk
     }
 
     fn wal_groups(&self) -> Vec<GroupId> {

@@ -180,7 +180,7 @@ fn serving_threads_never_call_the_disk() {
         // As each does every second.
         hosts[leader].node.inner.ctx.directory.save_peer_history().await.expect("there is room");
 
-        let SimHost { node, disk, .. } = hosts.remove(follower);
+        let SimHost { node, machine: SimMachine { disk, .. }, .. } = hosts.remove(follower);
         node.stop_without_handover().await;
         drop(node);
         disk.kill_process();
@@ -188,7 +188,7 @@ fn serving_threads_never_call_the_disk() {
         hosts.push(again.expect("it starts again"));
         for host in hosts {
             host.node.stop_without_handover().await;
-            let trespasses = host.disk.forbidden_io_backtraces();
+            let trespasses = host.machine.disk.forbidden_io_backtraces();
             assert!(trespasses.is_empty(), "{}: {}", trespasses.len(), trespasses[0]);
         }
     }));
@@ -198,13 +198,13 @@ fn serving_threads_never_call_the_disk() {
 fn node_with_a_full_disk_keeps_running() {
     with_hosts(3, |hosts, _fabric| async move {
         bootstrap_one_shard(&hosts).await;
-        hosts[2].disk.set_free_bytes(0);
+        hosts[2].machine.disk.set_free_bytes(0);
         for number in 0..10 {
             hosts[0].put(number).await.expect("two of three have room");
             sleep(Duration::from_millis(500)).await;
         }
         assert_eq!(hosts[2].failure_reason().await, None);
-        hosts[2].disk.set_free_bytes(64 << 20);
+        hosts[2].machine.disk.set_free_bytes(64 << 20);
         sleep(NOTICED).await;
         hosts[2].put(1).await.expect("it serves");
     });
@@ -218,10 +218,10 @@ fn peers_learn_of_a_snapshot_that_does_not_fit_until_one_does() {
         for (free_bytes, lacks_space) in [(0, true), (1 << 30, false)] {
             hosts[leader].put(0).await.expect("there is room");
             sleep(NOTICED).await;
-            small.disk.set_free_bytes(free_bytes);
+            small.machine.disk.set_free_bytes(free_bytes);
             let content = shard.read_applied_state().clone();
             assert_eq!(shard.snapshots().save(content).await.is_err(), lacks_space);
-            small.disk.set_free_bytes(1 << 30);
+            small.machine.disk.set_free_bytes(1 << 30);
             sleep(NOTICED).await;
             let (_, hazards) = &hosts[leader].node.status().conditions().reports[&small.node.id()];
             assert_eq!(hazards.lacks_snapshot_space, lacks_space);
@@ -255,7 +255,7 @@ fn leadership_moves_off_a_disk_too_full_for_the_largest_entry() {
         let (leader, other) = bootstrap_one_shard(&hosts).await;
         sleep(PATIENCE).await;
         let (full, inner) = (&hosts[leader], &hosts[leader].node.inner);
-        full.disk.set_free_bytes(28 << 10);
+        full.machine.disk.set_free_bytes(28 << 10);
         let mut written = 0;
         while inner.leaders.own_eligibility() == LeaderEligibility::Ready {
             full.put(written).await.expect("there is room");
@@ -271,7 +271,7 @@ fn leadership_moves_off_a_disk_too_full_for_the_largest_entry() {
         for number in 0..50 {
             full.put(number).await.expect("others have room");
         }
-        full.disk.set_free_bytes(64 << 20);
+        full.machine.disk.set_free_bytes(64 << 20);
         sleep(NOTICED).await;
         assert_eq!(full.node.status().why_not_ready(), None);
     });
@@ -285,7 +285,7 @@ fn write_to_a_leader_with_a_full_disk_goes_to_the_next_leader() {
             sleep(PATIENCE).await;
             let asked = &hosts[if is_forwarded { follower } else { leader }];
             let first = asked.put(0).await.expect("there is room").header;
-            hosts[first.node.0 as usize - 1].disk.set_free_bytes(0);
+            hosts[first.node.0 as usize - 1].machine.disk.set_free_bytes(0);
             for number in 1..5_000 {
                 let facts = asked.put(number).await.expect("two of three have room").header;
                 assert_eq!(facts.applied.0, first.applied.0 + number as u64, "it is applied once");
@@ -302,7 +302,7 @@ fn write_to_a_leader_with_a_full_disk_goes_to_the_next_leader() {
 fn a_write_is_refused_at_once_when_all_disks_are_full() {
     with_hosts(3, |hosts, _fabric| async move {
         bootstrap_one_shard(&hosts).await;
-        hosts.iter().for_each(|host| host.disk.set_free_bytes(0));
+        hosts.iter().for_each(|host| host.machine.disk.set_free_bytes(0));
         for number in 0..5_000 {
             if hosts[0].put(number).await.is_err() {
                 break;
@@ -322,7 +322,7 @@ fn a_node_starts_on_a_disk_that_fills_right_after_each_start() {
         bootstrap_one_shard(&hosts).await;
         for _ in 0..3 {
             let host = hosts.pop().expect("there are three");
-            host.disk.set_free_bytes(0);
+            host.machine.disk.set_free_bytes(0);
             hosts.push(host.crash_and_restart(&fabric, 2).await);
         }
         hosts[2].put(2).await.expect("two of three have room");
@@ -369,7 +369,7 @@ fn a_node_starts_on_a_full_disk() {
         bootstrap_one_shard(&hosts).await;
         hosts[0].put(1).await.expect("it serves");
         sleep(2 * limits::START_RESERVE_INTERVAL).await;
-        hosts[2].disk.set_free_bytes(0);
+        hosts[2].machine.disk.set_free_bytes(0);
         // Each start needs the room that the one before kept for it.
         for _ in 0..3 {
             let host = hosts.pop().expect("there are three");
@@ -387,13 +387,13 @@ fn node_that_cannot_open_files_keeps_running() {
     with_hosts(3, |hosts, _fabric| async move {
         bootstrap_one_shard(&hosts).await;
         let host = &hosts[1];
-        host.disk.set_failure_mode(SimDiskFailureMode::FileCreation(Errno::MFILE.raw_os_error()));
+        host.machine.disk.set_failure_mode(SimDiskFailureMode::FileCreation(Errno::MFILE.raw_os_error()));
         for number in 0..10 {
             host.put(number).await.expect("it serves");
             sleep(Duration::from_millis(500)).await;
         }
         assert_eq!(host.failure_reason().await, None);
-        host.disk.set_failure_mode(SimDiskFailureMode::Nothing);
+        host.machine.disk.set_failure_mode(SimDiskFailureMode::Nothing);
         sleep(NOTICED).await;
         assert_eq!(host.node.status().why_not_ready(), None);
     });
@@ -607,7 +607,7 @@ fn shut_down_under_load(seed: u64) {
 fn a_node_stops_even_if_its_disk_hangs() {
     with_hosts(3, |hosts, _fabric| async move {
         let (leader, _) = bootstrap_one_shard(&hosts).await;
-        hosts[leader].disk.set_sync_latency(Duration::from_secs(60));
+        hosts[leader].machine.disk.set_sync_latency(Duration::from_secs(60));
         let written = hosts[leader].node.keys().write(put_command("k", 1), Instant::now() + PATIENCE);
         let began = Instant::now();
         let stopped = hosts[leader].node.shutdown(began + Duration::from_secs(3));

@@ -25,7 +25,7 @@ fn led_shard_count(facts: &NodeReport) -> usize {
 #[test]
 fn every_node_has_status_reports_of_all_others() {
     with_hosts(3, |hosts, _fabric| async move {
-        hosts[1].disk.set_free_bytes(1 << 30);
+        hosts[1].machine.disk.set_free_bytes(1 << 30);
         wait_for_all_hosts(&hosts).await;
         let held = |facts: &NodeReport| {
             let replicas = facts.replicas.iter();

@@ -256,10 +256,10 @@ fn impossible_splits_and_merges_are_refused_or_cancelled_and_change_nothing() {
         assert_refused(Split { shard: ShardId(9) }, "there is no shard s9").await;
         assert_refused(Merge { shards: [ShardId(3), ShardId(1)] }, "steadfast shard merge s1 s2").await;
         assert_refused(Merge { shards: [SHARD; 2] }, "with itself").await;
-        hosts[2].disk.set_free_bytes(1_000);
+        hosts[2].machine.disk.set_free_bytes(1_000);
         sleep(Duration::from_secs(3)).await;
         assert_refused(Split { shard: SHARD }, "disk").await;
-        hosts[2].disk.set_free_bytes(u64::MAX);
+        hosts[2].machine.disk.set_free_bytes(u64::MAX);
         sleep(PATIENCE).await;
         let operation = hosts[0].begin_change(&Split { shard: SHARD }).await.expect("all is well");
         isolate(&fabric, 3, 2);

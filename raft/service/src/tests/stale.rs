@@ -47,7 +47,7 @@ fn stale_read_is_refused_beyond_its_max_staleness() {
         sleep(Duration::from_secs(60)).await;
         let read = b.read(stale_consistency(Some(100)), PATIENCE).await.expect("the leader is in touch");
         assert!(reported_staleness(&read.1) <= Duration::from_millis(100), "{read:?}");
-        b.clock.simulate_suspend(60_000);
+        b.machine.clock.simulate_suspend(60_000);
         let read = b.read(stale_consistency(None), PATIENCE).await.expect("there is no bound");
         assert!(Duration::from_secs(60) <= reported_staleness(&read.1), "a sleep counts: {read:?}");
         cut_both_ways(&fabric, &b, &a);

@@ -584,12 +584,7 @@ mod tests {
 
     /// Runs `test` over a log of entries 0 to 9.
     fn with_fixture<F: Future<Output = ()>>(test: impl FnOnce(SnapshotStoreFixture) -> F) {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .start_paused(true)
-            .build()
-            .expect("a runtime needs nothing");
-        runtime.block_on(runtime::with_seed(1, async {
+        steadfast_sim::simulate(1, async {
             let disk = SimDisk::new(1);
             let shared: Arc<dyn Disk> = Arc::new(disk.clone());
             let directory = PathBuf::from("/data/log");
@@ -605,7 +600,7 @@ mod tests {
                 Arc::new(PlainSnapshotStore::open(shared, Path::new("/data/snapshots")).expect("there is room"));
             let snapshots = ShardSnapshots::new(GROUP, Arc::clone(&store), log);
             test(SnapshotStoreFixture { disk, store, snapshots, _writer }).await;
-        }));
+        });
     }
 
     impl SnapshotStoreFixture {

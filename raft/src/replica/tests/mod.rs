@@ -96,23 +96,13 @@ impl StoreBuilder<OpenraftTypeConfig, RaftLogStore, StateMachineAdapter, Task<st
 
 #[test]
 fn store_passes_the_openraft_storage_suite() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .start_paused(true)
-        .build()
-        .expect("a runtime needs nothing");
-    let passed = runtime.block_on(runtime::with_seed(7, Suite::test_all(SimStoreBuilder)));
+    let passed = steadfast_sim::simulate(7, Suite::test_all(SimStoreBuilder));
     passed.expect("the suite passes");
 }
 
 #[test]
 fn entries_after_a_log_gap_are_not_sent() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .start_paused(true)
-        .build()
-        .expect("a runtime needs nothing");
-    runtime.block_on(runtime::with_seed(8, async {
+    steadfast_sim::simulate(8, async {
         let (_writer, mut log, _machine) = SimStoreBuilder.build().await.expect("it is new");
         let at = |index| LogPosition { index, ..LogPosition::default() };
         let entries = (0..9).map(|i| LogEntry { position: at(i), payload: WalEntryPayload::Blank });
@@ -124,7 +114,7 @@ fn entries_after_a_log_gap_are_not_sent() {
         };
         assert_eq!(sent(4).await, [4, 5, 6, 7, 8]);
         assert_eq!(sent(3).await, [], "the follower would take entry 4 for entry 3");
-    }));
+    });
 }
 
 #[tokio::test(start_paused = true)]

@@ -98,12 +98,7 @@ fn entry_at(index: u64) -> TimestampedLogCommands {
 }
 
 fn run_simulated<F: Future<Output = ()>>(test: F) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .start_paused(true)
-        .build()
-        .expect("a runtime needs nothing");
-    runtime.block_on(runtime::with_seed(1, test));
+    steadfast_sim::simulate(1, test);
 }
 
 fn all_entries(log: &GroupLog) -> Vec<LogEntry> {

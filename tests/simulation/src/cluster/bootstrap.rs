@@ -9,7 +9,7 @@ use steadfast_raft::node::api::BootstrapRequest;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::SimCluster;
-use super::machine::{CrashDiskEffect, SimMachine, peer_address};
+use super::machine::{CrashDiskEffect, ServerMachine, peer_address};
 
 /// How long a bootstrap without faults may take.
 const INIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,7 +59,7 @@ async fn wait_for_formation(cluster: &SimCluster, random: &mut Xoshiro256PlusPlu
     let any = |random: &mut Xoshiro256PlusPlus| &cluster.machines[random.random_range(0..cluster.machines.len())];
     for _ in 0..cluster.options.number("failed_inits", 0) {
         let (victim, from, to) = (any(random), any(random).index, any(random).index);
-        victim.disk.die_after(random.random_range(0..CHANGES_MAX));
+        victim.hardware.disk.die_after(random.random_range(0..CHANGES_MAX));
         cluster.network.cut_link(from, to);
         sleep(Duration::from_millis(random.random_range(0..1_500))).await;
         cluster.add_note(&format!("m{} dies while the cluster forms", victim.index + 1));
@@ -106,7 +106,7 @@ async fn crash_during_bootstrap(cluster: &SimCluster, random: &mut Xoshiro256Plu
         if random.random_bool(0.5) {
             continue;
         }
-        machine.disk.die_after(random.random_range(0..CHANGES_MAX));
+        machine.hardware.disk.die_after(random.random_range(0..CHANGES_MAX));
         victims.push(machine);
     }
     let response = cluster.bootstrap_via(&cluster.machines[founder], PATIENCE).await;
@@ -121,7 +121,7 @@ async fn crash_during_bootstrap(cluster: &SimCluster, random: &mut Xoshiro256Plu
 
 impl SimCluster {
     /// Asks a machine to bootstrap the cluster, or to resume that.
-    async fn bootstrap_via(&self, machine: &SimMachine, patience: Duration) -> Result<(), String> {
+    async fn bootstrap_via(&self, machine: &ServerMachine, patience: Duration) -> Result<(), String> {
         let process = machine.process().ok_or("nothing runs there")?;
         let nodes = (0..self.founders).map(peer_address).collect();
         let request = BootstrapRequest { nodes, shards: self.shards, replicas: self.options.number("replicas", 3) };

@@ -7,7 +7,7 @@ use steadfast_codec::types::{LeaderTerm, NodeId, ShardId};
 use steadfast_raft::node::api::LocalShardStatus;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::machine::{SimMachine, machine_of_node, node_on_machine};
+use super::machine::{ServerMachine, machine_of_node, node_on_machine};
 use super::{LOOK_INTERVAL, SimCluster};
 
 /// How long leaders may take to stabilize once all is well.
@@ -32,7 +32,7 @@ pub(crate) struct StableLeadership {
 impl SimCluster {
     /// Returns what each process on a machine says of a shard that it has a replica of.
     fn shard_statuses(&self, shard: ShardId) -> impl Iterator<Item = (usize, LocalShardStatus)> {
-        let here = move |machine: &SimMachine| {
+        let here = move |machine: &ServerMachine| {
             let shards = machine.node()?.status().cluster().shards;
             Some((machine.index, shards.into_iter().find(|status| status.shard == shard)?))
         };
@@ -107,7 +107,7 @@ impl SimCluster {
     /// Returns who leads which shard, and in which term, by the newest that any node knows.
     fn current_leaders(&self) -> BTreeMap<ShardId, ElectedLeader> {
         let mut leading = BTreeMap::new();
-        for node in self.machines.iter().filter_map(SimMachine::node) {
+        for node in self.machines.iter().filter_map(ServerMachine::node) {
             for LocalShardStatus { shard, term, leader, .. } in node.status().cluster().shards {
                 let Some(leader) = leader else { continue };
                 let newest = leading.entry(shard).or_insert((term, leader));

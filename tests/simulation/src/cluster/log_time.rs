@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::machine::SimMachine;
+use super::machine::ServerMachine;
 use super::network::FaultyNetwork;
 
 /// How long two processes must be connected to have exchanged the time: a redial, a handshake, an exchange.
@@ -36,7 +36,7 @@ impl LogTimeTracker {
         Self { members, having, broken_since: Some(now_ms), stretches }
     }
 
-    pub(crate) fn sample(&mut self, now_ms: u64, machines: &[SimMachine], network: &FaultyNetwork) {
+    pub(crate) fn sample(&mut self, now_ms: u64, machines: &[ServerMachine], network: &FaultyNetwork) {
         let number = |&machine: &usize| Some((machine, machines[machine].process()?.number));
         let numbers: BTreeMap<_, _> = self.members.iter().filter_map(number).collect();
         let in_touch = |one: usize, other: usize| are_stably_connected(&machines[one], &machines[other], network);
@@ -72,7 +72,7 @@ impl LogTimeTracker {
 }
 
 /// Returns whether two processes have been connected long enough.
-fn are_stably_connected(one: &SimMachine, other: &SimMachine, network: &FaultyNetwork) -> bool {
+fn are_stably_connected(one: &ServerMachine, other: &ServerMachine, network: &FaultyNetwork) -> bool {
     let (Some(this), Some(that)) = (one.process(), other.process()) else { return false };
     let Some(linked) = network.connected_since(one.index, other.index) else { return false };
     let (Some(one), Some(other)) = (one.unfrozen_since(), other.unfrozen_since()) else { return false };

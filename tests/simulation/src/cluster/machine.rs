@@ -1,32 +1,28 @@
-//! One simulated machine: a disk, clocks, a place on the network, and at most one process.
+//! A simulated machine that runs the whole server, with its client ports, and can be crashed, frozen and cut off.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use steadfast::simulated::{SimulatedPorts, SimulatedSettings};
 use steadfast_codec::types::NodeId;
-use steadfast_io::snapshot::PlainSnapshotStore;
 use steadfast_io::transport::token::ClusterToken;
-use steadfast_raft::node::directory::removed::erase_if_marked;
-use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
+use steadfast_raft::node::{NodeConfig, NodeTuning};
 use steadfast_service::Node;
-use steadfast_sim::clock::SimClock;
 use steadfast_sim::disk::SimDisk;
+use steadfast_sim::machine::SimMachine;
 use steadfast_sys::disk::Disk;
 use steadfast_sys::net::PeerAddress;
 use steadfast_sys::runtime::freezer::SimProcessFreezer;
-use steadfast_sys::runtime::{RuntimeHandlePool, watch};
+use steadfast_sys::runtime::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::network::FaultyNetwork;
 use super::trace::{SimTrace, TracedIo};
 
-/// The wall clocks' common start, in Unix milliseconds.
-pub(crate) const WALL_MS: u64 = 1_800_000_000_000;
 /// How long a process that was told to end may take.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a graceful stop may take to hand over.
@@ -60,12 +56,11 @@ pub(crate) struct MachineSetup {
 }
 
 #[derive(Debug)]
-pub(crate) struct SimMachine {
+pub(crate) struct ServerMachine {
     pub(crate) index: usize,
     /// How many machines there are.
     count: usize,
-    pub(crate) disk: SimDisk,
-    pub(crate) clock: Arc<SimClock>,
+    pub(crate) hardware: SimMachine,
     /// How long a sync usually takes.
     pub(crate) sync_latency: Duration,
     network: Arc<FaultyNetwork>,
@@ -78,8 +73,6 @@ pub(crate) struct SimMachine {
     starts: AtomicU64,
     /// When a process here last resumed after a freeze.
     thawed: Mutex<Option<Instant>>,
-    /// The disk as the last process knows it: alive for as long as anything of that process is.
-    life: Mutex<Option<Weak<dyn Disk>>>,
 }
 
 pub(crate) fn host_name(machine: usize) -> String {
@@ -88,7 +81,7 @@ pub(crate) fn host_name(machine: usize) -> String {
 
 /// Returns where the process on a machine listens.
 pub(crate) fn peer_address(machine: usize) -> PeerAddress {
-    PeerAddress(format!("{}:7401", host_name(machine)))
+    steadfast_sim::machine::peer_address(&host_name(machine))
 }
 
 pub(crate) fn machine_of_node(node: NodeId) -> usize {
@@ -99,7 +92,7 @@ pub(crate) fn node_on_machine(machine: usize) -> NodeId {
     NodeId(u32::try_from(machine + 1).expect("there are few machines"))
 }
 
-impl SimMachine {
+impl ServerMachine {
     pub(crate) fn new(
         (index, count): (usize, usize),
         seed: u64,
@@ -113,9 +106,8 @@ impl SimMachine {
         Self {
             index,
             count,
-            disk,
+            hardware: SimMachine::new(&host_name(index), disk),
             sync_latency,
-            clock: Arc::new(SimClock::new(WALL_MS)),
             network: Arc::clone(network),
             trace: trace.clone(),
             setup,
@@ -124,7 +116,6 @@ impl SimMachine {
             running: watch::LatestValueSender::default(),
             starts: AtomicU64::new(0),
             thawed: Mutex::default(),
-            life: Mutex::default(),
         }
     }
 
@@ -155,10 +146,8 @@ impl SimMachine {
 
     /// Starts a process. If it does not come up, nothing of it is left.
     pub(crate) async fn start(&self) -> Result<(), String> {
-        let disk: Arc<dyn Disk> = Arc::new(self.traced(self.disk.clone()));
-        *self.life.lock() = Some(Arc::downgrade(&disk));
         let freezer = SimProcessFreezer::default();
-        let node = freezer.clone().run(Box::pin(self.launch(disk))).await?;
+        let node = freezer.clone().run(Box::pin(self.launch())).await?;
         let clients = self.network.clients.host_network(&host_name(self.index));
         let ports = self.port_tasks.clone().run(SimulatedPorts::start(&node, &self.setup.settings, &clients)).await;
         *self.ports.lock() = Some(ports.map_err(|error| error.to_string())?);
@@ -173,35 +162,24 @@ impl SimMachine {
         Ok(())
     }
 
-    async fn launch(&self, disk: Arc<dyn Disk>) -> Result<Node, String> {
-        let data = PathBuf::from("/data");
-        erase_if_marked(&*disk, &data).map_err(|error| error.to_string())?;
-        let snapshots = open_snapshots(&disk, &data)?;
-        let seams = NodeIo {
-            memory: None,
-            threads: RuntimeHandlePool::default(),
-            clock: Arc::<SimClock>::clone(&self.clock),
-            disk,
-            net: Arc::new(self.traced(self.network.net_for_machine(self.index))),
-            snapshots: Arc::new(snapshots),
-        };
+    async fn launch(&self) -> Result<Node, String> {
+        let disk = Arc::new(self.traced(self.hardware.disk.clone()));
+        let net = Arc::new(self.traced(self.network.net_for_machine(self.index)));
+        let io = self.hardware.start_process_with(disk, net).await.map_err(|error| error.to_string())?;
         let config = NodeConfig {
-            data,
-            peer_listen: peer_address(self.index),
-            peer_advertise: peer_address(self.index),
-            http_advertise: format!("http://{}:7301", host_name(self.index)),
             seeds: self.setup.settings.seeds(),
             formation: self.setup.settings.formation(),
             zone: self.setup.settings.zone(),
             token: self.setup.token.clone(),
             settings: self.setup.tuning.clone(),
+            ..self.hardware.node_config()
         };
-        Node::start(config, seams).await.map_err(|error| error.to_string())
+        Node::start(config, io).await.map_err(|error| error.to_string())
     }
 
     /// Takes the disk, the network and the clients away from the process, at one instant.
     pub(crate) fn cut_off_process(&self) -> Option<Node> {
-        self.disk.die_after(0);
+        self.hardware.disk.die_after(0);
         self.isolate();
         self.network.disconnect_machine(self.index);
         self.port_tasks.kill();
@@ -210,7 +188,7 @@ impl SimMachine {
         self.running.send_replace(None).map(|process| process.node)
     }
 
-    /// Ends what [`SimMachine::cut_off_process`] left of the process, and gives the disk to the next one. A process
+    /// Ends what [`ServerMachine::cut_off_process`] left of the process, and gives the disk to the next one. A process
     /// that cannot reach anything any more is told to halt; that it really ends is part of what is tested.
     pub(crate) async fn reap_process(&self, node: Option<Node>, crash: CrashDiskEffect) -> Result<(), String> {
         if let Some(node) = node {
@@ -221,8 +199,8 @@ impl SimMachine {
         self.network.disconnect_machine(self.index);
         self.end_isolation();
         match crash {
-            CrashDiskEffect::Kill => self.disk.kill_process(),
-            CrashDiskEffect::PowerCut => self.disk.power_cut(),
+            CrashDiskEffect::Kill => self.hardware.disk.kill_process(),
+            CrashDiskEffect::PowerCut => self.hardware.disk.power_cut(),
         }
         Ok(())
     }
@@ -243,14 +221,14 @@ impl SimMachine {
             return Err(format!("{} did not stop", host_name(self.index)));
         }
         self.wait_for_teardown().await?;
-        self.disk.kill_process();
+        self.hardware.disk.kill_process();
         Ok(())
     }
 
     /// Ends the process and wipes the disk, as for reuse of the machine.
     pub(crate) async fn wipe(&self) -> Result<(), String> {
         self.crash(CrashDiskEffect::Kill).await?;
-        self.disk.remove_dir_all(Path::new("/data")).map_err(|error| error.to_string())
+        self.hardware.disk.remove_dir_all(Path::new("/data")).map_err(|error| error.to_string())
     }
 
     /// Stops the process until it is thawed, or killed.
@@ -280,7 +258,7 @@ impl SimMachine {
     }
 
     pub(crate) fn snapshot_count(&self) -> usize {
-        let list = |directory: &Path| self.disk.list(directory).unwrap_or_default();
+        let list = |directory: &Path| self.hardware.disk.list(directory).unwrap_or_default();
         list(Path::new("/data/snapshots")).iter().map(|group| list(group).len()).sum()
     }
 
@@ -292,7 +270,7 @@ impl SimMachine {
     /// Waits until nothing of the last process is left: no task, no handle, no lock.
     async fn wait_for_teardown(&self) -> Result<(), String> {
         let ended = timeout(END_TIMEOUT, async {
-            while self.life.lock().as_ref().is_some_and(|life| 0 < life.strong_count()) {
+            while self.hardware.has_process() {
                 self.port_tasks.kill();
                 sleep(Duration::from_millis(1)).await;
             }
@@ -318,10 +296,4 @@ impl SimMachine {
             self.network.heal_link(other, self.index);
         }
     }
-}
-
-fn open_snapshots(disk: &Arc<dyn Disk>, data: &Path) -> Result<PlainSnapshotStore, String> {
-    let failed = |error: std::io::Error| format!("the snapshots cannot be opened: {error}");
-    disk.create_dir_all(data).map_err(failed)?;
-    PlainSnapshotStore::open(Arc::clone(disk), &data.join("snapshots")).map_err(failed)
 }

@@ -42,7 +42,7 @@ use steadfast_service::Node;
 use tokio::time::sleep;
 
 use self::log_time::LogTimeTracker;
-use self::machine::{MachineSetup, SimMachine, host_name, machine_of_node};
+use self::machine::{MachineSetup, ServerMachine, host_name, machine_of_node};
 use self::network::FaultyNetwork;
 use self::trace::SimTrace;
 use crate::registers::client::SimKeyNames;
@@ -60,7 +60,7 @@ const COMPARE_EVERY: u64 = 5;
 pub(crate) struct SimCluster {
     pub(crate) options: NamedWords,
     pub(crate) seed: u64,
-    pub(crate) machines: Arc<[SimMachine]>,
+    pub(crate) machines: Arc<[ServerMachine]>,
     pub(crate) network: Arc<FaultyNetwork>,
     /// How many machines bootstrap the cluster. The others are spares that can join.
     founders: usize,
@@ -118,7 +118,7 @@ impl SimCluster {
             Arc::new(FaultyNetwork::new(random.random(), Duration::from_millis(options.number("latency_ms", 1))));
         let machine = |index| {
             let sync_latency = Duration::from_millis(random.random_range(0..=options.number("sync_ms", 1)));
-            SimMachine::new(
+            ServerMachine::new(
                 (index, count),
                 random.random(),
                 &network,
@@ -128,7 +128,7 @@ impl SimCluster {
         };
         let machines: Arc<[_]> = (0..count).map(machine).collect();
         for (machine, ms) in machines.iter().zip(options.list("clocks_ms")) {
-            machine.clock.skew_ms.store(ms.parse().expect("it is a number"), Ordering::Relaxed);
+            machine.hardware.clock.skew_ms.store(ms.parse().expect("it is a number"), Ordering::Relaxed);
         }
         let (history, keys) = (Arc::new(SimHistory::new(&trace)), Arc::new(SimKeyNames::new(shards)));
         let ledger = Arc::new(SimLedger::new(&machines, &history, &keys));
@@ -202,8 +202,9 @@ impl SimCluster {
     }
 
     /// Returns the processes of the nodes that are in the cluster.
-    pub(crate) fn members(&self) -> Vec<(&SimMachine, Node)> {
-        let member = |machine| Some((machine, SimMachine::node(machine).filter(|node| node.cluster_id().is_some())?));
+    pub(crate) fn members(&self) -> Vec<(&ServerMachine, Node)> {
+        let member =
+            |machine| Some((machine, ServerMachine::node(machine).filter(|node| node.cluster_id().is_some())?));
         self.machines.iter().filter_map(member).filter(|(machine, _)| machine.failure_reason().is_none()).collect()
     }
 
@@ -246,7 +247,7 @@ impl SimCluster {
     fn track_log_time(&self) {
         let (now_ms, mut timekeeping) = (self.history.now_ms(), self.timekeeping.lock());
         let is_known = timekeeping.contains_key(&0) && timekeeping.len() == self.shards as usize + 1;
-        for node in self.machines.iter().filter(|_| !is_known).filter_map(SimMachine::node) {
+        for node in self.machines.iter().filter(|_| !is_known).filter_map(ServerMachine::node) {
             for LocalShardStatus { shard, voters, .. } in node.status().cluster().shards {
                 if !voters.is_empty() {
                     let members = voters.iter().map(|&node| machine_of_node(node)).collect();
@@ -262,7 +263,7 @@ impl SimCluster {
 
     /// Checks that the replicas on a machine have what every other had at the same position
     /// (invariant 3). Returns how far each is.
-    pub(crate) async fn compare_hashes(&self, machine: &SimMachine) -> BTreeMap<ShardId, LogPosition> {
+    pub(crate) async fn compare_hashes(&self, machine: &ServerMachine) -> BTreeMap<ShardId, LogPosition> {
         let mut positions = BTreeMap::new();
         let Some(node) = machine.node() else { return positions };
         for LocalShardStatus { shard, .. } in node.status().cluster().shards {
@@ -286,7 +287,7 @@ impl SimCluster {
         self.recycle_removed_machines().await;
         let (members, mut replicas) = (self.members(), BTreeMap::<_, Vec<_>>::new());
         let is_outside =
-            |it: &&SimMachine| it.forms_by_itself() && members.iter().all(|(member, _)| member.index != it.index);
+            |it: &&ServerMachine| it.forms_by_itself() && members.iter().all(|(member, _)| member.index != it.index);
         if let Some(machine) = self.machines.iter().find(is_outside) {
             let why = machine.node().and_then(|node| node.status().why_not_ready());
             return Some(format!("a node does not join: m{} says {why:?}", machine.index + 1));

@@ -15,11 +15,11 @@ use std::ops::RangeInclusive;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
+use steadfast_sim::machine::WALL_MS;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::permissions::AclCategory;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::cluster::machine::WALL_MS;
 use crate::names::{HIDDEN_KEY, KEYS, LOCKS, LONG_TTL_MS, OTHER_DATABASE_KEY, STORING_COMMANDS};
 use crate::script::{Line, NamedWords, Script, split_words};
 

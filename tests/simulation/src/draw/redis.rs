@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::{Database, ReleaseVersion};
+use steadfast_sim::machine::WALL_MS;
 use steadfast_state::commands::{self, CommandHandler, CommandSpec, KeySpec, OPERATIONS};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::{FailureKind, WRONG_TYPE};
@@ -10,7 +11,6 @@ use steadfast_state::permissions::AclCategory;
 
 use super::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
 use super::{Draw, join_chosen};
-use crate::cluster::machine::WALL_MS;
 use crate::model::replies::is_repeatable;
 use crate::names::{self, LOADED_KEY, LONG_TTL_MS, RATE_KEY, SCRIPT_ERROR_MARK, SEQUENCE_PREFIX};
 use crate::script::join_words;

@@ -123,7 +123,7 @@ impl FaultInjector {
             CommitStrike::Crash => self.crash_at_random(victim).await,
             CommitStrike::Isolate | CommitStrike::Snapshot => self.isolate(&[victim]),
             CommitStrike::Freeze => self.freeze_machine(victim),
-            CommitStrike::Fill => self.machine(victim).disk.set_free_bytes(0),
+            CommitStrike::Fill => self.machine(victim).hardware.disk.set_free_bytes(0),
             CommitStrike::Delay => {
                 // Longer than a hold lasts, shorter than an election timeout.
                 let delay_ms = self.random.random_range(150..280);

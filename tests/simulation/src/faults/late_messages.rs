@@ -1,13 +1,13 @@
 //! Commits across shards with a message or a replica late, at a moment that random faults rarely meet.
 
 use steadfast_codec::types::ShardId;
+use steadfast_sim::paused_runtime;
 use steadfast_sys::runtime;
 
 use super::commits::{CommitStep, read_metric};
 use super::*;
 use crate::cluster::bootstrap::bootstrap_cluster;
 use crate::registers::ledger::{LedgerRequest, RequestForm};
-use crate::run::build_runtime;
 use crate::script::Script;
 
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ struct Stage {
 
 impl Stage {
     fn run(test: impl AsyncFnOnce(&mut Self)) {
-        build_runtime().block_on(async {
+        paused_runtime().block_on(async {
             let cluster = SimCluster::new(&Script::parse("0 cluster nodes=3 shards=3 segment_bytes=262144"), false);
             runtime::with_seed(1, Box::pin(async { test(&mut Self::new(&cluster).await).await })).await;
         });
@@ -39,7 +39,7 @@ impl Stage {
         let coordinator = faults.wait_for_stable_leader(ShardId::META).await.expect("all is well").leader;
         let remote = (coordinator + 1) % cluster.machines.len();
         cluster.network.make_fast();
-        cluster.machines.iter().for_each(|machine| machine.disk.set_sync_latency(Duration::from_millis(4)));
+        cluster.machines.iter().for_each(|machine| machine.hardware.disk.set_sync_latency(Duration::from_millis(4)));
         for (account, leader) in [coordinator, remote, coordinator].into_iter().enumerate() {
             cluster.transfer_leader(leader, cluster.keys.shard_of_key(account), leader).await;
         }

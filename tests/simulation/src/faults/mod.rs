@@ -30,7 +30,7 @@ use steadfast_sim::disk::TornWriteMode;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::SimCluster;
-use crate::cluster::machine::{CrashDiskEffect, SimMachine};
+use crate::cluster::machine::{CrashDiskEffect, ServerMachine};
 use crate::script::Line;
 
 mod commits;
@@ -92,9 +92,9 @@ impl FaultInjector {
             "ring" => self.cut_ring(),
             "freeze" => self.freeze_machine(machine),
             "slow-link" => self.slow_link(machine, other, amount),
-            "slow-disk" => self.machine(machine).disk.set_sync_latency(Duration::from_millis(amount)),
-            "fill-disk" => self.machine(machine).disk.set_free_bytes(amount),
-            "clock" => self.machine(machine).clock.skew_ms.store(number(2), Ordering::Relaxed),
+            "slow-disk" => self.machine(machine).hardware.disk.set_sync_latency(Duration::from_millis(amount)),
+            "fill-disk" => self.machine(machine).hardware.disk.set_free_bytes(amount),
+            "clock" => self.machine(machine).hardware.clock.skew_ms.store(number(2), Ordering::Relaxed),
             "transfer" => self.transfer_random_leader(machine).await,
             "split" | "merge" => Box::pin(self.reshard(machine, words[0] == "merge")).await,
             "trap" => Box::pin(self.run_random_scenario()).await,
@@ -115,7 +115,7 @@ impl FaultInjector {
         self.cluster.machines.len()
     }
 
-    fn machine(&self, machine: usize) -> &SimMachine {
+    fn machine(&self, machine: usize) -> &ServerMachine {
         &self.cluster.machines[machine]
     }
 
@@ -130,7 +130,7 @@ impl FaultInjector {
     /// Draws what a power cut makes of the writes that a machine has not synced.
     fn draw_tearing(&mut self, machine: usize) {
         let tearing = if self.random.random_bool(0.5) { TornWriteMode::Sectors } else { TornWriteMode::Garbage };
-        self.machine(machine).disk.set_tearing(tearing);
+        self.machine(machine).hardware.disk.set_tearing(tearing);
     }
 
     async fn start_machine(&mut self, machine: usize) {
@@ -138,7 +138,7 @@ impl FaultInjector {
             return;
         }
         // Free the disk before starting a process, as an operator would.
-        self.machine(machine).disk.set_free_bytes(u64::MAX);
+        self.machine(machine).hardware.disk.set_free_bytes(u64::MAX);
         self.add_note(&format!("start m{}", machine + 1));
         if let Err(why) = self.machine(machine).start().await {
             self.cluster.report_violation(format!("m{} does not start: {why}", machine + 1));
@@ -175,7 +175,7 @@ impl FaultInjector {
         let crash = self.random_crash_kind();
         self.draw_tearing(machine);
         self.add_note(&format!("{crash:?} m{} after {changes} changes", machine + 1));
-        let disk = self.machine(machine).disk.clone();
+        let disk = self.machine(machine).hardware.disk.clone();
         disk.die_after(changes);
         if self.machine(machine).process().is_none() && self.machine(machine).start().await.is_err() {
             self.add_note("died as it started");
@@ -193,7 +193,7 @@ impl FaultInjector {
         let crash = self.random_crash_kind();
         self.add_note(&format!("{crash:?} all"));
         let cluster = Arc::clone(&self.cluster);
-        let nodes: Vec<_> = cluster.machines.iter().map(SimMachine::cut_off_process).collect();
+        let nodes: Vec<_> = cluster.machines.iter().map(ServerMachine::cut_off_process).collect();
         for (machine, node) in cluster.machines.iter().zip(nodes) {
             self.cluster.report_if_error(machine.reap_process(node, crash).await);
         }
@@ -313,8 +313,8 @@ impl FaultInjector {
         self.cluster.network.clear_latency();
         for machine in self.cluster.machines.iter() {
             machine.thaw();
-            machine.disk.set_free_bytes(u64::MAX);
-            machine.disk.set_sync_latency(machine.sync_latency);
+            machine.hardware.disk.set_free_bytes(u64::MAX);
+            machine.hardware.disk.set_sync_latency(machine.sync_latency);
         }
     }
 }

@@ -120,7 +120,7 @@ impl FaultInjector {
         probes.start(4, led.leader, LEASE);
         for &other in &led.others {
             probes.start(2, other, ProbeRequestKind::Write);
-            self.machine(other).disk.set_sync_latency(Duration::ZERO);
+            self.machine(other).hardware.disk.set_sync_latency(Duration::ZERO);
         }
         self.sleep_random_ms(100..300).await;
         for other in (0..self.machine_count()).filter(|&other| other != led.leader) {
@@ -154,7 +154,7 @@ impl FaultInjector {
         let leader = led.leader;
         for &other in &led.others {
             let latency = Duration::from_millis(SLOW_VOTE_MS);
-            self.machine(other).disk.set_sync_latency(latency);
+            self.machine(other).hardware.disk.set_sync_latency(latency);
         }
         self.isolate(&[leader]);
         let elected = async {
@@ -174,7 +174,7 @@ impl FaultInjector {
         self.cut_both_ways(elected, voter);
         self.heal_both_ways(leader, voter);
         let usual = self.machine(voter).sync_latency;
-        self.machine(voter).disk.set_sync_latency(usual);
+        self.machine(voter).hardware.disk.set_sync_latency(usual);
         self.start_machine(voter).await;
         probes.start(2, leader, ProbeRequestKind::Write);
         probes.start(1, leader, READ);
@@ -193,7 +193,7 @@ impl FaultInjector {
             let delay_ms = self.random.random_range(50..95);
             for &other in &led.others {
                 self.slow_link(other, led.leader, delay_ms);
-                self.machine(other).disk.set_sync_latency(Duration::ZERO);
+                self.machine(other).hardware.disk.set_sync_latency(Duration::ZERO);
                 probes.start(1, other, ProbeRequestKind::Write);
             }
             probes.start(5, led.leader, READ);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_codec::limits::RequestLimits;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, Slot, SlotMapEpoch, TtlMs};
+use steadfast_sim::machine::WALL_MS;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::cross_shard::sessions::sequential_key;
 use steadfast_state::commands::string::memcached::Item;
@@ -25,7 +26,6 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 use super::Rules;
 use super::locks::{Joined, LockMode, LockTable, OpenSession};
 use super::replies::{self, Dialect};
-use crate::cluster::machine::WALL_MS;
 use crate::names::{
     self, BACKUP_TTL_MS_MIN, Footprint, NAMESPACE_PREFIX, SESSIONS, SHORT_TTL_MS_MAX, STORING_COMMANDS,
 };

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::history::{
     HistoryPosition, HistoryRecord, SimCondition, SimHistory, SimOutcome, SimReadFreshness, SimRequest,
 };
-use crate::cluster::machine::{SimMachine, SimProcess};
+use crate::cluster::machine::{ServerMachine, SimProcess};
 
 /// How many clients there are.
 pub(crate) const CLIENTS: usize = 4;
@@ -45,7 +45,7 @@ pub(crate) const LATE: &str = "LATE";
 pub(crate) struct SimClient {
     number: usize,
     pub(crate) random: Xoshiro256PlusPlus,
-    pub(crate) machines: Arc<[SimMachine]>,
+    pub(crate) machines: Arc<[ServerMachine]>,
     pub(crate) history: Arc<SimHistory>,
     keys: Arc<SimKeyNames>,
     /// The last revision that the client knows of each of its keys.
@@ -55,7 +55,7 @@ pub(crate) struct SimClient {
 impl SimClient {
     pub(crate) fn new(
         (number, seed): (usize, u64),
-        machines: &Arc<[SimMachine]>,
+        machines: &Arc<[ServerMachine]>,
         history: &Arc<SimHistory>,
         keys: &Arc<SimKeyNames>,
     ) -> Self {

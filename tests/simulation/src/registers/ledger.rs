@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::client::{SimKeyNames, database};
 use super::history::SimHistory;
-use crate::cluster::machine::{SimMachine, SimProcess};
+use crate::cluster::machine::{ServerMachine, SimProcess};
 
 /// Account `n` is in the slot of key `n`.
 pub(crate) const ACCOUNTS: usize = 3;
@@ -75,7 +75,7 @@ pub(crate) enum ClerkRole {
 /// What the clerks saw.
 #[derive(Debug)]
 pub(crate) struct SimLedger {
-    machines: Arc<[SimMachine]>,
+    machines: Arc<[ServerMachine]>,
     history: Arc<SimHistory>,
     /// The keys of the tallies, then those of the balances.
     keys: Vec<String>,
@@ -132,7 +132,7 @@ impl LedgerRequest {
 }
 
 impl SimLedger {
-    pub(crate) fn new(machines: &Arc<[SimMachine]>, history: &Arc<SimHistory>, names: &SimKeyNames) -> Self {
+    pub(crate) fn new(machines: &Arc<[ServerMachine]>, history: &Arc<SimHistory>, names: &SimKeyNames) -> Self {
         let tags = (0..ACCOUNTS).map(|key| String::from_utf8_lossy(names.name(key).as_bytes()).into_owned());
         let keys = ["tally", "balance"].iter().flat_map(|what| tags.clone().map(move |tag| format!("{{{tag}}}{what}")));
         Self {
@@ -159,7 +159,7 @@ impl SimLedger {
 
     /// Returns whether a machine reads all accounts, by itself and through the coordinator. The latter waits until no
     /// shard of theirs has a prepared part.
-    pub(crate) async fn is_readable_at(&self, machine: &SimMachine) -> bool {
+    pub(crate) async fn is_readable_at(&self, machine: &ServerMachine) -> bool {
         let Some(process) = machine.process() else { return false };
         let read = |form| self.send_and_record(process.clone(), LedgerRequest::ReadAll(form), Duration::from_secs(2));
         read(RequestForm::Command).await && read(RequestForm::Transaction).await

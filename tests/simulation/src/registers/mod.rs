@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use self::client::{CLIENTS, KEYS, SimClient};
 use self::history::{SimReadFreshness, SimRequest};
 use self::ledger::ClerkRole;
-use crate::cluster::machine::SimMachine;
+use crate::cluster::machine::ServerMachine;
 use crate::cluster::{LOOK_INTERVAL, SimCluster};
 
 /// How long a cluster without faults may take until every node serves again.
@@ -64,7 +64,7 @@ impl SimCluster {
         }
     }
 
-    pub(crate) async fn check_nothing_is_prepared(&self, machine: &SimMachine) {
+    pub(crate) async fn check_nothing_is_prepared(&self, machine: &ServerMachine) {
         if !self.ledger.is_readable_at(machine).await {
             self.report_violation(format!("a node cannot read all accounts with all well: m{}", machine.index + 1));
         }

@@ -322,7 +322,7 @@ impl WalCrashSimulation {
 fn wal_crashes_lose_nothing_durable_and_resurrect_nothing() {
     for seed in 0..steadfast_sim::test_rounds(80) {
         let run = std::panic::AssertUnwindSafe(|| {
-            run_with_paused_time(seed, async {
+            simulate(seed, async {
                 let mut run = WalCrashSimulation::new(seed);
                 for _ in 0..10 {
                     run.run_until_crash().await;

@@ -52,7 +52,7 @@ fn reopen(disk: &SimDisk) -> Result<Wal, WalError> {
 
 #[test]
 fn wal_detects_every_flipped_bit() {
-    run_with_paused_time(11, async {
+    simulate(11, async {
         let mut disk = small_log().await;
         let all = batch_locations(&disk);
         assert!(14 < all.len() && all.iter().any(|(path, ..)| *path != all[0].0), "{all:?}");
@@ -86,7 +86,7 @@ fn wal_detects_every_flipped_bit() {
 
 #[test]
 fn wal_detects_every_file_truncation() {
-    run_with_paused_time(12, async {
+    simulate(12, async {
         let mut disk = small_log().await;
         let all = batch_locations(&disk);
         let last = all.last().expect("there is one").0.clone();
@@ -107,7 +107,7 @@ fn wal_detects_every_file_truncation() {
 
 #[test]
 fn wal_recovers_from_an_unsynced_torn_tail() {
-    run_with_paused_time(13, async {
+    simulate(13, async {
         for count in 0..600 {
             let disk = SimDisk::new(13);
             let node = start_wal(&disk, 1, SMALL).expect("it opens");
@@ -132,7 +132,7 @@ fn wal_recovers_from_an_unsynced_torn_tail() {
 
 #[test]
 fn wal_of_another_data_directory_is_refused() {
-    run_with_paused_time(14, async {
+    simulate(14, async {
         let disk = small_log().await;
         let other = WalHome { id: DirectoryId(0xd2), ..test_location(&disk, 2) };
         let refused = open_wal(&other, WalOpenMode::Reopen, SMALL).expect_err("it is not its own");
@@ -143,7 +143,7 @@ fn wal_of_another_data_directory_is_refused() {
 
 #[test]
 fn wal_refuses_a_copied_segment() {
-    run_with_paused_time(15, async {
+    simulate(15, async {
         let disk = small_log().await;
         let bytes = read_file(&disk, &segment_files(&disk)[0]);
         let copy = disk.create(&Path::new(LOG).join("copy")).expect("there is room");
@@ -155,7 +155,7 @@ fn wal_refuses_a_copied_segment() {
 
 #[test]
 fn wal_refuses_to_open_under_an_older_boot_number() {
-    run_with_paused_time(16, async {
+    simulate(16, async {
         let disk = small_log().await;
         let refused = open_wal(&test_location(&disk, 1), WalOpenMode::Reopen, SMALL).expect_err("it was used before");
         assert!(matches!(refused, WalError::Restored { .. }), "{refused}");
@@ -165,7 +165,7 @@ fn wal_refuses_to_open_under_an_older_boot_number() {
 
 #[test]
 fn first_start_never_erases_a_used_wal() {
-    run_with_paused_time(17, async {
+    simulate(17, async {
         let disk = small_log().await;
         let refused = open_wal(&test_location(&disk, 2), WalOpenMode::Create, SMALL).expect_err("it was in use");
         assert!(matches!(refused, WalError::Orphaned { .. }), "{refused}");
@@ -194,7 +194,7 @@ fn missing_wal_is_refused_if_the_node_has_an_identity() {
 
 #[test]
 fn wal_refuses_a_newer_format_version() {
-    run_with_paused_time(19, async {
+    simulate(19, async {
         let disk = small_log().await;
         let path = segment_files(&disk)[0].clone();
         let file = disk.open(&path).expect("it is there");
@@ -206,7 +206,7 @@ fn wal_refuses_a_newer_format_version() {
 
 #[test]
 fn wal_recovery_does_not_mistake_a_value_for_a_batch() {
-    run_with_paused_time(20, async {
+    simulate(20, async {
         // A forger knows everything but the secret: the directory's id, the segment and the block
         // that the value will lie at. It claims that very much was synced.
         let disk = SimDisk::new(20);
@@ -250,7 +250,7 @@ fn salvaged(disk: &SimDisk, shard: u32, snapshot: Option<LogPosition>) -> Option
 
 #[test]
 fn stopped_nodes_log_is_read_up_to_any_damaged_batch_and_after_a_snapshot_beyond_it() {
-    run_with_paused_time(16, async {
+    simulate(16, async {
         let disk = SimDisk::new(16);
         let node = start_wal(&disk, 1, WalConfig { segments_max: Some(8), ..SMALL }).expect("it opens");
         // Smaller entries would be moved to the last segment.

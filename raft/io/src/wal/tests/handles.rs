@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn wal_entries_are_visible_at_once_and_callbacks_run_after_the_sync() {
-    run_with_paused_time(1, async {
+    simulate(1, async {
         let disk = SimDisk::new(1);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
         let log = node.group_log(1);
@@ -28,7 +28,7 @@ fn wal_entries_are_visible_at_once_and_callbacks_run_after_the_sync() {
 
 #[test]
 fn wal_appends_during_a_sync_share_the_next_sync() {
-    run_with_paused_time(2, async {
+    simulate(2, async {
         let disk = SimDisk::new(2);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
         append_durably(&node.group_log(1), vec![text_entry(1, 0, "warm")]).await;
@@ -52,7 +52,7 @@ fn wal_appends_during_a_sync_share_the_next_sync() {
 
 #[test]
 fn wal_records_without_a_waiter_are_not_synced() {
-    run_with_paused_time(3, async {
+    simulate(3, async {
         let disk = SimDisk::new(3);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
         let log = node.group_log(1);
@@ -80,7 +80,7 @@ fn wal_records_without_a_waiter_are_not_synced() {
 
 #[test]
 fn large_wal_appends_are_split_and_called_back_once() {
-    run_with_paused_time(4, async {
+    simulate(4, async {
         let disk = SimDisk::new(4);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
         let (count, done) = counting_callback();
@@ -99,7 +99,7 @@ fn large_wal_appends_are_split_and_called_back_once() {
 #[test]
 #[should_panic(expected = "does not follow")]
 fn appending_with_an_index_gap_panics() {
-    run_with_paused_time(5, async {
+    simulate(5, async {
         let node = start_wal(&SimDisk::new(5), 1, SMALL).expect("it opens");
         append_durably(&node.group_log(1), vec![text_entry(1, 0, "a")]).await;
         append_durably(&node.group_log(1), vec![text_entry(1, 2, "c")]).await;
@@ -118,7 +118,7 @@ async fn purged_log(disk: &SimDisk) -> RunningWal {
 
 #[test]
 fn wal_started_from_an_older_snapshot_restores_purged_entries() {
-    run_with_paused_time(6, async {
+    simulate(6, async {
         let disk = SimDisk::new(6);
         let node = purged_log(&disk).await;
         node.stop().await;
@@ -143,7 +143,7 @@ fn wal_started_from_an_older_snapshot_restores_purged_entries() {
 
 #[test]
 fn a_log_that_ends_before_its_snapshot_is_emptied() {
-    run_with_paused_time(7, async {
+    simulate(7, async {
         let disk = SimDisk::new(7);
         let node = purged_log(&disk).await;
         append_vote(&node.group_log(1)).await;
@@ -167,7 +167,7 @@ fn a_log_that_ends_before_its_snapshot_is_emptied() {
 
 #[test]
 fn a_conflicting_entry_at_the_snapshot_empties_the_log() {
-    run_with_paused_time(8, async {
+    simulate(8, async {
         let disk = SimDisk::new(8);
         let node = purged_log(&disk).await;
         node.group_log(1).reconcile_with_snapshot(Some(log_position(3, 12))).await.expect("it reads");
@@ -189,7 +189,7 @@ async fn append_vote(log: &GroupLog) {
 
 #[test]
 fn wal_keeps_the_vote_of_a_dropped_raft_group() {
-    run_with_paused_time(9, async {
+    simulate(9, async {
         let disk = SimDisk::new(9);
         let node = purged_log(&disk).await;
         append_vote(&node.group_log(1)).await;
@@ -206,7 +206,7 @@ fn wal_keeps_the_vote_of_a_dropped_raft_group() {
 
 #[test]
 fn a_failed_sync_closes_the_log_and_runs_no_callback() {
-    run_with_paused_time(10, async {
+    simulate(10, async {
         let disk = SimDisk::new(10);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
         append_durably(&node.group_log(1), vec![text_entry(1, 0, "a")]).await;
@@ -236,7 +236,7 @@ fn wal_writer_thread_writes_to_a_real_disk() {
         let place = WalHome { disk: Arc::clone(&disk), directory, id: ID, boot: BootNumber(boot) };
         let (wal, writer) = open_wal(&place, start, SMALL).expect("it opens");
         let (batches, thread) = (wal.stats().batches, writer.spawn_thread());
-        run_with_paused_time(boot, async {
+        simulate(boot, async {
             let log = wal.group_log(group_id(1));
             let found = log.entries(0..9, u64::MAX).await.expect("the disk works");
             assert_eq!(found.len() as u64, boot - 1);

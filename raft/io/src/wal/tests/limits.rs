@@ -21,7 +21,7 @@ async fn append_and_purge(node: &RunningWal, shard: u32, index: u64, bytes: usiz
 
 #[test]
 fn wal_segment_files_are_reused() {
-    run_with_paused_time(21, async {
+    simulate(21, async {
         let disk = SimDisk::new(21);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
         for index in 0..200 {
@@ -35,7 +35,7 @@ fn wal_segment_files_are_reused() {
 
 #[test]
 fn a_busy_log_fills_its_next_segment_twice_as_fast_as_it_writes() {
-    run_with_paused_time(31, async {
+    simulate(31, async {
         let part_bytes = limits::SEGMENT_FILL_BYTES as u64;
         let config = WalConfig { segment_bytes: 8 * part_bytes, memory_bytes_max: 64 << 20, ..SMALL };
         let node = start_wal(&SimDisk::new(31), 1, config).expect("it opens");
@@ -62,7 +62,7 @@ fn a_busy_log_fills_its_next_segment_twice_as_fast_as_it_writes() {
 
 #[test]
 fn idle_raft_group_does_not_pin_wal_segments() {
-    run_with_paused_time(22, async {
+    simulate(22, async {
         let disk = SimDisk::new(22);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
         // Of the quiet group's entries, some are purged and must be read back from the disk.
@@ -86,7 +86,7 @@ fn idle_raft_group_does_not_pin_wal_segments() {
 
 #[test]
 fn a_group_that_never_snapshots_is_reported_and_fills_the_log() {
-    run_with_paused_time(23, async {
+    simulate(23, async {
         let disk = SimDisk::new(23);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
         let pressure = node.wal.watch_snapshot_demand();
@@ -124,7 +124,7 @@ fn a_group_that_never_snapshots_is_reported_and_fills_the_log() {
 
 #[test]
 fn wal_asks_raft_groups_to_snapshot_one_at_a_time() {
-    run_with_paused_time(26, async {
+    simulate(26, async {
         let config = WalConfig { segments_max: Some(100), memory_bytes_max: 300_000, ..SMALL };
         let node = start_wal(&SimDisk::new(26), 1, config).expect("it opens");
         let pressure = node.wal.watch_snapshot_demand();
@@ -181,7 +181,7 @@ async fn allowed_segments(free: u64) -> u64 {
 
 #[test]
 fn the_log_may_grow_with_the_data_where_the_disk_has_room() {
-    run_with_paused_time(29, async {
+    simulate(29, async {
         // The data takes 16 segments, and the log three times as many, capped by the setting. At twice that it is full.
         assert_eq!(allowed_segments(1_000).await, 2 * 40);
         // Snapshots need room for twice the data. The log may use the rest.
@@ -228,7 +228,7 @@ async fn segments_at_demand(free: u64, wanted: fn(&GroupsDueForSnapshot) -> bool
 
 #[test]
 fn the_log_asks_for_snapshots_before_it_takes_their_room_on_the_disk() {
-    run_with_paused_time(30, async {
+    simulate(30, async {
         let is_pinned = |demand: &GroupsDueForSnapshot| !demand.pinning.is_empty();
         assert_eq!(segments_at_demand(1_000, is_pinned).await, 40 + 1);
         let segments = segments_at_demand(32 + 20, is_pinned).await;
@@ -238,7 +238,7 @@ fn the_log_asks_for_snapshots_before_it_takes_their_room_on_the_disk() {
 
 #[test]
 fn the_log_asks_for_no_snapshot_that_would_not_fit() {
-    run_with_paused_time(32, async {
+    simulate(32, async {
         let disk = SimDisk::new(32);
         let node = start_wal(&disk, 1, WalConfig { segments_max: Some(40), ..SMALL }).expect("it opens");
         node.group_log(1).note_snapshot_index_and_size(None, 1 << 20).await.expect("it runs");
@@ -262,7 +262,7 @@ fn the_log_asks_for_no_snapshot_that_would_not_fit() {
 
 #[test]
 fn snapshots_are_urgent_before_writes_slow_down() {
-    run_with_paused_time(31, async {
+    simulate(31, async {
         assert_eq!(segments_at_demand(1_000, |demand| demand.is_urgent).await, 40 * 5 / 4 + 1);
     });
 }
@@ -286,7 +286,7 @@ fn snapshots_are_urgent_well_past_the_replay_bound_or_after_damage() {
 
 #[test]
 fn wal_memory_is_bounded_and_leaders_leave_some_to_followers() {
-    run_with_paused_time(24, async {
+    simulate(24, async {
         let config = WalConfig { segments_max: Some(100), memory_bytes_max: 200_000, ..SMALL };
         let disk = SimDisk::new(24);
         let node = start_wal(&disk, 1, config).expect("it opens");
@@ -316,7 +316,7 @@ fn wal_memory_is_bounded_and_leaders_leave_some_to_followers() {
 
 #[test]
 fn wal_reservation_holds_space_until_dropped() {
-    run_with_paused_time(25, async {
+    simulate(25, async {
         let config = WalConfig { segments_max: Some(100), memory_bytes_max: 200_000, ..SMALL };
         let node = start_wal(&SimDisk::new(25), 1, config).expect("it opens");
         let first = node.wal.reserve_for_proposal(100_000).expect("there is room");
@@ -328,7 +328,7 @@ fn wal_reservation_holds_space_until_dropped() {
 
 #[test]
 fn a_full_disk_refuses_entries_but_accepts_votes() {
-    run_with_paused_time(26, async {
+    simulate(26, async {
         let disk = SimDisk::new(26);
         let config = WalConfig { segments_max: Some(50), ..SMALL };
         let node = start_wal(&disk, 1, config).expect("it opens");
@@ -377,7 +377,7 @@ fn a_full_disk_refuses_entries_but_accepts_votes() {
 /// Without inodes, or beyond a quota, a disk seems to have room until a file is created.
 #[test]
 fn wal_treats_a_disk_that_cannot_create_files_as_full() {
-    run_with_paused_time(27, async {
+    simulate(27, async {
         let disk = SimDisk::new(27);
         let config = WalConfig { segments_max: Some(50), ..SMALL };
         let node = start_wal(&disk, 1, config).expect("it opens");
@@ -410,7 +410,7 @@ fn writes_blocked_by_a_full_disk_resume_when_space_returns() {
         (frozen(Errno::ROFS), WalFullError::Disk),
         (frozen(Errno::DQUOT), WalFullError::Disk),
     ] {
-        run_with_paused_time(28, async {
+        simulate(28, async {
             let disk = SimDisk::new(28);
             let node = start_wal(&disk, 1, SMALL).expect("it opens");
             append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;

@@ -18,8 +18,9 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LeaderTerm, ReplicaId, ShardId, WalSequence};
 use steadfast_sim::disk::SimDisk;
+use steadfast_sim::simulate;
 use steadfast_sys::disk::Disk;
-use steadfast_sys::runtime::{Task, spawn, with_seed};
+use steadfast_sys::runtime::{Task, spawn};
 
 use super::*;
 
@@ -125,13 +126,6 @@ async fn append_durably(log: &GroupLog, entries: Vec<LogEntry>) {
     let done = Box::new(move || sender.send(()).expect("the test waits"));
     log.append(entries, done).await.expect("the writer runs");
     durable.await.expect("the disk works");
-}
-
-/// Runs a test on its own runtime, with paused time.
-fn run_with_paused_time<F: Future>(seed: u64, test: F) -> F::Output {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_time().start_paused(true).build().expect("a runtime");
-    runtime.block_on(with_seed(seed, test))
 }
 
 fn segment_files(disk: &SimDisk) -> Vec<PathBuf> {

@@ -35,7 +35,7 @@ async fn force_segment_reuse(node: &RunningWal, from: u64) {
 
 #[test]
 fn recent_entries_come_from_memory_and_older_ones_from_disk() {
-    run_with_paused_time(31, async {
+    simulate(31, async {
         let disk = SimDisk::new(31);
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
         let entries = distinct_entries(1, 0..200);
@@ -54,7 +54,7 @@ fn recent_entries_come_from_memory_and_older_ones_from_disk() {
 
 #[test]
 fn wal_caches_few_entries_once_they_are_old() {
-    run_with_paused_time(33, async {
+    simulate(33, async {
         let config = WalConfig { segment_bytes: 16 << 20, memory_bytes_max: 64 << 20, ..SMALL };
         let node = start_wal(&SimDisk::new(33), 1, config).expect("it opens");
         let entries: Vec<_> = (0..9).map(|index| sized_entry(1, index, 500_000)).collect();
@@ -70,7 +70,7 @@ fn wal_caches_few_entries_once_they_are_old() {
 
 #[test]
 fn wal_segment_being_read_is_not_reused() {
-    run_with_paused_time(32, async {
+    simulate(32, async {
         let disk = SimDisk::new(32);
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
         let (log, entries) = (node.group_log(1), distinct_entries(1, 0..20));
@@ -95,7 +95,7 @@ fn wal_segment_being_read_is_not_reused() {
 
 #[test]
 fn entries_purged_or_truncated_during_a_read_are_not_returned() {
-    run_with_paused_time(33, async {
+    simulate(33, async {
         let disk = SimDisk::new(33);
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
         let (log, entries) = (node.group_log(1), distinct_entries(1, 0..40));
@@ -133,7 +133,7 @@ fn entries_purged_or_truncated_during_a_read_are_not_returned() {
 /// A batch may hold entries, their truncation and their replacements; or the replacements come in a later one.
 #[test]
 fn wal_returns_the_last_entry_written_at_an_index() {
-    run_with_paused_time(34, async {
+    simulate(34, async {
         let disk = SimDisk::new(34);
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
         let log = node.group_log(1);
@@ -158,7 +158,7 @@ fn wal_returns_the_last_entry_written_at_an_index() {
 /// Freeing a segment relocates entries, and a full disk may delay that write for long.
 #[test]
 fn wal_entries_stay_readable_while_their_relocation_is_blocked() {
-    run_with_paused_time(35, async {
+    simulate(35, async {
         let disk = SimDisk::new(35);
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
         let entries = distinct_entries(1, 0..9);
@@ -177,7 +177,7 @@ fn wal_entries_stay_readable_while_their_relocation_is_blocked() {
 
 #[test]
 fn corrupt_entries_on_disk_are_not_returned() {
-    run_with_paused_time(36, async {
+    simulate(36, async {
         let disk = SimDisk::new(36);
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
         append_each(&node.group_log(1), &distinct_entries(1, 0..9)).await;

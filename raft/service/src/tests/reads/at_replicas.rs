@@ -187,7 +187,7 @@ fn followers_own_clock_does_not_expire_keys_early() {
     with_lease_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
         a.put_with_ttl(60_000).await;
         let hour_ms = 3_600_000;
-        b.clock.skew_ms.store(hour_ms, Ordering::Relaxed);
+        b.machine.clock.skew_ms.store(hour_ms, Ordering::Relaxed);
         let read = b.read_at_this_replica(PATIENCE).await.expect("the leader is in touch");
         assert_eq!(value_text(&read), "brief");
         b.pause_apply(Duration::from_secs(3)).await;

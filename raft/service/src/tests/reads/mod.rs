@@ -5,7 +5,6 @@ use steadfast_codec::types::Database;
 use steadfast_raft::node::api::{FoundKey, FreshnessGuarantee, ReadConsistency};
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::election::campaign::knob::set_guard_enabled;
-use steadfast_sys::runtime::RuntimeHandlePool;
 
 use super::stale::stale_consistency;
 use super::*;
@@ -19,54 +18,31 @@ pub(super) const LEASE: Duration = Duration::from_secs(6);
 pub(super) struct RestartableHost {
     number: usize,
     fabric: SimNetwork,
-    pub(super) disk: SimDisk,
-    pub(super) clock: Arc<SimClock>,
+    pub(super) machine: SimMachine,
     lease: Duration,
-    running: Option<(Node, Weak<dyn Disk>)>,
+    running: Option<Node>,
 }
 
 impl RestartableHost {
     fn new(fabric: &SimNetwork, number: usize, lease: Duration) -> Self {
-        let disk = SimDisk::new(number as u64);
-        disk.create_dir_all(Path::new("/data")).expect("there is room");
-        let clock = Arc::new(SimClock::new(1_800_000_000_000));
-        Self { number, fabric: fabric.clone(), disk, clock, lease, running: None }
+        let machine = SimMachine::new(&format!("m{number}"), SimDisk::new(number as u64));
+        Self { number, fabric: fabric.clone(), machine, lease, running: None }
     }
 
     async fn start(&mut self) {
-        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let life = Arc::downgrade(&disk);
-        let snapshots = PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
-        let seams = NodeIo {
-            memory: None,
-            threads: RuntimeHandlePool::default(),
-            clock: Arc::<SimClock>::clone(&self.clock),
-            disk,
-            net: Arc::new(self.fabric.host_network(&format!("m{}", self.number))),
-            snapshots: Arc::new(snapshots.expect("there is room")),
+        let io = self.machine.start_process(&self.fabric).await.expect("there is room");
+        let settings = NodeTuning {
+            segment_bytes: 1 << 20,
+            election_min: self.lease / 2,
+            election_max: self.lease,
+            ..NodeTuning::default()
         };
-        let config = NodeConfig {
-            formation: None,
-            data: PathBuf::from("/data"),
-            peer_listen: host_address(self.number),
-            peer_advertise: host_address(self.number),
-            http_advertise: format!("http://m{}:7301", self.number),
-            seeds: Vec::new(),
-            zone: None,
-            token: Default::default(),
-            settings: NodeTuning {
-                segment_bytes: 1 << 20,
-                election_min: self.lease / 2,
-                election_max: self.lease,
-                ..NodeTuning::default()
-            },
-        };
-        let node = Node::start(config, seams).await.expect("it starts");
-        self.running = Some((node, life));
+        let config = NodeConfig { settings, ..self.machine.node_config() };
+        self.running = Some(Node::start(config, io).await.expect("it starts"));
     }
 
     pub(super) fn node(&self) -> &Node {
-        &self.running.as_ref().expect("it runs").0
+        self.running.as_ref().expect("it runs")
     }
 
     pub(super) fn shard(&self) -> Shard {
@@ -75,14 +51,12 @@ impl RestartableHost {
 
     /// Dies and comes back, as far as it ever told anyone and wrote down.
     pub(super) async fn crash_and_restart(&mut self) {
-        let (node, life) = self.running.take().expect("it runs");
+        let node = self.running.take().expect("it runs");
         self.fabric.crash_host(&format!("m{}", self.number));
         node.stop_without_handover().await;
         drop(node);
-        while 0 < life.strong_count() {
-            sleep(Duration::from_millis(1)).await;
-        }
-        self.disk.kill_process();
+        self.machine.wait_for_exit().await;
+        self.machine.disk.kill_process();
         self.start().await;
     }
 
@@ -120,12 +94,7 @@ pub(super) fn with_lease_cluster<F: Future<Output = ()>>(
     leases: [Duration; 3],
     test: impl FnOnce([RestartableHost; 3], SimNetwork) -> F,
 ) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .expect("a runtime needs nothing");
-    runtime.block_on(runtime::with_seed(1, async {
+    steadfast_sim::simulate(1, async {
         let fabric = SimNetwork::new(1);
         let mut machines = std::array::from_fn(|n| RestartableHost::new(&fabric, n, leases[n]));
         for machine in &mut machines {
@@ -140,7 +109,7 @@ pub(super) fn with_lease_cluster<F: Future<Output = ()>>(
         machines.swap(0, leader.expect("somebody just led"));
         sleep(Duration::from_secs(3)).await;
         test(machines, fabric).await;
-    }));
+    });
 }
 
 fn cut_one_way(fabric: &SimNetwork, from: &RestartableHost, to: &RestartableHost) {
@@ -187,7 +156,7 @@ fn leader_uses_the_shortest_lease_that_a_voter_announced() {
 #[test]
 fn machine_suspend_voids_the_lease_until_the_next_round() {
     with_lease_cluster([LEASE; 3], |[a, b, c], fabric| async move {
-        a.clock.simulate_suspend(60_000);
+        a.machine.clock.simulate_suspend(60_000);
         let confirmed = a.read(ReadConsistency::Lease, PATIENCE).await;
         assert_eq!(confirmed, Ok(("old".to_owned(), FreshnessGuarantee::Linearizable)), "it was confirmed");
         sleep(Duration::from_secs(1)).await;
@@ -195,7 +164,7 @@ fn machine_suspend_voids_the_lease_until_the_next_round() {
         cut_both_ways(&fabric, &a, &b);
         cut_both_ways(&fabric, &a, &c);
         assert_eq!(a.lease_read().await, Ok(("old".to_owned(), FreshnessGuarantee::Lease)));
-        a.clock.simulate_suspend(60_000);
+        a.machine.clock.simulate_suspend(60_000);
         a.lease_read().await.expect_err("who knows who leads by now");
     });
 }
