@@ -32,7 +32,6 @@ mod directory;
 mod follow;
 mod help;
 mod http;
-mod items;
 mod listener;
 mod memcached;
 mod memory;

@@ -5,14 +5,14 @@ use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use steadfast_backup::format::FileMark;
+use steadfast_backup::reader::BackupReader;
 use steadfast_raft::node::{Formation, NodeTuning};
 use steadfast_service::Node;
-use steadfast_service::backup::FileMark;
 use steadfast_sys::net::{PeerAddress, PeerNetwork};
 
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
-use crate::backup::file::BackupReader;
 pub use crate::backup::restore::RestoreRequests;
 use crate::backup::restore::compose::compose;
 use crate::config::{ServerFlags, ValidatedConfig};

@@ -3,6 +3,8 @@
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use steadfast_backup::format::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, compress};
+use steadfast_backup::reader::BackupReader;
 use steadfast_cli::command::stderr::{print_stderr, progress_bar};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
@@ -13,14 +15,13 @@ use steadfast_cli::output::style::TerminalStyle;
 use steadfast_client::Client;
 use steadfast_client::api::backup::StoredBackup;
 use steadfast_codec::types::{LogTime, ShardId};
-use steadfast_service::backup::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, compress};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::clock::{Clock, SystemClock};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::archive::name::ArchivedName;
 use super::archive::{Archive, IncomingFile, parse_retention};
-use super::file::BackupReader;
+use super::description::describe;
 use super::pending::PendingFile;
 use super::stopped::StoppedCluster;
 
@@ -269,6 +270,6 @@ impl BackupWriter {
                 Some(archive.place().join(archive.store(incoming, &checked.summary)?.to_string()))
             }
         };
-        Ok(checked.describe(path.as_deref()))
+        Ok(describe(&checked, path.as_deref()))
     }
 }

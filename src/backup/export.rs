@@ -2,6 +2,7 @@
 
 use std::io::{self, BufWriter, Write};
 
+use steadfast_backup::lines::export::key_lines;
 use steadfast_cli::command::CliError;
 use steadfast_cli::command::export::ExportCliArgs;
 use steadfast_cli::output::CliCommandResult;
@@ -12,7 +13,6 @@ use steadfast_codec::types::Database;
 use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::stopped::StoppedCluster;
-use crate::items;
 
 /// Bytes of lines that are written at a time.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -46,7 +46,7 @@ fn write_export(
         let dbs = Database::all().filter(|it| db.is_none_or(|db| db == it.number()));
         let mut count = 0;
         for stored in dbs.flat_map(|db| state.scan(db, prefix, b"")).filter_map(|(_, stored)| stored) {
-            items::key_lines(stored, state.now()).try_for_each(|line| write_line(&mut out, &line))?;
+            key_lines(stored, state.now()).try_for_each(|line| write_line(&mut out, &line))?;
             count += 1;
         }
         Ok(count)

@@ -3,8 +3,8 @@
 
 mod archive;
 pub(crate) mod create;
+mod description;
 pub(crate) mod export;
-pub(crate) mod file;
 mod lost_nodes;
 pub(crate) mod namespaces;
 mod pending;

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
@@ -21,7 +22,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::archive::name::{ArchivedName, format_instant};
 use super::archive::{Archive, chain, parse_retention};
-use super::file::{BackupReader, CheckedBackup};
 
 pub(crate) const HELP: &str = "\
 Copies the cluster, and then every few seconds what has changed, until it is stopped. Each step ends at a

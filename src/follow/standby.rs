@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 
 use bytes::Bytes;
+use steadfast_backup::reader::{BackupPart, BackupReader, CheckedBackup};
 use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
@@ -28,7 +29,6 @@ use tokio::time::{Instant, sleep_until};
 
 use super::checkpoint::{Checkpoint, Position, StagedFile, StandbyPosition};
 use super::replayer::{BATCH_BYTES, BATCH_CALLS, FollowingCluster, ReplayError, Replayer};
-use crate::backup::file::{BackupPart, BackupReader, CheckedBackup};
 use crate::backup::stream::{DownloadError, Outage, StreamFlags, download};
 
 const PIECE_BYTES: u64 = 512 << 10;

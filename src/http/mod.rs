@@ -34,7 +34,6 @@ use steadfast_sys::runtime::{Task, spawn};
 
 use self::activity::NodeActivity;
 pub(crate) use self::app::HttpSharedState;
-pub(crate) use self::bulk::check_line as check_import_line;
 pub(crate) use self::capacity::FILES_WANTED;
 use self::capacity::HttpResourceBudgets;
 pub(crate) use self::departed::answer_as_departed;

@@ -5,6 +5,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use bytes::Bytes;
+use steadfast_client::api::key::parse_text_or_base64;
 use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
@@ -12,7 +13,6 @@ use steadfast_service::keys::all_keys::{DeletePrefixError, DeletePrefixResult};
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
-use super::kv::ops;
 use super::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use super::query::{QueryParam, QueryParams};
 use super::response::{HttpHandlerResult, json_response, write_outcome_label};
@@ -66,7 +66,7 @@ pub(super) async fn handle_delete_prefix(
 fn parse_prefix_body(bytes: &[u8]) -> Result<Bytes, Box<Problem>> {
     let DeletePrefixRequest { prefix, prefix64 } = body::parse_json_object(bytes, EXAMPLE)?;
     let refuse = |detail: String| ErrorCode::BadKey.with_title("Invalid prefix", detail, EXAMPLE);
-    let prefix = ops::parse_text_or_base64(prefix, prefix64, "prefix").map_err(refuse)?;
+    let prefix = parse_text_or_base64(prefix, prefix64, "prefix").map_err(refuse)?;
     match prefix.len() {
         0 => Err(refuse("it is empty; to delete all keys, use FLUSHALL on the Redis port".into())),
         1..=limits::KEY_BYTES_MAX => Ok(prefix),

@@ -4,6 +4,7 @@
 //! reply cannot say what has no form in it, so the node logs that.
 
 use anyhow::Context;
+use steadfast_backup::rdb::{RdbConverter, RdbSelection};
 use steadfast_codec::limits;
 use steadfast_service::Node;
 use steadfast_service::admin::backup::{BackupKind, BackupStream};
@@ -15,7 +16,6 @@ use tokio::time::Instant;
 use super::clients::RedisClientDisconnected;
 use super::reply::{RespVersion, request_error_reply};
 use super::wire::BufferedRedisConnection;
-use crate::backup::rdb::{RdbConverter, RdbSelection};
 
 pub(super) async fn send_rdb_file(
     node: &Node,

@@ -7,9 +7,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use steadfast_backup::format::{BackedUpShard, BackupBlock, BackupHeader};
 use steadfast_codec::Encode;
 use steadfast_codec::types::{ReleaseVersion, Revision, ShardId};
-use steadfast_service::backup::{BackedUpShard, BackupBlock, BackupHeader};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::eventually;

@@ -61,7 +61,8 @@ const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "
 
 /// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
-    ("steadfast", "bench cli client cluster codec io jepsen lua raft rdb service state sys"),
+    ("steadfast", "backup bench cli client cluster codec io jepsen lua raft rdb service state sys"),
+    ("steadfast-backup", "client codec rdb state sys"),
     ("steadfast-bench", "cli"),
     ("steadfast-cli", "client rdb"),
     ("steadfast-cluster", "codec io raft state sys"),
@@ -69,7 +70,7 @@ const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast-jepsen", "cli"),
     ("steadfast-lua", "codec state"),
     ("steadfast-raft", "codec io lua state sys"),
-    ("steadfast-service", "cluster codec io lua raft state sys"),
+    ("steadfast-service", "backup cluster codec io lua raft state sys"),
     ("steadfast-sim", "codec io raft sys"),
     ("steadfast-state", "codec rdb"),
     ("steadfast-sys", "codec"),

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+pub use steadfast_client::api::skipped;
 
 use self::cache::{CacheStatsReport, TopKeysReport};
 use self::data::KeyCommandOutput;
@@ -29,7 +30,6 @@ mod json;
 pub(crate) mod membership;
 pub mod offline_export;
 pub(crate) mod sessions;
-pub mod skipped;
 pub mod style;
 mod table;
 mod topology;

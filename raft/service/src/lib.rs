@@ -15,7 +15,6 @@
 
 pub mod access;
 pub mod admin;
-pub mod backup;
 pub mod commands;
 pub(crate) mod dispatch;
 pub mod events;

@@ -57,7 +57,7 @@ pub(crate) fn unneeded(files: &[ArchivedName], oldest_ms: u64) -> Vec<ArchivedNa
 
 #[cfg(test)]
 mod tests {
-    use steadfast_service::backup::FileMark;
+    use steadfast_backup::format::FileMark;
 
     use super::*;
 

@@ -9,9 +9,9 @@ use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use steadfast_backup::format::BackupSummary;
 use steadfast_cli::command::tool::find_tool_executable;
 use steadfast_client::api::duration::parse_ms;
-use steadfast_service::backup::BackupSummary;
 use tempfile::TempDir;
 
 use self::name::ArchivedName;

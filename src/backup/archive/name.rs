@@ -10,8 +10,8 @@
 
 use std::fmt;
 
+use steadfast_backup::format::{BackupSummary, FileMark};
 use steadfast_client::api::units::format_utc;
-use steadfast_service::backup::{BackupSummary, FileMark};
 use time::OffsetDateTime;
 use time::format_description::well_known::{Iso8601, Rfc3339};
 

@@ -6,13 +6,13 @@ use std::io::{self, BufWriter, Seek, Write};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use steadfast_backup::format::{BackupBlock, BackupEncoder, BackupHeader};
+use steadfast_backup::reader::{BackupPart, BackupReader, CheckedBackup};
 use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
-use steadfast_service::backup::{BackupBlock, BackupEncoder, BackupHeader};
 use steadfast_state::machine::changes::ReplayedKeys;
 
 use crate::backup::create::shard_blocks;
-use crate::backup::file::{BackupPart, BackupReader, CheckedBackup};
 
 /// About how many bytes of keys are in memory at once.
 const PASS_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 512 << 20 };

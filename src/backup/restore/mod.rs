@@ -7,6 +7,10 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use steadfast_backup::format::BackupFileError;
+use steadfast_backup::lines::export::key_lines;
+use steadfast_backup::lines::import::check_import_line;
+use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use steadfast_cli::command::stderr::{print_stderr, progress_bar};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
@@ -17,17 +21,14 @@ use steadfast_client::api::backup::{CheckRestoreRequest, FinishRestoreRequest, R
 use steadfast_client::api::problem::code;
 use steadfast_codec::types::LogTime;
 use steadfast_service::admin::restore::ClusterSettings;
-use steadfast_service::backup::BackupFileError;
 use steadfast_sys::clock::{Clock, SystemClock};
 
 use self::input::BackupInput;
 use self::part::Part;
 use self::room::Footprint;
 use self::transfer::Transfer;
-use super::file::{BackupReader, CheckedBackup};
+use super::description::describe;
 use super::namespaces::namespace_warnings;
-use crate::http::check_import_line;
-use crate::items;
 
 mod archived;
 pub(crate) mod compose;
@@ -205,7 +206,7 @@ impl RestoreFlags {
             Err(CliError::Client(error)) if error.has_code(code::RESTORE_REFUSED) => return Err(error.into()),
             Err(error) => (None, Vec::new(), vec![format!("no cluster's limits and memory were checked: {error}")]),
         };
-        Ok(BackupOutput::Checked { backup: surveyed.checked.describe(Some(file)), fits_cluster, nodes, notes })
+        Ok(BackupOutput::Checked { backup: describe(&surveyed.checked, Some(file)), fits_cluster, nodes, notes })
     }
 
     async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
@@ -223,7 +224,7 @@ impl RestoreFlags {
         let client = client.bypassing_balancers(&target.routing).await;
         let mut transfer = Transfer::start(&client, &surveyed.checked).await?;
         notes.iter().for_each(|note| print_stderr(&format!("warning: {note}")));
-        let (backup, bar) = (surveyed.checked.describe(Some(file)), progress_bar(PROGRESS_TEMPLATE, globals.quiet));
+        let (backup, bar) = (describe(&surveyed.checked, Some(file)), progress_bar(PROGRESS_TEMPLATE, globals.quiet));
         bar.set_length(backup.keys);
         let sent = transfer.send_keys(input.read_from_start(), |stored| bar.inc(stored)).await;
         bar.finish_and_clear();
@@ -247,7 +248,7 @@ pub(super) fn survey(input: &mut impl Read, now: LogTime) -> io::Result<Surveyed
     let mut text = Vec::new();
     while let Some(next) = reader.read_keys(input)? {
         for stored in &next.keys {
-            for line in items::key_lines(stored, next.now) {
+            for line in key_lines(stored, next.now) {
                 text.clear();
                 line.push_to(&mut text);
                 check_import_line(&text, &mut needs).map_err(|why| {

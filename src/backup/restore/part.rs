@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use steadfast_backup::reader::{BackedUpKeys, BackupReader};
 use steadfast_cli::command::CliError;
 use steadfast_cli::command::change::prompt_yes_no;
 use steadfast_cli::command::stderr::print_stderr;
@@ -22,7 +23,6 @@ use steadfast_state::machine::StoredKeyValue;
 
 use super::input::RepeatableInput;
 use super::transfer::{import_bodies, repeat_through_failovers};
-use crate::backup::file::{BackedUpKeys, BackupReader};
 
 const NAMES_SHOWN: usize = 5;
 const CONCURRENT_DELETES: usize = 32;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use steadfast_backup::reader::CheckedBackup;
 use steadfast_cli::command::CliError;
 use steadfast_cli::output::backup::RestoredShare;
 use steadfast_client::api::backup::RestoreTarget;
@@ -14,7 +15,6 @@ use steadfast_state::entry::namespace::NamespaceTable;
 use steadfast_state::keyspace::accounted_bytes;
 use steadfast_state::machine::StoredKeyValue;
 
-use crate::backup::file::CheckedBackup;
 use crate::memory::OVERSHOOT_DIVISOR;
 
 /// What a backup's keys count against `memory_max` and quotas.

@@ -10,6 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use steadfast_backup::lines::export::key_lines;
+use steadfast_backup::reader::{BackedUpKeys, BackupReader, CheckedBackup};
 use steadfast_cli::command::CliError;
 use steadfast_cli::exit::Exit;
 use steadfast_client::api::backup::{FinishRestoreRequest, StartRestoreRequest};
@@ -19,9 +21,6 @@ use steadfast_client::{Client, ClientError};
 use steadfast_codec::Encode;
 use steadfast_service::admin::restore::ClusterSettings;
 use tokio::time::{Instant, sleep};
-
-use crate::backup::file::{BackedUpKeys, BackupReader, CheckedBackup};
-use crate::items;
 
 const REQUEST_LINES_MAX: usize = 8_192;
 const REQUEST_BYTES_MAX: usize = 2 << 20;
@@ -134,7 +133,7 @@ pub(in crate::backup) fn finish_request(backup: &CheckedBackup, attempt: u64) ->
 
 /// Returns the bodies of the imports that store these keys, which must be sent one after the other.
 pub(in crate::backup) fn import_bodies(keys: &BackedUpKeys) -> impl Iterator<Item = Bytes> {
-    let mut lines = keys.keys.iter().flat_map(|stored| items::key_lines(stored, keys.now));
+    let mut lines = keys.keys.iter().flat_map(|stored| key_lines(stored, keys.now));
     std::iter::from_fn(move || {
         let mut body = Vec::new();
         for line in lines.by_ref().take(REQUEST_LINES_MAX) {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use serde::Serialize;
 use serde_json::{Value, json};
+use steadfast_backup::reader::BackupReader;
 use steadfast_client::api::backup::{RestoreTarget, StartedRestore};
 use steadfast_client::api::routing::{Routing, Shard};
 use steadfast_codec::types::{Database, LogTime, NodeId, Slot, ValueMetadata};
@@ -17,7 +18,7 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::namespace::NamespaceConfig;
 use tokio::time::{Instant, sleep};
 
-use super::file::BackupReader;
+use super::description::describe;
 use super::restore::survey;
 use super::restore::transfer::{finish_request, import_bodies, start_request};
 use crate::http::fixture::{HttpTestConnection, run_test_without_token};
@@ -136,7 +137,7 @@ fn ephemeral_key_is_left_out_although_a_field_has_expired_since_its_last_write()
         sleep(Duration::from_secs(2)).await;
         backup = request(connection, "GET /v1/backup", "").await;
     });
-    assert_eq!(survey(&mut &backup[..], LogTime(0)).unwrap().checked.describe(None).keys, 2);
+    assert_eq!(describe(&survey(&mut &backup[..], LogTime(0)).unwrap().checked, None).keys, 2);
     assert_eq!(Vec::from_iter(keys_of(&backup, LogTime(0)).into_keys()), [(Database::ZERO, "lasting".into())]);
 }
 

@@ -20,6 +20,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
+use steadfast_backup::lines::export::{collection_lines, shift_field_deadline, string_line, with_expiry};
 use steadfast_client::api::bulk::{End, FORMAT, Line, Manifest, NDJSON};
 use steadfast_client::api::header;
 use steadfast_client::api::key::to_key64;
@@ -37,7 +38,6 @@ use crate::http::cursor::{KeyListCursor, key_after};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
 use crate::http::{kv, list};
-use crate::items;
 use crate::listener::DrainSignal;
 
 const KNOWN_PARAMETERS: [QueryParam; 7] = [
@@ -238,8 +238,7 @@ impl ExportStream {
             match &listed.content {
                 Some(KeyContent::Value(_)) => line.push_to(&mut out),
                 Some(KeyContent::Collection(collection)) => {
-                    items::collection_lines(line, collection)
-                        .for_each(|line| self.push_items(&listed.key, line, &mut out));
+                    collection_lines(line, collection).for_each(|line| self.push_items(&listed.key, line, &mut out));
                 }
                 None => {
                     self.large_collection = Some(CollectionExport::new(self.db, &listed, line, &self.page_headers));
@@ -282,7 +281,7 @@ impl ExportStream {
     fn push_items(&self, key: &[u8], mut line: Line, out: &mut Vec<u8>) {
         if let Some(deadlines) = &mut line.fields_expire_at_ms {
             let lead_ms = self.node.keys().log_time_lead_ms(key);
-            deadlines.iter_mut().for_each(|it| *it = items::shift_field_deadline(*it, -lead_ms));
+            deadlines.iter_mut().for_each(|it| *it = shift_field_deadline(*it, -lead_ms));
         }
         line.push_to(out);
     }
@@ -318,11 +317,11 @@ impl ExportStream {
 /// Returns the line of a key, as of `now_ms` and of its shard's `log_time`, without the items of a collection.
 fn key_line(listed: &ListedKey, now_ms: u64, log_time: Option<LogTime>) -> Line {
     let line = match &listed.content {
-        Some(KeyContent::Value(value)) => items::string_line(&listed.key, value),
+        Some(KeyContent::Value(value)) => string_line(&listed.key, value),
         Some(KeyContent::Collection(_)) | None => Line::of_key(&listed.key),
     };
     let deadline = log_time.zip(listed.expires_in).map(|(now, ttl)| now.0.saturating_add(ttl.0));
-    items::with_expiry(line, listed.expires_in, now_ms, deadline)
+    with_expiry(line, listed.expires_in, now_ms, deadline)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! the start; an import keeps the last copy.
 
 use bytes::Bytes;
+use steadfast_backup::lines::export::{CollectionExportEncoder, string_line, with_expiry};
 use steadfast_client::api::bulk::Line;
 use steadfast_codec::types::{Database, Key, Revision, Slot};
 use steadfast_raft::node::api::{ListedKey, ReadConsistency, RequestError, ResponseHeader, ValueType};
@@ -17,8 +18,6 @@ use steadfast_service::keys::views::{CollectionView, PagedReadError};
 use steadfast_state::commands::item_page::CollectionItemPage;
 use steadfast_state::entry::call::RedisReply;
 use tokio::time::Instant;
-
-use crate::items::{CollectionExportEncoder, string_line, with_expiry};
 
 /// Maximum items per call of the command `ITEMS`, which reads a page of a collection; fewer if they are large.
 const ITEMS_PER_CALL: &str = "4096";

@@ -20,7 +20,6 @@ use axum::http::HeaderName;
 use steadfast_client::api::header;
 
 pub(super) use self::export::stream_export;
-pub(crate) use self::import::check_line;
 use super::app::{HttpConnectionContext, HttpSharedState};
 use super::problem;
 use super::response::HttpHandlerResult;

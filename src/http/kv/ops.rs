@@ -1,9 +1,8 @@
 //! Parses the operations inside batches and transactions. Errors name their position, as in
 //! `then[3].put`.
 
-use bytes::Bytes;
 use steadfast_client::api::incr::IncrRequest;
-use steadfast_client::api::key::from_key64;
+use steadfast_client::api::key::parse_text_or_base64;
 use steadfast_client::api::number::Exact;
 use steadfast_client::api::ops::{
     DeleteOp, DeleteResult, GetOp, GetResult, IncrOp, IncrResult, Must, Op, OpResult, PutOp, PutResult, text_or_base64,
@@ -77,28 +76,14 @@ pub(in crate::http) fn parse_value(
     base64: Option<String>,
     place: &str,
 ) -> Result<Value, Box<Problem>> {
-    let refuse = |code: ErrorCode, detail: String| {
-        let hint = "send \"value\": \"text\", or \"value64\" with its base64url";
-        code.with_title("Invalid value", format!("{place}: {detail}"), hint)
-    };
-    let bytes = parse_text_or_base64(text, base64, "value").map_err(|detail| refuse(ErrorCode::BadValue, detail))?;
-    Value::try_from(bytes).map_err(|error| refuse(ErrorCode::TooLarge, error.to_string()))
+    let bytes = parse_text_or_base64(text, base64, "value")
+        .map_err(|detail| invalid_value_error(ErrorCode::BadValue, place, &detail))?;
+    Value::try_from(bytes).map_err(|error| invalid_value_error(ErrorCode::TooLarge, place, &error.to_string()))
 }
 
-pub(in crate::http) fn parse_text_or_base64(
-    text: Option<String>,
-    base64: Option<String>,
-    name: &str,
-) -> Result<Bytes, String> {
-    match (text, base64) {
-        (Some(text), None) => Ok(text.into()),
-        (None, Some(base64)) => {
-            let bytes = from_key64(base64.as_bytes());
-            bytes.map(Bytes::from).ok_or_else(|| format!("{name}64 is not base64url"))
-        }
-        (None, None) => Err(format!("{name} is missing")),
-        (Some(_), Some(_)) => Err(format!("{name} and {name}64 contradict each other")),
-    }
+pub(in crate::http) fn invalid_value_error(code: ErrorCode, place: &str, detail: &str) -> Box<Problem> {
+    let hint = "send \"value\": \"text\", or \"value64\" with its base64url";
+    code.with_title("Invalid value", format!("{place}: {detail}"), hint)
 }
 
 fn parse_precondition(must: Option<&Must>, place: &str) -> Result<Option<Predicate>, Box<Problem>> {
@@ -168,6 +153,7 @@ pub(in crate::http) fn get_result(value: &[u8], revision: Revision, expires_in_m
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use steadfast_codec::types::TtlMs;
     use steadfast_state::entry::increment::{IncrementCommand, IncrementTtlPolicy};
 

@@ -11,6 +11,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::alphabet::URL_SAFE;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 /// The base64url alphabet: written without padding, read with or without.
@@ -90,6 +91,19 @@ pub enum Shown {
     Text(String),
     /// The base64url of bytes that are not shown as text.
     Base64(String),
+}
+
+/// Returns the bytes of a field that a request gives either as text, or in base64url as `{name}64`.
+pub fn parse_text_or_base64(text: Option<String>, base64: Option<String>, name: &str) -> Result<Bytes, String> {
+    match (text, base64) {
+        (Some(text), None) => Ok(text.into()),
+        (None, Some(base64)) => {
+            let bytes = from_key64(base64.as_bytes());
+            bytes.map(Bytes::from).ok_or_else(|| format!("{name}64 is not base64url"))
+        }
+        (None, None) => Err(format!("{name} is missing")),
+        (Some(_), Some(_)) => Err(format!("{name} and {name}64 contradict each other")),
+    }
 }
 
 #[cfg(test)]

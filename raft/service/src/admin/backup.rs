@@ -1,10 +1,11 @@
-//! Streams a [backup](crate::backup) of a consistent cut, from views at the shards' leaders.
+//! Streams a [backup](steadfast_backup::format) of a consistent cut, from views at the shards' leaders.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
+use steadfast_backup::format::{BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, FileMark};
 use steadfast_codec::types::{LogTime, ReleaseVersion, ShardId};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::replica::workspaces::HoldGrant;
@@ -13,7 +14,6 @@ use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::Instant;
 
 use super::AdminHandle;
-use crate::backup::{BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, FileMark};
 use crate::keys::views::{BackupView, PagedReadError};
 
 /// How often a backup's copies of the shards that it is not reading yet are kept alive.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use steadfast_backup::format::{BackedUpShard, FileMark};
 use steadfast_codec::types::ShardId;
 use steadfast_raft::node::replicas::LocalReplicas;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::time::timeout;
 
-use crate::backup::compressor::ShardPages;
-use crate::backup::{BackedUpShard, FileMark};
+use super::compressor::ShardPages;
 
 /// How long a follower may take to apply a mark that its leader has committed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);

@@ -32,6 +32,7 @@ use super::{Node, NodeInner};
 pub mod all_keys;
 pub mod blocking;
 mod call;
+mod compressor;
 mod cross_shard;
 pub mod cursors;
 pub(super) mod flush;

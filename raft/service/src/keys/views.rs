@@ -29,6 +29,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::RngExt as _;
+use steadfast_backup::format::{BackedUpShard, FileMark};
 use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot, TtlMs};
 use steadfast_codec::{Decode, Encode, LIST32, layout, limits};
 use steadfast_io::transport::call::{PeerCall, PeerCallError, RawBody};
@@ -51,10 +52,9 @@ use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::compressor::{ShardCompressor, ShardPages};
 use super::{KeysHandle, marks};
 use crate::Node;
-use crate::backup::compressor::{ShardCompressor, ShardPages};
-use crate::backup::{BackedUpShard, FileMark};
 
 /// Opens, reads or closes a view at a peer: a frozen copy of data that is read in pages. The type of the response
 /// depends on the request.

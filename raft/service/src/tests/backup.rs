@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use futures_util::future::{join, join_all};
+use steadfast_backup::format::{BackupBlock, BackupDecoder, decompress};
 use steadfast_cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::SnapshotStateLoader;
@@ -11,7 +12,6 @@ use super::cross_shard::{bootstrap, isolate, leader_of};
 use super::sessions::{deadline, run};
 use super::*;
 use crate::admin::backup::BackupKind;
-use crate::backup::{BackupBlock, BackupDecoder, decompress};
 
 /// Returns the numbers that the keys hold in a backup. `None`: it has failed.
 async fn back_up(host: &SimHost, keys: &[&str]) -> Option<Vec<u64>> {

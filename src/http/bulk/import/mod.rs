@@ -13,6 +13,8 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
+use steadfast_backup::lines::import::{ImportContent, ImportExpiry, ImportLine, ImportRecord};
+use steadfast_backup::lines::items::ImportItems;
 use steadfast_client::api::bulk::{End, ImportAnswer, NDJSON};
 use steadfast_client::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::limits;
@@ -21,10 +23,7 @@ use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_service::Node;
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) use self::lines::check_line;
-use self::lines::{
-    ImportContent, ImportExpiry, ImportItems, ImportLine, ImportLineReader, ImportRecord, bad_line_error,
-};
+use self::lines::{ImportLineReader, bad_line_error};
 use self::store::{ImportLineOutcome, ImportStoreError, ImportWriter, StoreResult};
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
@@ -34,7 +33,6 @@ use crate::listener::DrainSignal;
 use crate::memory::ClientMemoryBudget;
 
 mod lines;
-mod packed_strings;
 mod store;
 
 const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjson";
@@ -230,7 +228,7 @@ impl ImportJob<'_> {
             let Some(text) = next? else { return Ok(false) };
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
             let line = lines::parse_line(&text, self.params.db)?;
-            line.check_size(self.node, self.node.commands().request_limits_for(text.len(), deadline).await)?;
+            lines::check_size(&line, self.node, self.node.commands().request_limits_for(text.len(), deadline).await)?;
             let taken = self.validate_line_into_action(line)?;
             self.lines_read += 1;
             match taken {
@@ -489,10 +487,10 @@ async fn store_group(
 mod tests {
     use axum::body::Body;
     use bytes::Bytes;
+    use steadfast_backup::lines::import::{AlreadyExpired, ImportExpiry};
     use steadfast_codec::types::{TtlMs, Value};
     use tokio::time::sleep;
 
-    use super::lines::ImportExpiry;
     use super::*;
     use crate::listener::MemoryReservation;
 
@@ -611,9 +609,9 @@ mod tests {
                 (format!(r#""type": "hash", "items": ["{most}", "{most}"]"#), "request_bytes_max"),
             ] {
                 let line = parse_line(format!(r#"{{"key": "a", {content}}}"#).as_bytes()).unwrap();
-                let problem = line.check_size(&node, limits::RequestLimits::V0_2).unwrap_err();
+                let problem = lines::check_size(&line, &node, limits::RequestLimits::V0_2).unwrap_err();
                 assert!(problem.status == 413 && problem.detail.contains(setting), "{problem:?}");
-                assert!(line.check_size(&node, limits::RequestLimits::DEFAULT).is_ok());
+                assert!(lines::check_size(&line, &node, limits::RequestLimits::DEFAULT).is_ok());
             }
         });
     }
@@ -621,7 +619,7 @@ mod tests {
     #[test]
     fn import_converts_expiry_to_a_ttl_and_flags_a_past_one() {
         assert_eq!(ImportExpiry::At(900).remaining_ttl(899), Ok(Some(TtlMs(1))));
-        assert_eq!(ImportExpiry::At(900).remaining_ttl(900), Err(()));
+        assert_eq!(ImportExpiry::At(900).remaining_ttl(900), Err(AlreadyExpired));
         assert_eq!(ImportExpiry::After(TtlMs(7)).remaining_ttl(900), Ok(Some(TtlMs(7))));
         assert_eq!(ImportExpiry::Never.remaining_ttl(900), Ok(None));
         assert_eq!(ImportExpiry::At(u64::MAX).remaining_ttl(0), Ok(Some(TtlMs(limits::TTL_MS_MAX))));

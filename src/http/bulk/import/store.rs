@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_backup::lines::import::{AlreadyExpired, ImportContent, ImportExpiry, ImportRecord};
+use steadfast_backup::lines::items::{COMMAND_ARGS_MAX, COMMAND_BYTES_MAX, ImportItems, call_on};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse, ValueType};
@@ -14,9 +16,6 @@ use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyComma
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep};
 
-use super::lines::{
-    COMMAND_ARGS_MAX, COMMAND_BYTES_MAX, ImportContent, ImportExpiry, ImportItems, ImportRecord, call_on,
-};
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 
 /// Back-off when a node is overloaded.
@@ -60,7 +59,7 @@ impl ImportWriter<'_> {
         for ImportRecord { key, content, expiry } in records {
             let ImportContent::Value(value) = content else { return None };
             match (expiry, expiry.remaining_ttl(now_ms)) {
-                (_, Err(())) => {}
+                (_, Err(AlreadyExpired)) => {}
                 // A put takes a TTL, which would move the deadline by the time that the write takes.
                 (ImportExpiry::At(due_ms), Ok(_)) => {
                     calls.extend(set_until(key, value, self.log_time_of(key, *due_ms)))

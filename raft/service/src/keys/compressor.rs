@@ -1,11 +1,10 @@
 //! Compresses a view of a shard off the runtime, one block ahead of its reader.
 
 use bytes::Bytes;
+use steadfast_backup::format::{compress, compress_changes};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::disk::DiskIoThreadMode;
 use steadfast_sys::job::{Job, JobEvent};
-
-use super::{compress, compress_changes};
 
 /// What a backup has of a shard.
 #[derive(Debug)]

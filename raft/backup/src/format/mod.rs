@@ -28,7 +28,6 @@ use steadfast_codec::{ByteSink, Decode, Encode, layout, limits};
 use steadfast_state::machine::ShardStateMachine;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) mod compressor;
 #[cfg(test)]
 mod tests;
 

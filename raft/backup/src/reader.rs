@@ -2,21 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
-use std::path::Path;
 
 use bytes::{Buf, Bytes, BytesMut};
-use steadfast_cli::output::backup::{BackupDescription, SettingsCounts};
 use steadfast_codec::Decode;
 use steadfast_codec::types::{Database, LogTime, Revision, ShardId};
-use steadfast_service::backup::{BackupBlock, BackupDecoder, BackupFileError, BackupSummary, decompress};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
+use crate::format::{BackupBlock, BackupDecoder, BackupFileError, BackupSummary, decompress};
+
 const READ_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct BackupReader {
+pub struct BackupReader {
     decoder: BackupDecoder,
     /// Whether the keys of data shards are loaded. Otherwise only those shards' checksums are checked.
     loads_data_shards: bool,
@@ -31,7 +30,7 @@ pub(crate) struct BackupReader {
 }
 
 #[derive(Debug)]
-pub(crate) enum BackupPart {
+pub enum BackupPart {
     Keys(BackedUpKeys),
     /// The next calls of an increment.
     Changes(Vec<RedisCall>),
@@ -39,55 +38,55 @@ pub(crate) enum BackupPart {
 
 /// The next keys of a backup that a restore stores.
 #[derive(Debug)]
-pub(crate) struct BackedUpKeys {
-    pub(crate) keys: Vec<StoredKeyValue>,
+pub struct BackedUpKeys {
+    pub keys: Vec<StoredKeyValue>,
     /// The keys among them that belong to sessions, and are not restored.
-    pub(crate) ephemeral: Vec<StoredKeyValue>,
+    pub ephemeral: Vec<StoredKeyValue>,
     /// The time of the keys' shard.
-    pub(crate) now: LogTime,
+    pub now: LogTime,
 }
 
 #[derive(Debug)]
-pub(crate) struct CheckedBackup {
-    pub(crate) summary: BackupSummary,
-    pub(crate) meta: ShardStateMachine,
+pub struct CheckedBackup {
+    pub summary: BackupSummary,
+    pub meta: ShardStateMachine,
     /// False for an increment that leaves the settings as they were, and for a later release's file. `meta` is empty then.
-    pub(crate) has_settings: bool,
+    pub has_settings: bool,
 }
 
 impl BackupReader {
-    pub(crate) fn new(loads_data_shards: bool) -> Self {
+    pub fn new(loads_data_shards: bool) -> Self {
         Self { loads_data_shards, ..Self::default() }
     }
 
     /// Returns a reader for a file that is only stored, and so may be of a later release.
-    pub(crate) fn for_storing() -> Self {
+    pub fn for_storing() -> Self {
         Self { decoder: BackupDecoder::accepting_later_releases(), ..Self::default() }
     }
 
-    pub(crate) fn seen(&self) -> &BackupSummary {
+    pub fn seen(&self) -> &BackupSummary {
         self.decoder.seen()
     }
 
     /// Returns the state of shard 0, which has the cluster map and precedes all keys in a backup.
-    pub(crate) fn meta(&self) -> &ShardStateMachine {
+    pub fn meta(&self) -> &ShardStateMachine {
         &self.meta
     }
 
     /// Checks the next bytes of the backup.
-    pub(crate) fn feed(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub fn feed(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.push(bytes);
         while self.next_part()?.is_some() {}
         Ok(())
     }
 
     /// Adds bytes for [`Self::next_part`] to decode.
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
+    pub fn push(&mut self, bytes: &[u8]) {
         self.decoder.feed(bytes);
     }
 
     /// Reads the next keys of a whole backup. `None`: `input` has ended.
-    pub(crate) fn read_keys(&mut self, input: &mut impl Read) -> io::Result<Option<BackedUpKeys>> {
+    pub fn read_keys(&mut self, input: &mut impl Read) -> io::Result<Option<BackedUpKeys>> {
         match self.read_part(input)? {
             _ if self.seen().is_increment() => Err(invalid(BackupFileError::Increment)),
             Some(BackupPart::Keys(keys)) => Ok(Some(keys)),
@@ -96,7 +95,7 @@ impl BackupReader {
     }
 
     /// Reads the next keys or changes. `None`: `input` has ended.
-    pub(crate) fn read_part(&mut self, input: &mut impl Read) -> io::Result<Option<BackupPart>> {
+    pub fn read_part(&mut self, input: &mut impl Read) -> io::Result<Option<BackupPart>> {
         let mut bytes = Vec::new();
         loop {
             if let Some(part) = self.next_part()? {
@@ -111,11 +110,11 @@ impl BackupReader {
     }
 
     /// Returns how many sessions the cluster had, once their shard has been read.
-    pub(crate) fn session_count(&self) -> u64 {
+    pub fn session_count(&self) -> u64 {
         self.session_count
     }
 
-    pub(crate) fn finish(self) -> io::Result<CheckedBackup> {
+    pub fn finish(self) -> io::Result<CheckedBackup> {
         Ok(CheckedBackup {
             summary: self.decoder.finish().map_err(invalid)?,
             meta: self.meta,
@@ -124,7 +123,7 @@ impl BackupReader {
     }
 
     /// Decodes the next keys or changes from the bytes so far. `None`: the reader needs more bytes.
-    pub(crate) fn next_part(&mut self) -> io::Result<Option<BackupPart>> {
+    pub fn next_part(&mut self) -> io::Result<Option<BackupPart>> {
         loop {
             let offset = self.seen().file_bytes;
             let damaged = || invalid(BackupFileError::Damaged { offset });
@@ -198,28 +197,8 @@ impl BackupReader {
 }
 
 impl CheckedBackup {
-    pub(crate) fn highest_revision(&self) -> Revision {
+    pub fn highest_revision(&self) -> Revision {
         self.summary.shards.iter().map(|shard| shard.revision).max().unwrap_or_default()
-    }
-
-    pub(crate) fn describe(&self, file: Option<&Path>) -> BackupDescription {
-        let (BackupSummary { header, shards, file_bytes, .. }, map) = (&self.summary, self.meta.cluster_map());
-        BackupDescription {
-            file: file.map(Path::to_owned),
-            file_bytes: *file_bytes,
-            cluster: header.cluster.to_string(),
-            release: header.release.max(map.release()).to_string(),
-            taken_at_ms: header.taken_at.0,
-            shards: shards.len() - 1,
-            keys: shards.iter().fold(0, |sum, shard| shard.keys.saturating_add(sum)),
-            memory_bytes: shards.iter().fold(0, |sum, shard| shard.bytes.saturating_add(sum)),
-            settings: (!self.summary.is_of_later_release()).then(|| SettingsCounts {
-                users: map.users().users.len(),
-                namespaces: map.namespaces().list().len(),
-                libraries: map.libraries().by_name.len(),
-            }),
-            has_unfinished_restore: map.has_unfinished_restore(),
-        }
     }
 }
 

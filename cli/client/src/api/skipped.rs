@@ -31,6 +31,7 @@ struct KeysSkippedForReason {
 }
 
 impl SkippedImportKeys {
+    /// Whether nothing was left out.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -53,6 +54,7 @@ impl SkippedImportKeys {
         reason.not_keys = reason.why == what;
     }
 
+    /// Counts keys whose names are not known.
     pub fn add_unnamed(&mut self, why: &str, keys: u64) {
         self.reason_entry(why).keys += keys;
     }

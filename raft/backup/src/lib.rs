@@ -1,0 +1,13 @@
+//! Keys outside a cluster: the formats that the server and the tools both read and write.
+//!
+//! ```text
+//!   format   the blocks of a backup file
+//!   reader   a backup's keys and changes, a block's worth at a time
+//!   lines    keys as lines of JSON, for exports, imports and restores
+//!   rdb      a backup as an RDB file
+//! ```
+
+pub mod format;
+pub mod lines;
+pub mod rdb;
+pub mod reader;

@@ -1,0 +1,28 @@
+//! What the commands say about a backup.
+
+use std::path::Path;
+
+use steadfast_backup::format::BackupSummary;
+use steadfast_backup::reader::CheckedBackup;
+use steadfast_cli::output::backup::{BackupDescription, SettingsCounts};
+
+pub(crate) fn describe(backup: &CheckedBackup, file: Option<&Path>) -> BackupDescription {
+    let BackupSummary { header, shards, file_bytes, .. } = &backup.summary;
+    let map = backup.meta.cluster_map();
+    BackupDescription {
+        file: file.map(Path::to_owned),
+        file_bytes: *file_bytes,
+        cluster: header.cluster.to_string(),
+        release: header.release.max(map.release()).to_string(),
+        taken_at_ms: header.taken_at.0,
+        shards: shards.len() - 1,
+        keys: shards.iter().fold(0, |sum, shard| shard.keys.saturating_add(sum)),
+        memory_bytes: shards.iter().fold(0, |sum, shard| shard.bytes.saturating_add(sum)),
+        settings: (!backup.summary.is_of_later_release()).then(|| SettingsCounts {
+            users: map.users().users.len(),
+            namespaces: map.namespaces().list().len(),
+            libraries: map.libraries().by_name.len(),
+        }),
+        has_unfinished_restore: map.has_unfinished_restore(),
+    }
+}
