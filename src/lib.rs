@@ -1,13 +1,11 @@
-//! The one binary: a node's server, and the commands that talk to a cluster.
+//! The one binary. It parses the command line, and hands each command to its crate.
 //!
 //! ```text
-//!   steadfast start ...     config -> server -> http, resp -> steadfast_raft::node
-//!   steadfast dev ...       dev -> processes of `steadfast start`
-//!   steadfast jepsen ...    tools -> the program steadfast-jepsen, in place of this one
-//!   steadfast backup ...    backup, as for restore, stream and cluster recover
-//!   steadfast follow ...    follow, as for a stream to a standby and cluster promote
-//!   steadfast completions   clap_complete
-//!   steadfast anything else steadfast_cli
+//!   start                              steadfast_server
+//!   dev, certs                         steadfast_dev
+//!   backup, stream, restore, follow    steadfast_data
+//!   jepsen, bench                      their own programs, in place of this one
+//!   all others                         steadfast_cli
 //! ```
 
 use std::ffi::OsString;
@@ -16,46 +14,23 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches};
-use steadfast_cli::command::cluster::ClusterSubcommand;
-use steadfast_cli::command::export::ExportFormat;
-use steadfast_cli::command::{self as client, tool};
+use steadfast_cli::command::tool;
 use steadfast_cli::exit::{self, Exit};
+use steadfast_dev::{self as dev, certs};
+use steadfast_server::{IS_UNOPTIMISED, config, memory, process, telemetry};
 
-mod access;
-mod allocator;
-mod backup;
-mod certs;
-mod config;
-mod dev;
-mod diagnostics;
-mod directory;
-mod follow;
 mod help;
-mod http;
-mod listener;
-mod memcached;
-mod memory;
-mod ports;
 #[cfg(test)]
+#[path = "../tests/reference/mod.rs"]
 mod reference;
-mod resp;
-mod server;
-pub mod simulated;
-mod slow_request;
 mod suggestions;
-mod sys;
-mod telemetry;
-mod tls;
 mod tools;
 
 const ABOUT: &str = "A strongly consistent, replicated cache: every acknowledged write survives, and \
                      every read is linearizable";
 
-const VERSION: &str = if cfg!(unoptimised) {
-    concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build)")
-} else {
-    env!("CARGO_PKG_VERSION")
-};
+const VERSION: &str =
+    if IS_UNOPTIMISED { concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build)") } else { env!("CARGO_PKG_VERSION") };
 
 const DEBUG_BUILD_WARNING: &str = "this is an unoptimised build, which takes over ten times the CPU; \
                            for real work or benchmarks, build with `cargo build --release`";
@@ -111,18 +86,8 @@ enum TopLevelCommand {
     /// Create a CA and certificates for nodes and clients
     #[command(long_about = certs::HELP)]
     Certs(certs::CertsFlags),
-    /// Save the whole cluster as of one instant
-    #[command(long_about = backup::create::HELP)]
-    Backup(backup::create::BackupFlags),
-    /// Copy every change to a directory, to S3 or to a standby cluster
-    #[command(long_about = backup::stream::HELP)]
-    Stream(backup::stream::StreamFlags),
-    /// Copy a live Redis or Valkey, and take over from it
-    #[command(long_about = follow::redis::HELP)]
-    Follow(follow::redis::FollowFlags),
-    /// Restore a backup or a point in time, whole or in part
-    #[command(long_about = backup::restore::HELP)]
-    Restore(backup::restore::RestoreFlags),
+    #[command(flatten)]
+    Data(steadfast_data::DataCommand),
     /// Write the man pages into a directory
     #[command(hide = true)]
     ManPages { directory: std::path::PathBuf },
@@ -170,10 +135,10 @@ fn run_node(flags: config::ServerFlags, verbose: u8, no_color: bool) -> ExitCode
     warn_of_environment(true, true);
     let run = || {
         parent.map(steadfast_cli::launch::die_with_parent).transpose()?;
-        server::run(config?, dev_console_port)
+        process::run(config?, dev_console_port)
     };
     match run() {
-        Ok(server::NodeExit::Restart) => {
+        Ok(process::NodeExit::Restart) => {
             drop(last_words);
             let restart = |program| Command::new(program).args(std::env::args_os().skip(1)).exec();
             report(
@@ -187,7 +152,7 @@ fn run_node(flags: config::ServerFlags, verbose: u8, no_color: bool) -> ExitCode
 
 fn warn_of_environment(is_node: bool, needs_speed: bool) {
     config::unknown_variable_warnings(std::env::vars_os(), is_node).iter().for_each(|what| tracing::warn!("{what}"));
-    if cfg!(unoptimised) && needs_speed {
+    if IS_UNOPTIMISED && needs_speed {
         tracing::warn!("{DEBUG_BUILD_WARNING}");
     }
 }
@@ -215,32 +180,13 @@ pub fn main() -> ExitCode {
 
 fn run_command(args: MainCliArgs) -> ExitCode {
     let ended = match args.command {
-        TopLevelCommand::Client(client::CliCommand::Export(export)) if export.format == ExportFormat::Rdb => {
-            return client::run_and_report(backup::rdb::export_rdb(&export, &args.client), &args.client);
-        }
-        TopLevelCommand::Client(client::CliCommand::Cluster(ClusterSubcommand::Promote { force })) => {
-            return client::run_and_report(follow::promote::promote(&args.client, force), &args.client);
-        }
-        TopLevelCommand::Stream(flags) if flags.is_to_standby() => {
-            return client::run_and_report(follow::standby::stream_to_standby(&flags, &args.client), &args.client);
-        }
-        TopLevelCommand::Stream(flags) => return client::run_and_report(flags.run(&args.client), &args.client),
-        TopLevelCommand::Follow(flags) => return client::run_and_report(flags.run(&args.client), &args.client),
-        TopLevelCommand::Client(client::CliCommand::Export(export)) if !export.data.is_empty() => {
-            return client::report_result(backup::export::export_offline(&export, args.client.db), &args.client);
-        }
-        TopLevelCommand::Client(client::CliCommand::Cluster(ClusterSubcommand::Recover(recover))) => {
-            return client::run_and_report(backup::recover::recover(&recover, &args.client), &args.client);
-        }
-        TopLevelCommand::Backup(flags) => return client::run_and_report(flags.run(&args.client), &args.client),
-        TopLevelCommand::Restore(flags) => return client::run_and_report(flags.run(&args.client), &args.client),
+        TopLevelCommand::Data(command) => return command.run(&args.client),
         TopLevelCommand::ManPages { directory } => {
             clap_mangen::generate_to(build_cli(), directory).context("the man pages cannot be written")
         }
-        TopLevelCommand::Client(command) => return command.run(&args.client),
-        TopLevelCommand::Start(mut flags) => {
-            flags.layer.token_file = args.client.token_file;
-            return run_node(*flags, args.verbose, args.client.no_color);
+        TopLevelCommand::Client(command) => return steadfast_data::run_cli_command(command, &args.client),
+        TopLevelCommand::Start(flags) => {
+            return run_node(flags.with_token_file(args.client.token_file), args.verbose, args.client.no_color);
         }
         TopLevelCommand::Dev(flags) => dev::run(&flags, &args.client),
         TopLevelCommand::Certs(flags) => certs::run(&flags),

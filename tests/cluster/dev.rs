@@ -223,7 +223,7 @@ fn a_debug_build_prints_a_warning() {
     let mut dev = DevProcess::start(&["--nodes", "1", "--shards", "1"]);
     dev.wait_for_output("/v1/kv/greeting", 0);
     for said in [String::from_utf8_lossy(&version.stdout).into_owned(), dev.output().1] {
-        assert_eq!(said.contains("unoptimised build"), cfg!(unoptimised), "{said}");
+        assert_eq!(said.contains("unoptimised build"), steadfast_server::IS_UNOPTIMISED, "{said}");
     }
 }
 

@@ -59,7 +59,7 @@ mod peers;
 mod pressure;
 mod process;
 mod redis;
-#[path = "../../src/reference.rs"]
+#[path = "../reference/mod.rs"]
 mod reference;
 mod scripts;
 mod scrub;

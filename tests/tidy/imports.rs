@@ -20,7 +20,7 @@ type ItemPath<'a> = Vec<&'a str>;
 
 /// Returns the module that a file is, if it is product code of a library or program.
 fn module_path_of(source: &RepoFile) -> Option<ItemPath<'_>> {
-    let (folder, rest) = source.path.split_at(source.path.find("src/")? + "src/".len());
+    let (folder, rest) = source.path.split_at(source.path.rfind("src/")? + "src/".len());
     let names = rest.trim_end_matches(".rs").split('/');
     let names = names.filter(|name| !matches!(*name, "mod" | "lib" | "main"));
     (!source.is_test()).then(|| std::iter::once(folder).chain(names).collect())

@@ -31,25 +31,9 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
     ("openraft_rt", &["raft/src/replica/", "raft/sys/src/runtime/"]),
     ("openraft_rt_tokio", &["raft/sys/src/runtime/"]),
     ("sled", &["raft/io/src/snapshot/sled"]),
-    ("axum", &["src/http/", "bench/examples/"]),
+    ("axum", &["src/server/src/http/", "bench/examples/"]),
     ("steadfast_jepsen", &["src/bin/", "jepsen/"]),
     ("steadfast_bench", &["src/bin/"]),
-    // The server does not depend on the command line.
-    (
-        "steadfast_cli",
-        &[
-            "src/lib.rs",
-            "src/backup/",
-            "src/bin/",
-            "src/dev/",
-            "src/follow/",
-            "src/help",
-            "src/suggestions",
-            "src/tools",
-            "bench/",
-            "jepsen/",
-        ],
-    ),
 ];
 
 /// Names that use or depend on an unseeded generator: simulations must be deterministic.
@@ -61,15 +45,18 @@ const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "
 
 /// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
-    ("steadfast", "backup bench cli client cluster codec io jepsen lua raft rdb service state sys"),
+    ("steadfast", "bench cli data dev jepsen server state sys"),
     ("steadfast-backup", "client codec rdb state sys"),
     ("steadfast-bench", "cli"),
     ("steadfast-cli", "client rdb"),
     ("steadfast-cluster", "codec io raft state sys"),
+    ("steadfast-data", "backup cli client codec io raft rdb service state sys"),
+    ("steadfast-dev", "cli client codec server sys"),
     ("steadfast-io", "codec sys"),
     ("steadfast-jepsen", "cli"),
     ("steadfast-lua", "codec state"),
     ("steadfast-raft", "codec io lua state sys"),
+    ("steadfast-server", "backup client cluster codec io lua raft service state sys"),
     ("steadfast-service", "backup cluster codec io lua raft state sys"),
     ("steadfast-sim", "codec io raft sys"),
     ("steadfast-state", "codec rdb"),

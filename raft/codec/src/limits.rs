@@ -565,3 +565,6 @@ const _: () = assert!(2 * EXCHANGE_INTERVAL.as_millis() < LEADER_STABLE_MIN.as_m
 const _: () = assert!(0 < EXPIRED_PER_ENTRY);
 const _: () = assert!(BATCH_CALLS_MAX <= SCRIPT_WRITES_MAX && SCRIPT_WRITES_MAX <= u16::MAX as usize);
 const _: () = assert!(CHUNK_BYTES < 128 << 10);
+
+/// A full node holds up to 1/N more than its `memory_max`.
+pub const OVERSHOOT_DIVISOR: u64 = 8;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast::simulated::{RestoreRequests, compose_backup, stream_mark};
+use steadfast_data::simulated::{RestoreRequests, compose_backup, stream_mark};
 use steadfast_sys::runtime::Task;
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -29,12 +29,16 @@ mod script;
 mod shrink;
 mod value;
 
+#[global_allocator]
+static ALLOCATOR: Mimalloc = Mimalloc;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use steadfast_server::allocator::Mimalloc;
 use steadfast_sys::mutant::{MUTANT_ENV_VAR, Mutant};
 use tokio::time::Instant;
 

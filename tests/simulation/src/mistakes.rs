@@ -1,6 +1,6 @@
 //! Finds the mistakes by which a script that a person has written would pass without testing anything.
 
-use steadfast::simulated::SimulatedSettings;
+use steadfast_server::simulated::SimulatedSettings;
 
 use crate::script::{CLUSTER, FAULT, Line, NamedWords, SETTINGS, SETUP, Script};
 

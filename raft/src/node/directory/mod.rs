@@ -40,6 +40,7 @@ use crate::node::{HELD_UPGRADE_SUFFIX, build_release};
 
 pub(crate) mod atomic_file;
 pub mod identity;
+pub mod memory_max;
 pub mod peer_history;
 pub mod recovered;
 pub mod removed;

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use steadfast::simulated::{HTTP_PORT, MEMCACHED_PORT, REDIS_CLUSTER_PORT, REDIS_PORT};
+use steadfast_server::simulated::{HTTP_PORT, MEMCACHED_PORT, REDIS_CLUSTER_PORT, REDIS_PORT};
 use steadfast_sys::net::{PeerAddress, PeerNetwork};
 use steadfast_sys::runtime::{self, Task};
 use tokio::time::{Instant, sleep, sleep_until, timeout};

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use steadfast::simulated::stream_mark;
+use steadfast_data::simulated::stream_mark;
 
 use super::{ClientProfile, Protocol};
 use crate::value::Value;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use steadfast::simulated::{SimulatedPorts, SimulatedSettings};
 use steadfast_codec::types::NodeId;
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::{NodeConfig, NodeTuning};
+use steadfast_server::simulated::{SimulatedPorts, SimulatedSettings};
 use steadfast_service::Node;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::machine::SimMachine;

@@ -32,12 +32,12 @@ use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
-use steadfast::simulated::SimulatedSettings;
 use steadfast_codec::limits::ScriptLimits;
 use steadfast_codec::types::{ClusterId, LogPosition, NodeId, ShardId};
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::{LocalShardStatus, ReplicaStateHash};
+use steadfast_server::simulated::SimulatedSettings;
 use steadfast_service::Node;
 use tokio::time::sleep;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use steadfast::simulated::{SimulatedSettings, connection_commands};
+use steadfast_server::simulated::{SimulatedSettings, connection_commands};
 use steadfast_state::commands::{KeySpec, OPERATIONS};
 
 use super::draw_script;

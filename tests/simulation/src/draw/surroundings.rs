@@ -1,7 +1,7 @@
 //! Draws what surrounds the clients: the cluster's shape and settings, observers, bystanders, operators and faults.
 
 use serde_json::json;
-use steadfast::simulated::connection_commands;
+use steadfast_server::simulated::connection_commands;
 use steadfast_state::entry::eviction::EvictionPolicy;
 
 use super::redis::MODELLED;

@@ -1,0 +1,275 @@
+//! `steadfast backup`
+
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
+use steadfast_backup::format::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, compress};
+use steadfast_backup::reader::BackupReader;
+use steadfast_cli::command::stderr::{print_stderr, progress_bar};
+use steadfast_cli::command::{CliError, GlobalCliOptions};
+use steadfast_cli::exit::Exit;
+use steadfast_cli::output::CliCommandResult;
+use steadfast_cli::output::backup::{BackupDescription, BackupOutput};
+use steadfast_cli::output::offline_export::OfflineExportSummary;
+use steadfast_cli::output::style::TerminalStyle;
+use steadfast_client::Client;
+use steadfast_client::api::backup::StoredBackup;
+use steadfast_codec::types::{LogTime, ShardId};
+use steadfast_state::machine::ShardStateMachine;
+use steadfast_sys::clock::{Clock, SystemClock};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::archive::name::ArchivedName;
+use super::archive::{Archive, IncomingFile, parse_retention};
+use super::description::describe;
+use super::pending::PendingFile;
+use super::stopped::StoppedCluster;
+
+pub(crate) const HELP: &str = "\
+Saves keys, users, functions and cluster-wide settings as of one instant, while the cluster serves.
+
+Examples:
+  steadfast backup -f today.backup
+  steadfast backup > today.backup
+  steadfast backup --to s3://backups/cache --key backup.key --keep 30d
+  steadfast backup --data ./n1 --data ./n2 -f today.backup     from stopped nodes
+
+You must be an administrator. The file is compressed and checksummed, only its owner can read it, and it
+appears only once it is whole. `steadfast restore` reads it.
+
+With --data, each shard is as far as its most advanced replica in those directories, which the output
+shows. They are not modified.";
+
+const PROGRESS_TEMPLATE: &str = "  {bar:20} {pos}/{len} shards  {msg}  {elapsed}";
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct BackupFlags {
+    /// Write to this file, which must not exist [default: standard output]
+    #[arg(short, long, value_name = "FILE")]
+    file: Option<PathBuf>,
+
+    /// Write a file that is named by its instant into this directory, or to s3://BUCKET/FOLDER
+    #[arg(long, value_name = "PLACE", conflicts_with = "file")]
+    to: Option<PathBuf>,
+
+    /// Encrypt it with the key of age in this file, which may be the public one
+    #[arg(long, value_name = "FILE", requires = "to")]
+    key: Option<PathBuf>,
+
+    /// Then remove this cluster's files there that no instant of this past needs, such as 30d
+    #[arg(long, value_name = "DURATION", requires = "to", value_parser = parse_retention)]
+    keep: Option<u64>,
+
+    /// Read the data directory of a stopped node; repeat for other nodes of the cluster
+    #[arg(long, value_name = "DIR")]
+    data: Vec<PathBuf>,
+
+    /// Include entries not known to be committed, which may hold acknowledged writes
+    #[arg(long, requires = "data")]
+    uncommitted: bool,
+}
+
+/// Checks a backup on its way out.
+struct BackupWriter {
+    target: BackupTarget,
+    reader: BackupReader,
+}
+
+enum BackupTarget {
+    Stdout,
+    File(PendingFile),
+    Archive(Archive, IncomingFile),
+}
+
+impl BackupFlags {
+    pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        if globals.db.is_some() {
+            return Err(CliError::usage("a backup has all databases", "leave out --db, or use `steadfast export`"));
+        }
+        let writer = BackupWriter::create(&self)?;
+        let (backup, sources) = if self.data.is_empty() {
+            (back_up_cluster(&globals.build_client()?, writer, globals.quiet).await?, None)
+        } else {
+            let (backup, sources) = back_up_directories(&StoppedCluster::open(&self.data, self.uncommitted)?, writer)?;
+            (backup, Some(sources))
+        };
+        let name = backup.file.as_deref().and_then(|file| ArchivedName::parse(file.file_name()?.to_str()?));
+        let is_readable = backup.settings.is_some();
+        if !is_readable {
+            let kept = if self.keep.is_some() { ", and --keep removes nothing" } else { "" };
+            print_stderr(&format!(
+                "warning: the backup is whole, but only release {} or later can read it{kept}; upgrade this command",
+                backup.release
+            ));
+        }
+        // A backup of a half-restored cluster must not displace good ones.
+        let keep = self.keep.filter(|_| is_readable && !backup.has_unfinished_restore);
+        if let (Some(place), Some(name), Some(keep_ms)) = (&self.to, name, keep) {
+            Archive::new(place, None).trim(name, keep_ms).map_err(|error| CliError::Failed {
+                what: format!("old backups cannot be removed: {error}"),
+                state: "the new backup is stored, and whole".to_owned(),
+                advice: format!("allow this user to list and delete in {}, or leave out --keep", place.display()),
+                exit: Exit::Unexpected,
+            })?;
+        }
+        let has_file = backup.file.is_some();
+        let output = BackupOutput::Taken { backup, sources };
+        if has_file {
+            return Ok(CliCommandResult::Backup(output));
+        }
+        if !globals.quiet {
+            print_stderr(&output.to_table(TerminalStyle::for_stdout(true)));
+        }
+        Ok(CliCommandResult::Streamed)
+    }
+}
+
+async fn back_up_cluster(
+    client: &Client,
+    mut writer: BackupWriter,
+    quiet: bool,
+) -> Result<BackupDescription, CliError> {
+    let failed = writer.failure();
+    let [mut interrupt, mut terminate] =
+        [SignalKind::interrupt(), SignalKind::terminate()].map(|kind| signal(kind).expect("it can be caught"));
+    let bar = progress_bar(PROGRESS_TEMPLATE, quiet);
+    let copy = async {
+        let mut stream = client.backup().await?;
+        while let Some(chunk) = stream.next().await.map_err(|error| failed(&error, Exit::Unavailable))? {
+            writer.write(&chunk).map_err(|error| failed(&error, Exit::Unexpected))?;
+            let seen = writer.reader.seen();
+            bar.set_length(seen.header.shards.saturating_sub(1).into());
+            bar.set_position(seen.shards.len().saturating_sub(2) as u64);
+            bar.set_message(format!("{} MiB", seen.file_bytes >> 20));
+        }
+        Ok(())
+    };
+    let copied: Result<(), CliError> = tokio::select! {
+        biased;
+        _ = interrupt.recv() => Err(failed(&"it was interrupted", Exit::Unexpected)),
+        _ = terminate.recv() => Err(failed(&"it was terminated", Exit::Unexpected)),
+        copied = copy => copied,
+    };
+    bar.finish_and_clear();
+    copied?;
+    let backup = writer.finish().map_err(|error| failed(&error, Exit::Unexpected))?;
+    if backup.has_unfinished_restore {
+        // The alert must not count it as a good one.
+        return Ok(backup);
+    }
+    if let Err(error) = client.record_backup(StoredBackup { taken_at_ms: backup.taken_at_ms }).await {
+        print_stderr(&format!("warning: the backup is whole, but the cluster's metrics may not show it: {error}"));
+    }
+    Ok(backup)
+}
+
+fn back_up_directories(
+    cluster: &StoppedCluster,
+    mut writer: BackupWriter,
+) -> Result<(BackupDescription, OfflineExportSummary), CliError> {
+    let (meta, failed) = (cluster.require_meta()?, writer.failure());
+    let header = BackupHeader {
+        cluster: cluster.first_node().cluster,
+        release: FORMAT_RELEASE,
+        // Shard 0 is rarely written, so its own time may be far behind.
+        taken_at: LogTime(SystemClock.wall_ms()),
+        shards: u32::try_from(meta.cluster_map().shards().len()).expect("their number is bounded"),
+    };
+    let mut encoder = BackupEncoder::default();
+    let mut write = |block: BackupBlock| writer.write(&encoder.encode(&block));
+    let unwritten = |error: io::Error| failed(&error, Exit::Unexpected);
+    write(BackupBlock::Header(header))
+        .and_then(|()| shard_blocks(ShardId::META, meta).try_for_each(&mut write))
+        .map_err(unwritten)?;
+    let sources = cluster
+        .visit_shards(|shard, state| shard_blocks(shard, &state).try_for_each(&mut write).map(|()| state.key_count()));
+    let sources = sources.map_err(unwritten)?;
+    if let Some(missing) = sources.missing.first() {
+        let nodes: Vec<_> = missing.nodes.iter().map(|node| format!("n{node}")).collect();
+        return Err(CliError::Refused {
+            what: format!("shard s{} is not in these directories, so the backup would be partial", missing.shard),
+            advice: format!(
+                "add the directory of {}; `steadfast export --data` saves what is here",
+                nodes.join(" or ")
+            ),
+        });
+    }
+    if let Some(log) = sources.damaged_logs.first() {
+        return Err(CliError::Refused {
+            what: format!("the log in {} is damaged, so the backup might be partial", log.data.display()),
+            advice:
+                "add the directory of another node; `steadfast cluster recover` and `steadfast export --data` save \
+                     what precedes the damage"
+                    .to_owned(),
+        });
+    }
+    write(BackupBlock::End).map_err(unwritten)?;
+    Ok((writer.finish().map_err(unwritten)?, sources))
+}
+
+pub(super) fn shard_blocks(shard: ShardId, state: &ShardStateMachine) -> impl Iterator<Item = BackupBlock> {
+    std::iter::once(BackupBlock::Shard(BackedUpShard::of(shard, state)))
+        .chain(compress(state).map(BackupBlock::Content))
+}
+
+impl BackupWriter {
+    fn create(flags: &BackupFlags) -> Result<Self, CliError> {
+        let target = if let Some(place) = &flags.to {
+            let archive = Archive::new(place, flags.key.as_deref());
+            let incoming = archive.prepare().and_then(|()| archive.begin_file()).map_err(|error| {
+                CliError::usage(
+                    format!("{} cannot take a backup: {error}", place.display()),
+                    "fix that, then repeat the command",
+                )
+            })?;
+            BackupTarget::Archive(archive, incoming)
+        } else if let Some(path) = flags.file.as_deref().filter(|path| *path != Path::new("-")) {
+            BackupTarget::File(PendingFile::for_argument(path)?)
+        } else if io::stdout().is_terminal() {
+            return Err(CliError::usage("a backup is not text for a terminal", "add -f FILE, or redirect the output"));
+        } else {
+            BackupTarget::Stdout
+        };
+        Ok(Self { target, reader: BackupReader::for_storing() })
+    }
+
+    fn failure(&self) -> impl Fn(&dyn std::fmt::Display, Exit) -> CliError + use<> {
+        let state = if !matches!(self.target, BackupTarget::Stdout) {
+            "no file was created"
+        } else {
+            "the output is truncated, and cannot be restored"
+        };
+        move |why, exit| CliError::Failed {
+            what: format!("the backup failed: {why}"),
+            state: format!("{state}; the cluster is unchanged"),
+            advice: if exit == Exit::Unavailable {
+                "repeat the command"
+            } else {
+                "fix the cause, then repeat the command"
+            }
+            .to_owned(),
+            exit,
+        }
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.reader.feed(bytes)?;
+        match &mut self.target {
+            BackupTarget::Stdout => io::stdout().write_all(bytes),
+            BackupTarget::File(pending) => pending.file().write_all(bytes),
+            BackupTarget::Archive(_, incoming) => incoming.file().write_all(bytes),
+        }
+    }
+
+    fn finish(self) -> io::Result<BackupDescription> {
+        let checked = self.reader.finish()?;
+        let path = match self.target {
+            BackupTarget::Stdout => io::stdout().flush().map(|()| None)?,
+            BackupTarget::File(pending) => Some(pending.publish(None)?),
+            BackupTarget::Archive(archive, incoming) => {
+                Some(archive.place().join(archive.store(incoming, &checked.summary)?.to_string()))
+            }
+        };
+        Ok(describe(&checked, path.as_deref()))
+    }
+}

@@ -1,0 +1,267 @@
+//! `steadfast stream --to URL`: replays the files of a change stream into a standby cluster.
+//!
+//! A file is applied only once it has arrived whole, so the loss of the source leaves no half mark. Nor does the loss of
+//! this process: a small file is one batch, and a larger one is first *staged* in the standby, where a promotion finds
+//! it. Only the first copy, and a file beyond [`STAGED_BYTES_MAX`], leave the standby without a whole mark for a while.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+
+use bytes::Bytes;
+use steadfast_backup::reader::{BackupPart, BackupReader, CheckedBackup};
+use steadfast_cli::command::stderr::print_stderr;
+use steadfast_cli::command::{CliError, GlobalCliOptions};
+use steadfast_cli::exit::Exit;
+use steadfast_cli::output::CliCommandResult;
+use steadfast_cli::output::backup::BackupOutput;
+use steadfast_client::Client;
+use steadfast_client::api::backup::NextMarkRequest;
+use steadfast_client::api::units::{format_size, format_utc};
+use steadfast_codec::types::Database;
+use steadfast_service::admin::follow::FollowRequest;
+use steadfast_service::admin::restore::ClusterSettings;
+use steadfast_state::commands::following::patch::calls_that_store;
+use steadfast_state::commands::key::keyspace::flush_call;
+use steadfast_state::entry::call::RedisCall;
+use tokio::time::{Instant, sleep_until};
+
+use super::checkpoint::{Checkpoint, Position, StagedFile, StandbyPosition};
+use super::replayer::{BATCH_BYTES, BATCH_CALLS, FollowingCluster, ReplayError, Replayer};
+use crate::stream::{DownloadError, Outage, StreamFlags, download};
+
+const PIECE_BYTES: u64 = 512 << 10;
+const PIECES_MAX: u16 = 128;
+/// A staged file takes memory that no limit of the standby counts.
+const STAGED_BYTES_MAX: u64 = PIECE_BYTES * PIECES_MAX as u64;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StandbyError {
+    #[error(transparent)]
+    Replay(#[from] ReplayError),
+    #[error(transparent)]
+    File(#[from] io::Error),
+    #[error(transparent)]
+    Command(#[from] CliError),
+}
+
+impl From<StandbyError> for CliError {
+    fn from(error: StandbyError) -> Self {
+        let (what, advice) = match error {
+            StandbyError::Replay(ReplayError::Refused(why)) => (
+                format!("the standby refuses a change: {why}"),
+                "give its nodes the limits and the release of the other cluster",
+            ),
+            StandbyError::File(error) => (format!("a mark's file in TMPDIR has failed: {error}"), "make room there"),
+            StandbyError::Replay(error) => return error.into(),
+            StandbyError::Command(error) => return error,
+        };
+        let state = "`steadfast cluster status` of the standby says how old its last whole mark is".to_owned();
+        Self::Failed { what, state, advice: format!("{advice}, then repeat the command"), exit: Exit::Unexpected }
+    }
+}
+
+/// The calls that apply a file, a batch at a time.
+struct FileCalls {
+    file: File,
+    reader: BackupReader,
+    due: VecDeque<RedisCall>,
+}
+
+pub(crate) async fn stream_to_standby(
+    flags: &StreamFlags,
+    globals: &GlobalCliOptions,
+) -> Result<CliCommandResult, CliError> {
+    if globals.db.is_some() || flags.key.is_some() || flags.keep.is_some() {
+        return Err(CliError::usage("a standby has all databases, and no files", "leave out --db, --key and --keep"));
+    }
+    let endpoints = flags.to.to_string_lossy().split(',').map(str::to_owned).collect();
+    let token_file = flags.standby_token_file.clone().or_else(|| globals.token_file.clone());
+    let (source, standby) =
+        (globals.build_client()?, GlobalCliOptions { endpoints, token_file, ..globals.clone() }.build_client()?);
+    let cluster = source.cluster_id().await?.unwrap_or_default();
+    if standby.cluster_id().await?.as_ref() == Some(&cluster) {
+        return Err(CliError::usage(
+            "--to names the cluster itself",
+            "name the standby with --to, and the cluster with --endpoint",
+        ));
+    }
+    let standby = FollowingCluster::new(standby);
+    let seen = standby.checkpoint().await.map_err(name_standby_login)?;
+    let position = match seen.as_ref().map(|it| (&it.position, &it.source)) {
+        None => StandbyPosition { cluster: cluster.clone(), ..StandbyPosition::default() },
+        Some((Position::Standby(position), _)) if position.cluster == cluster => position.clone(),
+        Some((_, other)) => {
+            let advice = "check --to and --endpoint; another cluster needs a new standby";
+            return Err(CliError::Refused { what: format!("the standby follows {other}"), advice: advice.to_owned() });
+        }
+    };
+    let replayer =
+        Replayer::attach(standby, seen.as_ref(), &format!("cluster {cluster}"), Position::Standby(position)).await?;
+    match Box::pin(replay_marks(&source, replayer, flags, globals.quiet)).await {
+        Ok(never) => match never {},
+        Err(StandbyError::Replay(ReplayError::Ended)) => Ok(CliCommandResult::Backup(BackupOutput::Relieved)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn name_standby_login(error: ReplayError) -> CliError {
+    if !matches!(&error, ReplayError::Cluster(error) if error.exit() == Exit::NotAuthorised) {
+        return error.into();
+    }
+    CliError::Failed {
+        what: format!("the standby refuses the login: {error}"),
+        state: "nothing was started".to_owned(),
+        advice: "give its cluster token with --standby-token-file".to_owned(),
+        exit: Exit::NotAuthorised,
+    }
+}
+
+async fn replay_marks(
+    source: &Client,
+    mut replayer: Replayer,
+    flags: &StreamFlags,
+    quiet: bool,
+) -> Result<Infallible, StandbyError> {
+    apply_staged(&mut replayer).await?;
+    let (mut outage, mut is_first) = (Outage::default(), true);
+    loop {
+        let (started, mut file) = (Instant::now(), tempfile::tempfile()?);
+        let request = NextMarkRequest { previous: position_of(&replayer.checkpoint).mark, is_whole: false };
+        let checked = match replayer.beat_during(download(source, request, BackupReader::new(false), &mut file)).await?
+        {
+            Ok(checked) => checked,
+            Err(DownloadError::Cluster(error)) if error.is_transient() => {
+                outage.pause(&format!("the source has failed: {error}")).await;
+                replayer.commit(Vec::new(), |_| {}).await?;
+                continue;
+            }
+            Err(DownloadError::Cluster(error)) => return Err(CliError::from(error).into()),
+            Err(DownloadError::File(error)) => return Err(error.into()),
+        };
+        outage.end();
+        let header = checked.summary.header;
+        // An empty cluster at the same address must not empty the standby.
+        if header.cluster.to_string() != position_of(&replayer.checkpoint).cluster {
+            return Err(CliError::Failed {
+                what: format!("another cluster, {}, now answers at the source's address", header.cluster),
+                state: "the standby keeps its last mark".to_owned(),
+                advice: "`steadfast cluster promote` opens the standby; the new cluster needs another".to_owned(),
+                exit: Exit::Refused,
+            }
+            .into());
+        }
+        apply_file(&mut replayer, file, &checked).await?;
+        replayer.report().await?;
+        if std::mem::take(&mut is_first) && !quiet {
+            let (time, size) = (format_utc(header.taken_at.0), format_size(checked.summary.file_bytes));
+            print_stderr(&format!("the standby has the mark of {time} UTC ({size}), and follows from there"));
+        }
+        replayer.beat_during(sleep_until(started + flags.every)).await?;
+    }
+}
+
+fn position_of(checkpoint: &Checkpoint) -> StandbyPosition {
+    if let Position::Standby(position) = &checkpoint.position { position.clone() } else { StandbyPosition::default() }
+}
+
+fn set_staged(checkpoint: &mut Checkpoint, staged: StagedFile) {
+    checkpoint.position = Position::Standby(StandbyPosition { staged: Some(staged), ..position_of(checkpoint) });
+}
+
+async fn apply_file(replayer: &mut Replayer, mut file: File, checked: &CheckedBackup) -> Result<(), StandbyError> {
+    let has_mark_to_keep = checked.summary.is_increment() && checked.summary.file_bytes <= STAGED_BYTES_MAX;
+    if has_mark_to_keep && !FileCalls::new(file.try_clone()?, checked)?.next_batch()?.1 {
+        file.rewind()?;
+        let pieces = u16::try_from(checked.summary.file_bytes.div_ceil(PIECE_BYTES)).expect("the file is bounded");
+        for number in 1..=pieces {
+            let mut piece = Vec::new();
+            Read::by_ref(&mut file).take(PIECE_BYTES).read_to_end(&mut piece)?;
+            let staged = (number == pieces).then_some(StagedFile { pieces, applied_calls: 0 });
+            let note = |it: &mut Checkpoint| staged.into_iter().for_each(|staged| set_staged(it, staged));
+            replayer.commit(vec![RedisCall::set_checkpoint(number, piece.into(), None)], note).await?;
+        }
+    }
+    replay_file(replayer, file, checked).await
+}
+
+/// Applies the rest of the file that is staged in the standby, if there is one.
+pub(super) async fn apply_staged(replayer: &mut Replayer) -> Result<(), StandbyError> {
+    let Some(staged) = position_of(&replayer.checkpoint).staged else { return Ok(()) };
+    let (mut file, mut reader) = (tempfile::tempfile()?, BackupReader::new(false));
+    for number in 1..=staged.pieces {
+        let piece = replayer.cluster.read_stored(number).await?;
+        reader.feed(&piece).and_then(|()| file.write_all(&piece))?;
+    }
+    replay_file(replayer, file, &reader.finish()?).await
+}
+
+async fn replay_file(replayer: &mut Replayer, file: File, checked: &CheckedBackup) -> Result<(), StandbyError> {
+    if checked.has_settings {
+        replayer.cluster.ask(&FollowRequest::Settings(ClusterSettings::of(checked.meta.cluster_map()))).await?;
+    }
+    let (mut calls, staged) = (FileCalls::new(file, checked)?, position_of(&replayer.checkpoint).staged);
+    let mut applied_calls = staged.map_or(0, |it| it.applied_calls);
+    (0..applied_calls).try_for_each(|_| calls.next_call().map(drop))?;
+    loop {
+        let (mut batch, is_last) = calls.next_batch()?;
+        applied_calls += batch.len() as u64;
+        if is_last && staged.is_some() {
+            batch.extend((1..=PIECES_MAX).map(|number| RedisCall::set_checkpoint(number, Bytes::new(), None)));
+        }
+        let advance = |checkpoint: &mut Checkpoint| match staged {
+            Some(staged) if !is_last => set_staged(checkpoint, StagedFile { applied_calls, ..staged }),
+            Some(_) | None => {
+                let (mark, revision) =
+                    (checked.summary.mark.filter(|_| is_last).map(|it| it.id), checked.highest_revision().0);
+                checkpoint.position =
+                    Position::Standby(StandbyPosition { mark, revision, staged: None, ..position_of(checkpoint) });
+                checkpoint.as_of_ms = is_last.then_some(checked.summary.header.taken_at.0);
+            }
+        };
+        replayer.commit(batch, advance).await?;
+        if is_last {
+            return Ok(());
+        }
+    }
+}
+
+impl FileCalls {
+    fn new(mut file: File, checked: &CheckedBackup) -> io::Result<Self> {
+        let flushes = Database::all().filter(|_| !checked.summary.is_increment()).map(flush_call);
+        file.rewind().map(|()| Self { file, reader: BackupReader::new(true), due: flushes.collect() })
+    }
+
+    /// Whether a call is left. If so, it is the first that is due.
+    fn has_more(&mut self) -> io::Result<bool> {
+        while self.due.is_empty() {
+            match self.reader.read_part(&mut self.file)? {
+                None => return Ok(false),
+                Some(BackupPart::Changes(calls)) => self.due.extend(calls),
+                Some(BackupPart::Keys(next)) => {
+                    let emit = &mut |call| self.due.push_back(call);
+                    next.keys.iter().for_each(|it| calls_that_store(&it.to_key(), &it.content(), it.deadline(), emit));
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    fn next_call(&mut self) -> io::Result<Option<RedisCall>> {
+        self.has_more().map(|_| self.due.pop_front())
+    }
+
+    /// Returns the next calls, and whether they are the last.
+    fn next_batch(&mut self) -> io::Result<(Vec<RedisCall>, bool)> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < BATCH_CALLS
+            && bytes < BATCH_BYTES
+            && let Some(call) = self.next_call()?
+        {
+            bytes += call.encoded_bytes();
+            batch.push(call);
+        }
+        Ok((batch, !self.has_more()?))
+    }
+}

@@ -1,0 +1,285 @@
+//! `steadfast restore`: reads a backup twice. The first pass makes every key's lines and checks them as an import does;
+//! the second sends them. `--check` is the same without the second.
+
+use std::ffi::OsString;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use steadfast_backup::format::BackupFileError;
+use steadfast_backup::lines::export::key_lines;
+use steadfast_backup::lines::import::check_import_line;
+use steadfast_backup::reader::{BackupReader, CheckedBackup};
+use steadfast_cli::command::stderr::{print_stderr, progress_bar};
+use steadfast_cli::command::{CliError, GlobalCliOptions};
+use steadfast_cli::exit::Exit;
+use steadfast_cli::output::CliCommandResult;
+use steadfast_cli::output::backup::BackupOutput;
+use steadfast_client::ClientError;
+use steadfast_client::api::backup::{CheckRestoreRequest, RestoreTarget};
+use steadfast_client::api::problem::code;
+use steadfast_codec::types::LogTime;
+use steadfast_service::admin::restore::ClusterSettings;
+use steadfast_sys::clock::{Clock, SystemClock};
+
+use self::input::BackupInput;
+use self::part::Part;
+use self::room::Footprint;
+use self::transfer::Transfer;
+use super::description::describe;
+use super::namespaces::namespace_warnings;
+
+mod archived;
+pub(crate) mod compose;
+mod input;
+mod part;
+pub(super) mod room;
+mod shards;
+pub(super) mod transfer;
+
+pub(crate) const HELP: &str = "\
+Fills an empty cluster, of any number of nodes and shards, from a backup or a stream. With --database or
+--prefix, it restores that part into a cluster that serves, after showing what it would replace.
+
+Examples:
+  steadfast restore today.backup
+  steadfast restore /backups/cache --at 2026-12-31T14:05:00Z
+  steadfast restore /backups/cache --at -10m --database 3           undoes a FLUSHDB
+  steadfast restore s3://backups/cache --key backup.key             the latest instant there
+  steadfast restore -                          reads a pipe; like a file, it may be gzipped
+  steadfast restore --check today.backup       runs all checks, with or without a cluster
+  steadfast restore --abandon                  opens a cluster whose restore was interrupted
+
+Before the first write it checks every key, and that the cluster is empty and has room. From then on the
+cluster is not ready, and refuses clients' writes, until the restore has ended or is abandoned. If it is
+interrupted, repeat it: the earlier one can then write nothing more.
+
+Users log in as before; revisions and fencing tokens are above any of the old cluster. Sessions, their
+locks and their ephemeral keys are not restored. A pipe, a stream, and what is encrypted or in S3 are copied
+to TMPDIR.";
+
+const PROGRESS_TEMPLATE: &str = "  {bar:20} {human_pos}/{human_len} keys  {per_sec}  {eta} left";
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("part").multiple(true))]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
+pub struct RestoreFlags {
+    /// A backup's file, a directory or s3://BUCKET/FOLDER with backups or a stream, or - for standard input
+    #[arg(required_unless_present = "abandon")]
+    file: Option<PathBuf>,
+
+    /// Restore the last mark or backup at or before this time, such as 2026-12-31T14:05:00Z or '10m ago'
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = archived::parse_time)]
+    at: Option<u64>,
+
+    /// Decrypt with the secret key of age in this file
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+
+    /// Restore only this database, into a cluster that serves
+    #[arg(long, value_name = "N", group = "part", value_parser = clap::value_parser!(u8).range(..16))]
+    database: Option<u8>,
+
+    /// Restore only the keys that begin with this, into a cluster that serves
+    #[arg(long, value_name = "PREFIX", group = "part")]
+    prefix: Option<OsString>,
+
+    /// Only add the part's keys that are missing: replace and delete none
+    #[arg(long, requires = "part")]
+    if_absent: bool,
+
+    /// Restore the part without asking
+    #[arg(short, long, requires = "part")]
+    yes: bool,
+
+    /// Only check and describe it
+    #[arg(long)]
+    check: bool,
+
+    /// Go on although the quota of a namespace will evict restored keys
+    #[arg(long)]
+    allow_eviction: bool,
+
+    /// Give up an unfinished restore: the cluster serves, with the keys that have arrived
+    #[arg(long, conflicts_with_all = ["file", "check", "allow_eviction", "at", "key", "part"])]
+    abandon: bool,
+}
+
+/// What the first pass over a backup has found.
+#[derive(Debug)]
+pub(super) struct SurveyedBackup {
+    pub(super) checked: CheckedBackup,
+    pub(super) request: CheckRestoreRequest,
+    pub(super) footprint: Footprint,
+}
+
+impl RestoreFlags {
+    pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        if globals.db.is_some() || globals.fence.is_some() {
+            return Err(CliError::usage(
+                "a restore takes neither --db nor a fence",
+                "leave it out; --database N restores one database",
+            ));
+        }
+        let output = match &self.file {
+            Some(file) if self.database.is_some() || self.prefix.is_some() => {
+                return self.restore_part(file, globals).await;
+            }
+            Some(file) if self.check => self.check(file, globals).await?,
+            Some(file) => self.restore(file, globals).await?,
+            None => BackupOutput::Abandoned { had_restore: globals.build_client()?.abandon_restore().await?.abandoned },
+        };
+        Ok(CliCommandResult::Backup(output))
+    }
+
+    fn open(&self, place: &Path) -> Result<BackupInput, CliError> {
+        let archived = archived::open(place, self.at, self.key.as_deref())?.map(BackupInput);
+        archived.map_or_else(|| BackupInput::open(place), Ok).map_err(|error| unreadable(place, &error))
+    }
+
+    async fn restore_part(&self, file: &Path, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        let prefix = self.prefix.clone().unwrap_or_default().into_encoded_bytes();
+        let (client, part) = (globals.build_client()?, Part { db: self.database, prefix, if_absent: self.if_absent });
+        let input = self.open(file)?.make_repeatable().map_err(|error| unreadable(file, &error))?;
+        let plan = part
+            .plan(&input, part.list_cluster(&client).await?, wall_time())
+            .map_err(|error| unreadable(file, &error))?;
+        if plan.is_empty() {
+            let advice = "check --database and --at; --prefix takes the beginning of names, without *";
+            return Err(CliError::usage("neither the backup nor the cluster has a key in this part", advice));
+        }
+        if !(self.yes && globals.quiet) {
+            part.show(&plan);
+        }
+        namespace_warnings(&client, &part.prefix, true).await?.iter().for_each(|warning| print_stderr(warning));
+        if self.check {
+            return Ok(CliCommandResult::Streamed);
+        }
+        if !self.yes {
+            part::ask_to_go_on()?;
+        }
+        part.restore(&client, &input, plan).await.map(CliCommandResult::Backup)
+    }
+
+    /// Checks a backup file without restoring it. The cluster at hand may be the one that was backed up, or none, so
+    /// neither is an error.
+    async fn check(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
+        let surveyed = self.open(file)?.read_once().and_then(|mut bytes| survey(&mut bytes, wall_time()));
+        let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
+        let ask = async || {
+            let client = globals.build_client()?;
+            let target = client.check_restore(&surveyed.request).await?;
+            Ok::<_, CliError>((shards::need_splits(&client, &surveyed, &target).await?, target))
+        };
+        let (fits_cluster, nodes, notes) = match ask().await {
+            Ok((true, target)) => (target.routing.cluster, Vec::new(), vec![shards::NOTE.to_owned()]),
+            Ok((false, target)) => {
+                let mut notes = self.check_room(&surveyed, &target)?;
+                let nodes = surveyed.footprint.shares(&target);
+                notes.extend(target.obstacle.map(|why| format!("a restore would be refused now, since {why}")));
+                (target.routing.cluster, nodes, notes)
+            }
+            Err(CliError::Client(error)) if error.has_code(code::RESTORE_REFUSED) => return Err(error.into()),
+            Err(error) => (None, Vec::new(), vec![format!("no cluster's limits and memory were checked: {error}")]),
+        };
+        Ok(BackupOutput::Checked { backup: describe(&surveyed.checked, Some(file)), fits_cluster, nodes, notes })
+    }
+
+    async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
+        let client = globals.build_client()?;
+        let input = self.open(file)?.make_repeatable().map_err(|it| unreadable(file, &it))?;
+        let surveyed = input.read_from_start().and_then(|mut bytes| survey(&mut bytes, wall_time()));
+        let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
+        let mut target = client.check_restore(&surveyed.request).await.map_err(not_started)?;
+        let splits = shards::need_splits(&client, &surveyed, &target).await?;
+        if splits {
+            print_stderr(&format!("{}; {}", shards::NOTE, shards::ADVICE));
+            target = shards::split_and_spread(&client, &surveyed, target).await?;
+        }
+        let notes = self.check_room(&surveyed, &target)?;
+        let client = client.bypassing_balancers(&target.routing).await;
+        let mut transfer = Transfer::start(&client, &surveyed.checked).await?;
+        notes.iter().for_each(|note| print_stderr(&format!("warning: {note}")));
+        let (backup, bar) = (describe(&surveyed.checked, Some(file)), progress_bar(PROGRESS_TEMPLATE, globals.quiet));
+        bar.set_length(backup.keys);
+        let sent = transfer.send_keys(input.read_from_start(), |stored| bar.inc(stored)).await;
+        bar.finish_and_clear();
+        let stored = sent?;
+        transfer.finish().await?;
+        if splits {
+            shards::make_automatic_again(&client).await?;
+        }
+        let nodes = surveyed.footprint.shares(&target);
+        Ok(BackupOutput::Restored { left_out: backup.keys.saturating_sub(stored), stored, backup, nodes, notes })
+    }
+
+    fn check_room(&self, surveyed: &SurveyedBackup, target: &RestoreTarget) -> Result<Vec<String>, CliError> {
+        surveyed.footprint.check_room(&surveyed.checked, target, self.allow_eviction)
+    }
+}
+
+/// Makes the first pass over a backup. Keys that have expired by `now` need no room.
+pub(super) fn survey(input: &mut impl Read, now: LogTime) -> io::Result<SurveyedBackup> {
+    let (mut reader, mut footprint, mut needs) = (BackupReader::new(true), Footprint::default(), Default::default());
+    let mut text = Vec::new();
+    while let Some(next) = reader.read_keys(input)? {
+        for stored in &next.keys {
+            for line in key_lines(stored, next.now) {
+                text.clear();
+                line.push_to(&mut text);
+                check_import_line(&text, &mut needs).map_err(|why| {
+                    let key = stored.key().escape_ascii();
+                    io::Error::new(io::ErrorKind::Unsupported, format!("the key \"{key}\" cannot be stored: {why}"))
+                })?;
+            }
+            if stored.deadline().is_none_or(|deadline| now < deadline) {
+                footprint.add(stored, reader.meta().cluster_map().namespaces());
+            }
+        }
+    }
+    let checked = reader.finish()?;
+    if !ClusterSettings::of(checked.meta.cluster_map()).fits_into_entries() {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "its users, functions or namespaces are too large"));
+    }
+    Ok(SurveyedBackup { request: CheckRestoreRequest { backup: checked.summary.checksum, needs }, checked, footprint })
+}
+
+fn wall_time() -> LogTime {
+    LogTime(SystemClock.wall_ms())
+}
+
+fn unreadable(file: &Path, error: &io::Error) -> CliError {
+    let advice = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(BackupFileError::NotABackup) => {
+            "an encrypted backup needs a name that ends with .age, and --key; for an export, or a file of Redis, use `steadfast import`; unpack anything but gzip, as in \
+             `zstd -dc FILE | steadfast restore -`"
+        }
+        Some(BackupFileError::Increment) => "name the stream's directory, and the time with --at",
+        Some(BackupFileError::TooNew(_)) => "restore it with that release",
+        None if error.kind() == io::ErrorKind::Unsupported => "keep the file, and report this",
+        // These are the errors of gzip.
+        None if ![io::ErrorKind::InvalidInput, io::ErrorKind::UnexpectedEof].contains(&error.kind()) => {
+            "check the path"
+        }
+        Some(BackupFileError::Damaged { .. } | BackupFileError::Truncated { .. }) | None => {
+            "copy it again, or use an earlier backup"
+        }
+    };
+    let name = if file == Path::new("-") { "standard input".into() } else { file.to_string_lossy() };
+    CliError::usage(format!("{name} cannot be restored: {error}"), advice)
+}
+
+fn not_started(error: ClientError) -> CliError {
+    if !error.has_code(code::NO_SUCH_ROUTE) && !error.has_code(code::OLD_RELEASE) {
+        return error.into();
+    }
+    CliError::Failed {
+        what: "the cluster has not been upgraded to this release, so it cannot keep clients out of a restore"
+            .to_owned(),
+        state: "unchanged: nothing was applied".to_owned(),
+        advice:
+            "upgrade all nodes, and run `steadfast cluster finish-upgrade` if the upgrade is held; or restore with \
+                 the cluster's own release"
+                .to_owned(),
+        exit: Exit::Refused,
+    }
+}

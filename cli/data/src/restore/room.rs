@@ -1,0 +1,163 @@
+//! Whether the keys of a backup fit into the nodes and namespaces of a cluster, by the shard that each would go to.
+
+use std::collections::BTreeMap;
+
+use steadfast_backup::reader::CheckedBackup;
+use steadfast_cli::command::CliError;
+use steadfast_cli::output::backup::RestoredShare;
+use steadfast_client::api::backup::RestoreTarget;
+use steadfast_client::api::routing::Shard;
+use steadfast_client::api::units::format_size;
+use steadfast_codec::limits::{FREE_MEMORY_DIVISOR, OVERSHOOT_DIVISOR};
+use steadfast_codec::types::{NodeId, Slot};
+use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::entry::namespace::NamespaceTable;
+use steadfast_state::keyspace::accounted_bytes;
+use steadfast_state::machine::StoredKeyValue;
+
+/// What a backup's keys count against `memory_max` and quotas.
+#[derive(Debug, Default)]
+pub(crate) struct Footprint {
+    all: BytesBySlot,
+    /// The bytes of each namespace, by its index.
+    namespaces: BTreeMap<usize, BytesBySlot>,
+}
+
+#[derive(Debug, Default)]
+struct BytesBySlot(BTreeMap<u16, u64>);
+
+#[derive(Debug, Default)]
+struct RoomFindings {
+    refusals: Vec<String>,
+    advice: Vec<String>,
+    notes: Vec<String>,
+}
+
+impl BytesBySlot {
+    fn of_shard(&self, shard: &Shard) -> u64 {
+        shard.slots.iter().flat_map(|(first, last)| self.0.range(first..=last)).map(|(_, bytes)| bytes).sum()
+    }
+}
+
+impl Footprint {
+    pub(super) fn add(&mut self, stored: &StoredKeyValue, namespaces: &NamespaceTable) {
+        let (slot, bytes) = (Slot::for_key_bytes(stored.key()).number(), accounted_bytes(stored));
+        *self.all.0.entry(slot).or_default() += bytes;
+        if let Ok(index) = namespaces.binary_search_by_key_prefix(stored.sort_key()) {
+            *self.namespaces.entry(index).or_default().0.entry(slot).or_default() += bytes;
+        }
+    }
+
+    /// Returns what each node with a memory limit gets.
+    pub(super) fn shares(&self, target: &RestoreTarget) -> Vec<RestoredShare> {
+        let bytes_of = |node| self.shards_of(node, target).iter().map(|(_, bytes)| bytes).sum();
+        target
+            .memory_limits
+            .iter()
+            .map(|&(node, bytes_max)| RestoredShare { node, bytes: bytes_of(node), bytes_max })
+            .collect()
+    }
+
+    /// Returns the id and the bytes of each shard of a node.
+    fn shards_of(&self, node: u32, target: &RestoreTarget) -> Vec<(u32, u64)> {
+        let shards = target.routing.shards.iter().filter(|shard| shard.replicas.contains(&node));
+        shards.map(|shard| (shard.id, self.all.of_shard(shard))).collect()
+    }
+
+    /// Returns where the cluster will be full, and what it will evict.
+    pub(crate) fn check_room(
+        &self,
+        backup: &CheckedBackup,
+        target: &RestoreTarget,
+        allows_eviction: bool,
+    ) -> Result<Vec<String>, CliError> {
+        let mut found = RoomFindings::default();
+        self.check_nodes(backup, target, &mut found);
+        self.check_namespaces(backup, target, allows_eviction, &mut found);
+        if found.refusals.is_empty() {
+            return Ok(found.notes);
+        }
+        let what = format!("the backup does not fit:\n    {}", found.refusals.join("\n    "));
+        Err(CliError::Refused { what, advice: found.advice.join("; and ") })
+    }
+
+    fn check_nodes(&self, backup: &CheckedBackup, target: &RestoreTarget, found: &mut RoomFindings) {
+        let (policy, mut small, mut needed_bytes) = (backup.meta.cluster_map().eviction_policy(), Vec::new(), 0);
+        for RestoredShare { node, bytes, bytes_max } in self.shares(target) {
+            let load = format!("n{node}, whose memory_max is {}, gets {}", format_size(bytes_max), format_size(bytes));
+            let excess_bytes = (bytes + bytes_max / FREE_MEMORY_DIVISOR).saturating_sub(bytes_max);
+            if allowed_bytes(backup, bytes_max) < bytes {
+                found.refusals.push(format!("{load}: {}", list_shards(&self.shards_of(node, target))));
+                small.push(format!("n{node}"));
+                needed_bytes = needed_bytes.max(bytes + bytes / (FREE_MEMORY_DIVISOR - 1));
+            } else if 0 < excess_bytes && policy == EvictionPolicy::NoEviction {
+                found.notes.push(format!("{load}: it is full, and will refuse more data"));
+            } else if 0 < excess_bytes {
+                let excess = format_size(excess_bytes);
+                found.notes.push(format!("{load}: it is full, so {policy} may evict about {excess} after the restore"));
+            }
+        }
+        if !small.is_empty() {
+            let (nodes, mib) = (small.join(", "), needed_bytes.div_ceil(1 << 20));
+            found.advice.push(format!("restart {nodes} with `--memory-max {mib}MiB` or more, or add nodes"));
+        }
+    }
+
+    /// Checks the namespaces' quotas. Each shard has an equal share of a quota, so a cluster with another number of
+    /// shards may not hold what the backup's shards did.
+    fn check_namespaces(
+        &self,
+        backup: &CheckedBackup,
+        target: &RestoreTarget,
+        allows_eviction: bool,
+        found: &mut RoomFindings,
+    ) {
+        let (shards, shards_before) = (&target.routing.shards, backup.summary.shards.len() - 1);
+        let shares = backup.meta.cluster_map().namespaces().with_part_of_quotas(1, shards.len().max(1) as u64);
+        let refusals_before = found.refusals.len();
+        for (index, used) in &self.namespaces {
+            let namespace = &shares.list()[*index];
+            let Some(share) = namespace.quota_bytes else { continue };
+            let over = shards.iter().map(|shard| (shard.id, used.of_shard(shard))).filter(|(_, bytes)| share < *bytes);
+            let over = Vec::from_iter(over);
+            if over.is_empty() {
+                continue;
+            }
+            let (name, share_text) = (&namespace.name, format_size(share));
+            let load =
+                format!("the namespace {name} may hold {share_text} in a shard, and gets {}", list_shards(&over));
+            if namespace.policy.is_none_or(|policy| policy == EvictionPolicy::NoEviction) {
+                found.notes.push(format!("{load}: it will refuse more data there"));
+                continue;
+            }
+            let excess = format_size(over.iter().map(|(_, bytes)| bytes - share).sum());
+            let finding = format!("{load}: it will evict about {excess} after the restore");
+            let is_accepted = allows_eviction || shards.len() == shards_before;
+            if is_accepted { &mut found.notes } else { &mut found.refusals }.push(finding);
+        }
+        if refusals_before < found.refusals.len() {
+            found.advice.push(format!("bootstrap a cluster with `--shards {shards_before}`, or add --allow-eviction"));
+        }
+    }
+}
+
+/// Returns how much a node with this `memory_max` may get. A full node holds somewhat more than its limit, so if the
+/// backup is of nodes with no more memory, this node may hold what they did, or its overshoot if the shards are
+/// placed otherwise.
+fn allowed_bytes(backup: &CheckedBackup, bytes_max: u64) -> u64 {
+    let with_overshoot = bytes_max.saturating_add(bytes_max / OVERSHOOT_DIVISOR);
+    let Some(limits) = &backup.summary.memory_limits else { return with_overshoot };
+    let held_by = |node: NodeId| {
+        let records = backup.meta.cluster_map().shards();
+        let is_there = |shard| records.get(shard).is_some_and(|it| it.replicas.iter().any(|it| it.node() == node));
+        backup.summary.shards.iter().filter(|it| is_there(&it.shard)).fold(0, |sum, it| it.bytes.saturating_add(sum))
+    };
+    let held = limits.iter().filter(|(_, its_max)| *its_max <= bytes_max).map(|(node, _)| held_by(*node)).max();
+    held.map_or(bytes_max, |held| held.max(with_overshoot))
+}
+
+fn list_shards(shards: &[(u32, u64)]) -> String {
+    let sizes =
+        shards.iter().filter(|(_, bytes)| 0 < *bytes).map(|(id, bytes)| format!("{} in s{id}", format_size(*bytes)));
+    Vec::from_iter(sizes).join(", ")
+}

@@ -1,0 +1,261 @@
+//! `steadfast stream`: takes a backup, and from then on what has changed at each mark (decision 50).
+//!
+//! The reader keeps nothing but its last file. The next one names that file's mark, so a stream resumes wherever it is
+//! started, and a shard whose nodes have forgotten the mark comes whole.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use steadfast_backup::reader::{BackupReader, CheckedBackup};
+use steadfast_cli::command::stderr::print_stderr;
+use steadfast_cli::command::{CliError, GlobalCliOptions};
+use steadfast_cli::exit::Exit;
+use steadfast_cli::output::CliCommandResult;
+use steadfast_client::api::backup::{NextMarkRequest, StoredBackup};
+use steadfast_client::api::duration::parse_ms;
+use steadfast_client::api::units::format_size;
+use steadfast_client::{Client, ClientError};
+use steadfast_sys::clock::{Clock, SystemClock};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::archive::name::{ArchivedName, format_instant};
+use super::archive::{Archive, chain, parse_retention};
+
+pub(crate) const HELP: &str = "\
+Copies the cluster, and then every few seconds what has changed, until it is stopped. Each step ends at a
+mark: one instant of all shards, without half of any transaction.
+
+Examples:
+  steadfast stream --to /backups/cache --keep 7d         for `steadfast restore /backups/cache --at TIME`
+  steadfast stream --to s3://backups/cache --key backup.key
+  steadfast stream --to http://standby1:7301,http://standby2:7301      for `steadfast cluster promote`
+
+You must be an administrator. Started again, it goes on from its last mark. The cluster never waits for
+it: after ten minutes, or when memory is short, the nodes forget that mark, and all keys are copied anew.
+
+A standby must be empty at first. It serves reads meanwhile, and gets the users, functions and settings too.";
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A stream begins with a new backup once its increments are as large as the last one, and at least this large.
+const INCREMENT_BYTES_MIN: u64 = 64 << 20;
+const BACKUP_AGE_MS_MAX: u64 = 24 * 3_600_000;
+/// How often the cluster is told that its data is stored, for the alert on the age of backups.
+const RECORD_INTERVAL: Duration = Duration::from_secs(60);
+/// How long an archive may fail without a pause before the stream ends.
+const FAILURE_TIME_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct StreamFlags {
+    /// A directory, s3://BUCKET/FOLDER, or the URLs of a standby's nodes
+    #[arg(long, value_name = "PLACE")]
+    pub(crate) to: PathBuf,
+
+    /// The time between two marks, from 100ms to 30s
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_interval)]
+    pub(crate) every: Duration,
+
+    /// Encrypt the files with the key of age in this file, which may be the public one
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key: Option<PathBuf>,
+
+    /// Remove the files that no instant of this past needs, such as 7d [default: keep all]
+    #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
+    pub(crate) keep: Option<u64>,
+
+    /// Authenticate at the standby with the token in this file [default: as at the cluster]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "keep"])]
+    pub(crate) standby_token_file: Option<PathBuf>,
+}
+
+/// Why the next file of a stream has not arrived.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DownloadError {
+    #[error(transparent)]
+    Cluster(#[from] ClientError),
+    #[error(transparent)]
+    File(#[from] io::Error),
+}
+
+/// Says once that something fails, and once that it works again.
+#[derive(Debug, Default)]
+pub(crate) struct Outage {
+    since: Option<Instant>,
+}
+
+impl Outage {
+    /// Notes a failure, and pauses. Returns for how long it has failed.
+    pub(crate) async fn pause(&mut self, why: &(dyn std::fmt::Display + Sync)) -> Duration {
+        if self.since.is_none() {
+            print_stderr(&format!("warning: {why}; trying again"));
+        }
+        sleep(RETRY_PAUSE).await;
+        self.since.get_or_insert_with(Instant::now).elapsed()
+    }
+
+    pub(crate) fn end(&mut self) {
+        self.since
+            .take()
+            .inspect(|since| print_stderr(&format!("going on after {:.1} s", since.elapsed().as_secs_f64())));
+    }
+}
+
+/// The files since an archive's last whole backup.
+#[derive(Clone, Copy, Debug)]
+struct Generation {
+    last: ArchivedName,
+    began_at_ms: u64,
+    backup_bytes: u64,
+    increment_bytes: u64,
+}
+
+fn parse_interval(text: &str) -> Result<Duration, &'static str> {
+    parse_ms(text).ok().filter(|ms| (100..=30_000).contains(ms)).map(Duration::from_millis).ok_or("choose 100ms to 30s")
+}
+
+/// Sets the next mark, and writes its file to `out` as `reader` checks it.
+pub(crate) async fn download(
+    client: &Client,
+    request: NextMarkRequest,
+    mut reader: BackupReader,
+    out: &mut File,
+) -> Result<CheckedBackup, DownloadError> {
+    let mut stream = client.backup_changes(request).await?;
+    while let Some(chunk) = stream.next().await? {
+        reader.feed(&chunk)?;
+        out.write_all(&chunk)?;
+    }
+    Ok(reader.finish()?)
+}
+
+impl StreamFlags {
+    pub(crate) fn is_to_standby(&self) -> bool {
+        ["http://", "https://"].iter().any(|scheme| self.to.to_string_lossy().starts_with(scheme))
+    }
+
+    pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        if globals.db.is_some() {
+            return Err(CliError::usage("a stream has all databases", "leave out --db"));
+        }
+        if self.standby_token_file.is_some() {
+            return Err(CliError::usage("--to names no standby", "begin its address with http:// or https://"));
+        }
+        let (client, archive) = (globals.build_client()?, Archive::new(&self.to, self.key.as_deref()));
+        let mut generation = self.find_generation(&archive).await?;
+        let (mut outage, mut store_outage, mut recorded_at, mut has_stored) =
+            (Outage::default(), Outage::default(), None, false);
+        loop {
+            let started = Instant::now();
+            let (name, bytes) = match self.store_next(&client, &archive, generation).await {
+                Ok(stored) => stored,
+                Err(DownloadError::Cluster(error)) if has_stored && error.is_transient() => {
+                    outage.pause(&error).await;
+                    continue;
+                }
+                Err(DownloadError::Cluster(error)) => return Err(error.into()),
+                Err(DownloadError::File(error)) => {
+                    if !has_stored || FAILURE_TIME_MAX < store_outage.pause(&error).await {
+                        return Err(self.failure(&error, generation));
+                    }
+                    sleep_until(started + self.every).await;
+                    continue;
+                }
+            };
+            outage.end();
+            store_outage.end();
+            if !globals.quiet && (name.base().is_none() || !has_stored) {
+                let what = if name.base().is_none() { "a backup" } else { "the changes since the last mark" };
+                print_stderr(&format!("stored {what}, as of {} ({})", format_instant(name.at_ms), format_size(bytes)));
+            }
+            (generation, has_stored) = (Some(Generation::after(generation, name, bytes)), true);
+            if name.base().is_none() || recorded_at.is_none_or(|at: Instant| RECORD_INTERVAL < at.elapsed()) {
+                recorded_at = Some(started);
+                self.record_and_trim(&client, &archive, name).await;
+                if archive.names().is_ok_and(|names| chain::chain_to(&names, name).is_none()) {
+                    print_stderr("warning: files of the stream have been removed; taking a new backup");
+                    generation = None;
+                }
+            }
+            sleep_until(started + self.every).await;
+        }
+    }
+
+    /// Returns the files that the stream goes on from, unless another stream is adding to them.
+    async fn find_generation(&self, archive: &Archive) -> Result<Option<Generation>, CliError> {
+        let list = || {
+            let mut files = archive.list().map_err(|error| self.failure(&error, None))?;
+            files.retain(|(name, _)| name.mark.is_some());
+            Ok::<_, CliError>(files)
+        };
+        archive.prepare().and_then(|()| archive.remove_leftovers()).map_err(|error| self.failure(&error, None))?;
+        let files = list()?;
+        let Some((last, _)) = files.last().copied() else { return Ok(None) };
+        // A stream that runs has stored its next file by then.
+        let age = Duration::from_millis(SystemClock.wall_ms().saturating_sub(last.at_ms));
+        let its_interval = files.iter().nth_back(1).map(|(before, _)| Duration::from_millis(last.at_ms - before.at_ms));
+        let interval = its_interval.filter(|it| it.as_secs() <= 30).unwrap_or_default().max(self.every);
+        if let Some(rest) = (interval + Duration::from_secs(1)).checked_sub(age) {
+            sleep(rest).await;
+            if list()?.last().is_some_and(|(name, _)| *name != last) {
+                let what = format!("another stream is writing to {}", self.to.display());
+                return Err(CliError::Refused { what, advice: "stop that one, or choose another place".to_owned() });
+            }
+        }
+        let names: Vec<_> = files.iter().map(|(name, _)| *name).collect();
+        // Encrypted files may have another key, which nothing shows.
+        let chain =
+            chain::chain_to(&names, last).filter(|_| !last.is_encrypted && self.key.is_none()).unwrap_or_default();
+        let since = files.into_iter().filter(|(name, _)| chain.first().is_some_and(|first| first.at_ms <= name.at_ms));
+        Ok(since.fold(None, |generation, (name, bytes)| Some(Generation::after(generation, name, bytes))))
+    }
+
+    async fn store_next(
+        &self,
+        client: &Client,
+        archive: &Archive,
+        after: Option<Generation>,
+    ) -> Result<(ArchivedName, u64), DownloadError> {
+        let age_ms_max = self.keep.unwrap_or(u64::MAX).min(BACKUP_AGE_MS_MAX);
+        let is_whole = after.is_none_or(|it| {
+            it.backup_bytes.max(INCREMENT_BYTES_MIN) <= it.increment_bytes
+                || it.began_at_ms + age_ms_max <= it.last.at_ms
+        });
+        let request = NextMarkRequest { previous: after.and_then(|it| it.last.mark).map(|mark| mark.id), is_whole };
+        let mut incoming = archive.begin_file()?;
+        let checked = download(client, request, BackupReader::for_storing(), incoming.file()).await?;
+        Ok((archive.store(incoming, &checked.summary)?, checked.summary.file_bytes))
+    }
+
+    async fn record_and_trim(&self, client: &Client, archive: &Archive, last: ArchivedName) {
+        if let Err(error) = client.record_backup(StoredBackup { taken_at_ms: last.at_ms }).await {
+            print_stderr(&format!("warning: the cluster's metrics may not show the last mark: {error}"));
+        }
+        // Files become unneeded only a whole backup at a time.
+        if let Some(keep_ms) = self.keep.filter(|_| last.base().is_none())
+            && let Err(error) = archive.trim(last, keep_ms)
+        {
+            print_stderr(&format!("warning: old files cannot be removed: {error}"));
+        }
+    }
+
+    fn failure(&self, error: &io::Error, generation: Option<Generation>) -> CliError {
+        let state =
+            |it: Generation| format!("all files there are whole, the last as of {}", format_instant(it.last.at_ms));
+        CliError::Failed {
+            what: format!("{} cannot take the stream: {error}", self.to.display()),
+            state: generation.map_or_else(|| "nothing was stored".to_owned(), state) + "; the cluster is unchanged",
+            advice: "fix the cause, then repeat the command".to_owned(),
+            exit: Exit::Unexpected,
+        }
+    }
+}
+
+impl Generation {
+    fn after(before: Option<Self>, last: ArchivedName, bytes: u64) -> Self {
+        match before.filter(|_| last.base().is_some()) {
+            Some(before) => Self { last, increment_bytes: before.increment_bytes + bytes, ..before },
+            None => Self { last, began_at_ms: last.at_ms, backup_bytes: bytes, increment_bytes: 0 },
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Backups, restores, exports and imports between simulated nodes, through the routes that the commands use.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use serde::Serialize;
+use serde_json::{Value, json};
+use steadfast_backup::reader::BackupReader;
+use steadfast_client::api::backup::{RestoreTarget, StartedRestore};
+use steadfast_client::api::routing::{Routing, Shard};
+use steadfast_codec::types::{Database, LogTime, NodeId, Slot, ValueMetadata};
+use steadfast_raft::node::api::{BootstrapRequest, KeyContent};
+use steadfast_server::simulated::HttpTestConnection;
+use steadfast_service::Node;
+use steadfast_sim::disk::SimDisk;
+use steadfast_sim::machine::{SimMachine, peer_address};
+use steadfast_sim::net::SimNetwork;
+use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::entry::namespace::NamespaceConfig;
+use tokio::time::{Instant, sleep};
+
+use super::description::describe;
+use super::restore::survey;
+use super::restore::transfer::{finish_request, import_bodies, start_request};
+
+mod workload;
+
+fn deadline() -> Instant {
+    Instant::now() + Duration::from_secs(30)
+}
+
+/// Runs a test with a cluster of one node.
+fn run_test_without_token(shards: u32, test: impl AsyncFnOnce(&HttpTestConnection, Node)) {
+    steadfast_sim::simulate(7, async {
+        let machine = SimMachine::new("m1", SimDisk::new(7));
+        let io = machine.start_process(&SimNetwork::new(7)).await.unwrap();
+        let node = Node::start(machine.node_config(), io).await.unwrap();
+        let request = BootstrapRequest { nodes: vec![peer_address("m1")], shards, replicas: 3 };
+        node.admin().init_cluster(request, deadline()).await.unwrap();
+        HttpTestConnection::run_without_login(node.clone(), async |connection| test(connection, node).await).await;
+    });
+}
+
+async fn send(connection: &HttpTestConnection, line: &str, body: &str) -> (u16, Bytes) {
+    let response = connection.send_request(None, line, body).await;
+    (response.status().as_u16(), response.into_body().collect().await.unwrap().to_bytes())
+}
+
+async fn request(connection: &HttpTestConnection, line: &str, body: &str) -> Bytes {
+    let (status, answer) = send(connection, line, body).await;
+    assert!(status < 300, "{line}: {}", answer.escape_ascii());
+    answer
+}
+
+async fn post(connection: &HttpTestConnection, path: &str, body: impl Serialize) -> Bytes {
+    request(connection, &format!("POST {path}"), &serde_json::to_string(&body).unwrap()).await
+}
+
+async fn restore(connection: &HttpTestConnection, file: &[u8]) {
+    let surveyed = survey(&mut &file[..], LogTime(0)).unwrap();
+    let target = serde_json::from_slice(&post(connection, "/v1/restore/check", surveyed.request).await).unwrap();
+    assert_eq!(surveyed.footprint.check_room(&surveyed.checked, &target, false).unwrap(), [""; 0]);
+    let started = post(connection, "/v1/restore/start", start_request(&surveyed.checked, NonZeroU64::MIN)).await;
+    let StartedRestore { attempt } = serde_json::from_slice(&started).unwrap();
+    let (mut reader, mut input) = (BackupReader::new(true), file);
+    while let Some(keys) = reader.read_keys(&mut input).unwrap() {
+        for body in import_bodies(&keys) {
+            let line = format!("POST /v1/import?first_line=2&restore={attempt}");
+            request(connection, &line, str::from_utf8(&body).unwrap()).await;
+        }
+    }
+    post(connection, "/v1/restore/finish", finish_request(&surveyed.checked, attempt)).await;
+}
+
+/// Returns the content and deadline of each key that lives at `now`.
+fn keys_of(mut file: &[u8], now: LogTime) -> BTreeMap<(Database, Bytes), (KeyContent, Option<LogTime>)> {
+    let (mut reader, mut keys) = (BackupReader::new(true), BTreeMap::new());
+    while let Some(next) = reader.read_keys(&mut file).unwrap() {
+        for stored in next.keys.iter().filter(|it| it.exists_at(now)) {
+            let mut content = stored.content().without_expired(now);
+            // A claim is a client's, whose CAS value means nothing elsewhere. It must end, or nobody would replace the item.
+            if let KeyContent::Value(value) = &mut content {
+                *value = value.clone().with_metadata(ValueMetadata { is_claimed: false, ..value.metadata() });
+            }
+            keys.insert((stored.db(), Bytes::copy_from_slice(stored.key())), (content, stored.deadline()));
+        }
+    }
+    keys
+}
+
+async fn assert_has_keys_of(connection: &HttpTestConnection, node: &Node, file: &[u8]) {
+    let (own, now) = (request(connection, "GET /v1/backup", "").await, LogTime(node.wall_ms()));
+    let (expected, found) = (keys_of(file, now), keys_of(&own, now));
+    for key in expected.keys().chain(found.keys()) {
+        let (expected, found) = (expected.get(key), found.get(key));
+        assert!(
+            expected == found,
+            "{:.80}\n{:.2000}\n{:.2000}",
+            format!("{key:?}"),
+            format!("{expected:?}"),
+            format!("{found:?}")
+        );
+    }
+}
+
+/// Each simulated node starts at the same time.
+async fn wait_until(node: &Node, wall_ms: u64) {
+    sleep(Duration::from_millis(wall_ms.saturating_sub(node.wall_ms()))).await;
+}
+
+#[test]
+fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_import() {
+    let seed = steadfast_sim::test_seed();
+    println!("seed {seed}");
+    let (mut backup, mut export, mut taken_at_ms) = Default::default();
+    run_test_without_token(1, async |connection, node| {
+        node.check_release_0_3(deadline()).await.unwrap();
+        Box::pin(workload::run(&node, seed)).await;
+        sleep(Duration::from_secs(2)).await;
+        (backup, export) =
+            (request(connection, "GET /v1/backup", "").await, request(connection, "GET /v1/export", "").await);
+        taken_at_ms = node.wall_ms();
+        let end: Value =
+            serde_json::from_slice(export.trim_ascii_end().rsplit(|it| *it == b'\n').next().unwrap()).unwrap();
+        assert_eq!(end["end"]["keys"], keys_of(&backup, LogTime(taken_at_ms)).len());
+    });
+    run_test_without_token(3, async |connection, node| {
+        wait_until(&node, taken_at_ms).await;
+        restore(connection, &backup).await;
+        assert_has_keys_of(connection, &node, &backup).await;
+        assert_eq!(node.settings().libraries().by_name.len(), 1);
+    });
+    run_test_without_token(2, async |connection, node| {
+        wait_until(&node, taken_at_ms).await;
+        request(connection, "POST /v1/import", str::from_utf8(&export).unwrap()).await;
+        assert_has_keys_of(connection, &node, &backup).await;
+    });
+}
+
+#[test]
+fn ephemeral_key_is_left_out_although_a_field_has_expired_since_its_last_write() {
+    let mut backup = Bytes::new();
+    run_test_without_token(2, async |connection, _| {
+        let session: Value = serde_json::from_slice(&request(connection, "POST /v1/sessions", "").await).unwrap();
+        let ephemeral = format!("/v1/command?session={}", session["id"]);
+        post(connection, "/v1/command", ["SET", "lasting", "1"]).await;
+        post(connection, &ephemeral, ["HSET", "member", "a", "1"]).await;
+        post(connection, &ephemeral, ["HSETEX", "member", "PX", "500", "FIELDS", "1", "b", "2"]).await;
+        sleep(Duration::from_secs(2)).await;
+        backup = request(connection, "GET /v1/backup", "").await;
+    });
+    assert_eq!(describe(&survey(&mut &backup[..], LogTime(0)).unwrap().checked, None).keys, 2);
+    assert_eq!(Vec::from_iter(keys_of(&backup, LogTime(0)).into_keys()), [(Database::ZERO, "lasting".into())]);
+}
+
+/// Release 0.3.0 wrote this file, and could not restore it: a stream has `XCFGSET`, `XADD IDMP` and a pending entry.
+#[test]
+fn backup_of_release_0_3_with_producers_restores() {
+    let file = include_bytes!("0.3.0-producers.backup");
+    run_test_without_token(2, async |connection, node| {
+        restore(connection, file).await;
+        assert_has_keys_of(connection, &node, file).await;
+        let info = post(connection, "/v1/command", ["XINFO", "STREAM", "orders"]).await;
+        let info = str::from_utf8(&info).unwrap();
+        assert!(info.contains(r#""idmp-duration",86400"#) && info.contains(r#""iids-tracked",2"#), "{info}");
+    });
+}
+
+#[test]
+fn only_the_imports_of_release_0_3s_restore_pass_its_fence() {
+    run_test_without_token(2, async |connection, _| {
+        let (line, begin) = (r#"{"key": "a", "value": "1"}"#, json!({ "backup": 7, "bytes": 0, "revision": 0 }));
+        post(connection, "/v1/restore/begin", begin).await;
+        for (target, status) in [("POST /v1/import?first_line=2", 200), ("POST /v1/import", 503), ("PUT /v1/kv/a", 503)]
+        {
+            assert_eq!(send(connection, target, line).await.0, status, "{target}");
+        }
+        assert_eq!(send(connection, "GET /readyz", "").await.0, 503);
+        post(connection, "/v1/restore/start", json!({ "backup": 7, "revision": 0, "holder": 5, "is_renewal": false }))
+            .await;
+        assert_eq!(send(connection, "POST /v1/import?first_line=2", line).await.0, 503);
+    });
+}
+
+/// A cluster with these shards on one node.
+fn target(shards: u16, memory_bytes_max: u64) -> RestoreTarget {
+    let width = Slot::COUNT / shards;
+    let shard = |at: u16| Shard {
+        id: u32::from(at) + 1,
+        slots: vec![(at * width, (at + 1) * width - 1)],
+        replicas: vec![1],
+        leader: None,
+        age_ms: None,
+    };
+    let routing = Routing { shards: (0..shards).map(shard).collect(), ..Routing::default() };
+    RestoreTarget { obstacle: None, routing, memory_limits: vec![(1, memory_bytes_max)] }
+}
+
+#[test]
+fn what_does_not_fit_or_will_be_evicted_is_said_beforehand() {
+    run_test_without_token(1, async |connection, node| {
+        let (name, prefix, policy) = ("cart".to_owned(), "cart:".to_owned(), Some(EvictionPolicy::AllKeysLru));
+        let cart = NamespaceConfig { name, prefix, quota_bytes: Some(2 << 20), policy, ..NamespaceConfig::default() };
+        node.settings().edit_namespaces(&|table| table.set(cart.clone()), deadline()).await.unwrap().unwrap();
+        node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, deadline()).await.unwrap();
+        post(connection, "/v1/command", json!(["SETRANGE", "cart:1", 3 << 19, "x"])).await;
+        let mut surveyed = survey(&mut &request(connection, "GET /v1/backup", "").await[..], LogTime(0)).unwrap();
+        let refused = Err("n1, whose memory_max is 1.4MiB, gets 1.5MiB: 1.5MiB in s1");
+        for (limit_before, target, allows_eviction, expected) in [
+            (Some(vec![]), target(1, 2 << 20), false, Ok("")),
+            (Some(vec![]), target(1, 1_450 << 10), true, refused),
+            (Some(vec![(NodeId(1), 2 << 20)]), target(1, 1_450 << 10), false, refused),
+            (None, target(1, 1_450 << 10), false, Ok("may evict about 108KiB")),
+            (None, target(1, 1 << 20), false, Err("memory_max is 1.0MiB")),
+            (Some(vec![(NodeId(1), 1 << 20)]), target(1, 1 << 20), false, Ok("may evict about 528KiB")),
+            (
+                None,
+                target(2, 2 << 20),
+                false,
+                Err("the namespace cart may hold 1.0MiB in a shard, and gets 1.5MiB in s"),
+            ),
+            (None, target(2, 2 << 20), true, Ok("will evict about 512KiB")),
+        ] {
+            surveyed.checked.summary.memory_limits = limit_before;
+            let found = surveyed.footprint.check_room(&surveyed.checked, &target, allows_eviction);
+            let found = found.map(|notes| notes.concat()).map_err(|error| error.to_string());
+            let is_right = match (&found, expected) {
+                (Ok(found), Ok(words)) | (Err(found), Err(words)) => {
+                    found.contains(words) && found.is_empty() == words.is_empty()
+                }
+                (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
+            };
+            assert!(is_right, "{found:?}, not {expected:?}");
+        }
+    });
+}

@@ -1,0 +1,293 @@
+//! `steadfast certs`: creates a CA and signs node and client certificates.
+//!
+//! ```text
+//!   ca.pem           the trust anchor             all nodes and clients
+//!   ca.key           signs more                   nobody else
+//!   db1.example.pem  a certificate and its key    that node
+//!   client-app.pem   the same, for clients alone  that client
+//! ```
+//!
+//! Files are replaced atomically, so a running node never reads half of one. The CA's name is
+//! derived from its key, so the key alone is enough to sign again.
+
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
+use steadfast_sys::clock::{Clock, SystemClock};
+use time::{Duration, OffsetDateTime};
+
+pub const HELP: &str = "\
+Creates a CA and TLS certificates for nodes and clients.
+
+Examples:
+  steadfast certs db1.example db2.example db3.example --client app
+  steadfast certs db4.example --dir certs            another node, with the same CA
+  steadfast certs db1.example,10.0.0.1               one node with two addresses
+  steadfast certs '*.nodes.example'                  one file for all nodes of a domain
+  steadfast certs db1.example db2.example --new-ca   a new CA; the old one stays trusted
+
+Each file is for one host: pass it as --tls-cert on a node, or --cert on a client. Pass ca.pem as
+--tls-ca and --ca. ca.key signs new certificates: keep it off the nodes.
+
+Run the command again to renew them. Nodes reload the files within seconds, without a restart.";
+
+/// Validity of a CA, in days.
+const CA_DAYS: u32 = 3650;
+/// How far certificates are backdated, to allow for clock skew.
+const BACKDATE: Duration = Duration::hours(1);
+/// File modes: world-readable, and owner only.
+const PUBLIC_MODE: u32 = 0o644;
+const SECRET_MODE: u32 = 0o600;
+
+/// The flags of `steadfast certs`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct CertsFlags {
+    /// A node's host names and IP addresses, comma-separated
+    #[arg(value_name = "HOST[,HOST...]")]
+    nodes: Vec<String>,
+
+    /// Also create a client certificate with this name
+    #[arg(long = "client", value_name = "NAME")]
+    clients: Vec<String>,
+
+    /// Output directory
+    #[arg(long, value_name = "DIR", default_value = "certs")]
+    dir: PathBuf,
+
+    /// Validity of node and client certificates, in days
+    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: u32,
+
+    /// Sign with a new CA; the old one stays in ca.pem, after it, during the rotation
+    #[arg(long)]
+    new_ca: bool,
+}
+
+/// What the nodes of a cluster on this machine share.
+#[derive(Clone, Debug)]
+pub(crate) struct DevClusterCertificates {
+    pub(crate) ca: PathBuf,
+    pub(crate) node: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CertificateSubjectKind<'a> {
+    /// A node with these host names.
+    Node(&'a [&'a str]),
+    Client(&'a str),
+}
+
+pub fn run(flags: &CertsFlags) -> anyhow::Result<()> {
+    let made = create_certificates(flags)?;
+    let CertsFlags { dir, days, .. } = flags;
+    let mut text = format!("in {}:\n", dir.display());
+    text += "  ca.pem  for --tls-ca on nodes and --ca on clients\n";
+    for (name, flag) in made {
+        text += &format!("  {name}  {flag}, for {days} days\n");
+    }
+    text += "  ca.key  signs new certificates: keep it off the nodes\n";
+    let written = std::io::stdout().lock().write_all(text.as_bytes());
+    written.context("the files were created, but printing the summary failed")
+}
+
+impl DevClusterCertificates {
+    pub(crate) fn create(dir: &Path) -> anyhow::Result<Self> {
+        let nodes = vec!["localhost".to_owned()];
+        let (dir, clients) = (dir.to_owned(), Vec::new());
+        create_certificates(&CertsFlags { nodes, clients, dir: dir.clone(), days: 365, new_ca: false })?;
+        Ok(Self { ca: dir.join("ca.pem"), node: dir.join("localhost.pem") })
+    }
+}
+
+/// Returns the names of the new files, each with the setting that uses it.
+fn create_certificates(flags: &CertsFlags) -> anyhow::Result<Vec<(String, &'static str)>> {
+    let nodes: Vec<Vec<&str>> = flags.nodes.iter().map(|node| node.split(',').collect()).collect();
+    let holders = nodes.iter().map(|names| CertificateSubjectKind::Node(names));
+    let holders: Vec<_> = holders.chain(flags.clients.iter().map(|it| CertificateSubjectKind::Client(it))).collect();
+    validate_subjects(&holders)?;
+    let dir = &flags.dir;
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let ca = load_or_create_ca(dir, flags.new_ca)?;
+    let mut made = Vec::new();
+    for holder in holders {
+        let (name, flag) = match holder {
+            CertificateSubjectKind::Node(names) => (format!("{}.pem", file_stem(names[0])), "--tls-cert of this node"),
+            CertificateSubjectKind::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
+        };
+        let key = generate_key()?;
+        let signed = certificate_params(holder, flags.days)?.signed_by(&key, &ca)?;
+        write_atomically(&dir.join(&name), &(signed.pem() + &key.serialize_pem()), SECRET_MODE)?;
+        made.push((name, flag));
+    }
+    Ok(made)
+}
+
+fn file_stem(host: &str) -> String {
+    host.replace('*', "wildcard")
+}
+
+/// Rejects names that are invalid in a certificate or would share a file.
+fn validate_subjects(holders: &[CertificateSubjectKind<'_>]) -> anyhow::Result<()> {
+    if holders.is_empty() {
+        bail!("no hosts given; list the nodes' hosts: steadfast certs db1.example db2.example");
+    }
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+    let mut files = BTreeSet::new();
+    for holder in holders {
+        let (names, file) = match holder {
+            CertificateSubjectKind::Node(names) => (*names, file_stem(names[0])),
+            CertificateSubjectKind::Client(name) => (std::slice::from_ref(name), format!("client-{name}")),
+        };
+        for name in names {
+            let is_node = matches!(holder, CertificateSubjectKind::Node(_));
+            let domain = name.strip_prefix("*.").filter(|domain| is_node && domain.contains('.')).unwrap_or(name);
+            let is_name = domain.starts_with(|c: char| c.is_ascii_alphanumeric()) && domain.bytes().all(plain);
+            if !is_name && name.parse::<IpAddr>().is_err() {
+                bail!("{name:?} is not a host name or IP address; omit the port. Nothing was created");
+            }
+        }
+        if !files.insert(file.clone()) || file == "ca" {
+            bail!(
+                "two files would be named {file}.pem: use a unique name for each node and client. \
+                 Nothing was created"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn load_or_create_ca(dir: &Path, is_new: bool) -> anyhow::Result<Issuer<'static, KeyPair>> {
+    let (certificate, secret) = (dir.join("ca.pem"), dir.join("ca.key"));
+    let before = match fs::read_to_string(&certificate) {
+        Ok(text) => Some(text),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => {
+            return Err(error).with_context(|| format!("{} cannot be read", certificate.display()));
+        }
+    };
+    if !is_new && before.is_some() {
+        let key = fs::read_to_string(&secret)
+            .with_context(|| format!("{} cannot be read; the CA needs it to sign certificates", secret.display()))?;
+        let key = KeyPair::from_pem(&key).with_context(|| format!("{} is not a private key", secret.display()))?;
+        return Ok(Issuer::new(ca_params(&key)?, key));
+    }
+    let key = generate_key()?;
+    let params = ca_params(&key)?;
+    let text = params.self_signed(&key)?.pem() + &before.unwrap_or_default();
+    write_atomically(&secret, &key.serialize_pem(), SECRET_MODE)?;
+    write_atomically(&certificate, &text, PUBLIC_MODE)?;
+    Ok(Issuer::new(params, key))
+}
+
+/// Generates a P-256 key. With rcgen's default, P-384, each handshake costs milliseconds.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
+fn ca_params(key: &KeyPair) -> anyhow::Result<CertificateParams> {
+    let mut params = params_valid_for(CA_DAYS, Vec::new())?;
+    let id: String = params.key_identifier(key).iter().take(4).map(|it| format!("{it:02x}")).collect();
+    params.distinguished_name.push(DnType::CommonName, format!("steadfast CA {id}"));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params)
+}
+
+fn certificate_params(holder: CertificateSubjectKind<'_>, days: u32) -> anyhow::Result<CertificateParams> {
+    use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    let (name, reached_by, purposes) = match holder {
+        CertificateSubjectKind::Node(names) => {
+            // For clients on the node's own machine.
+            let all = names.iter().chain(&["localhost", "127.0.0.1", "::1"]);
+            let all: BTreeSet<_> = all.map(|&name| name.to_owned()).collect();
+            (names[0], all.into_iter().collect(), vec![ServerAuth, ClientAuth])
+        }
+        CertificateSubjectKind::Client(name) => (name, Vec::new(), vec![ClientAuth]),
+    };
+    let mut params = params_valid_for(days, reached_by)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = purposes;
+    params.use_authority_key_identifier_extension = true;
+    Ok(params)
+}
+
+fn params_valid_for(days: u32, reached_by: Vec<String>) -> anyhow::Result<CertificateParams> {
+    let now = i64::try_from(SystemClock.wall_ms() / 1_000)?;
+    let now = OffsetDateTime::from_unix_timestamp(now)?;
+    let mut params = CertificateParams::new(reached_by)?;
+    params.not_before = now - BACKDATE;
+    params.not_after = now + Duration::days(days.into());
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    Ok(params)
+}
+
+fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+    let new = path.with_extension("new");
+    let written = || {
+        // A leftover file may have wider permissions.
+        drop(fs::remove_file(&new));
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&new, path)
+    };
+    written().with_context(|| format!("{} cannot be written", path.display()))
+}
+
+/// Does what `steadfast certs` does with these arguments, but prints nothing.
+pub fn create_certificates_from_args(dir: &Path, words: &[&str]) -> anyhow::Result<()> {
+    use clap::{Args, FromArgMatches};
+    let command = CertsFlags::augment_args(clap::Command::new("certs").no_binary_name(true));
+    let flags = CertsFlags::from_arg_matches(&command.try_get_matches_from(words)?)?;
+    create_certificates(&CertsFlags { dir: dir.to_owned(), ..flags }).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn cert_generation_refuses_invalid_names_before_creating_files() {
+        let root = tempfile::tempdir().expect("a directory");
+        let dir = root.path().join("certs");
+        for bad in [
+            &[][..],
+            &["db1:7301"],
+            &["db1,"],
+            &["-x"],
+            &["../db1"],
+            &["a b"],
+            &["ca"],
+            &["a", "a,b"],
+            &["client-a", "--client", "a"],
+        ] {
+            assert!(create_certificates_from_args(&dir, bad).is_err(), "{bad:?}");
+        }
+        assert!(!dir.exists());
+    }
+
+    #[test]
+    fn existing_ca_signs_later_certificates() {
+        let root = tempfile::tempdir().expect("a directory");
+        let read = |name: &str| fs::read_to_string(root.path().join(name)).expect("it is there");
+        create_certificates_from_args(root.path(), &["db1,10.0.0.1,::1"]).expect("a first node");
+        let before = (read("ca.pem"), read("ca.key"), read("db1.pem"));
+        create_certificates_from_args(root.path(), &["db2", "--client", "app"]).expect("more");
+        assert_eq!((read("ca.pem"), read("ca.key"), read("db1.pem")), before);
+        for (name, expected) in [("ca.key", 0o600), ("client-app.pem", 0o600)] {
+            let mode = fs::metadata(root.path().join(name)).expect("it is there").permissions().mode();
+            assert_eq!(mode & 0o777, expected, "{name}");
+        }
+    }
+}

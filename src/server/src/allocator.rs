@@ -1,0 +1,135 @@
+//! The memory allocator: mimalloc, for Rust's allocations only.
+//!
+//! A node's state is millions of small allocations, beside the large, short-lived ones of its log and snapshots.
+//! glibc keeps what those leave behind; mimalloc returns it.
+//!
+//! Neither way that the `mimalloc` crate offers will do. As a replacement of `malloc`, it is called by preloaded
+//! libraries such as libfaketime before it is initialised, and crashes. Its global allocator always asks for an
+//! alignment, and mimalloc then rounds many sizes up to the next class.
+
+#![expect(unsafe_code, reason = "an allocator cannot be written without")]
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_long;
+
+use libmimalloc_sys::{
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_set, mi_option_t, mi_realloc, mi_realloc_aligned,
+    mi_zalloc, mi_zalloc_aligned,
+};
+
+/// The alignment that `mi_malloc` gives every block of at least this size.
+const NATURAL_ALIGN_BYTES: usize = 16;
+
+/// mimalloc's option for how many milliseconds it keeps freed pages. The crate has no name for it.
+const PURGE_DELAY_OPTION: mi_option_t = 15;
+const PURGE_DELAY_DEFAULT_MS: c_long = 1_000;
+/// Long enough that the buffers of one log entry serve the next.
+const PURGE_DELAY_PROMPT_MS: c_long = 2;
+
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: Mimalloc = Mimalloc;
+
+/// The allocator that a program must install to run a node, whose memory limit relies on it.
+#[derive(Debug)]
+pub struct Mimalloc;
+
+#[cfg(test)]
+thread_local!(static ALLOCATIONS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
+
+/// Returns how often this thread has allocated or resized a block.
+#[cfg(test)]
+pub(crate) fn allocation_count() -> u64 {
+    ALLOCATIONS.get()
+}
+
+#[inline]
+fn count_allocation() {
+    #[cfg(test)]
+    ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+}
+
+/// Returns freed pages to the system now. Otherwise mimalloc keeps them for a second, to use them again.
+pub(crate) fn release_freed_pages() {
+    // SAFETY: it may be called at any time, from any thread.
+    unsafe { mi_collect(true) }
+}
+
+/// Chooses between returning freed pages to the system within milliseconds, and keeping them for a second.
+pub(crate) fn set_prompt_release(is_prompt: bool) {
+    // SAFETY: it stores one word, which other threads only read, and either value will do for them.
+    unsafe { mi_option_set(PURGE_DELAY_OPTION, if is_prompt { PURGE_DELAY_PROMPT_MS } else { PURGE_DELAY_DEFAULT_MS }) }
+}
+
+/// Returns whether a block of this size has the alignment without asking for it.
+#[inline]
+fn is_naturally_aligned(size: usize, align: usize) -> bool {
+    align <= NATURAL_ALIGN_BYTES && align <= size
+}
+
+// SAFETY: mimalloc is thread-safe and never unwinds. It returns null, or a block of the size and alignment asked for.
+// Callers promise that each pointer they pass came from this allocator and is still allocated.
+unsafe impl GlobalAlloc for Mimalloc {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count_allocation();
+        if is_naturally_aligned(layout.size(), layout.align()) {
+            unsafe { mi_malloc(layout.size()).cast() }
+        } else {
+            unsafe { mi_malloc_aligned(layout.size(), layout.align()).cast() }
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count_allocation();
+        if is_naturally_aligned(layout.size(), layout.align()) {
+            unsafe { mi_zalloc(layout.size()).cast() }
+        } else {
+            unsafe { mi_zalloc_aligned(layout.size(), layout.align()).cast() }
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        count_allocation();
+        if is_naturally_aligned(size, layout.align()) {
+            unsafe { mi_realloc(block.cast(), size).cast() }
+        } else {
+            unsafe { mi_realloc_aligned(block.cast(), size, layout.align()).cast() }
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, _layout: Layout) {
+        unsafe { mi_free(block.cast()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn option_number_is_that_of_the_purge_delay() {
+        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY_OPTION) }, PURGE_DELAY_DEFAULT_MS);
+    }
+
+    #[test]
+    fn allocator_honours_alignment_for_every_size() {
+        for align in [1, 2, 4, 8, 16, 32, 64, 4096] {
+            for size in 1..=300 {
+                let layout = |size| Layout::from_size_align(size, align).unwrap();
+                // Several at once: the first block of a page is aligned to everything.
+                let blocks = [(); 4].map(|()| unsafe { ALLOCATOR.alloc_zeroed(layout(size)) });
+                for block in blocks {
+                    assert_eq!(block.addr() % align, 0, "{size} bytes at {align}");
+                    let grown = unsafe { ALLOCATOR.realloc(block, layout(size), size + 24) };
+                    assert_eq!(grown.addr() % align, 0, "{size} + 24 bytes at {align}");
+                    assert_eq!(unsafe { grown.add(size - 1).read() }, 0);
+                    unsafe { ALLOCATOR.dealloc(grown, layout(size + 24)) };
+                }
+            }
+        }
+    }
+}

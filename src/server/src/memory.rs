@@ -1,0 +1,368 @@
+//! How `memory_limit`, the memory of the whole process, is divided (decision 34).
+//!
+//! ```text
+//!   | base | clients | log | data: four fifths of the rest | snapshots, the allocator |
+//! ```
+//!
+//! The default limit comes from the cgroups of the process: its container's or its service's.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use steadfast_client::api::units::format_size;
+use steadfast_codec::limits;
+use steadfast_codec::limits::OVERSHOOT_DIVISOR;
+use steadfast_raft::node::NodeTuning;
+use steadfast_service::Node;
+use steadfast_service::events::pubsub::PubSubMemoryBudget;
+use steadfast_sys::memory::ProcessMemory;
+use steadfast_sys::runtime::spawn_blocking;
+use tokio::sync::Semaphore;
+
+use crate::allocator;
+use crate::sys::resident_bytes;
+
+/// Memory set aside for the program, the history for watches, and the buffers of snapshots.
+const BASE_BYTES: u64 = 96 << 20;
+/// The limits on connections and their requests add up to 1/N of the memory limit. Half as much is set aside for them,
+/// since few connections hold what they may.
+const CLIENTS_DIVISOR: u64 = 4;
+const CLIENTS_BYTES_MAX: u64 = 1 << 30;
+/// What the smallest pools for large requests and replies hold together.
+const CLIENTS_BYTES_MIN: u64 = 96 << 20;
+/// Estimated memory per connection, without large requests.
+const CONNECTION_BYTES: u64 = 64 << 10;
+/// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
+const REQUESTS_DIVISOR: u64 = 16;
+/// Maximum bytes of large Redis commands, on a node without a memory limit.
+const COMMANDS_BYTES_MAX: u64 = 128 << 20;
+/// Maximum bytes of unsent Redis replies, on a node without a memory limit.
+const REPLIES_BYTES_MAX: u64 = 128 << 20;
+/// The largest request that is read whole.
+pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
+/// Bytes that a permit of a [`ClientMemoryBudget`] stands for.
+pub(crate) const PERMIT_BYTES: usize = 1 << 10;
+/// For each so many bytes of the budget for Redis commands, one client may exceed that budget.
+const COMMAND_OVERFLOW_BYTES: usize = 8 << 20;
+/// For each so many bytes of the budget for Redis replies, one client may exceed that budget.
+const REPLY_OVERFLOW_BYTES: usize = 4 * limits::REPLY_BYTES_MAX;
+/// Most clients that exceed one budget at a time.
+const OVERFLOWS_MAX: usize = 8;
+/// Subscriptions, and unread messages, get at most 1/N of the memory limit.
+const SUBSCRIPTIONS_DIVISOR: u64 = 16;
+const MESSAGES_DIVISOR: u64 = 8;
+/// Of the memory limit that is left for data, 1/N is kept for the allocator's waste, what snapshots retain, sessions
+/// and the replies kept for idempotency keys. Writes slow down if that runs out.
+const SLACK_DIVISOR: u64 = 5;
+/// Within the last 1/N of the memory limit, freed pages are released every `RELEASE_INTERVAL`.
+const RELEASE_DIVISOR: u64 = 4;
+/// What the shards leave free for requests and replies that are on their way, which do not wait for the process to shrink.
+const ARRIVING_BYTES: u64 = 40 << 20;
+/// With less than this left of the memory limit, freed pages are released at once: large writes can free as much between
+/// two checks.
+const PROMPT_RELEASE_BYTES: u64 = 384 << 20;
+const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
+const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// Stored data gets at least 1/N of the memory limit, even if the memory set aside for other uses leaves less.
+const DATA_MIN_DIVISOR: u64 = 8;
+
+/// What clients may take of a node's memory. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientMemoryPools {
+    pub(crate) limit_bytes: Option<u64>,
+    /// The pool for large HTTP bodies.
+    pub(crate) http: Arc<ClientMemoryBudget>,
+    /// The pool for what JSON bodies take once they are parsed.
+    pub(crate) http_parsed: Arc<ClientMemoryBudget>,
+    /// The pool for values over [`limits::VALUE_BYTES_MAX`]. They may take long, and other bodies must not wait for them.
+    pub(crate) http_values: Arc<ClientMemoryBudget>,
+    /// The pool for the lines of imports, which may take longer still.
+    pub(crate) http_imports: Arc<ClientMemoryBudget>,
+    /// The pool for large Redis commands.
+    pub(crate) redis: Arc<ClientMemoryBudget>,
+    /// The pool for large replies to Redis commands.
+    pub(crate) redis_replies: Arc<ClientMemoryBudget>,
+    /// For the commands of clients that send a whole pipeline before they read.
+    pub(crate) redis_backlog: Arc<ClientMemoryBudget>,
+    /// For open transactions, watched keys and blocked commands.
+    pub(crate) redis_parked: Arc<ClientMemoryBudget>,
+    /// For the largest possible replies of writes in flight. `None`: there is no limit.
+    pub(crate) redis_in_flight: Option<Arc<ClientMemoryBudget>>,
+}
+
+/// Memory that requests wait for, before they are read. All ports of a node share it.
+#[derive(Debug)]
+pub(crate) struct ClientMemoryBudget {
+    pub(crate) bytes: usize,
+    pub(crate) permits: Arc<Semaphore>,
+    /// Each of these lets one client exceed the budget, which prevents a deadlock.
+    pub(crate) overflow_permits: Arc<Semaphore>,
+    /// How many clients wait for the budget.
+    pub(crate) waiting: AtomicUsize,
+}
+
+impl ClientMemoryPools {
+    pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
+        let share = limit_bytes.map(|limit| client_budget_bytes(limit) / REQUESTS_DIVISOR);
+        let pool = |unlimited| ClientMemoryBudget::new(share.unwrap_or(unlimited));
+        // Two pools get two shares each, as far as the other four leave room.
+        let two_shares = limit_bytes
+            .zip(share)
+            .map(|(limit, share)| (2 * share).min((clients_part_bytes(limit) - 4 * budget_bytes(share) as u64) / 2));
+        let replies = two_shares.unwrap_or(REPLIES_BYTES_MAX);
+        let values = share.unwrap_or(CLIENTS_BYTES_MAX);
+        Self {
+            limit_bytes,
+            // Slow uploads hold their part for seconds; slow Redis clients are cut off.
+            http: pool(CLIENTS_BYTES_MAX),
+            http_parsed: pool(CLIENTS_BYTES_MAX),
+            // One overflow permit, so that one slow upload keeps nobody waiting.
+            http_values: ClientMemoryBudget::with_overflow(values, budget_bytes(values)),
+            http_imports: pool(CLIENTS_BYTES_MAX),
+            redis: ClientMemoryBudget::with_overflow(share.unwrap_or(COMMANDS_BYTES_MAX), COMMAND_OVERFLOW_BYTES),
+            redis_replies: ClientMemoryBudget::with_overflow(replies, REPLY_OVERFLOW_BYTES),
+            redis_backlog: ClientMemoryBudget::new(two_shares.unwrap_or(CLIENTS_BYTES_MAX)),
+            redis_parked: pool(CLIENTS_BYTES_MAX),
+            // Hardly any reply is as large as it might be, so this is not set aside.
+            redis_in_flight: limit_bytes
+                .map(|limit| ClientMemoryBudget::new(client_budget_bytes(limit.saturating_sub(BASE_BYTES)))),
+        }
+    }
+
+    /// Returns how many connections a port may have, as far as memory goes.
+    pub(crate) fn connections_max(&self) -> u32 {
+        let count = self.limit_bytes.map(|limit| client_budget_bytes(limit) / 2 / CONNECTION_BYTES);
+        count.and_then(|count| u32::try_from(count.max(1)).ok()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns what subscribers may take.
+    pub(crate) fn pubsub_memory_budget(&self) -> PubSubMemoryBudget {
+        let part =
+            |part: u64| self.limit_bytes.and_then(|limit| usize::try_from(limit / part).ok()).unwrap_or(usize::MAX);
+        PubSubMemoryBudget {
+            subscriptions_bytes: part(SUBSCRIPTIONS_DIVISOR).min(limits::SUBSCRIPTIONS_BYTES_MAX),
+            // What waits for other nodes counts too, and must leave room for subscribers.
+            messages_bytes: part(MESSAGES_DIVISOR).clamp(2 * limits::RELAYED_BYTES_MAX, limits::MESSAGES_BYTES_MAX),
+        }
+    }
+
+    /// Returns the bytes that large requests and replies hold now, besides large HTTP values and imports.
+    pub(crate) fn requests_held_bytes(&self) -> u64 {
+        self.request_pools().iter().map(|pool| pool.held_bytes() as u64).sum()
+    }
+
+    /// Returns the most bytes that large requests and replies can hold.
+    pub(crate) fn requests_bytes_max(&self) -> u64 {
+        self.request_pools().iter().map(|pool| pool.bytes as u64).sum()
+    }
+
+    fn request_pools(&self) -> [&ClientMemoryBudget; 6] {
+        [&self.http, &self.http_parsed, &self.redis, &self.redis_replies, &self.redis_backlog, &self.redis_parked]
+    }
+}
+
+impl ClientMemoryBudget {
+    pub(crate) fn new(bytes: u64) -> Arc<Self> {
+        Self::with_overflow(bytes, usize::MAX)
+    }
+
+    /// Returns a budget that one client may exceed for each `overflow_bytes` of it.
+    fn with_overflow(bytes: u64, overflow_bytes: usize) -> Arc<Self> {
+        let bytes = budget_bytes(bytes);
+        let [permits, overflow_permits] = [bytes / PERMIT_BYTES, OVERFLOWS_MAX.min(bytes / overflow_bytes)]
+            .map(|count| Arc::new(Semaphore::new(count)));
+        Arc::new(Self { bytes, permits, overflow_permits, waiting: AtomicUsize::new(0) })
+    }
+
+    /// Returns the bytes that are reserved now.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.bytes - self.permits.available_permits() * PERMIT_BYTES
+    }
+}
+
+/// Returns the size of a budget of about `bytes`: whole permits, and room for two requests at least.
+fn budget_bytes(bytes: u64) -> usize {
+    usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("2 GiB at most") / PERMIT_BYTES * PERMIT_BYTES
+}
+
+fn client_budget_bytes(limit_bytes: u64) -> u64 {
+    CLIENTS_BYTES_MAX.min(limit_bytes / CLIENTS_DIVISOR)
+}
+
+/// Returns the part of the limit that is set aside for clients.
+fn clients_part_bytes(limit_bytes: u64) -> u64 {
+    client_budget_bytes(limit_bytes / 2).max(CLIENTS_BYTES_MIN)
+}
+
+fn available_data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
+    let rest_bytes = limit_bytes.saturating_sub(BASE_BYTES + clients_part_bytes(limit_bytes)).saturating_sub(log_bytes);
+    // At the smallest limits, the least share of the data takes the slack.
+    (rest_bytes - rest_bytes / SLACK_DIVISOR).max(rest_bytes.min(limit_bytes / DATA_MIN_DIVISOR))
+}
+
+pub(crate) fn default_memory_max(limit_bytes: u64, log_bytes: u64) -> u64 {
+    available_data_bytes(limit_bytes, log_bytes).max(limit_bytes / DATA_MIN_DIVISOR)
+}
+
+/// Explains why the settings cannot keep a node within a limit, if so.
+pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Option<String> {
+    let room_bytes = available_data_bytes(limit_bytes, settings.log_memory_bytes_max);
+    let data_bytes = settings.memory_bytes_max.filter(|bytes| room_bytes < *bytes)?;
+    let [limit, room, data] = [limit_bytes, room_bytes, data_bytes].map(|bytes| bytes >> 20);
+    Some(format!(
+        "a memory limit of {limit}MiB has room for {room}MiB of data, but memory_max is {data}MiB: under load \
+         this node may exceed the limit; raise it, or lower memory_max or log_memory_bytes_max"
+    ))
+}
+
+/// Returns the limit by which shards hold back large writes and scripts.
+pub(crate) fn process_memory(limit_bytes: u64) -> ProcessMemory {
+    ProcessMemory { limit_bytes: limit_bytes.saturating_sub(ARRIVING_BYTES), resident_bytes }
+}
+
+/// Keeps freed memory from counting against the limit: under load, a second of it is hundreds of MiB.
+pub(crate) async fn release_freed_pages_near_limit(limit_bytes: u64) {
+    loop {
+        tokio::time::sleep(RELEASE_INTERVAL).await;
+        let left_bytes = limit_bytes.saturating_sub(resident_bytes());
+        allocator::set_prompt_release(left_bytes < PROMPT_RELEASE_BYTES);
+        if left_bytes < limit_bytes / RELEASE_DIVISOR && spawn_blocking(allocator::release_freed_pages).await.is_err() {
+            // The runtime is shutting down.
+            return;
+        }
+    }
+}
+
+/// Says what to do before a container would kill a node that is loading its data.
+pub(crate) async fn warn_if_loading_nears(limit_bytes: u64) {
+    while resident_bytes() < limit_bytes - limit_bytes / RELEASE_DIVISOR {
+        tokio::time::sleep(STARTUP_CHECK_INTERVAL).await;
+    }
+    tracing::warn!(
+        "this node is still starting, and has taken three quarters of its memory limit of {}; if it is killed, its data \
+         is safe on disk: raise the limit of its container or service, and memory_limit, and start it again",
+        format_size(limit_bytes)
+    );
+}
+
+/// Says what to do if a node starts with more data than a full node has. Returns once it has, or once the node is ready.
+pub(crate) async fn warn_if_data_exceeds_its_limit(node: &Node) {
+    let Some(bytes_max) = node.memory_bytes_max() else { return };
+    loop {
+        let (is_ready, bytes) = (node.status().why_not_ready().is_none(), node.status().data_bytes());
+        if bytes_max + bytes_max / OVERSHOOT_DIVISOR < bytes {
+            return tracing::warn!(
+                "this node holds {} of data, and its memory_max is {}: it evicts keys if the cluster has a policy for \
+                 that, and otherwise refuses writes that add data; raise memory_limit or memory_max and restart it, \
+                 replace it with a larger node, or delete keys",
+                format_size(bytes),
+                format_size(bytes_max)
+            );
+        }
+        if is_ready || node.cluster_id().is_none() {
+            return;
+        }
+        tokio::time::sleep(STARTUP_CHECK_INTERVAL).await;
+    }
+}
+
+/// A cgroup limit of at least this size means unlimited: cgroup v1 has no other way to say so.
+const UNLIMITED_FROM_BYTES: u64 = 1 << 60;
+
+/// Returns the lowest cgroup memory limit, if any.
+pub fn cgroup_limit_bytes() -> Option<u64> {
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    lowest_cgroup_limit(&groups, Path::new("/sys/fs/cgroup"))
+}
+
+/// `groups` has a line for each hierarchy, `ID:CONTROLLERS:GROUP`, without controllers for version 2.
+fn lowest_cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
+    let limits = groups.lines().filter_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let (hierarchy, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            _ if controllers.split(',').any(|it| it == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        // Ancestor groups apply too. If the host's path does not exist in the container, the root
+        // is the container's group.
+        let all = Path::new(group.trim_start_matches('/')).ancestors();
+        let limits = all.filter_map(|group| {
+            let limit = fs::read_to_string(hierarchy.join(group).join(file)).ok()?;
+            limit.trim().parse().ok().filter(|bytes| *bytes < UNLIMITED_FROM_BYTES)
+        });
+        limits.min()
+    });
+    limits.min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_exceeding_the_memory_limit_are_reported() {
+        let (limit, log) = (1 << 30, 128 << 20);
+        let with =
+            |data| NodeTuning { memory_bytes_max: Some(data), log_memory_bytes_max: log, ..NodeTuning::default() };
+        assert_eq!(explain_overcommit(limit, &with(default_memory_max(limit, log))), None);
+        let warning = explain_overcommit(limit, &with(900 << 20)).expect("too much");
+        assert!(warning.contains("1024MiB has room for 537MiB of data, but memory_max is 900MiB"));
+    }
+
+    #[test]
+    fn default_settings_fit_every_memory_limit() {
+        for (limit_mib, log_mib, data_mib) in [(256, 32, 32), (512, 64, 204), (1024, 128, 537), (16_384, 192, 12_057)] {
+            let (limit, log) = (limit_mib << 20, log_mib << 20);
+            let data = default_memory_max(limit, log);
+            let settings =
+                NodeTuning { memory_bytes_max: Some(data), log_memory_bytes_max: log, ..NodeTuning::default() };
+            assert_eq!((data >> 20, explain_overcommit(limit, &settings)), (data_mib, None));
+        }
+    }
+
+    #[test]
+    fn clients_get_a_fraction_of_the_memory_limit() {
+        let parts = |limit| {
+            let memory = ClientMemoryPools::new(limit);
+            (memory.connections_max(), memory.http.bytes >> 20, memory.redis.bytes >> 20)
+        };
+        assert_eq!(parts(None), (u32::MAX, 1_024, 128));
+        assert_eq!(parts(Some(2 << 30)), (4_096, 32, 32));
+        assert_eq!(parts(Some(64 << 20)), (128, 16, 16));
+    }
+
+    #[test]
+    fn budgets_of_requests_add_up_to_the_clients_part() {
+        for limit_bytes in (256..70_000).step_by(64).map(|mib: u64| mib << 20) {
+            let bytes = ClientMemoryPools::new(Some(limit_bytes)).requests_bytes_max();
+            assert!(bytes <= clients_part_bytes(limit_bytes), "{bytes} of {limit_bytes}");
+        }
+    }
+
+    #[test]
+    fn the_lowest_cgroup_v1_or_v2_limit_applies() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let limit = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().expect("it has one")).expect("a directory");
+            fs::write(path, text).expect("a file");
+        };
+        let found = |groups: &str| lowest_cgroup_limit(groups, root.path());
+        assert_eq!(found("0::/\n"), None);
+        limit("memory.max", "max\n");
+        limit("a.slice/memory.max", "2000\n");
+        limit("a.slice/b.service/memory.max", "max\n");
+        limit("a.slice/c.service/memory.max", "1000\n");
+        assert_eq!(found("0::/\n"), None);
+        assert_eq!(found("0::/a.slice/b.service\n"), Some(2000));
+        assert_eq!(found("0::/a.slice/c.service\n"), Some(1000));
+        limit("memory/memory.limit_in_bytes", "9223372036854771712\n");
+        assert_eq!(found("3:cpu,memory:/\n0::/\n"), None);
+        limit("memory/memory.limit_in_bytes", "3000\n");
+        assert_eq!(found("5:cpuset:/\n4:memory:/docker/0123\n"), Some(3000), "the host's name");
+    }
+}

@@ -1,0 +1,80 @@
+//! `CLIENT PAUSE`: a port holds back its clients' writes, or all their commands, for a while.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use steadfast_codec::limits;
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::commands::args::parse_integer;
+use steadfast_state::failure::Failure;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+#[derive(Debug, Default)]
+pub(super) struct ClientPause {
+    /// False while no pause can be in force, so that commands need not look at `current`.
+    is_possible: AtomicBool,
+    current: Mutex<Option<Pause>>,
+    changed: Notify,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    until: Instant,
+    holds_reads: bool,
+}
+
+impl ClientPause {
+    /// Takes the arguments of `CLIENT PAUSE`, or none for `CLIENT UNPAUSE`. A pause never weakens an earlier one.
+    pub(super) fn change(&self, args: &[Bytes]) -> Result<(), Failure> {
+        let asked = args.split_first().map(|(timeout, mode)| parse_pause(timeout, mode)).transpose()?;
+        let mut current = self.current.lock();
+        let earlier = current.filter(|it| Instant::now() < it.until);
+        *current = asked.map(|asked| match earlier {
+            Some(it) => Pause { until: it.until.max(asked.until), holds_reads: it.holds_reads || asked.holds_reads },
+            None => asked,
+        });
+        self.is_possible.store(current.is_some(), Relaxed);
+        self.changed.notify_waiters();
+        Ok(())
+    }
+
+    pub(super) fn is_possible(&self) -> bool {
+        self.is_possible.load(Relaxed)
+    }
+
+    /// Returns until when a command must wait, if it must.
+    pub(super) fn holds_until(&self, is_write: bool) -> Option<Instant> {
+        let mut current = self.current.lock();
+        current.take_if(|it| it.until <= Instant::now());
+        self.is_possible.store(current.is_some(), Relaxed);
+        current.filter(|it| is_write || it.holds_reads).map(|it| it.until)
+    }
+
+    pub(super) async fn wait_for_end(&self, is_write: bool) {
+        loop {
+            let changed = self.changed.notified();
+            let Some(until) = self.holds_until(is_write) else { return };
+            let _changed_or_ended = timeout_at(until, changed).await;
+        }
+    }
+}
+
+fn parse_pause(timeout: &[u8], mode: &[Bytes]) -> Result<Pause, Failure> {
+    let holds_reads = match mode {
+        [mode] if mode.eq_ignore_ascii_case(b"WRITE") => false,
+        [mode] if !mode.eq_ignore_ascii_case(b"ALL") => return Err("CLIENT PAUSE mode must be WRITE or ALL".into()),
+        _ => true,
+    };
+    let ms = parse_integer(timeout).ok_or("timeout is not an integer or out of range")?;
+    let ms = u64::try_from(ms).or(Err("timeout is negative"))?;
+    Ok(Pause { until: Instant::now() + Duration::from_millis(ms.min(limits::TTL_MS_MAX)), holds_reads })
+}
+
+/// Whether the command of this name is an operation that may write.
+pub(super) fn is_write_operation(name: &[u8]) -> bool {
+    CommandSpec::by_name(name).is_some_and(|(_, operation)| operation.is_write() && !operation.name.ends_with("_RO"))
+}
