@@ -186,6 +186,15 @@ fn check_boxed_border(source: &RepoFile) -> Vec<String> {
     unboxed.map(|(number, _)| format!("{}:{number}: return a `BoxFuture`", source.path)).collect()
 }
 
+/// Code asks for a feature. Only the table of features and the state machine, which replays old entries, name releases.
+fn check_named_releases(source: &RepoFile) -> Vec<String> {
+    if source.path.starts_with("raft/state/") {
+        return Vec::new();
+    }
+    let named = source.code_lines().filter(|(_, line)| line.contains("ReleaseVersion::V0_"));
+    named.map(|(number, _)| format!("{}:{number}: ask for a `Feature`", source.path)).collect()
+}
+
 /// A file is short enough to be read at one go.
 fn check_file_size(source: &RepoFile) -> Vec<String> {
     let lines = source.non_test_text().lines().count();
@@ -374,6 +383,11 @@ fn futures_leave_the_raft_crate_boxed() {
 }
 
 #[test]
+fn code_asks_for_features_rather_than_releases() {
+    assert_no_violations(files_with_suffix(".rs").iter().flat_map(check_named_releases));
+}
+
+#[test]
 fn files_and_functions_are_short() {
     let sources = files_with_suffix(".rs");
     assert_no_violations(
@@ -424,6 +438,12 @@ mod bite {
         let keys = "raft/service/src/keys/mod.rs";
         assert_rule_catches(check_boxed_border, keys, "    pub async fn get(", "    pub(crate) async fn get(");
         assert_rule_catches(check_boxed_border, keys, "    pub async fn get<'a>(", "    pub async fn run<T>(");
+    }
+
+    #[test]
+    fn named_release_rule_catches_violations() {
+        let router = "raft/src/routing/router.rs";
+        assert_rule_catches(check_named_releases, router, "ReleaseVersion::V0_3 <= it", "it.has(Feature::Sessions)");
     }
 
     #[test]

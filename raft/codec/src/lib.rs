@@ -18,6 +18,7 @@ use std::ops::Range;
 use bytes::{Buf, Bytes, BytesMut};
 
 mod collect;
+mod feature;
 mod formats;
 mod impls;
 mod key;
@@ -29,6 +30,7 @@ pub mod types;
 mod tests;
 
 pub use self::collect::CollectMap;
+pub use self::feature::Feature;
 pub use self::formats::{
     ConvertingCodec, CustomFieldCodec, Formatted, KeyNameCodec, LIST32, LengthPrefixedListCodec, LongListCodec,
     MILLIS32, MILLIS64, NODE_OR_ZERO, NODES, OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec,

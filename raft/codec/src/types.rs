@@ -151,13 +151,9 @@ pub struct ReleaseVersion {
 impl ReleaseVersion {
     /// The oldest release whose data and nodes later ones must support.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
-    /// The first release that supports the operations of `steadfast_state::commands` in logs, and pub/sub channels.
     pub const V0_2: Self = Self { major: 0, minor: 2 };
-    /// The first release whose batches name their release, and whose transactions are undone by a limit.
     pub const V0_3: Self = Self { major: 0, minor: 3 };
-    /// The first release whose results say by their type, never by their text, that a request must run again.
     pub const V0_4: Self = Self { major: 0, minor: 4 };
-    /// The first release in which requests about locks may share an idempotency key.
     pub const V0_5: Self = Self { major: 0, minor: 5 };
     /// The release of this build.
     pub const LATEST: Self = Self::V0_5;

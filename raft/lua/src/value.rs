@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
-use steadfast_codec::limits;
-use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::{Feature, limits};
 use steadfast_state::commands::number::{float_for_client, format_float};
 use steadfast_state::entry::call::{DEPTH_MAX, RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::Failure;
@@ -77,7 +76,7 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, running: &ScriptRunSt
 }
 
 pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<RedisReply, Failure> {
-    let has_all_types = ReleaseVersion::V0_3 <= running.stage.borrow().release();
+    let has_all_types = running.stage.borrow().release().has(Feature::LuaResp3);
     let bytes_left = limits::REPLY_BYTES_MAX.max(running.stage.borrow().reply_bytes_max());
     LuaToRedisReplyConverter { running, has_all_types, bytes_left }.convert(value, DEPTH_MAX)
 }

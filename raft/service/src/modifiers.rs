@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use steadfast_codec::types::{ReleaseVersion, TtlMs};
-use steadfast_codec::{Encode, limits};
+use steadfast_codec::types::TtlMs;
+use steadfast_codec::{Encode, Feature, limits};
 use steadfast_lua::sha1_hex;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::commands::CommandSpec;
@@ -79,7 +79,7 @@ impl Node {
         request: &mut WriteRequest,
         deadline: Instant,
     ) -> Result<(), RequestError> {
-        self.check_release_0_3(deadline).await?;
+        self.require(Feature::WriteModifiers, deadline).await?;
         let WriteModifiers { fence, session, restore_attempt, .. } =
             self.modifiers.as_deref().cloned().unwrap_or_default();
         let mut modifiers = RequestModifiers {
@@ -190,7 +190,8 @@ fn check_key_lengths(request: &WriteRequest, is_sequential: bool) -> Result<(), 
 fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers) -> u64 {
     let mut same = WriteRequest { modifiers: None, ..request.clone() };
     if let Some(options) = same.batch_options_mut() {
-        *options = BatchExecutionContext { release: ReleaseVersion::V0_3, ..BatchExecutionContext::default() };
+        *options =
+            BatchExecutionContext { release: Feature::WriteModifiers.release(), ..BatchExecutionContext::default() };
         same.conditions.clear();
         same.commands.iter_mut().for_each(name_script_by_hash);
     }

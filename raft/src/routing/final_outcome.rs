@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::Feature;
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::reply::WriteResult;
@@ -22,7 +22,7 @@ use crate::replica::outcomes::WriteOutcome;
 type FinalOutcome = Option<WriteOutcome<ShardResponse<WriteResult>>>;
 
 pub const FINAL_OUTCOME: PeerCall<OutcomeQuery, FinalOutcome> =
-    PeerCall::new(PeerRequestKind::FinalOutcome).since(ReleaseVersion::V0_4).timeout(Duration::from_millis(250));
+    PeerCall::new(PeerRequestKind::FinalOutcome).needs(Feature::FinalOutcomes).timeout(Duration::from_millis(250));
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -35,7 +35,7 @@ impl RequestRouter {
     /// Returns `None` if no replica has told by the deadline.
     pub(super) async fn ask_all_replicas(&self, query: OutcomeQuery, deadline: Instant) -> FinalOutcome {
         let record = self.ctx.with_cluster_map(|map| {
-            map.present_or_past_shard(query.shard).filter(|_| ReleaseVersion::V0_4 <= map.release()).cloned()
+            map.present_or_past_shard(query.shard).filter(|_| map.release().has(Feature::FinalOutcomes)).cloned()
         })?;
         while Instant::now() < deadline {
             let ask = async |node| {

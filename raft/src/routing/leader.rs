@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use steadfast_codec::types::{GroupId, LogPosition, NodeId, ReleaseVersion, ShardId};
-use steadfast_codec::{layout, limits};
+use steadfast_codec::types::{GroupId, LogPosition, NodeId, ShardId};
+use steadfast_codec::{Feature, layout, limits};
 use steadfast_io::transport::frame::PeerRequestKind;
 use tokio::time::{Instant, timeout_at};
 
@@ -67,7 +67,7 @@ impl RequestRouter {
         if let Some(shard) = &target.local_replica {
             return shard.leader_position();
         }
-        let group = target.group().filter(|_| ReleaseVersion::V0_3 <= target.table.cluster_map().release())?;
+        let group = target.group().filter(|_| target.table.cluster_map().release().has(Feature::TaggedWrites))?;
         let now = Instant::now();
         if let Some((position, asked_at)) = self.remote_leaders.0.lock().get_mut(&group) {
             if now < *asked_at + age_max {

@@ -8,8 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
 use steadfast_codec::types::{ReleaseVersion, ShardId, SlotMapEpoch};
+use steadfast_codec::{Feature, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::sync::Semaphore;
@@ -116,7 +116,7 @@ impl RequestRouter {
 
     /// Waits until all nodes run release 0.2 or later, and so understand Redis calls in the log.
     pub async fn wait_for_redis_capable_release(&self, deadline: Instant) -> Result<(), RequestRefusal> {
-        let known = |release: ReleaseVersion| ReleaseVersion::V0_2 <= release;
+        let known = |release: ReleaseVersion| release.has(Feature::RedisCalls);
         if self.ctx.with_cluster_map(|map| known(map.release())) {
             return Ok(());
         }

@@ -19,8 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, ReleaseVersion, ShardId};
-use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, layout, limits};
+use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, ShardId};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, Feature, layout, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::codec::AnyWriteResult;
 use steadfast_state::entry::reply::WriteResult;
@@ -118,7 +118,7 @@ impl Attempt<'_> {
     /// Whether a write can get a tag by which to look up its outcome: all nodes must know tags, and this node must have
     /// a replica or be allowed to forward.
     pub(super) fn can_tag(&self) -> bool {
-        ReleaseVersion::V0_3 <= self.target.table.cluster_map().release()
+        self.target.table.cluster_map().release().has(Feature::TaggedWrites)
             && (self.target.local_replica.is_some() || self.route == ForwardingMode::Proxy)
     }
 }

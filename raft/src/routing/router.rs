@@ -23,7 +23,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt as _;
-use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion, ShardId};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_io::transport::frame::{BODY_BYTES_MAX, PeerRequestKind};
 use steadfast_io::transport::link::PeerResponseError;
 use steadfast_io::transport::peer::PeerHandle;
@@ -272,7 +273,7 @@ impl RequestRouter {
         let Some(peer) = self.ctx.transport().peer(node) else {
             return Err(ServeAttemptError::Retry(None));
         };
-        let sends_vote = request.is_client_read() && ReleaseVersion::V0_4 <= target.table.cluster_map().release();
+        let sends_vote = request.is_client_read() && target.table.cluster_map().release().has(Feature::VotesWithReads);
         let sender_vote = target.local_replica.as_ref().filter(|_| sends_vote).and_then(Shard::stored_vote);
         let mut body = forward::encode_request(request, RequestHeader { time_left, sender_vote });
         if BODY_BYTES_MAX < body.len() {

@@ -8,7 +8,7 @@
 
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
-use steadfast_codec::{CustomFieldCodec, Decode, DecodeError, Encode, limits};
+use steadfast_codec::{CustomFieldCodec, Decode, DecodeError, Encode, Feature, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::call::RedisReply;
@@ -105,7 +105,8 @@ impl IdempotencyTable {
             own_id
         };
         // A repeat may come through a node that has not heard yet that the upgrade has ended.
-        let has_own_record = Some(ReleaseVersion::V0_5) <= command.release || live(id).is_some();
+        let has_own_record =
+            command.release.is_some_and(|it| it.has(Feature::SharedLockIdempotencyKeys)) || live(id).is_some();
         Some(if has_own_record { Idempotency { id, ..shared } } else { shared })
     }
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use steadfast_backup::reader::BackupReader;
 use steadfast_client::api::backup::{RestoreTarget, StartedRestore};
 use steadfast_client::api::routing::{Routing, Shard};
+use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, LogTime, NodeId, Slot, ValueMetadata};
 use steadfast_raft::node::api::{BootstrapRequest, KeyContent};
 use steadfast_server::simulated::HttpTestConnection;
@@ -117,7 +118,7 @@ fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_im
     println!("seed {seed}");
     let (mut backup, mut export, mut taken_at_ms) = Default::default();
     run_test_without_token(1, async |connection, node| {
-        node.check_release_0_3(deadline()).await.unwrap();
+        node.require(Feature::Backups, deadline()).await.unwrap();
         Box::pin(workload::run(&node, seed)).await;
         sleep(Duration::from_secs(2)).await;
         (backup, export) =

@@ -24,7 +24,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::types::{ClusterId, LogTime, NodeId, ReleaseVersion, Revision, ShardId};
-use steadfast_codec::{ByteSink, Decode, Encode, layout, limits};
+use steadfast_codec::{ByteSink, Decode, Encode, Feature, layout, limits};
 use steadfast_state::machine::ShardStateMachine;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -32,7 +32,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 mod tests;
 
 /// The last release that changed what a backup holds. Its commands, and all later ones, can read this build's backups.
-pub const FORMAT_RELEASE: ReleaseVersion = ReleaseVersion::V0_4;
+pub const FORMAT_RELEASE: ReleaseVersion = Feature::ChangeStreams.release();
 
 const MAGIC: [u8; 8] = *b"stdf-bak";
 const VERSION: u16 = 1;

@@ -10,8 +10,8 @@
 //! finds the operation of the first.
 
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
 use steadfast_codec::types::{MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
+use steadfast_codec::{Feature, limits};
 use steadfast_io::transport::bootstrap::MEMORY_LIMIT;
 use steadfast_io::transport::hello::HandshakeInfo;
 use steadfast_io::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
@@ -252,7 +252,9 @@ impl LocalMembershipReconciler {
             MembershipChangeRequest::Undrain { node } => MembershipRequest::Undrain { node: known(node)? },
             MembershipChangeRequest::Pause => MembershipRequest::Pause,
             MembershipChangeRequest::Resume => MembershipRequest::Resume,
-            MembershipChangeRequest::SetReplicas { .. } if table.cluster_map().release() < ReleaseVersion::V0_3 => {
+            MembershipChangeRequest::SetReplicas { .. }
+                if !table.cluster_map().release().has(Feature::ReplicaCountChanges) =>
+            {
                 let why = "the replica count can change only once all nodes run release 0.3; finish the upgrade";
                 return Err(MembershipChangeError::Conflict(why.to_owned()));
             }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{NodeId, ReleaseVersion};
-use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, Feature};
 use tokio::time::{Sleep, sleep};
 
 use super::frame::{PeerRequestKind, PeerRequestRefusal};
@@ -57,9 +57,9 @@ impl<Request: Encode + Decode, Response: Encode + Decode> PeerCall<Request, Resp
         Self { kind, since: None, request_version: None, response_version: None, timeout: None, bodies: PhantomData }
     }
 
-    /// Keeps the call from peers that run an earlier release.
-    pub const fn since(self, release: ReleaseVersion) -> Self {
-        Self { since: Some(release), ..self }
+    /// Keeps the call from peers that lack a feature.
+    pub const fn needs(self, feature: Feature) -> Self {
+        Self { since: Some(feature.release()), ..self }
     }
 
     /// Puts a version byte before the request.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use steadfast_codec::limits;
-use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReleaseVersion};
+use steadfast_codec::types::{BootNumber, GroupId, NodeId};
+use steadfast_codec::{Feature, limits};
 use steadfast_sys::net::PeerAddress;
 use steadfast_sys::runtime::{self, watch};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -245,8 +245,8 @@ impl OutboundPeerConnection<'_> {
 
     fn send_status_exchange(&mut self) {
         let mut own = (self.inner.callbacks.make_exchange)();
-        own.health.take_if(|_| !self.peer.supports_health_reports());
-        own.hazards.take_if(|_| self.peer.release() < Some(ReleaseVersion::V0_4));
+        own.health.take_if(|_| !self.peer.has(Feature::HealthReports));
+        own.hazards.take_if(|_| !self.peer.has(Feature::LinkReports));
         own.load.take_if(|_| own.hazards.is_none());
         own.arrivals.take_if(|_| own.hazards.is_none());
         let asked = self.link.enqueue_request(PeerRequestKind::StatusExchange, GroupId::default(), own.encode());

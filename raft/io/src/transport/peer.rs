@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::limits::ROUND_TRIPS_KEPT;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
-use steadfast_codec::{Decode, Encode};
+use steadfast_codec::{Decode, Encode, Feature};
 use steadfast_sys::net::PeerAddress;
 use steadfast_sys::runtime::{self, AbortOnDrop};
 
@@ -143,7 +143,7 @@ impl PeerHandle {
 
     /// Whether the peer's release sends health reports.
     pub fn supports_health_reports(&self) -> bool {
-        self.state.supports_health_reports()
+        self.state.has(Feature::HealthReports)
     }
 
     pub fn listed_address(&self) -> PeerAddress {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
+use steadfast_codec::Feature;
 use steadfast_codec::limits::{READ_CONNECTIONS_PER_PEER_MAX, ROUND_TRIPS_KEPT};
 use steadfast_codec::types::{BootNumber, NodeId, ReleaseVersion};
 use steadfast_sys::net::PeerAddress;
@@ -154,9 +155,9 @@ impl PeerState {
         }
     }
 
-    /// Whether the peer's release has [`NodeHealthReport`](super::exchange::NodeHealthReport) in exchanges.
-    pub(super) fn supports_health_reports(&self) -> bool {
-        Some(ReleaseVersion::V0_3) <= self.release()
+    /// Whether the peer is known to have a feature.
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.release().is_some_and(|release| release.has(feature))
     }
 
     pub(super) fn release(&self) -> Option<ReleaseVersion> {

@@ -12,8 +12,7 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::limits;
-use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::{Feature, limits};
 use steadfast_sys::runtime::AbortOnDrop;
 use tokio::time::sleep;
 
@@ -33,7 +32,7 @@ async fn dial_on_demand(inner: Arc<PeerTransportInner>, peer: Arc<PeerState>, in
     loop {
         read_link.wanted.notified().await;
         let is_within_limit = (index + 1) * inner.peer_states.load().len() <= limits::READ_CONNECTIONS_MAX;
-        if is_within_limit && Some(ReleaseVersion::V0_3) <= peer.release() {
+        if is_within_limit && peer.has(Feature::ReadConnections) {
             let end = match connect::connect_to_peer(&inner, &peer, ConnectionPurpose::Reads).await {
                 Ok(connection) => {
                     let _opened = read_link.link.open();

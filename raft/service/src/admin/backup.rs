@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 use steadfast_backup::format::{BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, FileMark};
-use steadfast_codec::types::{LogTime, ReleaseVersion, ShardId};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::replica::workspaces::HoldGrant;
 use steadfast_raft::routing::cross_shard::cut::BackupCutRequest;
@@ -50,10 +51,10 @@ impl<'a> AdminHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<BackupStream, RequestError>> {
         Box::pin(async move {
-            self.node.check_release_0_3(deadline).await?;
+            self.node.require(Feature::Backups, deadline).await?;
             let (request, base) = match kind {
                 BackupKind::Plain => (BackupCutRequest::Backup, None),
-                BackupKind::Marked { .. } if self.node.cluster_release() < ReleaseVersion::V0_4 => {
+                BackupKind::Marked { .. } if !self.node.cluster_has(Feature::ChangeStreams) => {
                     return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
                 }
                 BackupKind::Marked { previous, is_whole } => {
@@ -65,8 +66,8 @@ impl<'a> AdminHandle<'a> {
                 let mark = (kind != BackupKind::Plain).then(|| FileMark { id: cut[0].1.token, base });
                 // Until an upgrade ends, the former release can restore the file.
                 let release = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().release();
-                let limits =
-                    (ReleaseVersion::V0_4 <= release).then(|| BackupBlock::MemoryLimits(self.memory_limits_of_nodes()));
+                let limits = (release.has(Feature::BackupMemoryLimits))
+                    .then(|| BackupBlock::MemoryLimits(self.memory_limits_of_nodes()));
                 let header = BackupHeader {
                     cluster: self.node.cluster_id().unwrap_or_default(),
                     release: release.min(FORMAT_RELEASE),
@@ -107,7 +108,7 @@ impl<'a> AdminHandle<'a> {
     /// Records that a backup is safely stored, which only the client that took it knows.
     pub fn record_backup(self, taken_at: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
-            self.node.check_release_0_3(deadline).await?;
+            self.node.require(Feature::Backups, deadline).await?;
             // A time in the future would hide all later backups.
             let command = MetaCommand::BackupStored(taken_at.min(LogTime(self.node.wall_ms())));
             self.inner.router.change_map(command, deadline).await.map(drop)

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
-use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, LIST32, layout};
+use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, Feature, LIST32, layout};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_state::commands::validate_call_within;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -86,7 +86,7 @@ impl<'a> AdminHandle<'a> {
     /// Serves a follower, who must be an administrator.
     pub fn follow(self, request: FollowRequest, deadline: Instant) -> BoxFuture<'a, Result<RedisReply, RestoreError>> {
         Box::pin(async move {
-            self.node.check_release_0_3(deadline).await?;
+            self.node.require(Feature::Backups, deadline).await?;
             self.inner.ctx.with_cluster_map(check_has_fences)?;
             let settings = self.node.settings();
             match request {

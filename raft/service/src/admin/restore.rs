@@ -13,8 +13,8 @@
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, try_join_all};
-use steadfast_codec::types::{Database, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot};
-use steadfast_codec::{Encode, layout, limits};
+use steadfast_codec::types::{Database, LogTime, NodeId, Revision, ShardId, Slot};
+use steadfast_codec::{Encode, Feature, layout, limits};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::entry::access::UserDirectory;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -103,7 +103,7 @@ impl<'a> AdminHandle<'a> {
     /// Checks, without a change, that [`Self::start_restore`] would accept this backup.
     pub fn check_restore(self, backup: u64, deadline: Instant) -> BoxFuture<'a, Result<(), RestoreError>> {
         Box::pin(async move {
-            self.node.check_release_0_3(deadline).await?;
+            self.node.require(Feature::Backups, deadline).await?;
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
             check_has_fences(table.cluster_map())?;
             self.check_empty(table.cluster_map(), backup, deadline).await
@@ -122,7 +122,7 @@ impl<'a> AdminHandle<'a> {
     /// Returns that attempt's number.
     pub fn start_restore(self, start: RestoreStart, deadline: Instant) -> BoxFuture<'a, Result<u64, RestoreError>> {
         Box::pin(async move {
-            self.node.check_release_0_3(deadline).await?;
+            self.node.require(Feature::Backups, deadline).await?;
             let (before, fence) = loop {
                 let table = self.node.settings().routing_table_linearizable(deadline).await?;
                 let (map, before) = (table.cluster_map(), table.cluster_map().restore_fence());
@@ -165,7 +165,7 @@ impl<'a> AdminHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), RestoreError>> {
         Box::pin(async move {
-            self.node.check_release_0_3(deadline).await?;
+            self.node.require(Feature::Backups, deadline).await?;
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
             self.check_empty(table.cluster_map(), start.backup, deadline).await?;
             self.check_fits(table.cluster_map(), bytes)?;
@@ -351,7 +351,7 @@ impl<'a> AdminHandle<'a> {
 }
 
 pub(super) fn check_has_fences(map: &ClusterMap) -> Result<(), RequestError> {
-    if map.release() < ReleaseVersion::V0_4 {
+    if !map.release().has(Feature::RestoreFences) {
         Err(RequestError::NotApplied(RequestRefusal::OldRelease))
     } else {
         Ok(())

@@ -1,6 +1,7 @@
 //! The limits on the size of keys, values and requests that are in force.
 
 use futures_util::future::BoxFuture;
+use steadfast_codec::Feature;
 use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::types::{KeyError, ReleaseVersion};
 use tokio::time::Instant;
@@ -18,7 +19,7 @@ impl<'a> CommandsHandle<'a> {
 
     /// Whether exceeding a limit undoes a whole transaction, which it does once all nodes run 0.3.
     pub fn exceeding_limit_aborts_txn(self) -> bool {
-        ReleaseVersion::V0_3 <= self.node.cluster_release()
+        self.node.cluster_has(Feature::AtomicLimits)
     }
 
     /// Returns the limits on requests that are in force: the configured ones once all nodes run 0.3, and else those of
@@ -43,12 +44,12 @@ impl<'a> CommandsHandle<'a> {
     }
 
     pub(super) fn request_limits_at(self, release: ReleaseVersion) -> RequestLimits {
-        if release < ReleaseVersion::V0_3 { RequestLimits::V0_2 } else { self.node.tuning().request_limits }
+        if release.has(Feature::LargeRequests) { self.node.tuning().request_limits } else { RequestLimits::V0_2 }
     }
 
     /// Returns what to add to the refusal of a large request, if the configured limits are not in force yet.
     pub fn request_limits_hint(self) -> &'static str {
-        let is_upgrading = self.node.cluster_release() < ReleaseVersion::V0_3;
+        let is_upgrading = !self.node.cluster_has(Feature::LargeRequests);
         if is_upgrading { "; the limits of release 0.2 hold until all nodes run 0.3" } else { "" }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, ReleaseVersion, Slot};
 use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use steadfast_state::commands;
@@ -64,7 +65,7 @@ impl CommandsHandle<'_> {
         if Mutant::RestoreRefusesProducers.is_enabled()
             && spec.name == "XLOAD"
             && self.node.modifiers.as_ref().is_some_and(|it| it.restore_attempt.is_some())
-            && commands::validate_call_within(&call, ReleaseVersion::V0_3, request_limits).is_err()
+            && commands::validate_call_within(&call, Feature::Backups.release(), request_limits).is_err()
         {
             return Err("an item is no part of a stream, as ITEMS returns them".into());
         }
@@ -98,7 +99,7 @@ impl CommandsHandle<'_> {
     pub fn keyspace_call(self, db: Database, words: Vec<Bytes>) -> Result<RedisCall, Failure> {
         let why = if self.node.forwarding != ForwardingMode::Proxy {
             "it concerns all keys, which takes the port of --redis"
-        } else if self.node.cluster_release() == ReleaseVersion::V0_2 {
+        } else if self.node.cluster_release().is_known_to_lack(Feature::CrossShardRequests) {
             "that needs release 0.3 on all nodes"
         } else {
             let call = RedisCall::of(&commands::script::KEYSPACE, db, words);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use steadfast_codec::types::{ReleaseVersion, ShardId, Slot};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_raft::node::context::RoutingTable;
 use steadfast_state::entry::call::RedisCall;
@@ -52,7 +53,7 @@ impl<'a> CommandsHandle<'a> {
     pub fn allows_cross_slot(self) -> bool {
         // A new cluster has yet to record its release. The request waits for that, and is checked again.
         self.node.forwarding == ForwardingMode::Proxy
-            && (self.node.cluster_release() != ReleaseVersion::V0_2 || self.has_one_shard())
+            && (!self.node.cluster_release().is_known_to_lack(Feature::CrossShardRequests) || self.has_one_shard())
     }
 
     /// Returns what to add to the refusal of keys in several slots.

@@ -19,8 +19,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use steadfast_codec::types::ReleaseVersion;
-use steadfast_codec::{layout, limits};
+use steadfast_codec::{Feature, layout, limits};
 use steadfast_io::transport::call::{PeerCall, PendingCall, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_lua::library;
@@ -33,11 +32,14 @@ use tokio::time::{Instant, timeout_at};
 use super::CommandsHandle;
 
 pub(crate) const SCRIPT_CACHE: PeerCall<ScriptRequest, Repeated<CachedScript>> =
-    PeerCall::new(PeerRequestKind::ScriptCache).since(ReleaseVersion::V0_3).request_version(1).timeout(PEER_TIMEOUT);
+    PeerCall::new(PeerRequestKind::ScriptCache)
+        .needs(Feature::SharedScriptCache)
+        .request_version(1)
+        .timeout(PEER_TIMEOUT);
 
 /// Ends a peer's slow scripts. The response says whether there was one.
 pub(crate) const SCRIPT_KILL: PeerCall<(), bool> =
-    PeerCall::new(PeerRequestKind::ScriptKill).since(ReleaseVersion::V0_4).timeout(PEER_TIMEOUT);
+    PeerCall::new(PeerRequestKind::ScriptKill).needs(Feature::SlowScripts).timeout(PEER_TIMEOUT);
 
 /// How long a command on the script cache waits for peers that do not answer.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use rand::RngExt as _;
-use steadfast_codec::limits;
-use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
+use steadfast_codec::types::{Database, ShardId};
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
@@ -126,7 +126,7 @@ impl<'a> KeysHandle<'a> {
     }
 
     pub(super) fn prefix_deletion_calls(self, db: Option<Database>, prefix: &Bytes) -> Vec<RedisCall> {
-        let args = if ReleaseVersion::V0_3 <= self.node.cluster_release() {
+        let args = if self.node.cluster_has(Feature::InstantPrefixDeletion) {
             vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()]
         } else {
             vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
@@ -168,7 +168,7 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<RedisReply, RequestError>> {
         Box::pin(async move {
-            self.node.check_release_0_3(deadline).await?;
+            self.node.require(Feature::Databases, deadline).await?;
             dbs.iter().try_for_each(|db| self.authorize_all_keys(*db, &SWAPDB))?;
             let call = RedisCall::of(&SWAPDB, Database::ZERO, dbs.iter().map(|db| db.to_string().into()).collect());
             self.node.commands().check_calls_supported([&call].into_iter())?;

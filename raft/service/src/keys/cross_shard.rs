@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
 use steadfast_codec::types::{Revision, ShardId};
-use steadfast_codec::{Encode, limits};
+use steadfast_codec::{Encode, Feature, limits};
 use steadfast_raft::node::api::{ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, ShardResponse};
 use steadfast_raft::replica::lookup::ReadQuery;
 use steadfast_raft::replica::read::together;
@@ -62,7 +62,7 @@ impl<'a> KeysHandle<'a> {
         request: &WriteRequest,
         deadline: Instant,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        self.node.check_release_0_3(deadline).await?;
+        self.node.require(Feature::CrossShardRequests, deadline).await?;
         if let Some(outcome) = self.inner.router.commit_directly(request, deadline).await {
             return outcome;
         }
@@ -116,7 +116,7 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Option<ShardResponse<Vec<RedisReply>>>, RequestError>> {
         Box::pin(async move {
-            self.node.check_release_0_3(deadline).await?;
+            self.node.require(Feature::CrossShardRequests, deadline).await?;
             let owner_of = owners(self.inner.ctx.routing_table());
             let first_shard = calls[0].only_shard(&owner_of);
             let on_first_shard =

@@ -20,8 +20,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
-use steadfast_codec::{KeyNameCodec, OptionalValueCodec, layout, limits};
+use steadfast_codec::types::{Database, ShardId};
+use steadfast_codec::{Feature, KeyNameCodec, OptionalValueCodec, layout, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::api::{ForwardingMode, ListedKey, RequestError};
@@ -31,7 +31,7 @@ use super::KeysHandle;
 use super::walk::KeyWalk;
 
 pub(crate) const CURSOR_LOOKUP: PeerCall<u64, ResumeKey> = PeerCall::new(PeerRequestKind::CursorLookup)
-    .since(ReleaseVersion::V0_3)
+    .needs(Feature::SharedCursors)
     .request_version(1)
     .timeout(Duration::from_secs(1));
 

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
-use steadfast_codec::types::{Database, LogTime, ReleaseVersion, ShardId, Slot};
+use steadfast_codec::types::{Database, LogTime, ShardId, Slot};
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
@@ -41,10 +41,7 @@ impl<'a> KeysHandle<'a> {
     pub fn schedule_flush(self, time: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
             self.authorize_delete_prefix(Database::ZERO, b"")?;
-            self.node.check_release_0_3(deadline).await?;
-            if self.node.cluster_release() < ReleaseVersion::V0_4 {
-                return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
-            }
+            self.node.require(Feature::ScheduledFlush, deadline).await?;
             self.wait_for_due_flush(deadline).await?;
             self.inner.router.change_map(MetaCommand::ScheduleFlush(time), deadline).await.map(drop)
         })
@@ -54,7 +51,7 @@ impl<'a> KeysHandle<'a> {
     pub fn scheduled_flush(self, deadline: Instant) -> BoxFuture<'a, Result<Option<LogTime>, RequestError>> {
         Box::pin(async move {
             let started = Instant::now();
-            if ReleaseVersion::V0_4 <= self.node.cluster_release()
+            if self.node.cluster_has(Feature::ScheduledFlush)
                 && self.inner.router.wait_for_newest_map(deadline).await.is_err()
             {
                 let refusal = RequestRefusal::NoLeader { shard: ShardId::META, waited_ms: elapsed_ms(started) };

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rand::RngExt as _;
-use steadfast_codec::types::{Key, LeaderTerm, ReleaseVersion, Revision, ShardId, TtlMs, Value};
-use steadfast_codec::{Encode, limits};
+use steadfast_codec::types::{Key, LeaderTerm, Revision, ShardId, TtlMs, Value};
+use steadfast_codec::{Encode, Feature, limits};
 use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
@@ -80,7 +80,7 @@ impl<'a> KeysHandle<'a> {
         Box::pin(async move {
             self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
             if key.is_extended() {
-                self.node.check_release_0_3(deadline).await?;
+                self.node.require(Feature::ExtendedKeys, deadline).await?;
             }
             self.wait_for_due_flush_to_read(consistency, deadline).await?;
             self.inner.router.send(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline).await
@@ -115,8 +115,11 @@ impl<'a> KeysHandle<'a> {
             if self.node.modifiers.is_some() || request.modifiers.is_some() {
                 Box::pin(self.node.add_modifiers(request, deadline)).await?;
             }
-            if request.has_extended_key() || request.is_transaction_across_slots() {
-                self.node.check_release_0_3(deadline).await?;
+            if request.has_extended_key() {
+                self.node.require(Feature::ExtendedKeys, deadline).await?;
+            }
+            if request.is_transaction_across_slots() {
+                self.node.require(Feature::CrossShardRequests, deadline).await?;
             }
             let script_rights = self.node.authorize(|rights| {
                 rights.check_request(request)?;
@@ -125,7 +128,7 @@ impl<'a> KeysHandle<'a> {
             self.wait_for_due_flush(deadline).await?;
             // Also on one shard, which may be split before the script runs.
             let may_cross_shards = request.has_scripts()
-                && ReleaseVersion::V0_3 <= self.node.cluster_release()
+                && self.node.cluster_has(Feature::CrossShardRequests)
                 && self.node.commands().allows_cross_slot();
             let reports_reads = self.asks_for_script_reads(request);
             if let Atomicity::Batch(options) = &mut request.mode {
@@ -138,7 +141,7 @@ impl<'a> KeysHandle<'a> {
                     ..self.new_batch_context()
                 };
                 // The log would not have these, and a leader must not run scripts by other rules than it logs.
-                if options.release < ReleaseVersion::V0_3 {
+                if !options.release.has(Feature::AtomicLimits) {
                     options.is_transaction = false;
                     for condition in &mut request.conditions {
                         if let Predicate::Unchanged { since, .. } = &mut condition.predicate {
@@ -205,7 +208,7 @@ impl<'a> KeysHandle<'a> {
                 || Mutant::ErrorTextRerunsWrite.is_enabled() && mutant_reads_as_too_large(request, &response.body))
                 && large_reply == LargeReply::Allowed
                 && large_reply_turn.is_none()
-                && ReleaseVersion::V0_3 <= self.node.cluster_release()
+                && self.node.cluster_has(Feature::LargeReplies)
             {
                 deadline = deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN);
                 large_reply_turn = Some(Box::pin(self.allow_large_reply(request, deadline)).await?);
@@ -240,7 +243,7 @@ impl<'a> KeysHandle<'a> {
     pub(crate) fn new_batch_context(self) -> BatchExecutionContext {
         let release = self.node.cluster_release();
         let value_bytes_max =
-            if release < ReleaseVersion::V0_3 { 0 } else { self.node.tuning().request_limits.value_bytes_max };
+            if release.has(Feature::LargeRequests) { self.node.tuning().request_limits.value_bytes_max } else { 0 };
         BatchExecutionContext {
             release,
             value_bytes_max: u32::try_from(value_bytes_max).expect("the setting is bounded"),

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::Feature;
 use steadfast_state::entry::call::{RedisCall, RedisReply, ScriptKeyUse};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
@@ -42,7 +42,7 @@ impl KeysHandle<'_> {
         self.node.script_reads.is_some()
             && request.has_scripts()
             && request.modifiers.is_none()
-            && ReleaseVersion::V0_4 <= self.node.cluster_release()
+            && self.node.cluster_has(Feature::ScriptReads)
     }
 
     /// Reports the keys that a request's scripts have read, and removes those keys from the replies.

@@ -30,8 +30,8 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use steadfast_backup::format::{BackedUpShard, FileMark};
-use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot, TtlMs};
-use steadfast_codec::{Decode, Encode, LIST32, layout, limits};
+use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, Revision, ShardId, Slot, TtlMs};
+use steadfast_codec::{Decode, Encode, Feature, LIST32, layout, limits};
 use steadfast_io::transport::call::{PeerCall, PeerCallError, RawBody};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use steadfast_io::transport::link::PeerResponseError;
@@ -59,7 +59,7 @@ use crate::Node;
 /// Opens, reads or closes a view at a peer: a frozen copy of data that is read in pages. The type of the response
 /// depends on the request.
 pub(crate) const VIEW: PeerCall<ViewRequest, RawBody> =
-    PeerCall::new(PeerRequestKind::View).since(ReleaseVersion::V0_3).request_version(1);
+    PeerCall::new(PeerRequestKind::View).needs(Feature::LargeReplies).request_version(1);
 
 const VIEWS_MAX: usize = 256;
 /// The frozen copies of collections that a node keeps for paged reads may take 1/N of `memory_max`. A single one may be
@@ -89,7 +89,7 @@ pub enum PagedReadError {
     #[error(transparent)]
     Denied(#[from] AccessDenied),
     /// No replica opened the view, and the cluster has nodes of a release without views.
-    #[error("views need release {} on a node with a replica of the key", ReleaseVersion::V0_3)]
+    #[error("views need release {} on a node with a replica of the key", Feature::LargeReplies.release())]
     OldRelease,
     /// The replicas have too many views, until some of those close.
     #[error("too many large values are being read")]
@@ -399,7 +399,7 @@ impl<'a> KeysHandle<'a> {
                     Err(refused) => error.merge(refused),
                 }
             }
-            if self.node.cluster_release() < ReleaseVersion::V0_3 && error != PagedReadError::Overloaded {
+            if !self.node.cluster_has(Feature::LargeReplies) && error != PagedReadError::Overloaded {
                 return Err(PagedReadError::OldRelease);
             }
             if deadline <= Instant::now() || self.inner.ctx.with_cluster_map(|map| map.is_past_shard(shard)) {

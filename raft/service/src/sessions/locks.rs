@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ShardId, Slot};
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::waits::KeyWaitRegistration;
@@ -90,7 +90,7 @@ impl<'a> SessionsHandle<'a> {
         Box::pin(async move {
             let (lock, session) = (request.lock.clone(), request.session);
             let mut timer = LockTimer::new(wait, stop);
-            self.node.check_release_0_3(Instant::now() + wait.timeout).await?;
+            self.node.require(Feature::Sessions, Instant::now() + wait.timeout).await?;
             // A lock that is free is granted even if no more requests may wait here.
             let registration = self.register_lock_wait(&session_wakeup_key(session), wait);
             let may_wait = registration.is_ok() && (keeps_place || !wait.wait_max.is_zero());
@@ -120,7 +120,7 @@ impl<'a> SessionsHandle<'a> {
                 return Ok(ClaimState::Waiting { token });
             }
             if matches!(state, ClaimState::Waiting { .. }) && !keeps_place && timer.deadline <= Instant::now() {
-                let leave = leave_request(claim, ClaimStep::StopWaiting, self.node.has_release_0_4());
+                let leave = leave_request(claim, ClaimStep::StopWaiting, self.node.cluster_has(Feature::CountedClaims));
                 // If this fails, the session may still be granted the lock, and the client must not be told otherwise.
                 let left = self.send(leave, Instant::now() + wait.timeout).await;
                 state = left.map_or(state, |now| if now.token() == Some(token) { now } else { ClaimState::NotQueued });
@@ -138,12 +138,12 @@ impl<'a> SessionsHandle<'a> {
         stop: BoxFuture<'a, LockWaitAbort>,
     ) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
-            self.node.check_release_0_3(deadline).await?;
+            self.node.require(Feature::Sessions, deadline).await?;
             let is_named = token.is_some() || self.node.modifiers.is_some();
-            let is_harmless_if_late = is_named && self.node.has_release_0_4();
+            let is_harmless_if_late = is_named && self.node.cluster_has(Feature::CountedClaims);
             let release = async {
                 if let Some(token) = token {
-                    if self.node.has_release_0_4() {
+                    if self.node.cluster_has(Feature::CountedClaims) {
                         let claim = ClaimId { lock, session, token };
                         return self.send(SessionRequest::step(claim, ClaimStep::Release), deadline).await.map(drop);
                     }
@@ -173,7 +173,7 @@ impl<'a> SessionsHandle<'a> {
     ) -> BoxFuture<'a, Result<LockInfo, RequestError>> {
         Box::pin(async move {
             let timer = LockTimer::new(wait, stop);
-            self.node.check_release_0_3(Instant::now() + wait.timeout).await?;
+            self.node.require(Feature::Sessions, Instant::now() + wait.timeout).await?;
             let registration = self.register_lock_wait(&lock_wakeup_key(&lock), wait);
             let mut waiter = LockHolderWaiter { node: self.node, lock, known, timer };
             match waiter.check(false).await? {
@@ -226,7 +226,8 @@ impl<'a> SessionsHandle<'a> {
         let (node, (reply, replied)) = (self.node.clone(), oneshot::channel());
         runtime::spawn(async move {
             // A claim that was joined under the rules of 0.3 has not counted this request.
-            let (lock, session, is_counted) = (request.lock.clone(), request.session, node.has_release_0_4());
+            let (lock, session, is_counted) =
+                (request.lock.clone(), request.session, node.cluster_has(Feature::CountedClaims));
             let state =
                 node.sessions().send(SessionRequest::acquire(request, may_wait), Instant::now() + wait.timeout).await;
             let token = state.as_ref().ok().and_then(|state| state.token());

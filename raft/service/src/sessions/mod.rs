@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Slot, TtlMs};
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::replica::Shard;
 use steadfast_raft::routing::request::ShardDestination;
@@ -111,7 +111,7 @@ impl<'a> SessionsHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Vec<LockSummary>, RequestError>> {
         Box::pin(async move {
-            self.check_release_0_4(deadline).await?;
+            self.node.require(Feature::LockListing, deadline).await?;
             if limits::LOCK_NAME_BYTES_MAX < prefix.len() {
                 return Ok(Vec::new());
             }
@@ -129,14 +129,9 @@ impl<'a> SessionsHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
-            self.check_release_0_4(deadline).await?;
+            self.node.require(Feature::LockValues, deadline).await?;
             self.send(SessionRequest::set_value(grant, value), deadline).await
         })
-    }
-
-    async fn check_release_0_4(self, deadline: Instant) -> Result<(), RequestError> {
-        self.node.check_release_0_3(deadline).await?;
-        if self.node.has_release_0_4() { Ok(()) } else { Err(RequestError::NotApplied(RequestRefusal::OldRelease)) }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::marker::PhantomData;
 
+use steadfast_codec::Feature;
 use steadfast_codec::types::TtlMs;
 use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::routing::sessions::SessionReply;
@@ -94,12 +95,12 @@ impl SessionsHandle<'_> {
         SessionRequest(operation, _): SessionRequest<R>,
         deadline: Instant,
     ) -> Result<R, RequestError> {
-        self.node.check_release_0_3(deadline).await?;
+        self.node.require(Feature::Sessions, deadline).await?;
         let command = self.command(operation)?;
         let idempotency = self.node.session_idempotency(&command)?;
         self.node.authorize(|rights| rights.check_session_operation(&command.operation))?;
         let router = &self.inner.router;
-        match if self.node.has_release_0_4() { SessionQuery::new(command) } else { Err(command) } {
+        match if self.node.cluster_has(Feature::SessionQueries) { SessionQuery::new(command) } else { Err(command) } {
             Ok(query) => Box::pin(router.read_sessions(query, deadline)).await,
             Err(command) => {
                 Box::pin(router.log_session_command(command, idempotency, ForwardingMode::Proxy, deadline)).await
@@ -118,7 +119,7 @@ impl SessionsHandle<'_> {
     }
 
     fn command(self, operation: SessionOperation) -> Result<SessionCommand, RequestError> {
-        let release = self.node.has_release_0_4().then(|| self.node.cluster_release());
+        let release = self.node.cluster_has(Feature::VersionedSessionCommands).then(|| self.node.cluster_release());
         Ok(SessionCommand { release, restricted_to: self.node.restricted_user()?, operation })
     }
 }

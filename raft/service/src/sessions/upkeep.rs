@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, Key, LeaderTerm, NodeId, Slot};
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_raft::replica::Shard;
 use steadfast_raft::routing::request::ShardDestination;
@@ -76,7 +76,7 @@ impl SessionsHandle<'_> {
         loop {
             let (_, term) = self.inner.next_check_as_leader().await;
             let is_transferred = self.inner.sessions_transfer_term.load(Relaxed) == term.number;
-            let check = if is_transferred && self.node.has_release_0_4() {
+            let check = if is_transferred && self.node.cluster_has(Feature::SessionTransfers) {
                 SessionOperation::ExpireAfterTransfer(term)
             } else {
                 SessionOperation::Expire(term)
@@ -113,7 +113,8 @@ impl SessionsHandle<'_> {
         let (mut due_at, mut due_bytes) = (Instant::now(), 0);
         loop {
             let (table, started) = (self.inner.next_table_as_leader().await, Instant::now());
-            let may_prune = self.node.has_release_0_4() && !Mutant::EphemeralKeysNotPruned.is_enabled();
+            let may_prune =
+                self.node.cluster_has(Feature::EphemeralKeyPruning) && !Mutant::EphemeralKeysNotPruned.is_enabled();
             if !may_prune || started < due_at && table.bytes() < due_bytes {
                 due_bytes = due_bytes.min(table.bytes() + PRUNE_GROWTH_BYTES);
                 continue;

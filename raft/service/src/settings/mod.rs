@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
+use steadfast_codec::{Feature, limits};
 use steadfast_lua::library;
 use steadfast_raft::node::api::{ForwardingMode, NodeReport, RequestError, RequestRefusal, UnknownOutcomeCause};
 use steadfast_raft::node::context::RoutingTable;
@@ -124,7 +124,7 @@ impl<'a> SettingsHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<bool, RequestError>> {
         Box::pin(async move {
-            if !self.node.has_release_0_4() {
+            if !self.node.cluster_has(Feature::UserIds) {
                 edited.users.values_mut().for_each(|user| user.id = None);
             }
             let next = UserDirectory { version: edited.version + 1, ..edited };

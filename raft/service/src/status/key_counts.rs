@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use steadfast_codec::layout;
-use steadfast_codec::types::{Database, GroupId, NodeId, ReleaseVersion, ShardId};
+use steadfast_codec::types::{Database, GroupId, NodeId, ShardId};
+use steadfast_codec::{Feature, layout};
 use steadfast_io::transport::call::{PeerCall, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::api::ForwardingMode;
@@ -14,7 +14,7 @@ use super::StatusHandle;
 
 /// Asks a replica for the counts of its databases, in their order.
 pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<KeyCounts>> =
-    PeerCall::new(PeerRequestKind::KeyCounts).since(ReleaseVersion::V0_4).timeout(Duration::from_millis(300));
+    PeerCall::new(PeerRequestKind::KeyCounts).needs(Feature::KeyCounts).timeout(Duration::from_millis(300));
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {

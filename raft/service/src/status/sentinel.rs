@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use steadfast_codec::types::{NodeId, ReleaseVersion, ShardId};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::meta::{MetaCommand, SentinelMaster};
 use steadfast_state::machine::meta::NodePhase;
@@ -43,7 +44,7 @@ impl StatusHandle<'_> {
     fn next_sentinel_master(self) -> Option<SentinelMaster> {
         let (replicas, table) = (&self.inner.replicas, self.inner.ctx.routing_table());
         let map = table.cluster_map();
-        if map.release() < ReleaseVersion::V0_4 || !replicas.is_confirmed_leader(&replicas.get(ShardId::META)?) {
+        if !map.release().has(Feature::Sentinel) || !replicas.is_confirmed_leader(&replicas.get(ShardId::META)?) {
             return None;
         }
         let serving: Vec<_> = self.redis_nodes().into_iter().filter(|it| it.is_serving).map(|it| it.node).collect();

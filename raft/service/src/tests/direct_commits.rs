@@ -4,7 +4,8 @@ use std::cell::Cell;
 
 use futures_util::future::{join, join_all};
 use steadfast_cluster::membership::changes::MembershipChangeRequest::{Merge, Split};
-use steadfast_codec::types::{Database, ReleaseVersion};
+use steadfast_codec::Feature;
+use steadfast_codec::types::Database;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::entry::call::RedisReply;
 
@@ -17,7 +18,7 @@ const MS: Duration = Duration::from_millis(1);
 fn with_five_nodes(seed: u64, test: impl AsyncFnOnce(&[SimHost], &SimNetwork, [&'static str; 6])) {
     with_seeded_hosts(seed, 5, |hosts, fabric| async move {
         let keys = bootstrap(&hosts).await;
-        wait_until(|| hosts.iter().all(|host| ReleaseVersion::V0_4 <= host.node.cluster_release())).await;
+        wait_until(|| hosts.iter().all(|host| host.node.cluster_has(Feature::DirectCommits))).await;
         sleep(Duration::from_secs(2)).await;
         fabric.set_latency(4 * MS, 6 * MS);
         test(&hosts, &fabric, keys).await;

@@ -1,6 +1,7 @@
 //! A scheduled flush runs once, and deletes nothing that is sent after its time.
 
-use steadfast_codec::types::{LogTime, ReleaseVersion};
+use steadfast_codec::Feature;
+use steadfast_codec::types::LogTime;
 use steadfast_raft::node::api::ForwardingMode;
 
 use super::cross_shard::{bootstrap, leader_of, shard_of};
@@ -11,7 +12,7 @@ const DELAY: Duration = Duration::from_secs(3);
 /// Stores a key in each of six shards, and schedules their flush.
 async fn fill_and_schedule(hosts: &[SimHost]) -> [&'static str; 6] {
     let keys = bootstrap(hosts).await;
-    while hosts.iter().any(|host| host.node.cluster_release() < ReleaseVersion::V0_4) {
+    while hosts.iter().any(|host| !host.node.cluster_has(Feature::ScheduledFlush)) {
         sleep(Duration::from_millis(50)).await;
     }
     let (node, deadline) = (&hosts[0].node, Instant::now() + PATIENCE);

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReleaseVersion, ShardId};
-use steadfast_codec::{CollectMap, limits};
+use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ShardId};
+use steadfast_codec::{CollectMap, Feature, limits};
 use steadfast_io::transport::exchange::{LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals};
 use steadfast_io::transport::peer::PeerHandle;
 use steadfast_state::entry::meta::ShardRecord;
@@ -148,7 +148,7 @@ impl LeaderBalancer {
         known.links.retain(|node, _| connected.contains(node));
         let others =
             map.nodes().iter().filter(|(node, it)| **node != self.ctx.node_id() && it.phase != NodePhase::Joining);
-        let is_broken = ReleaseVersion::V0_4 <= map.release()
+        let is_broken = map.release().has(Feature::LinkReports)
             && policy::has_broken_link(others.map(|(node, _)| *node), &known.links);
         drop(known);
         let mut since = self.link_broken_since.lock();

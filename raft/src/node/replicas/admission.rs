@@ -8,8 +8,7 @@
 //!                                        +-- does not fit, even with eviction: refused
 //! ```
 
-use steadfast_codec::limits;
-use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::{Feature, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::RestoreFence;
 use steadfast_state::entry::request::{UploadPiece, UploadStep};
@@ -71,7 +70,7 @@ impl LocalReplicas {
 
     /// Returns the refusal of a write whose deadline has passed while it waited for memory.
     fn waited_in_vain(&self) -> RequestRefusal {
-        let is_understood = ReleaseVersion::V0_4 <= self.ctx.with_cluster_map(ClusterMap::release);
+        let is_understood = self.ctx.with_cluster_map(ClusterMap::release).has(Feature::ProcessMemoryRefusal);
         let is_short = is_understood && self.capacity.process_growth_max() < self.awaited_bytes_max();
         RequestRefusal::Overloaded {
             bound: if is_short { InflightLimitKind::ProcessMemory } else { InflightLimitKind::ProposalBytes },

@@ -11,6 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use steadfast_codec::Feature;
 use steadfast_codec::limits::{self, ScriptLimits};
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_lua::{CpuTimeBudget, ScriptInterrupt};
@@ -118,7 +119,7 @@ impl ScriptRunner {
         let (mut batch, is_answer) = (batch.clone(), can_answer_by_trial(batch));
         let options = batch.batch_options_mut().expect("scripts go in batches");
         let (time_max, left) = (self.limits_at(options.release).time_max, deadline.duration_since(Instant::now()));
-        let is_short = ReleaseVersion::V0_4 <= options.release && left < 2 * time_max + COMMIT_TIME;
+        let is_short = options.release.has(Feature::SlowScripts) && left < 2 * time_max + COMMIT_TIME;
         options.script_time = if is_short { ScriptTimeLimit::Brief } else { ScriptTimeLimit::Full };
         options.is_transaction &= is_answer;
         let short_time = is_short.then(|| left / SHORT_TRIAL_DIVISOR);
@@ -126,7 +127,7 @@ impl ScriptRunner {
     }
 
     fn limits_at(&self, release: ReleaseVersion) -> ScriptLimits {
-        if release < ReleaseVersion::V0_4 { ScriptLimits::V0_3 } else { self.limits }
+        if release.has(Feature::SlowScripts) { self.limits } else { ScriptLimits::V0_3 }
     }
 
     fn register(&self) -> Arc<ScriptInterrupt> {
@@ -161,7 +162,7 @@ impl TrialControl {
 
 /// Whether the trial of a batch needs no second run.
 pub(crate) fn can_answer_by_trial(batch: &WriteRequest) -> bool {
-    batch.can_run_on_views() && batch.batch_options().is_some_and(|options| ReleaseVersion::V0_4 <= options.release)
+    batch.can_run_on_views() && batch.batch_options().is_some_and(|options| options.release.has(Feature::SlowScripts))
 }
 
 impl TrialVerdict {

@@ -5,7 +5,8 @@ use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Revision, ValueMetadata};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{Database, LogTime, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::paged::ReplyPart;
 use steadfast_state::commands::string::memcached::Item;
@@ -128,7 +129,7 @@ impl MemcachedSession {
         if matches!(request.command, MemcachedCommand::Store(_)) && self.exceeds_namespace_limit(&request) {
             request.refuse_value();
         }
-        request.reads_old_ttl = request.reads_old_ttl && ReleaseVersion::V0_4 <= self.port.node.cluster_release();
+        request.reads_old_ttl = request.reads_old_ttl && self.port.node.cluster_has(Feature::PreviousTtl);
         if request.command != MemcachedCommand::Get && self.recaching_keys.contains(&request.key) {
             self.execute(wire).await?;
         }

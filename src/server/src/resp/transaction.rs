@@ -5,8 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use steadfast_codec::limits;
-use steadfast_codec::types::{Database, Key, ReleaseVersion, Slot};
+use steadfast_codec::types::{Database, Key, Slot};
+use steadfast_codec::{Feature, limits};
 use steadfast_service::Node;
 use steadfast_service::commands::CROSSSLOT;
 use steadfast_service::modifiers::WriteModifiers;
@@ -223,7 +223,7 @@ impl MultiState {
     /// Returns the keys that are not watched yet, with memory reserved for them. The first sight of a key counts.
     fn admit_watched(&mut self, node: &Node, db: Database, names: &[Bytes]) -> Result<Vec<Key>, Failure> {
         let (mut keys, mut seen, mut name_bytes) = (Vec::new(), BTreeSet::new(), 0);
-        let is_upgrading = node.cluster_release() < ReleaseVersion::V0_4;
+        let is_upgrading = !node.cluster_has(Feature::ManyWatchedKeys);
         let keys_max = if is_upgrading { limits::TRANSACTION_ITEMS_MAX } else { limits::WATCHED_KEYS_MAX };
         for name in names {
             node.commands().check_key_size(name)?;

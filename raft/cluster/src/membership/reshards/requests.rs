@@ -1,6 +1,7 @@
 //! Checks an operator's request to split or merge shards. Each error is a sentence that says why nothing was begun.
 
-use steadfast_codec::types::{MembershipOperationId, ReleaseVersion, ShardId};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{MembershipOperationId, ShardId};
 use steadfast_state::entry::membership::MembershipRequest;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord};
@@ -58,7 +59,7 @@ impl LocalMembershipReconciler {
 }
 
 pub(in crate::membership) fn check_can_reshard(map: &ClusterMap) -> Result<(), String> {
-    if map.release() < ReleaseVersion::V0_4 {
+    if !map.release().has(Feature::Resharding) {
         return Err("shards can be split and merged only once all nodes run release 0.4; finish the upgrade".to_owned());
     }
     Ok(())

@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::types::{GroupId, ReleaseVersion, Slot};
-use steadfast_codec::{KeyNameCodec, OptionalValueCodec, layout};
+use steadfast_codec::types::{GroupId, Slot};
+use steadfast_codec::{Feature, KeyNameCodec, OptionalValueCodec, layout};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_io::transport::peer::PeerHandle;
@@ -16,7 +16,7 @@ use crate::membership::LocalMembershipReconciler;
 use crate::placement::resharding::SplitMeasure;
 
 pub const SHARD_SURVEY: PeerCall<SplitMeasure, Option<ShardSurvey>> =
-    PeerCall::new(PeerRequestKind::ShardSurvey).since(ReleaseVersion::V0_4).timeout(Duration::from_secs(1));
+    PeerCall::new(PeerRequestKind::ShardSurvey).needs(Feature::Resharding).timeout(Duration::from_secs(1));
 
 /// How many places in a shard's bytes are looked at. The halves then differ by a few percent.
 const SAMPLES: usize = 1_000;

@@ -16,8 +16,8 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use steadfast_codec::layout;
-use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
+use steadfast_codec::types::{GroupId, NodeId};
+use steadfast_codec::{Feature, layout};
 use steadfast_io::transport::call::{PeerCall, PeerCallError, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::commands::subscriptions::{SubscriberNode, SubscriptionKind};
@@ -29,7 +29,7 @@ use super::PubSubBroker;
 use crate::events::EventsHandle;
 
 pub(crate) const SUBSCRIBER_COUNTS: PeerCall<CensusUpdate, bool> =
-    PeerCall::new(PeerRequestKind::SubscriberCounts).since(ReleaseVersion::V0_4).timeout(ANSWER_TIMEOUT);
+    PeerCall::new(PeerRequestKind::SubscriberCounts).needs(Feature::SubscriberCensus).timeout(ANSWER_TIMEOUT);
 
 /// After so long a peer counts as silent, and subscribers no longer wait for it.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, limits};
+use steadfast_codec::types::{GroupId, NodeId};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, Feature, limits};
 use steadfast_io::transport::PeerTransport;
 use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 
 /// Carries a frame of published messages, or a part of one. The response counts the subscribers of each message.
 pub(crate) const PUBLISH: PeerCall<RawBody, Repeated<u32>> =
-    PeerCall::new(PeerRequestKind::Publish).since(ReleaseVersion::V0_2);
+    PeerCall::new(PeerRequestKind::Publish).needs(Feature::PubSub);
 
 /// The first byte of a part of a frame, where a whole frame has its version.
 const PART: u8 = 2;

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use steadfast_codec::types::ReleaseVersion;
-use steadfast_codec::{Decode, Encode, layout, limits};
+use steadfast_codec::{Decode, Encode, Feature, layout, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::api::ForwardingMode;
@@ -22,7 +21,7 @@ use crate::events::EventsHandle;
 
 /// Asks a peer about its clients' subscriptions. The response lists names or counts, as the query says.
 pub(crate) const PUBSUB_QUERY: PeerCall<PubSubQuery, RawBody> = PeerCall::new(PeerRequestKind::PubSubQuery)
-    .since(ReleaseVersion::V0_2)
+    .needs(Feature::PubSub)
     .request_version(1)
     .timeout(Duration::from_secs(1));
 

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{Database, ReleaseVersion};
+use steadfast_codec::Feature;
+use steadfast_codec::types::Database;
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::history::WatchEventCursor;
@@ -54,7 +55,7 @@ impl<'a> EventsHandle<'a> {
             }
             let (feed, started) = (&self.inner.feed, Instant::now());
             self.inner.replicas.all_data_shard_ids_in_cluster()?;
-            if self.node.cluster_release() < ReleaseVersion::V0_3 {
+            if !self.node.cluster_has(Feature::ChangePolls) {
                 return Err(RequestRefusal::OldRelease);
             }
             let heads = feed.heads(|_| true, &HistoryRequest::SettledHead, deadline).await?;

@@ -12,8 +12,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion, ShardId};
-use steadfast_codec::{layout, limits};
+use steadfast_codec::types::{GroupId, NodeId, ShardId};
+use steadfast_codec::{Feature, layout, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use steadfast_raft::node::api::RequestRefusal;
@@ -149,7 +149,7 @@ impl ChangeFeed {
         };
         timeout_at(deadline, attempts).await.unwrap_or_else(|_elapsed| {
             if self.replicas.get(shard).is_none()
-                && self.ctx.routing_table().cluster_map().release() < ReleaseVersion::V0_2
+                && !self.ctx.routing_table().cluster_map().release().has(Feature::RemoteWatches)
             {
                 return Err(RequestRefusal::OldRelease);
             }

@@ -19,8 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
-use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -92,7 +91,7 @@ impl BlockingCall {
     }
 
     async fn has_new_consumer(&mut self) -> bool {
-        if self.node.cluster_release() < ReleaseVersion::V0_4 {
+        if !self.node.cluster_has(Feature::ConsumerProbes) {
             return false;
         }
         let missing = self.find_reply(self.call.consumer_probes(), HINT, |reply| *reply == RedisReply::Integer(0));

@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 use rand::RngExt as _;
-use steadfast_codec::types::{GroupId, ReleaseVersion, ShardId, Slot};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{GroupId, ShardId, Slot};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::api::ReadConsistency;
@@ -30,7 +31,7 @@ use crate::latency::LatencyHistogram;
 pub(crate) mod history;
 
 pub(crate) const PROBE_HISTORY: PeerCall<ClockReading, ProbeReport> = PeerCall::new(PeerRequestKind::ProbeHistory)
-    .since(ReleaseVersion::V0_3)
+    .needs(Feature::HealthReports)
     .request_version(1)
     .timeout(Duration::from_millis(500));
 
@@ -82,8 +83,7 @@ impl StatusHandle<'_> {
         let table = self.inner.ctx.routing_table();
         let shards = table.cluster_map().shards().values().filter(|record| !record.slots.is_empty());
         let shards: Vec<_> = shards.map(|record| record.group.shard).collect();
-        if self.node.cluster_release() < ReleaseVersion::V0_3 || shards.is_empty() || self.inner.ctx.tasks.is_stopping()
-        {
+        if !self.node.cluster_has(Feature::HealthReports) || shards.is_empty() || self.inner.ctx.tasks.is_stopping() {
             return;
         }
         let shard = shards[(round + self.inner.ctx.node_id().0 as usize) % shards.len()];

@@ -8,8 +8,8 @@ use steadfast_client::api::number::Exact;
 use steadfast_client::api::ops::Op;
 use steadfast_client::api::problem::Problem;
 use steadfast_client::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Revision, ShardId, Slot};
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal, ResponseHeader};
 use steadfast_service::Node;
 use steadfast_state::entry::reply::KeyCommandResult;
@@ -110,7 +110,9 @@ pub(super) async fn check_slots(
         return Ok(());
     }
     let why = match node.forwarding_mode() {
-        ForwardingMode::Proxy if node.check_release_0_3(deadline).await != OLD_RELEASE => return Ok(()),
+        ForwardingMode::Proxy if node.require(Feature::CrossShardRequests, deadline).await != OLD_RELEASE => {
+            return Ok(());
+        }
         ForwardingMode::Proxy => "a node runs a release before 0.3",
         ForwardingMode::Redirect | ForwardingMode::Local => "Steadfast-Route forbids forwarding",
     };

@@ -17,8 +17,8 @@ use std::fmt::{self, Write};
 
 use futures_util::future::{BoxFuture, join, join_all};
 use parking_lot::Mutex;
-use steadfast_codec::types::{ReleaseVersion, ShardId};
-use steadfast_codec::{ByteSink, ByteSource, CollectMap, Decode, DecodeError, Encode, limits};
+use steadfast_codec::types::ShardId;
+use steadfast_codec::{ByteSink, ByteSource, CollectMap, Decode, DecodeError, Encode, Feature, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::replica::history::WatchEventCursor;
@@ -33,7 +33,7 @@ use crate::events::watch::{PrefixWatch, WatchItem};
 mod names;
 
 pub(crate) const NOTIFY_FLAGS: PeerCall<NotifySetting, ()> =
-    PeerCall::new(PeerRequestKind::NotifyFlags).since(ReleaseVersion::V0_2).timeout(limits::NOTIFY_SETTING_TIMEOUT);
+    PeerCall::new(PeerRequestKind::NotifyFlags).needs(Feature::PubSub).timeout(limits::NOTIFY_SETTING_TIMEOUT);
 
 /// A node's `notify-keyspace-events` setting, and whether the watches that publish those events are open.
 #[derive(Debug, Default)]

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use steadfast_backup::lines::import::{AlreadyExpired, ImportContent, ImportExpiry, ImportRecord};
 use steadfast_backup::lines::items::{COMMAND_ARGS_MAX, COMMAND_BYTES_MAX, ImportItems, call_on};
 use steadfast_client::api::problem::Problem;
-use steadfast_codec::types::{Key, ReleaseVersion, Revision, TtlMs, Value};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{Key, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse, ValueType};
 use steadfast_service::Node;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -51,7 +52,7 @@ impl ImportWriter<'_> {
     /// Stores strings of one shard with one request. Either all have a deadline or none has, and with `if_absent` there
     /// is one string. `None`: they must be stored [one by one](Self::store_key), which tells which is at fault.
     pub(super) async fn store_strings(self, records: &[&ImportRecord]) -> Option<Vec<StoreResult>> {
-        if self.node.cluster_release() < ReleaseVersion::V0_3 {
+        if !self.node.cluster_has(Feature::AtomicLimits) {
             return None;
         }
         let now_ms = self.node.wall_ms();
@@ -92,8 +93,17 @@ impl ImportWriter<'_> {
     /// With `appends`, the record's items are added to the items that the key already has.
     pub(super) async fn store_key(self, record: &ImportRecord, appends: bool) -> StoreResult {
         let ImportRecord { key, content, expiry } = record;
-        if key.is_extended() || matches!(content, ImportContent::Value(value) if !value.metadata().is_default()) {
-            self.node.check_release_0_3(self.deadline).await.map_err(|error| self.to_store_error(&error, false))?;
+        if key.is_extended() {
+            self.node
+                .require(Feature::ExtendedKeys, self.deadline)
+                .await
+                .map_err(|error| self.to_store_error(&error, false))?;
+        }
+        if matches!(content, ImportContent::Value(value) if !value.metadata().is_default()) {
+            self.node
+                .require(Feature::ValueMetadata, self.deadline)
+                .await
+                .map_err(|error| self.to_store_error(&error, false))?;
         }
         let value = match content {
             ImportContent::Value(value) => value.clone(),

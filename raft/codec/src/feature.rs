@@ -1,0 +1,153 @@
+//! Which release brought each feature. A cluster uses a feature once all its nodes have it (decision 7).
+//!
+//! The state machine compares releases itself where a log entry must keep the result that its release gave it.
+
+use crate::types::ReleaseVersion;
+
+macro_rules! features {
+    ($($release:ident: [$($(#[$doc:meta])+ $name:ident,)+],)+) => {
+        /// Something that the nodes of an earlier release would not understand.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($($(#[$doc])+ $name,)+)+
+        }
+
+        impl Feature {
+            /// Returns the release that brought the feature.
+            #[inline]
+            pub const fn release(self) -> ReleaseVersion {
+                match self {
+                    $($(Self::$name)|+ => ReleaseVersion::$release,)+
+                }
+            }
+        }
+    };
+}
+
+features! {
+    V0_2: [
+        /// Log entries hold Redis's commands.
+        RedisCalls,
+        /// Channels and keyspace notifications.
+        PubSub,
+        /// A node watches a shard of which it has no replica.
+        RemoteWatches,
+    ],
+    V0_3: [
+        /// A batch names its release, and a transaction that exceeds a limit is undone whole.
+        AtomicLimits,
+        /// Backups and restores.
+        Backups,
+        /// A client asks which keys have changed, for its near cache.
+        ChangePolls,
+        /// Reads and commits across shards.
+        CrossShardRequests,
+        /// Databases other than 0.
+        Databases,
+        /// Keys that are empty, long, or in another database than 0.
+        ExtendedKeys,
+        /// Nodes report their health to each other, and probe the shards.
+        HealthReports,
+        /// A node asks its peers about their HTTP ports.
+        HttpInspection,
+        /// One entry deletes all keys with a prefix.
+        InstantPrefixDeletion,
+        /// Replies that exceed a frame, and the views from which they are read.
+        LargeReplies,
+        /// The limits on requests are settings.
+        LargeRequests,
+        /// Scripts return all types of RESP3.
+        LuaResp3,
+        /// Forwarded reads have connections of their own.
+        ReadConnections,
+        /// The number of replicas can change.
+        ReplicaCountChanges,
+        /// Sessions and locks.
+        Sessions,
+        /// Any node continues a scan.
+        SharedCursors,
+        /// A node asks its peers for a script that it lacks.
+        SharedScriptCache,
+        /// Replicas compare hashes of their states.
+        StateComparison,
+        /// A write has a tag, by which the next leader tells its outcome.
+        TaggedWrites,
+        /// A string has memcached's flags.
+        ValueMetadata,
+        /// Fences, idempotency keys, and ephemeral and sequential keys.
+        WriteModifiers,
+    ],
+    V0_4: [
+        /// A backup names each node's `memory_max`.
+        BackupMemoryLimits,
+        /// Backups have marks, from which increments continue.
+        ChangeStreams,
+        /// A blocked `XREADGROUP` finds out whether its consumer exists.
+        ConsumerProbes,
+        /// A claim on a lock counts its requests, and is released by its token.
+        CountedClaims,
+        /// Commits across shards without the coordinator.
+        DirectCommits,
+        /// Sessions forget the keys that they no longer own.
+        EphemeralKeyPruning,
+        /// Any replica tells the outcome of a write.
+        FinalOutcomes,
+        /// A node asks a replica how many keys each database has.
+        KeyCounts,
+        /// Nodes report their broken links, their load and where their clients arrive.
+        LinkReports,
+        /// Locks can be listed.
+        LockListing,
+        /// The holder of a lock can change its value.
+        LockValues,
+        /// A transaction watches more keys than it may have conditions.
+        ManyWatchedKeys,
+        /// A memcached command reports the TTL that it replaces.
+        PreviousTtl,
+        /// A refusal says that the leader's process is near its limit.
+        ProcessMemoryRefusal,
+        /// A node asks its peers about their Redis clients.
+        RedisClientInspection,
+        /// Shards split and merge.
+        Resharding,
+        /// A restore or a replicator keeps clients' writes out.
+        RestoreFences,
+        /// memcached's `flush_all` with a delay.
+        ScheduledFlush,
+        /// A script's reply names the keys that it has read, for tracking.
+        ScriptReads,
+        /// The cluster map names the master that the Sentinel port reports.
+        Sentinel,
+        /// Reads of sessions and locks bypass the log.
+        SessionQueries,
+        /// Sessions tell a transfer of leadership from a failover.
+        SessionTransfers,
+        /// Scripts have configured limits, are tried on views, and can be killed.
+        SlowScripts,
+        /// Nodes tell each other how many subscribers they have.
+        SubscriberCensus,
+        /// A user has an id besides its name.
+        UserIds,
+        /// A session command names its release.
+        VersionedSessionCommands,
+        /// A forwarded read carries its sender's vote.
+        VotesWithReads,
+    ],
+    V0_5: [
+        /// Requests about locks may share an idempotency key.
+        SharedLockIdempotencyKeys,
+    ],
+}
+
+impl ReleaseVersion {
+    #[inline]
+    pub fn has(self, feature: Feature) -> bool {
+        feature.release() <= self
+    }
+
+    /// Whether a cluster of this release is known to lack a feature. One that has yet to record its release is not.
+    #[inline]
+    pub fn is_known_to_lack(self, feature: Feature) -> bool {
+        self != Self::FIRST && !self.has(feature)
+    }
+}
