@@ -9,7 +9,7 @@
 /// layout!(struct Claim { cluster, node, nodes: NODES });
 /// layout!(struct NodeId { 0 });
 ///
-/// // A tag byte, then the fields of the variant. `except` names a variant that is never encoded.
+/// // A tag byte, then the fields of the variant. `except` names the variants that are never encoded.
 /// layout!(enum Step, "step" { 1 => Get { key }, 2 => Add(increment), 3 => Stop } except Local);
 ///
 /// // An enum without fields, by its discriminant; the last argument lists the variants.
@@ -46,7 +46,7 @@ macro_rules! layout {
             $({ $($field:ident $(: $format:expr)?),+ $(,)? })?
             $(($inner:ident $(: $inner_format:expr)?))?
         ),+ $(,)?
-    } $(except $never:ident)?) => {
+    } $(except $($never:ident),+)?) => {
         $crate::layout!(@impl $type, [$($owner)?],
             |value, out| match value {
                 $(This::$variant $({ $($field),+ })? $(($inner))? => {
@@ -54,7 +54,7 @@ macro_rules! layout {
                     $($($crate::layout!(@put out, $field $(, $format)?);)+)?
                     $($crate::layout!(@put out, $inner $(, $inner_format)?);)?
                 })+
-                $(This::$never { .. } => unreachable!("this {} is never encoded", $what),)?
+                $($(This::$never { .. })|+ => unreachable!("this {} is never encoded", $what),)?
             },
             |input| match input.read::<u8>()? {
                 $($tag => Ok(This::$variant

@@ -22,6 +22,7 @@ mod idempotency_shares;
 pub mod keys;
 pub mod latency;
 pub(crate) mod lifecycle;
+mod misplaced;
 pub mod modifiers;
 mod release;
 pub mod sessions;

@@ -103,6 +103,7 @@ pub(super) fn is_transient(error: &RequestError) -> bool {
         RequestError::NotApplied(why) => match why {
             RequestRefusal::Bootstrapping { .. }
             | RequestRefusal::NoLeader { .. }
+            | RequestRefusal::Misplaced { .. }
             | RequestRefusal::Halted { .. }
             | RequestRefusal::TooStale { .. }
             | RequestRefusal::Behind { .. }

@@ -71,6 +71,9 @@ pub enum RequestRefusal {
     /// No leader was found, or none confirmed itself, before the deadline.
     #[error("shard {shard} had no confirmed leader within {waited_ms} ms")]
     NoLeader { shard: ShardId, waited_ms: u64 },
+    /// The request was placed by a slot map that a split or merge has replaced.
+    #[error("shard {shard} no longer has all keys of the request, because shards were split or merged")]
+    Misplaced { shard: ShardId },
     /// The node's state is older than the read allows, and no leader made it fresher in time.
     #[error("{}", too_stale_message(*.shard, *.node, *.staleness_ms))]
     TooStale {

@@ -37,6 +37,13 @@ pub struct ResponseHeader {
     pub map_epoch: SlotMapEpoch,
 }
 
+impl ResponseHeader {
+    /// Whether the request ran on several shards. The HTTP API and peers then expect shard 0, and no revision.
+    pub fn is_of_several_shards(&self) -> bool {
+        self.shard == ShardId::META
+    }
+}
+
 /// What an answer promises: never less than was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FreshnessGuarantee {

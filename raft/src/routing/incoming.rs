@@ -26,7 +26,7 @@ use super::leader::LeaderQuery;
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{ServeAttemptError, ShardRequest};
 use super::resend::{OutcomeQuery, TaggedWrite};
-use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
+use super::write::{ShardAdminCommandRequest, ShardWriteRequest};
 use crate::node::api::{ReadConsistency, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
 use crate::replica::read::confirm::StoredVote;
@@ -40,7 +40,7 @@ pub(super) enum ForwardedRequest {
     Calls(ReadRequest<Vec<RedisCall>>),
     Sessions(ReadRequest<SessionQuery>),
     Write(WriteRequest),
-    Keyless(KeylessWriteRequest),
+    ShardWrite(ShardWriteRequest),
     Change(ShardAdminCommandRequest),
     Scan(ShardKeyScanRequest),
     MapVersion,
@@ -72,7 +72,7 @@ impl ForwardedRequest {
             request_tag::REQUEST_CHANGE => match (input.read()?, decode_known_command(&mut input)?) {
                 (_, LogCommand::Write(request)) if request.slot().is_some() => return Err(wrong_kind),
                 (_, LogCommand::TwoPhase(_)) => return Err(wrong_kind),
-                (shard, LogCommand::Write(request)) => Self::Keyless(KeylessWriteRequest { shard, request }),
+                (shard, LogCommand::Write(request)) => Self::ShardWrite(ShardWriteRequest { shard, request }),
                 (shard, command) => Self::Change(ShardAdminCommandRequest { shard, command }),
             },
             request_tag::TAGGED_WRITE => match (input.read()?, decode_known_command(&mut input)?) {
@@ -99,7 +99,7 @@ impl ForwardedRequest {
     fn shard(&self) -> Option<ShardId> {
         match self {
             Self::Get(_) | Self::Calls(_) | Self::Sessions(_) | Self::Write(_) => None,
-            Self::Keyless(KeylessWriteRequest { shard, .. })
+            Self::ShardWrite(ShardWriteRequest { shard, .. })
             | Self::Change(ShardAdminCommandRequest { shard, .. })
             | Self::Tagged(TaggedWrite { shard, .. })
             | Self::Outcome(OutcomeQuery { shard, .. })
@@ -142,7 +142,7 @@ impl RequestRouter {
                 | ForwardedRequest::Sessions(_)
                 | ForwardedRequest::Scan(_) => runtime::current_thread(),
                 ForwardedRequest::Write(_)
-                | ForwardedRequest::Keyless(_)
+                | ForwardedRequest::ShardWrite(_)
                 | ForwardedRequest::Tagged(_)
                 | ForwardedRequest::DirectStep(_) => self.replicas.threads.thread_of(group.shard),
                 ForwardedRequest::Change(_)
@@ -164,7 +164,7 @@ impl RequestRouter {
             ForwardedRequest::Calls(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::Sessions(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
             ForwardedRequest::Write(it) => self.serve_and_encode(group, it, terms).await,
-            ForwardedRequest::Keyless(it) => self.serve_and_encode(group, it, terms).await,
+            ForwardedRequest::ShardWrite(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::Change(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::Scan(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::Tagged(TaggedWrite { shard, tag, request }) => {

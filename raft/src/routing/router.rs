@@ -13,8 +13,8 @@
 //! A leader whose disk is full refuses a write before it is proposed, and hands over. The write waits
 //! for the next leader, as long as a majority has room. At a full log it waits for a snapshot to make room.
 //!
-//! A request for one key follows it when its shard is split or merged. Any other is refused at once if its shard has
-//! gone, and whoever placed it on that shard places it again.
+//! A request for one key follows it when its shard is split or merged. Any other is refused as `Misplaced` if its shard
+//! has gone, and the service places it again.
 //!
 //! A forwarded request is never forwarded again. One whose [`ForwardingMode`] forbids forwarding waits for a
 //! leader and is told where it is, or reads from a follower ([`crate::replica::read::read_index`]).
@@ -76,10 +76,7 @@ impl RequestRouter {
             let target = self.resolve_target(request.destination());
             if target.table.has_resharded() && is_misplaced(request, &target.table) {
                 let shard = target.shard.unwrap_or(ShardId::META);
-                return Err(RequestError::NotApplied(RequestRefusal::NoLeader {
-                    shard,
-                    waited_ms: elapsed_ms(started),
-                }));
+                return Err(RequestError::NotApplied(RequestRefusal::Misplaced { shard }));
             }
             if tries == 0 {
                 request.count_arrival(self, &target, route);

@@ -12,7 +12,7 @@ use super::RequestRouter;
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::ShardCodec;
 use super::resend::OutcomeQuery;
-use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
+use super::write::{ShardAdminCommandRequest, ShardWriteRequest};
 use crate::node::api::{ForwardingMode, RequestError};
 
 type PendingResponse<'a, R> = BoxFuture<'a, Result<<R as ShardCodec>::Response, RequestError>>;
@@ -50,7 +50,7 @@ routable! {
     ReadRequest<Vec<RedisCall>>,
     ShardAdminCommandRequest,
     ShardKeyScanRequest,
-    KeylessWriteRequest,
+    ShardWriteRequest,
     WriteRequest,
 }
 

@@ -28,7 +28,7 @@ use super::leader::LeaderQuery;
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{AttemptResult, ServeAttemptError, ShardRequest};
 use super::resend::OutcomeQuery;
-use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
+use super::write::{ShardAdminCommandRequest, ShardWriteRequest};
 use crate::node::api::{
     FoundKey, FreshnessGuarantee, InflightLimitKind, KeyContent, ListedKey, ReadConsistency, ReportedValue,
     RequestRefusal, ResponseHeader, ScanRequest, ShardResponse, ShardScanPage, UnknownOutcomeCause, ValueType,
@@ -128,6 +128,13 @@ fn every_forwarding_error_round_trips_through_its_encoding() {
     for error in retries.chain(refusals.map(Into::into)).chain(unknown.map(Into::into)) {
         check_response_round_trip(&ClusterMapVersionRequest, &Err(error));
     }
+}
+
+#[test]
+fn misplaced_request_is_refused_in_words_that_released_nodes_know() {
+    let shard = ShardId(1);
+    let encode = |refusal: RequestRefusal| encode_response(&ClusterMapVersionRequest, &Err(refusal.into()));
+    assert_eq!(encode(RequestRefusal::Misplaced { shard }), encode(RequestRefusal::NoLeader { shard, waited_ms: 0 }));
 }
 
 /// Released nodes send and expect these bytes. The state's tests have every form of a write's result.
@@ -280,11 +287,11 @@ fn every_read_consistency_round_trips() {
 fn forwarded_change_must_name_a_shard_and_no_key() {
     assert_eq!(round_trip_request(&slot_ownership_request()), Ok(ForwardedRequest::Change(slot_ownership_request())));
     assert_eq!(round_trip_request(&ClusterMapVersionRequest), Ok(ForwardedRequest::MapVersion));
-    let keyless = |request| KeylessWriteRequest { shard: ShardId(3), request };
+    let keyless = |request| ShardWriteRequest { shard: ShardId(3), request };
     let empty = WriteRequest::batch(Vec::new(), [], BatchExecutionContext::default());
     let refused = Err(DecodeError::OutOfBounds { what: "kind of command" });
     assert_eq!(round_trip_request(&empty), refused);
-    assert_eq!(round_trip_request(&keyless(empty.clone())), Ok(ForwardedRequest::Keyless(keyless(empty))));
+    assert_eq!(round_trip_request(&keyless(empty.clone())), Ok(ForwardedRequest::ShardWrite(keyless(empty))));
     assert_eq!(round_trip_request(&keyless(KeyCommand::Delete(sample_key()).into())), refused);
     let own_as_write = [&[1, 1, 0, 0, 0, 1, 2], &encode_request(&slot_ownership_request(), LEFT)[11..]].concat();
     assert_eq!(ForwardedRequest::decode(own_as_write.into()).map(|(it, _)| it), refused);

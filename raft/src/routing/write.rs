@@ -33,7 +33,7 @@ use crate::replica::write::tags::TermTag;
 
 /// A write for one shard, which does not follow its keys to another: it names none, or is a share of a direct commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeylessWriteRequest {
+pub struct ShardWriteRequest {
     pub shard: ShardId,
     pub request: WriteRequest,
 }
@@ -93,7 +93,7 @@ impl ShardRequest for WriteRequest {
     }
 }
 
-impl ShardCodec for KeylessWriteRequest {
+impl ShardCodec for ShardWriteRequest {
     type Response = ShardResponse<WriteResult>;
 
     fn encode_request(&self, out: &mut impl ByteSink) {
@@ -109,7 +109,7 @@ impl ShardCodec for KeylessWriteRequest {
     }
 }
 
-impl ShardRequest for KeylessWriteRequest {
+impl ShardRequest for ShardWriteRequest {
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(self.shard)
     }

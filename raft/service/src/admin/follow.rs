@@ -17,7 +17,7 @@ use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_state::commands::validate_call_within;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::library::FunctionLibraries;
-use steadfast_state::entry::meta::{FollowProgress, MetaCommand, RestoreFence, RestoreRefusal};
+use steadfast_state::entry::meta::{FenceHolder, FollowProgress, MetaCommand, RestoreRefusal};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::failure::Failure;
 use steadfast_state::machine::meta::ClusterMap;
@@ -121,7 +121,7 @@ impl<'a> AdminHandle<'a> {
             if table.cluster_map().has_unfinished_restore() {
                 return Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::InProgress)).into());
             }
-            let fence = if before.is_following() { before } else { before.next(Some(RestoreFence::FOLLOWER)) };
+            let fence = if before.is_following() { before } else { before.next(Some(FenceHolder::Replicator)) };
             // A mistake must not close a cluster that serves, even for a moment.
             if !before.is_following() {
                 self.check_no_keys_of_clients(deadline).await?;

@@ -19,19 +19,18 @@ use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::entry::access::UserDirectory;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::library::FunctionLibraries;
-use steadfast_state::entry::meta::{MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal};
+use steadfast_state::entry::meta::{FenceHolder, MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal};
 use steadfast_state::entry::namespace::NamespaceTable;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::recovery::revision_floor;
 use tokio::time::Instant;
 
 use super::AdminHandle;
+use crate::misplaced::retry_misplaced;
 use crate::settings::send_to_data_shards;
 
 /// The record that an abandoned restore leaves: complete, and of no backup.
 const ABANDONED: RestoreRecord = RestoreRecord { backup: 0, is_complete: true };
-/// The holder of the restore fence, which keeps clients' writes out, while a restore is being abandoned.
-const ABANDONING_HOLDER: u64 = u64::MAX;
 const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
 
 /// A client's request to begin restoring a backup, or to begin a new attempt.
@@ -41,7 +40,7 @@ pub struct RestoreStart {
     pub backup: u64,
     /// The highest revision among the backup's shards.
     pub revision: Revision,
-    pub holder: u64,
+    pub holder: FenceHolder,
     /// Whether `holder` only wants a new attempt, to shut out its own requests whose outcome is unknown.
     pub is_renewal: bool,
 }
@@ -97,7 +96,7 @@ impl<'a> AdminHandle<'a> {
     /// fence.
     pub fn unnamed_restore_attempt(self) -> Option<u64> {
         let fence = self.inner.ctx.with_cluster_map(ClusterMap::restore_fence);
-        (fence.holder == Some(RestoreFence::UNNAMED_HOLDER)).then_some(fence.number)
+        (fence.holder == Some(FenceHolder::UnnamedRestore)).then_some(fence.number)
     }
 
     /// Checks, without a change, that [`Self::start_restore`] would accept this backup.
@@ -228,7 +227,7 @@ impl<'a> AdminHandle<'a> {
                 if !fence.is_up() {
                     break None;
                 }
-                if self.replace_fence(fence.next(Some(ABANDONING_HOLDER)), deadline).await? {
+                if self.replace_fence(fence.next(Some(FenceHolder::Abandonment)), deadline).await? {
                     break Some(fence.number + 1);
                 }
             };
@@ -263,7 +262,7 @@ impl<'a> AdminHandle<'a> {
     ) -> Result<(), RequestError> {
         let ctx = &self.inner.ctx;
         let send = || send_to_data_shards(self.inner, command, ctx.routing_table().data_shards().into_iter(), deadline);
-        ctx.place_again_if_resharded(send).await
+        retry_misplaced!(self.node, send().await)
     }
 
     pub(super) async fn replace_settings(

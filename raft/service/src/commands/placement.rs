@@ -20,7 +20,7 @@ use super::CommandsHandle;
 const CROSSING_SCRIPTS_MAX: usize = 10_000;
 
 /// Which shards a call needs, as far as they are known before the call runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CallPlacement {
     /// The call needs this shard alone. `None`: the slot map is not known yet.
     Shard(Option<ShardId>),

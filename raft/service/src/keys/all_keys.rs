@@ -10,7 +10,7 @@ use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
-use steadfast_raft::routing::write::KeylessWriteRequest;
+use steadfast_raft::routing::write::ShardWriteRequest;
 use steadfast_state::commands;
 use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
@@ -22,6 +22,7 @@ use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::KeysHandle;
+use crate::misplaced::retry_misplaced;
 
 /// How far a deletion by prefix has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,6 +43,14 @@ pub enum DeletePrefixError {
     Interrupted(RequestError),
 }
 
+/// Where a call about all keys runs.
+#[derive(Clone, Copy, Debug)]
+enum Destination {
+    Shard(ShardId),
+    /// On every shard, at one instant.
+    AllShards,
+}
+
 impl<'a> KeysHandle<'a> {
     /// Deletes the keys with `prefix` in `db`, or in all databases if `db` is `None`, in one commit. While a node still
     /// runs 0.2, commits follow each other until no key is left or the deadline is near.
@@ -58,20 +67,17 @@ impl<'a> KeysHandle<'a> {
                 .check_db_supported(db.unwrap_or_default(), deadline)
                 .await
                 .map_err(DeletePrefixError::NotApplied)?;
-            loop {
-                let epoch = self.inner.ctx.slot_map_epoch();
-                let shards = self.destinations_for_all_keys().await.map_err(refuse)?;
-                match self.delete_prefix_in(shards, db, prefix, deadline).await {
-                    Err(DeletePrefixError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
-                    deleted => return deleted,
-                }
-            }
+            let delete = || async {
+                let destinations = self.destinations_for_all_keys().await.map_err(refuse)?;
+                self.delete_prefix_in(destinations, db, prefix, deadline).await
+            };
+            retry_misplaced!(self.node, delete().await, after = DeletePrefixError::NotApplied(_))
         })
     }
 
     async fn delete_prefix_in(
         self,
-        mut shards: Vec<ShardId>,
+        mut destinations: Vec<Destination>,
         db: Option<Database>,
         prefix: &Bytes,
         deadline: Instant,
@@ -80,19 +86,20 @@ impl<'a> KeysHandle<'a> {
         // A step that deletes no key may still revoke miss leases.
         let mut has_applied = false;
         // In rounds, so that a shard that is being written to does not keep the others from their turn.
-        while !shards.is_empty() {
+        while !destinations.is_empty() {
             // Report partial progress rather than a timeout.
             if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
                 return Ok(DeletePrefixResult { complete: false, ..sum });
             }
-            let step = async |shard| (shard, self.delete_prefix_step(shard, db, prefix, deadline).await);
+            let step =
+                async |destination| (destination, self.delete_prefix_step(destination, db, prefix, deadline).await);
             let mut failed = None;
-            for (shard, step) in join_all(std::mem::take(&mut shards).into_iter().map(step)).await {
+            for (destination, step) in join_all(std::mem::take(&mut destinations).into_iter().map(step)).await {
                 match step {
                     Ok((deleted, more)) => {
                         has_applied = true;
                         sum.deleted += deleted;
-                        shards.extend(more.then_some(shard));
+                        destinations.extend(more.then_some(destination));
                     }
                     Err(error) => {
                         has_applied |= matches!(error, RequestError::Unknown(_));
@@ -122,7 +129,8 @@ impl<'a> KeysHandle<'a> {
     fn authorize_all_keys(self, db: Database, operation: &commands::CommandSpec) -> Result<(), AccessDenied> {
         let need = if operation.is_write() { RequiredAccess::Write } else { RequiredAccess::Read };
         let denied = AccessDenied::Key(operation.name);
-        self.node.authorize(|rights| rights.in_db(db).has_prefix_for(need, b"").then_some(()).ok_or(denied)).map(drop)
+        self.node.authorize(|rights| if rights.in_db(db).has_prefix_for(need, b"") { Ok(()) } else { Err(denied) })?;
+        Ok(())
     }
 
     pub(super) fn prefix_deletion_calls(self, db: Option<Database>, prefix: &Bytes) -> Vec<RedisCall> {
@@ -137,7 +145,7 @@ impl<'a> KeysHandle<'a> {
 
     async fn delete_prefix_step(
         self,
-        shard: ShardId,
+        destination: Destination,
         db: Option<Database>,
         prefix: &Bytes,
         deadline: Instant,
@@ -148,7 +156,7 @@ impl<'a> KeysHandle<'a> {
             .try_for_each(|db| self.authorize_delete_prefix(db, prefix))?;
         let calls = self.prefix_deletion_calls(db, prefix);
         let (mut sum, mut has_more) = (0, false);
-        for output in self.run_on_shard(shard, calls, deadline).await? {
+        for output in self.run_at(destination, calls, deadline).await? {
             let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
             for of_shard in list.chunks(2) {
                 let [RedisReply::Integer(deleted), RedisReply::Integer(more)] = *of_shard else {
@@ -184,17 +192,13 @@ impl<'a> KeysHandle<'a> {
                 return Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }));
             }
             let swap = || async {
-                let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
-                let [shard] = shards[..] else { return Err(RequestError::NotApplied(RequestRefusal::OldRelease)) };
-                Ok(self.run_on_shard(shard, vec![call.clone()], deadline).await?.swap_remove(0))
+                let destinations = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
+                let [destination] = destinations[..] else {
+                    return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+                };
+                Ok(self.run_at(destination, vec![call.clone()], deadline).await?.swap_remove(0))
             };
-            loop {
-                let epoch = self.inner.ctx.slot_map_epoch();
-                match swap().await {
-                    Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
-                    swapped => return swapped,
-                }
-            }
+            retry_misplaced!(self.node, swap().await, after = RequestError::NotApplied(_))
         })
     }
 
@@ -205,11 +209,12 @@ impl<'a> KeysHandle<'a> {
             self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
             self.authorize_all_keys(db, &DBSIZE)?;
             let count_all = || async {
-                let shards = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
-                let count = |shard| self.run_on_shard(shard, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline);
-                try_join_all(shards.into_iter().map(count)).await
+                let destinations = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
+                let count =
+                    |destination| self.run_at(destination, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline);
+                try_join_all(destinations.into_iter().map(count)).await
             };
-            let counts = self.inner.ctx.place_again_if_resharded(count_all).await?;
+            let counts = retry_misplaced!(self.node, count_all().await)?;
             let count = |output: &RedisReply| {
                 let RedisReply::Integer(count) = output else { unreachable!("it answers with a number") };
                 u64::try_from(*count).unwrap_or(0)
@@ -223,7 +228,7 @@ impl<'a> KeysHandle<'a> {
             self.node.check_db_supported(db, deadline).await?;
             self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
             self.authorize_all_keys(db, &RANDOMKEY)?;
-            self.inner.ctx.place_again_if_resharded(|| self.draw_key(db, deadline)).await
+            retry_misplaced!(self.node, self.draw_key(db, deadline).await)
         })
     }
 
@@ -235,33 +240,35 @@ impl<'a> KeysHandle<'a> {
             let args = vec![number.cast_signed().to_string().into()];
             let shard = shards.swap_remove(at);
             let calls = vec![RedisCall::of(&RANDOMKEY, db, args)];
-            if let Some(RedisReply::Bytes(key)) = self.run_on_shard(shard, calls, deadline).await?.pop() {
+            if let Some(RedisReply::Bytes(key)) = self.run_at(Destination::Shard(shard), calls, deadline).await?.pop() {
                 return Ok(Some(key));
             }
         }
         Ok(None)
     }
 
-    /// Returns the shards that calls about all keys go to. Where commits may cross shards, that is only shard 0, which
-    /// runs the calls on all others at one instant.
-    async fn destinations_for_all_keys(self) -> Result<Vec<ShardId>, RequestRefusal> {
+    /// Returns where calls about all keys go: to all shards at once if commits may cross shards, and else to each.
+    async fn destinations_for_all_keys(self) -> Result<Vec<Destination>, RequestRefusal> {
         let shards = self.all_or_locally_led_shards().await?;
-        Ok(if 1 < shards.len() && self.node.commands().allows_cross_slot() { vec![ShardId::META] } else { shards })
+        if 1 < shards.len() && self.node.commands().allows_cross_slot() {
+            return Ok(vec![Destination::AllShards]);
+        }
+        Ok(shards.into_iter().map(Destination::Shard).collect())
     }
 
-    /// Runs keyless calls atomically on `shard`, or on all shards if that is shard 0. Permissions are not checked.
-    async fn run_on_shard(
+    /// Runs keyless calls atomically. Permissions are not checked.
+    async fn run_at(
         self,
-        shard: ShardId,
+        destination: Destination,
         calls: Vec<RedisCall>,
         deadline: Instant,
     ) -> Result<Vec<RedisReply>, RequestError> {
         let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
-        let response = if shard == ShardId::META {
-            Box::pin(self.write_across_shards(&request, deadline)).await?
-        } else {
-            let request = KeylessWriteRequest { shard, request };
-            self.inner.router.send(&request, self.node.forwarding, deadline).await?
+        let response = match destination {
+            Destination::AllShards => Box::pin(self.write_across_shards(&request, deadline)).await?,
+            Destination::Shard(shard) => {
+                self.inner.router.send(&ShardWriteRequest { shard, request }, self.node.forwarding, deadline).await?
+            }
         };
         Ok(response.body.into_call_replies().expect("it has no conditions"))
     }

@@ -11,6 +11,7 @@ use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyComma
 use tokio::time::Instant;
 
 use super::{KeysHandle, LargeReply};
+use crate::misplaced::retry_misplaced;
 
 impl<'a> KeysHandle<'a> {
     /// Runs parsed calls atomically, leaving `calls` unchanged. If all are reads, `consistency` applies, and only the
@@ -38,13 +39,7 @@ impl<'a> KeysHandle<'a> {
         self.node.commands().check_calls_supported(calls.iter())?;
         self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
         self.wait_for_due_flush_to_read(consistency, deadline).await?;
-        loop {
-            let epoch = self.inner.ctx.slot_map_epoch();
-            let read = self.read_calls(calls, consistency, deadline).await;
-            if read.is_ok() || !self.inner.ctx.has_resharded_since(epoch) {
-                return read;
-            }
-        }
+        retry_misplaced!(self.node, self.read_calls(calls, consistency, deadline).await)
     }
 
     async fn read_calls(

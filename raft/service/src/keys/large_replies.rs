@@ -32,6 +32,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::KeysHandle;
 use super::cross_shard::READ_ATTEMPTS_MAX;
 use super::views::{PagedReadError, PagedShardQuery, ReplyView};
+use crate::misplaced::retry_misplaced;
 
 /// Most writes of a node that run at the same time with a raised limit on their replies.
 const LARGE_WRITES_MAX: usize = 2;
@@ -124,10 +125,7 @@ impl<'a> KeysHandle<'a> {
     ) -> BoxFuture<'a, Result<ShardResponse<ReplyStream>, Failure>> {
         Box::pin(async move {
             self.node.authorize(|rights| rights.check_call(&call)).map_err(PagedReadError::from)?;
-            self.inner
-                .ctx
-                .place_again_if_resharded(|| self.open_reply_stream(call.clone(), consistency, deadline))
-                .await
+            retry_misplaced!(self.node, self.open_reply_stream(call.clone(), consistency, deadline).await)
         })
     }
 
@@ -193,9 +191,9 @@ impl<'a> KeysHandle<'a> {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ReplyStream, Failure>> {
-        Box::pin(async move {
-            self.inner.ctx.place_again_if_resharded(|| self.open_values(&mget, &items, consistency, deadline)).await
-        })
+        Box::pin(
+            async move { retry_misplaced!(self.node, self.open_values(&mget, &items, consistency, deadline).await) },
+        )
     }
 
     async fn open_values(
@@ -251,7 +249,7 @@ impl<'a> KeysHandle<'a> {
                 let queries = shards.into_iter().map(|shard| PagedShardQuery { shard, query: query.clone() }).collect();
                 self.open_lists(queries, ReadConsistency::Linearizable, deadline).await
             };
-            let (views, lens) = self.inner.ctx.place_again_if_resharded(open).await?;
+            let (views, lens) = retry_misplaced!(self.node, open().await)?;
             let begin = ReplyPartSource::Part(ReplyPart::Begin { shape: ReplyShape::List, len: lens.iter().sum() });
             let keys = lens.into_iter().enumerate().map(|(view, count)| ReplyPartSource::Copy { view, count });
             Ok(ReplyStream::new(views, [begin].into_iter().chain(keys).chain([ReplyPartSource::Part(ReplyPart::End)])))

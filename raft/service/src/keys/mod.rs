@@ -15,6 +15,7 @@ use steadfast_raft::replica::Shard;
 use steadfast_raft::routing::read::ReadRequest;
 use steadfast_raft::routing::sessions::{check_not_refused, session_reply};
 use steadfast_state::commands::cross_shard::sessions::sequential_key;
+use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
 use steadfast_state::entry::codec::untyped;
 use steadfast_state::entry::modifiers::RequestModifiers;
@@ -28,6 +29,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::events::pubsub::SubscriptionKind;
 use super::{Node, NodeInner};
+use crate::misplaced::retry_misplaced;
 
 pub mod all_keys;
 pub mod blocking;
@@ -126,39 +128,12 @@ impl<'a> KeysHandle<'a> {
                 Ok(request.has_scripts().then(|| rights.clone()))
             })?;
             self.wait_for_due_flush(deadline).await?;
-            // Also on one shard, which may be split before the script runs.
-            let may_cross_shards = request.has_scripts()
-                && self.node.cluster_has(Feature::CrossShardRequests)
-                && self.node.commands().allows_cross_slot();
-            let reports_reads = self.asks_for_script_reads(request);
-            if let Atomicity::Batch(options) = &mut request.mode {
-                let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
-                *options = BatchExecutionContext {
-                    is_transaction,
-                    script_rights,
-                    may_cross_shards,
-                    reports_reads,
-                    ..self.new_batch_context()
-                };
-                // The log would not have these, and a leader must not run scripts by other rules than it logs.
-                if !options.release.has(Feature::AtomicLimits) {
-                    options.is_transaction = false;
-                    for condition in &mut request.conditions {
-                        if let Predicate::Unchanged { since, .. } = &mut condition.predicate {
-                            *since = None;
-                        }
-                    }
-                }
-            }
-            let (mut response, spans_shards) = loop {
-                let epoch = self.inner.ctx.slot_map_epoch();
-                let spans_shards =
-                    request.needs_coordinator() || self.node.commands().spans_shards(request.keys(), request.calls());
-                match self.send_until_final(request, spans_shards, large_reply, deadline).await {
-                    Err(RequestError::NotApplied(_)) if self.inner.ctx.has_resharded_since(epoch) => {}
-                    sent => break (sent?, spans_shards),
-                }
-            };
+            self.fill_batch_options(request, script_rights.flatten());
+            let (mut response, spans_shards) = retry_misplaced!(
+                self.node,
+                self.send_until_final(request, large_reply, deadline).await,
+                after = RequestError::NotApplied(_)
+            )?;
             if request.has_scripts() {
                 self.report_script_reads(request, &mut response.body);
                 Box::pin(self.publish_script_messages(&mut response.body)).await;
@@ -175,16 +150,45 @@ impl<'a> KeysHandle<'a> {
         })
     }
 
+    /// Sets the rules by which a batch runs. Other requests stay as they are.
+    fn fill_batch_options(self, request: &mut WriteRequest, script_rights: Option<UserRights>) {
+        // Also on one shard, which may be split before the script runs.
+        let may_cross_shards = request.has_scripts()
+            && self.node.cluster_has(Feature::CrossShardRequests)
+            && self.node.commands().allows_cross_slot();
+        let reports_reads = self.asks_for_script_reads(request);
+        let Atomicity::Batch(options) = &mut request.mode else { return };
+        *options = BatchExecutionContext {
+            is_transaction: options.is_transaction,
+            script_rights,
+            may_cross_shards,
+            reports_reads,
+            ..self.new_batch_context()
+        };
+        // The log would not have these, and a leader must not run scripts by other rules than it logs.
+        if !options.release.has(Feature::AtomicLimits) {
+            options.is_transaction = false;
+            for condition in &mut request.conditions {
+                if let Predicate::Unchanged { since, .. } = &mut condition.predicate {
+                    *since = None;
+                }
+            }
+        }
+    }
+
     /// Sends a request, and again if it was [undone](WriteResult::Undone) for a reason that another attempt removes.
-    /// Each reason is acted on once.
+    /// Each reason is acted on once. Also returns whether the request was placed across shards from the start.
     async fn send_until_final(
         self,
         request: &mut WriteRequest,
-        mut spans_shards: bool,
         large_reply: LargeReply,
         mut deadline: Instant,
-    ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        let (mut large_reply_turn, mut has_longest_deadline) = (None, false);
+    ) -> Result<(ShardResponse<WriteResult>, bool), RequestError> {
+        let is_placed_across_shards =
+            request.needs_coordinator() || self.node.commands().spans_shards(request.keys(), request.calls());
+        let mut spans_shards = is_placed_across_shards;
+        let mut large_reply_turn = None;
+        let mut has_longest_deadline = false;
         loop {
             let mut response = if spans_shards {
                 Box::pin(self.write_across_shards(request, deadline)).await?
@@ -213,7 +217,7 @@ impl<'a> KeysHandle<'a> {
                 deadline = deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN);
                 large_reply_turn = Some(Box::pin(self.allow_large_reply(request, deadline)).await?);
             } else {
-                return Ok(response);
+                return Ok((response, is_placed_across_shards));
             }
         }
     }

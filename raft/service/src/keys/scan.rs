@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::KeysHandle;
 use super::sequences::ListedSequentialKeys;
+use crate::misplaced::retry_misplaced;
 
 impl<'a> KeysHandle<'a> {
     /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `scan.bytes_max` bytes. A stale page is no older than
@@ -150,7 +151,7 @@ impl<'a> KeysHandle<'a> {
             let shards = self.all_or_locally_led_shards().await.map_err(RequestError::NotApplied)?;
             self.fetch_page_of(shards, scan.clone(), (consistency, seen), deadline).await
         };
-        self.inner.ctx.place_again_if_resharded(fetch).await
+        retry_misplaced!(self.node, fetch().await)
     }
 
     pub(super) async fn fetch_page_of(

@@ -54,17 +54,19 @@ impl<'a> KeysHandle<'a> {
         let upload = Upload { id: runtime::task_rng().random(), slot };
         let args = u32::try_from(request.calls().map(|call| call.args.len()).sum::<usize>());
         let commit_timeout = timeout + COMMIT_TIME_PER_ARG * args.expect("a request is bounded");
-        let (epoch, table) = (self.inner.ctx.slot_map_epoch(), self.inner.ctx.routing_table());
-        let result = match self.send_pieces(upload, &logged, timeout).await {
-            // The commit names no key, so nothing else would notice that the keys have come apart.
-            Ok(())
-                if self.inner.ctx.has_resharded_since(epoch) || table.spans_shards(request.keys(), request.calls()) =>
+        let owner = self.inner.ctx.routing_table().shard_for_slot(slot);
+        let result = async {
+            self.send_pieces(upload, &logged, timeout).await?;
+            // The commit names no key, so the router would not notice that the keys have come apart.
+            let table = self.inner.ctx.routing_table();
+            if let Some(shard) = owner
+                && (table.shard_for_slot(slot) != owner || table.spans_shards(request.keys(), request.calls()))
             {
-                Err(NO_ROOM)
+                return Err(RequestError::NotApplied(RequestRefusal::Misplaced { shard }));
             }
-            Ok(()) => self.send_write(&upload.commit(request), Instant::now() + commit_timeout).await,
-            Err(error) => Err(error),
-        };
+            self.send_write(&upload.commit(request), Instant::now() + commit_timeout).await
+        }
+        .await;
         if result.is_err() || request.has_scripts() {
             let discarded = self.send_write(&upload.discard(), Instant::now() + DISCARD_TIMEOUT).await;
             drop(discarded.inspect_err(|error| tracing::debug!(%error, "an upload is left to expire")));

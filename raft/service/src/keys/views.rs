@@ -55,6 +55,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::compressor::{ShardCompressor, ShardPages};
 use super::{KeysHandle, marks};
 use crate::Node;
+use crate::misplaced::retry_misplaced;
 
 /// Opens, reads or closes a view at a peer: a frozen copy of data that is read in pages. The type of the response
 /// depends on the request.
@@ -309,7 +310,7 @@ impl<'a> KeysHandle<'a> {
                 let owner = self.inner.ctx.routing_table().shard_for_slot(Slot::for_key(&key));
                 self.open_at_any_replica(owner.unwrap_or(seen.shard), seen.node, request, deadline)
             };
-            let OpenedView { holder, answer, .. } = self.inner.ctx.place_again_if_resharded(open).await?;
+            let OpenedView { holder, answer, .. } = retry_misplaced!(self.node, open().await)?;
             Ok(Option::map(answer, |opened: OpenedCollection| {
                 let view = ViewHandle { node: self.node.clone(), holder, number: opened.view };
                 CollectionView { view, key, opened, next: Some(0) }

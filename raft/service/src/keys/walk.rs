@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::KeysHandle;
 use crate::Node;
+use crate::misplaced::retry_misplaced;
 
 /// An iteration over the keys with a prefix, one shard after another, as `SCAN` does it.
 #[derive(Clone, Debug)]
@@ -102,7 +103,7 @@ impl KeyWalk {
                 };
                 let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
                 let read = || self.read_slots_of(shard, scan.clone(), deadline);
-                let (page, covered_up_to) = self.node.inner.ctx.place_again_if_resharded(read).await?;
+                let (page, covered_up_to) = retry_misplaced!(self.node, read().await)?;
                 let is_full = page.len() == asked;
                 keys.extend(page);
                 self.from = match covered_up_to {

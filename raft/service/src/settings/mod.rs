@@ -27,6 +27,7 @@ use steadfast_state::failure::Failure;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep};
 
+use crate::misplaced::retry_misplaced;
 use crate::{Node, NodeInner};
 
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -81,7 +82,7 @@ impl<'a> SettingsHandle<'a> {
                         deadline,
                     )
                 };
-                self.inner.ctx.place_again_if_resharded(replicate).await?;
+                retry_misplaced!(self.node, replicate().await)?;
                 return Ok(Ok(edited));
             }
         })

@@ -8,6 +8,7 @@ use steadfast_cluster::membership::changes::MembershipChangeRequest::{self, Add,
 use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, MembershipOperationId};
 use steadfast_raft::node::replicas::children::ChildProgress;
+use steadfast_raft::routing::write::ShardWriteRequest;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::membership::ReshardPhase;
 
@@ -62,6 +63,17 @@ async fn wait_for_failure(host: &SimHost, operation: MembershipOperationId) -> S
 
 async fn assert_has_keys(host: &SimHost, count: u64) {
     assert_eq!(host.node.keys().count_keys(Database::ZERO, Instant::now() + PATIENCE).await, Ok(count));
+}
+
+#[test]
+fn request_for_a_shard_that_was_split_is_refused_as_misplaced() {
+    with_hosts(3, |hosts, _fabric| async move {
+        bootstrap_shards(&hosts, 1).await;
+        hosts[0].run_change(&Split { shard: SHARD }).await;
+        let late = ShardWriteRequest { shard: SHARD, request: put_command("a", 1) };
+        let sent = hosts[0].node.inner.router.send(&late, ForwardingMode::Proxy, Instant::now() + PATIENCE).await;
+        assert_eq!(sent, Err(RequestError::NotApplied(RequestRefusal::Misplaced { shard: SHARD })));
+    });
 }
 
 #[test]

@@ -6,7 +6,7 @@ use steadfast_codec::types::{Database, Revision};
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
-use steadfast_state::entry::meta::{MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal};
+use steadfast_state::entry::meta::{FenceHolder, MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal};
 
 use super::cross_shard::bootstrap;
 use super::eviction::{bootstrap_with_policy, memory_limited_options};
@@ -20,7 +20,8 @@ const IN_PROGRESS: RequestError = RequestError::NotApplied(RequestRefusal::Resto
 const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
 
 async fn start(host: &SimHost, holder: u64, is_renewal: bool) -> Result<u64, RestoreError> {
-    let start = RestoreStart { backup: BACKUP, revision: Revision(0), holder, is_renewal };
+    let start =
+        RestoreStart { backup: BACKUP, revision: Revision(0), holder: FenceHolder::Restore(holder), is_renewal };
     host.node.admin().start_restore(start, deadline()).await
 }
 
@@ -135,7 +136,9 @@ fn abandoning_opens_the_cluster_and_shards_follow_shard_0_by_themselves() {
         assert_eq!(push(&hosts[1], None, keys[0]).await, Ok(RedisReply::Integer(2)));
         assert!(matches!(start(&hosts[0], 1, false).await, Err(RestoreError::NotEmpty(_))));
         // As if a node had failed right after it told shard 0.
-        for (number, holder, expected) in [(100, Some(1), Err(IN_PROGRESS)), (101, None, Ok(RedisReply::Integer(3)))] {
+        for (number, holder, expected) in
+            [(100, Some(FenceHolder::Restore(1)), Err(IN_PROGRESS)), (101, None, Ok(RedisReply::Integer(3)))]
+        {
             let fence = MetaCommand::RestoreFence(RestoreFence { number, holder });
             node.inner.router.change_map(fence, deadline()).await.expect("it serves");
             sleep(Duration::from_secs(2)).await;

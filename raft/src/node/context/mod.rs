@@ -13,7 +13,6 @@ use steadfast_io::transport::bootstrap::{BootstrapCall, BootstrapClaimResponse};
 use steadfast_io::transport::{PeerTransport, RequestToNonMemberError};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::membership::NodeAddresses;
-use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::net::PeerAddress;
 use steadfast_sys::runtime::watch;
@@ -98,27 +97,9 @@ impl NodeContext {
         read(&self.current_table.load())
     }
 
-    /// Returns the version of the slot map. A request that has failed while it changed is placed on shards again.
+    /// Returns the version of the slot map.
     pub fn slot_map_epoch(&self) -> SlotMapEpoch {
         self.current_table.load().slot_map_epoch()
-    }
-
-    /// Repeats `attempt`, which places a read or an idempotent request on shards, if it fails while shards are split or
-    /// merged.
-    pub async fn place_again_if_resharded<T, E, F>(&self, mut attempt: impl FnMut() -> F) -> Result<T, E>
-    where
-        F: Future<Output = Result<T, E>>,
-    {
-        loop {
-            let (epoch, result) = (self.slot_map_epoch(), attempt().await);
-            if result.is_ok() || !self.has_resharded_since(epoch) {
-                return result;
-            }
-        }
-    }
-
-    pub fn has_resharded_since(&self, epoch: SlotMapEpoch) -> bool {
-        epoch.max(ShardRecord::FIRST_EPOCH) < self.slot_map_epoch()
     }
 
     pub fn watch_routing_table(&self) -> watch::LatestValueReceiver<Arc<RoutingTable>> {

@@ -10,7 +10,7 @@
 
 use steadfast_codec::{Feature, limits};
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::meta::RestoreFence;
+use steadfast_state::entry::meta::FenceHolder;
 use steadfast_state::entry::request::{UploadPiece, UploadStep};
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
@@ -51,7 +51,7 @@ impl LocalReplicas {
         }
         // A restore has been found to fit before it began, and a full cache may take a little more than the limit.
         let holder = shard.read_applied_state().state.restore_fence().holder;
-        if holder.is_some_and(|holder| ![RestoreFence::UNNAMED_HOLDER, RestoreFence::FOLLOWER].contains(&holder)) {
+        if matches!(holder, Some(FenceHolder::Restore(_) | FenceHolder::Abandonment)) {
             return Ok(None);
         }
         if shard.read_applied_state().state.estimate_command_steps(command) <= QUICK_TRIAL_STEPS_MAX {

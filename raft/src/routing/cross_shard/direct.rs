@@ -40,7 +40,7 @@ use crate::node::api::{
 };
 use crate::routing::RequestRouter;
 use crate::routing::request::ShardDestination;
-use crate::routing::write::KeylessWriteRequest;
+use crate::routing::write::ShardWriteRequest;
 
 /// How long a shard may take to prepare or finish its part: about a failover. Other shards' slots are locked meanwhile.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -207,8 +207,7 @@ impl RequestRouter {
         deadline: Instant,
     ) -> Result<ShareResult, RequestError> {
         let modifiers = RequestModifiers { direct: Some(role), ..RequestModifiers::default() }.boxed();
-        let share =
-            KeylessWriteRequest { shard, request: WriteRequest { modifiers, ..shares.by_shard[&shard].clone() } };
+        let share = ShardWriteRequest { shard, request: WriteRequest { modifiers, ..shares.by_shard[&shard].clone() } };
         let response = self.route_and_serve_with_retries(&share, ForwardingMode::Proxy, deadline).await?;
         Ok((response.body, response.header.applied, response.header.log_time))
     }

@@ -51,7 +51,7 @@ use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encod
 
 use self::layouts::LEADER;
 use super::request::{AttemptResult, ServeAttemptError, ShardRequest};
-use crate::node::api::RequestError;
+use crate::node::api::{RequestError, RequestRefusal};
 use crate::replica::read::confirm::StoredVote;
 
 const VERSION: u8 = 1;
@@ -168,6 +168,10 @@ fn encode_error(error: &ServeAttemptError, out: &mut impl ByteSink) {
         }
         // Routes are of clients: what nodes ask one another is carried out or not.
         ServeAttemptError::Failed(RequestError::Redirect(_)) => encode_error(&ServeAttemptError::Retry(None), out),
+        // Released nodes know no tag for it.
+        &ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::Misplaced { shard })) => {
+            (response_tag::RESPONSE_REFUSAL, RequestRefusal::NoLeader { shard, waited_ms: 0 }).put(out);
+        }
         ServeAttemptError::Failed(RequestError::NotApplied(it)) => (response_tag::RESPONSE_REFUSAL, it).put(out),
         ServeAttemptError::Failed(RequestError::Unknown(it)) => (response_tag::UNKNOWN, it).put(out),
     }

@@ -129,8 +129,47 @@ pub struct RestoreFence {
     /// Counts the fence's changes, so of two changes made from the same fence only one is applied. The writes of the
     /// restore that holds the fence name this number as their *attempt*.
     pub number: u64,
-    /// A number that the restoring process has drawn. `None`: the fence is down.
-    pub holder: Option<u64>,
+    /// `None`: the fence is down.
+    pub holder: Option<FenceHolder>,
+}
+
+/// Who has raised a [`RestoreFence`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FenceHolder {
+    /// A restore, with the odd number that its process has drawn.
+    Restore(u64),
+    /// A restore by release 0.3's command, whose requests name no attempt.
+    UnnamedRestore,
+    /// `steadfast restore --abandon`, until it has lowered the fence.
+    Abandonment,
+    /// The cluster follows another store.
+    Replicator,
+}
+
+impl FenceHolder {
+    /// Returns the holder for a restore that has drawn any number.
+    pub fn of_restore(drawn: u64) -> Self {
+        Self::from_number(drawn | 1)
+    }
+
+    /// Logs and snapshots store a holder as one number.
+    pub(crate) fn from_number(number: u64) -> Self {
+        match number {
+            0 => Self::UnnamedRestore,
+            2 => Self::Replicator,
+            u64::MAX => Self::Abandonment,
+            drawn => Self::Restore(drawn),
+        }
+    }
+
+    pub(crate) fn number(self) -> u64 {
+        match self {
+            Self::UnnamedRestore => 0,
+            Self::Replicator => 2,
+            Self::Abandonment => u64::MAX,
+            Self::Restore(drawn) => drawn,
+        }
+    }
 }
 
 /// Why the fence that guards the restore of a backup refuses a write.
@@ -159,13 +198,8 @@ impl From<RestoreRefusal> for Failure {
 }
 
 impl RestoreFence {
-    /// The fence's holder for a `steadfast restore` of release 0.3, whose requests name no attempt.
-    pub const UNNAMED_HOLDER: u64 = 0;
-    /// The fence's holder while the cluster follows another store. A restore draws an odd number.
-    pub const FOLLOWER: u64 = 2;
-
     #[must_use]
-    pub fn next(self, holder: Option<u64>) -> Self {
+    pub fn next(self, holder: Option<FenceHolder>) -> Self {
         Self { number: self.number + 1, holder }
     }
 
@@ -174,7 +208,7 @@ impl RestoreFence {
     }
 
     pub fn is_following(self) -> bool {
-        self.holder == Some(Self::FOLLOWER)
+        self.holder == Some(FenceHolder::Replicator)
     }
 
     pub fn is_restoring(self) -> bool {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{Decode, Encode};
-use steadfast_state::entry::meta::{MetaCommand, RestoreFence, RestoreRecord};
+use steadfast_state::entry::meta::{FenceHolder, MetaCommand, RestoreFence, RestoreRecord};
 use steadfast_state::entry::modifiers::RequestModifiers;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
@@ -17,7 +17,8 @@ use super::codec::unhex;
 #[test]
 fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
     let (mut state, record) = (ShardStateMachine::default(), RestoreRecord { backup: 7, is_complete: true });
-    let fence = RestoreFence { number: 2, holder: Some(3) };
+    let fence = RestoreFence { number: 2, holder: Some(FenceHolder::Restore(3)) };
+    let held_by = |holder| MetaCommand::RestoreFence(RestoreFence { holder: Some(holder), ..fence });
     for (command, hex) in [
         (MetaCommand::BackupStored(LogTime(9)), "0d 0000000000000009"),
         (MetaCommand::BackupStored(LogTime(8)), "0d 0000000000000008"),
@@ -26,6 +27,9 @@ fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
         (MetaCommand::RaiseRevision(Revision(4)), "0f 0000000000000004"),
         (MetaCommand::CompareStates, "10"),
         (MetaCommand::RestoreFence(fence), "14 0000000000000002 01 0000000000000003"),
+        (held_by(FenceHolder::UnnamedRestore), "14 0000000000000002 01 0000000000000000"),
+        (held_by(FenceHolder::Replicator), "14 0000000000000002 01 0000000000000002"),
+        (held_by(FenceHolder::Abandonment), "14 0000000000000002 01 ffffffffffffffff"),
         (MetaCommand::ByRestore { attempt: 2, command: MetaCommand::CompareStates.into() }, "15 0000000000000002 10"),
     ] {
         assert_eq!((command.to_bytes(), MetaCommand::from_bytes(unhex(hex))), (unhex(hex), Ok(command.clone())));
@@ -70,7 +74,7 @@ fn scheduled_flush_matches_golden_bytes_and_lasts_until_it_ends_or_a_restore_beg
         (MetaCommand::EndFlush(LogTime(9)), Some("13 0000000000000009"), Some(8)),
         (MetaCommand::EndFlush(LogTime(8)), None, None),
         (MetaCommand::ScheduleFlush(LogTime(7)), None, Some(7)),
-        (MetaCommand::RestoreFence(RestoreFence { number: 1, holder: Some(1) }), None, None),
+        (MetaCommand::RestoreFence(RestoreFence { number: 1, holder: Some(FenceHolder::Restore(1)) }), None, None),
         (MetaCommand::RestoreFence(RestoreFence { number: 2, holder: None }), None, Some(7)),
         (MetaCommand::Restore(RestoreRecord { backup: 0, is_complete: true }), None, Some(7)),
         (MetaCommand::Restore(record), None, None),

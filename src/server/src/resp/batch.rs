@@ -5,10 +5,11 @@
 //! runs as a transaction: if it exceeds a limit, nothing is applied, and it can be sent again in smaller pieces.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{ShardId, Slot};
+use steadfast_codec::types::Slot;
 use steadfast_lua::KILLED;
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_service::Node;
+use steadfast_service::commands::placement::CallPlacement;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
@@ -47,11 +48,10 @@ pub(crate) struct RespShardBatchExecutor<'a> {
     pub(crate) tracking: Option<&'a ActiveTracking>,
 }
 
-/// Commands for one shard, in order.
+/// Commands for one shard, or for several as if they were one, in order.
 #[derive(Debug)]
 pub(super) struct ShardBatch {
-    /// `None`: the slot map is not known yet. Shard 0: the commands are for several shards, and run as if on one.
-    pub(super) shard: Option<ShardId>,
+    pub(super) placement: CallPlacement,
     pub(super) commands: Vec<PipelinedCall>,
     bytes: usize,
     /// Whether the batch has rejected a command, and so rejects all later ones.
@@ -93,13 +93,13 @@ impl PipelinedCall {
 }
 
 impl ShardBatch {
-    pub(super) fn new(shard: Option<ShardId>) -> Self {
-        Self::with_commands(shard, Vec::new())
+    pub(super) fn new(placement: CallPlacement) -> Self {
+        Self::with_commands(placement, Vec::new())
     }
 
     /// Returns a batch that takes no further commands, unless `commands` is empty.
-    pub(super) fn with_commands(shard: Option<ShardId>, commands: Vec<PipelinedCall>) -> Self {
-        Self { shard, is_closed: !commands.is_empty(), commands, bytes: 0 }
+    pub(super) fn with_commands(placement: CallPlacement, commands: Vec<PipelinedCall>) -> Self {
+        Self { placement, is_closed: !commands.is_empty(), commands, bytes: 0 }
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -131,7 +131,7 @@ impl ShardBatch {
         };
         // Without a slot map, the next command may be for any shard.
         fits_kind
-            && self.shard.is_some()
+            && self.placement != CallPlacement::Shard(None)
             && self.bytes <= BATCH_BYTES_MAX
             && first.overflow.is_empty()
             && next.overflow.is_empty()

@@ -258,7 +258,10 @@ impl CommandPipeline {
                 ExecutedBatches::from_vec(join_all(runs).await)
             }
         };
-        let is_partial = |(batch, outcome): &(ShardBatch, ShardBatchOutcome)| matches!(outcome, ShardBatchOutcome::Replies(outputs) if outputs.len() < batch.commands.len());
+        let is_partial = |(batch, outcome): &(ShardBatch, ShardBatchOutcome)| match outcome {
+            ShardBatchOutcome::Replies(outputs) => outputs.len() < batch.commands.len(),
+            ShardBatchOutcome::TooLarge(_) | ShardBatchOutcome::Failed(_) => false,
+        };
         let goes_on = executed.iter().any(is_partial);
         let mut failed = Vec::new();
         let stored = self.store_results_or_requeue(executed, &mut failed, held);
@@ -276,10 +279,11 @@ impl CommandPipeline {
     /// Takes the only command, which needs no grouping: most clients send one at a time.
     fn take_lone_command(&mut self, port: &RedisPortState) -> Option<ShardBatch> {
         let ([lone], None) = (&self.waiting[..], self.large_read_at) else { return None };
-        let CallPlacement::Shard(shard) = port.node.commands().call_placement_fn()(&lone.call, lone.slot) else {
+        let placement = port.node.commands().call_placement_fn()(&lone.call, lone.slot);
+        if placement == CallPlacement::SeveralShards {
             return None;
-        };
-        Some(ShardBatch::with_commands(shard, std::mem::take(&mut self.waiting)))
+        }
+        Some(ShardBatch::with_commands(placement, std::mem::take(&mut self.waiting)))
     }
 
     /// Takes the commands that run together next, in batches.
@@ -293,7 +297,8 @@ impl CommandPipeline {
         let mut later = Vec::new();
         let ready =
             self.large_read_at.map_or(self.waiting.len(), |at| self.waiting.partition_point(|it| it.position < at));
-        let (place, can_cross) = (port.node.commands().call_placement_fn(), port.node.commands().can_cross_shards());
+        let place = port.node.commands().call_placement_fn();
+        let can_cross = port.node.commands().can_cross_shards();
         let planner = RoundPlanner {
             place: |command: &PipelinedCall| place(&command.call, command.slot),
             // Beside release 0.2 no batch can cross shards, and a round for each command would outlast clients' timeouts.
@@ -301,10 +306,10 @@ impl CommandPipeline {
             scripts_cross: can_cross,
             may_gather: can_cross && self.may_gather,
         };
-        let shards = planner.destinations(&self.waiting[..self.round_commands_max.min(ready)]);
-        for (command, shard) in self.waiting.drain(..shards.len()).zip(shards) {
-            let at = batches.binary_search_by_key(&shard, |batch| batch.shard).unwrap_or_else(|at| {
-                batches.insert(at, ShardBatch::new(shard));
+        let placements = planner.destinations(&self.waiting[..self.round_commands_max.min(ready)]);
+        for (command, placement) in self.waiting.drain(..placements.len()).zip(placements) {
+            let at = batches.binary_search_by_key(&placement, |batch| batch.placement).unwrap_or_else(|at| {
+                batches.insert(at, ShardBatch::new(placement));
                 at
             });
             later.extend(batches[at].push_or_close_and_return(command, bounds));
@@ -403,14 +408,16 @@ impl CommandPipeline {
         self.has_written |= is_unknown;
         self.is_in_doubt |= is_unknown && port.order == PipelineOrder::Connection;
         let is_outage = !is_acl_or_space_refusal(error) && !self.is_in_doubt;
-        let is_gathered = batch.shard == Some(ShardId::META);
+        let is_gathered = batch.placement == CallPlacement::SeveralShards;
         let goes_on = !self.waiting.is_empty() || is_gathered && 1 < batch.commands.len();
         let mut unavailable = BTreeSet::new();
         if is_outage && !is_unknown && goes_on && (is_gathered || port.order == PipelineOrder::Connection) {
             let deadline = Instant::now() + port.timeout.duration / PROBE_TIMEOUT_DIVISOR;
             unavailable = port.node.commands().unavailable_shards(deadline).await;
         }
-        unavailable.extend(batch.shard.filter(|_| !is_gathered));
+        if let CallPlacement::Shard(Some(shard)) = batch.placement {
+            unavailable.insert(shard);
+        }
         let place = port.node.commands().call_placement_fn();
         let is_hit = |command: &PipelinedCall| match place(&command.call, command.slot) {
             CallPlacement::Shard(Some(shard)) => unavailable.contains(&shard),

@@ -329,9 +329,10 @@ pub(super) fn request_error_reply(error: &RequestError) -> Failure {
         RequestRefusal::Forbidden { .. } => FailureKind::NoPermission,
         RequestRefusal::Restore(refusal) => return (*refusal).into(),
         RequestRefusal::Bootstrapping { .. } => FailureKind::Loading,
-        RequestRefusal::NoCluster | RequestRefusal::NoLeader { .. } | RequestRefusal::Halted { .. } => {
-            FailureKind::ClusterDown
-        }
+        RequestRefusal::NoCluster
+        | RequestRefusal::NoLeader { .. }
+        | RequestRefusal::Misplaced { .. }
+        | RequestRefusal::Halted { .. } => FailureKind::ClusterDown,
         RequestRefusal::MemoryFull { .. } => {
             let remedy = "delete keys, restart with more memory_max, or evict: CONFIG SET maxmemory-policy s3-fifo";
             return Failure::new(FailureKind::OutOfMemory, format!("{refusal}; {remedy}"));

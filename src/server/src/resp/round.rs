@@ -7,7 +7,6 @@
 //! ```
 
 use steadfast_codec::limits;
-use steadfast_codec::types::ShardId;
 use steadfast_service::commands::placement::CallPlacement;
 
 use super::batch::PipelinedCall;
@@ -28,22 +27,20 @@ pub(super) struct RoundPlanner<F> {
 }
 
 impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
-    /// Returns the shard of each of the first commands, those that run together next. Shard 0 stands for several
-    /// shards.
-    pub(super) fn destinations(&self, commands: &[PipelinedCall]) -> Vec<Option<ShardId>> {
+    /// Returns where each of the first commands goes: those that run together next.
+    pub(super) fn destinations(&self, commands: &[PipelinedCall]) -> Vec<CallPlacement> {
         let Some(first) = commands.first() else { return Vec::new() };
         let is_unordered = |it: &&PipelinedCall| match self.order {
             PipelineOrder::Connection => first.part_of.is_some() && it.part_of == first.part_of,
             PipelineOrder::Shard => !self.scripts_cross || it.call.as_script().is_none(),
         };
         let placements = commands.iter().take_while(is_unordered).map(&self.place);
-        let side_by_side: Vec<_> =
-            placements.map_while(|it| if let CallPlacement::Shard(shard) = it { Some(shard) } else { None }).collect();
+        let side_by_side: Vec<_> = placements.take_while(|it| *it != CallPlacement::SeveralShards).collect();
         if side_by_side.is_empty() { self.one_batch(commands) } else { side_by_side }
     }
 
     /// Puts the commands that run together next into a single batch, which keeps them in order.
-    fn one_batch(&self, commands: &[PipelinedCall]) -> Vec<Option<ShardId>> {
+    fn one_batch(&self, commands: &[PipelinedCall]) -> Vec<CallPlacement> {
         let whole = commands.iter().take(limits::BATCH_CALLS_MAX).take_while(|it| it.part_of.is_none());
         let commands = &commands[..whole.count().max(1)];
         let count = if commands[0].writes {
@@ -52,10 +49,11 @@ impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
             commands.iter().take_while(|it| !it.writes).count()
         };
         let placements: Vec<_> = commands[..count].iter().map(&self.place).collect();
-        let CallPlacement::Shard(first) = placements[0] else {
-            return vec![Some(ShardId::META); if self.may_gather { count } else { 1 }];
-        };
-        let on_first = placements.iter().take_while(|it| **it == placements[0]).count();
+        let first = placements[0];
+        if first == CallPlacement::SeveralShards {
+            return vec![CallPlacement::SeveralShards; if self.may_gather { count } else { 1 }];
+        }
+        let on_first = placements.iter().take_while(|it| **it == first).count();
         let is_cheaper_in_turns = || {
             commands[0].writes
                 && !placements.contains(&CallPlacement::SeveralShards)
@@ -64,7 +62,7 @@ impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
         if on_first == count || !self.may_gather || is_cheaper_in_turns() {
             vec![first; on_first]
         } else {
-            vec![Some(ShardId::META); count]
+            vec![CallPlacement::SeveralShards; count]
         }
     }
 }

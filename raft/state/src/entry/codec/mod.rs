@@ -26,7 +26,7 @@ use super::membership::{
     MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange, ReshardPhase,
 };
 use super::meta::{
-    FollowProgress, GroupCreationPhase, InitialClusterMap, Mark, MetaCommand, RestoreFence, RestoreRecord,
+    FenceHolder, FollowProgress, GroupCreationPhase, InitialClusterMap, Mark, MetaCommand, RestoreFence, RestoreRecord,
     RestoreRefusal, Seal, SentinelMaster, ShardRecord,
 };
 use super::{LogCommand, TimestampedLogCommands};
@@ -225,3 +225,15 @@ layout!(enum MembershipRequest, "request" {
     11 => SetAutoShards { is_on },
 });
 layout!(struct PendingShardReplicaChange { number, is_rolling_back, replicas: REPLICAS });
+
+impl Encode for FenceHolder {
+    fn put(&self, out: &mut impl ByteSink) {
+        self.number().put(out);
+    }
+}
+
+impl Decode for FenceHolder {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        input.read().map(Self::from_number)
+    }
+}

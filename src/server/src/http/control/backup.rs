@@ -19,7 +19,7 @@ use steadfast_raft::node::NodeTuning;
 use steadfast_service::admin::backup::{BackupKind, BackupStream};
 use steadfast_service::admin::follow::FollowRequest;
 use steadfast_service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
-use steadfast_state::entry::meta::RestoreFence;
+use steadfast_state::entry::meta::FenceHolder;
 use tokio::time::Instant;
 
 use super::{setting, view};
@@ -105,7 +105,7 @@ pub(in crate::http) async fn begin_restore(
 ) -> HttpHandlerResult {
     let (BeginRestoreRequest { backup, bytes, revision, needs }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
-    let (revision, holder) = (parse_revision(revision)?, RestoreFence::UNNAMED_HOLDER);
+    let (revision, holder) = (parse_revision(revision)?, FenceHolder::UnnamedRestore);
     check_settings(needs, app.node.tuning())?;
     let start = RestoreStart { backup, revision, holder, is_renewal: false };
     no_content(app, app.node.admin().start_unnamed_restore(start, bytes, deadline).await)
@@ -135,8 +135,8 @@ pub(in crate::http) async fn start_restore(
 ) -> HttpHandlerResult {
     let (StartRestoreRequest { backup, revision, holder, is_renewal }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
-    // Even numbers are for other holders of the fence.
-    let start = RestoreStart { backup, revision: parse_revision(revision)?, holder: holder.get() | 1, is_renewal };
+    let holder = FenceHolder::of_restore(holder.get());
+    let start = RestoreStart { backup, revision: parse_revision(revision)?, holder, is_renewal };
     let attempt = app.node.admin().start_restore(start, deadline).await.map_err(|error| to_problem(app, &error))?;
     Ok(json_response(StatusCode::OK, &StartedRestore { attempt }))
 }

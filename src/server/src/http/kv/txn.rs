@@ -8,7 +8,7 @@ use steadfast_client::api::number::Exact;
 use steadfast_client::api::ops::Op;
 use steadfast_client::api::problem::Problem;
 use steadfast_client::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
-use steadfast_codec::types::{Database, Revision, ShardId, Slot};
+use steadfast_codec::types::{Database, Revision, Slot};
 use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal, ResponseHeader};
 use steadfast_service::Node;
@@ -140,7 +140,7 @@ fn cross_slot_problem(transaction: &WriteRequest, why: &str) -> Box<Problem> {
 
 /// Returns the revision of all writes of a transaction. Across shards there is none: each result has its own revision.
 pub(super) fn shared_revision(changed: bool, header: &ResponseHeader) -> Option<Revision> {
-    (changed && header.shard != ShardId::META).then_some(header.applied)
+    (changed && !header.is_of_several_shards()).then_some(header.applied)
 }
 
 pub(super) fn txn_response(

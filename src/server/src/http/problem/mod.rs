@@ -153,7 +153,7 @@ fn refusal_to_problem(refusal: &RequestRefusal, detail: String) -> Box<Problem> 
     let code = match refusal {
         RequestRefusal::NoCluster => ErrorCode::NoCluster,
         RequestRefusal::Bootstrapping { .. } => ErrorCode::Founding,
-        RequestRefusal::NoLeader { .. } => ErrorCode::NoLeader,
+        RequestRefusal::NoLeader { .. } | RequestRefusal::Misplaced { .. } => ErrorCode::NoLeader,
         RequestRefusal::TooStale { .. } => ErrorCode::TooStale,
         RequestRefusal::Behind { .. } => {
             let title = "The replica is behind the requested revision";
@@ -209,6 +209,7 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
     let node = match error {
         RequestError::NotApplied(refusal) => match refusal {
             RequestRefusal::NoLeader { shard, .. }
+            | RequestRefusal::Misplaced { shard }
             | RequestRefusal::TooStale { shard, .. }
             | RequestRefusal::Behind { shard, .. }
             | RequestRefusal::Halted { shard, .. } => by_shard(shard),
@@ -284,6 +285,7 @@ mod tests {
             (RequestRefusal::NoCluster, 503, "no-cluster"),
             (RequestRefusal::Bootstrapping { shard: SHARD }, 503, "founding"),
             (RequestRefusal::NoLeader { shard: SHARD, waited_ms: 5_000 }, 503, "no-leader"),
+            (RequestRefusal::Misplaced { shard: SHARD }, 503, "no-leader"),
             (RequestRefusal::TooStale { shard: SHARD, node: NODE, staleness_ms: None }, 503, "too-stale"),
             (
                 RequestRefusal::Behind { shard: SHARD, node: NODE, applied: Revision(3), wanted: Revision(4) },
@@ -310,6 +312,7 @@ mod tests {
                 | RequestRefusal::Forbidden { .. }
                 | RequestRefusal::Bootstrapping { .. }
                 | RequestRefusal::NoLeader { .. }
+                | RequestRefusal::Misplaced { .. }
                 | RequestRefusal::TooStale { .. }
                 | RequestRefusal::Behind { .. }
                 | RequestRefusal::Overloaded { .. }
