@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use steadfast_cli::api::units;
 use steadfast_cli::client::ENDPOINTS_DEFAULT;
 use steadfast_cli::command::GlobalCliOptions;
 
 use crate::error::BenchError;
 use crate::load::{KeyDistribution, LoadSpec, LoadStopCondition};
+use crate::numbers::{self, format_with_commas};
 use crate::report::{LoadReport, format_progress_line, page};
 use crate::target::{LoadRoutingMode, LoadTarget, load_tls_config};
-use crate::units::{self, format_with_commas};
 use crate::wire::{LoadProtocol, LoadRequestOptions, memcached};
 
 pub(crate) const HELP: &str = "\
@@ -57,19 +58,19 @@ pub(crate) struct LoadFlags {
     route: LoadRoutingMode,
 
     /// Number of clients
-    #[arg(short, long, value_name = "COUNT", default_value = "64", value_parser = units::parse_count_up_to::<CONNECTIONS_MAX>)]
+    #[arg(short, long, value_name = "COUNT", default_value = "64", value_parser = numbers::parse_count_up_to::<CONNECTIONS_MAX>)]
     connections: usize,
 
     /// Pipeline depth: requests a client sends before waiting for the responses
-    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = units::parse_count_up_to::<DEPTH_MAX>)]
+    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = numbers::parse_count_up_to::<DEPTH_MAX>)]
     depth: usize,
 
     /// Number of client threads
-    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = units::parse_count_up_to::<THREADS_MAX>)]
+    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = numbers::parse_count_up_to::<THREADS_MAX>)]
     threads: usize,
 
     /// Send requests at this fixed rate per second (open loop)
-    #[arg(long, value_name = "RATE", value_parser = units::parse_rate)]
+    #[arg(long, value_name = "RATE", value_parser = numbers::parse_rate)]
     rate: Option<f64>,
 
     /// Duration of the measurement
@@ -77,7 +78,7 @@ pub(crate) struct LoadFlags {
     time: Duration,
 
     /// Measure this many requests instead of a fixed duration
-    #[arg(long, value_name = "COUNT", conflicts_with = "time", value_parser = units::parse_integer)]
+    #[arg(long, value_name = "COUNT", conflicts_with = "time", value_parser = numbers::parse_integer)]
     requests: Option<u64>,
 
     /// Warm-up time before measuring
@@ -85,7 +86,7 @@ pub(crate) struct LoadFlags {
     warm_up: Duration,
 
     /// Fraction of requests that are reads, from 0 to 1
-    #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = units::parse_fraction)]
+    #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = numbers::parse_fraction)]
     reads: f64,
 
     /// Number of keys
@@ -93,11 +94,11 @@ pub(crate) struct LoadFlags {
     keys: u64,
 
     /// Pick keys from a Zipf distribution with this exponent, such as 0.99
-    #[arg(long, value_name = "EXPONENT", value_parser = units::parse_zipf_exponent)]
+    #[arg(long, value_name = "EXPONENT", value_parser = numbers::parse_zipf_exponent)]
     zipf: Option<f64>,
 
     /// Value size in bytes
-    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = units::parse_value_size)]
+    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = numbers::parse_value_size)]
     value_size: usize,
 
     /// TTL of written keys; reads may then miss

@@ -5,14 +5,16 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::Serialize;
+use steadfast_cli::api::units;
+use steadfast_cli::api::units::format_three_digits;
 
 use crate::clock;
 use crate::compare::request_options;
 use crate::error::BenchError;
 use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition};
+use crate::numbers::{self, format_with_commas};
 use crate::servers::{BenchScratchSpace, BenchServerFleet, BenchServerSpec, BenchedSystemKind, start_server_group};
 use crate::target::LoadRoutingMode;
-use crate::units::{self, format_three_digits, format_with_commas};
 use crate::wire::LoadProtocol;
 
 pub(crate) const HELP: &str = "\
@@ -44,7 +46,7 @@ pub(crate) struct BenchGrowFlags {
     step: u64,
 
     /// Value size in bytes
-    #[arg(long, value_name = "SIZE", default_value = "64", value_parser = units::parse_value_size)]
+    #[arg(long, value_name = "SIZE", default_value = "64", value_parser = numbers::parse_value_size)]
     value_size: usize,
 
     /// Duration of the measurement after each step
@@ -112,7 +114,7 @@ impl BenchGrowFlags {
             say(&format!(
                 "{} keys, {} writes/s",
                 format_with_commas(next),
-                format_with_commas(units::round_to_u64(step.writes_per_second))
+                format_with_commas(numbers::round_to_u64(step.writes_per_second))
             ));
             steps.push(step);
             keys = next;
@@ -182,8 +184,8 @@ impl DatasetGrowthReport {
     }
 
     pub(crate) fn to_text(&self) -> String {
-        let latency = |us: f64| units::format_latency(units::round_to_u64(us * 1e3));
-        let rate = |rate: f64| format_with_commas(units::round_to_u64(rate));
+        let latency = |us: f64| units::format_latency(numbers::round_to_u64(us * 1e3));
+        let rate = |rate: f64| format_with_commas(numbers::round_to_u64(rate));
         let mut text = format!(
             "values of {} bytes; disk and memory per node; write latency at half the peak \
              rate\n\n{:>11} {:>9} {:>13} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9}\n",
@@ -203,9 +205,9 @@ impl DatasetGrowthReport {
                 "{:>11} {:>9} {:>13} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9}\n",
                 format_with_commas(step.keys),
                 rate(step.filled_per_second),
-                units::format_bytes(step.written_per_key),
-                units::format_bytes(step.memory_bytes),
-                units::format_bytes(step.memory_per_key),
+                units::format_measured_size(step.written_per_key),
+                units::format_measured_size(step.memory_bytes),
+                units::format_measured_size(step.memory_per_key),
                 rate(step.writes_per_second),
                 rate(step.reads_per_second),
                 latency(step.half_p50_us),

@@ -9,7 +9,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use steadfast_cli::api::slot;
 
-use crate::units::{self, format_with_commas};
+use crate::numbers::{self, format_with_commas};
 
 pub(crate) const KEY_PREFIX: &str = "bench:";
 pub(crate) const KEY_DIGITS: usize = 10;
@@ -41,7 +41,7 @@ pub(crate) fn key_slot(digits: &KeyDigits) -> u16 {
 pub(crate) fn parse_key_count(text: &str) -> Result<u64, String> {
     let is_good = |count: &u64| (1..=KEYS_MAX).contains(count);
     let bound = || format!("it must be 1 to {}", format_with_commas(KEYS_MAX));
-    units::parse_integer(text).and_then(|count| Some(count).filter(is_good).ok_or_else(bound))
+    numbers::parse_integer(text).and_then(|count| Some(count).filter(is_good).ok_or_else(bound))
 }
 
 /// For each slot the number of the server that leads it. Changes while it is used.
@@ -213,7 +213,7 @@ impl ZipfSampler {
             let x = self.inverse_integral(area);
             let rank = x.round().clamp(1.0, self.count as f64);
             if rank - x <= self.squeeze || self.integral(rank + 0.5) - self.density(rank) <= area {
-                return units::round_to_u64(rank);
+                return numbers::round_to_u64(rank);
             }
         }
     }

@@ -39,11 +39,11 @@ mod keys;
 mod load;
 mod machine;
 mod near_cache;
+mod numbers;
 mod report;
 mod servers;
 mod tally;
 mod target;
-mod units;
 mod wire;
 
 use error::BenchError;

@@ -8,6 +8,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde::Serialize;
 use steadfast_cli::api::ops::Op;
+use steadfast_cli::api::units;
 use steadfast_cli::client::kv::{Condition, Consistency};
 use steadfast_cli::client::near::{NearCache, NearCacheOptions};
 use steadfast_cli::client::{Client, ClientError};
@@ -17,7 +18,7 @@ use tokio::time::{Instant, interval};
 
 use crate::error::BenchError;
 use crate::keys::{KEY_PREFIX, ZipfSampler, key_digits, parse_key_count};
-use crate::units::{self, format_with_commas, round_to_u64};
+use crate::numbers::{self, format_with_commas, round_to_u64};
 
 pub(crate) const HELP: &str = "\
 Measures Zipf reads of 256-byte values through the Rust client on one thread: first linearizable
@@ -44,7 +45,7 @@ pub(crate) struct BenchNearCacheFlags {
     keys: u64,
 
     /// Exponent of the Zipf distribution
-    #[arg(long, value_name = "EXPONENT", default_value = "0.99", value_parser = units::parse_zipf_exponent)]
+    #[arg(long, value_name = "EXPONENT", default_value = "0.99", value_parser = numbers::parse_zipf_exponent)]
     zipf: f64,
 
     /// The near cache's staleness bound

@@ -17,7 +17,7 @@ use steadfast_cli::client::tls::Tls;
 
 use crate::error::BenchError;
 use crate::keys::{self, SlotLeaders};
-use crate::units;
+use crate::numbers;
 use crate::wire::http::{self, WRONG_VALUE_KIND};
 use crate::wire::redis::{self, BorrowedRedisReply};
 use crate::wire::{
@@ -236,7 +236,7 @@ impl LoadTarget {
         let led = fetch_leaders(&endpoints, shape).map_err(|why| {
             let names: Vec<_> = endpoints.iter().map(|it| it.name.as_str()).collect();
             let what =
-                format!("{} did not report the leaders: {}", names.join(", "), units::sanitize_for_terminal(&why));
+                format!("{} did not report the leaders: {}", names.join(", "), numbers::sanitize_for_terminal(&why));
             BenchError::unavailable(what, "check that the cluster is healthy, or omit --route leader")
         })?;
         let names: BTreeSet<_> = led.iter().map(|(_, name)| name).collect();
@@ -277,7 +277,7 @@ fn unresponsive_error(who: &str, why: &str) -> BenchError {
     } else {
         "start a cluster with `steadfast dev`, or set --endpoint HOST:PORT"
     };
-    BenchError::unavailable(format!("{who} does not respond: {}", units::sanitize_for_terminal(why)), next)
+    BenchError::unavailable(format!("{who} does not respond: {}", numbers::sanitize_for_terminal(why)), next)
 }
 
 /// Slots, and the name of the server that leads them.

@@ -5,11 +5,11 @@ use std::fmt::Write;
 use std::sync::atomic::AtomicBool;
 
 use serde::Serialize;
+use steadfast_cli::api::units::format_three_digits;
 
 use crate::error::BenchError;
 use crate::load::LoadSpec;
 use crate::servers::BenchServerFleet;
-use crate::units::format_three_digits;
 use crate::wire::{LoadProtocol, LoadRequestOptions};
 
 /// With the load's keys, a string has 46 bytes.

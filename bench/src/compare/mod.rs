@@ -10,18 +10,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
+use steadfast_cli::api::units;
+use steadfast_cli::api::units::format_three_digits;
 
 use self::case::{BenchProtocolFamily, BenchmarkCase};
 use self::memory::KeyMemoryRow;
 use crate::error::BenchError;
 use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition};
 use crate::machine::ProcessUsage;
+use crate::numbers::{self, format_with_commas, sanitize_for_terminal};
 use crate::servers::{
     BenchScratchSpace, BenchServerFleet, BenchServerSpec, BenchedSystemKind, DiskSyncProbePercentiles,
     start_server_group,
 };
 use crate::target::LoadRoutingMode;
-use crate::units::{self, format_three_digits, format_with_commas, sanitize_for_terminal};
 use crate::wire::{LoadProtocol, LoadRequestOptions};
 
 pub(crate) mod case;
@@ -84,7 +86,7 @@ pub(crate) struct BenchCompareFlags {
     keys: u64,
 
     /// Value size in bytes
-    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = units::parse_value_size)]
+    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = numbers::parse_value_size)]
     value_size: usize,
 
     /// Also measure bytes per key, by writing twice this many strings and hashes; use a million or more
@@ -296,7 +298,7 @@ impl BenchComparisonSession<'_> {
                 return Ok(());
             }
             let (of, name) = (self.flags.rounds, &self.rows[row].servers);
-            let rate = format_with_commas(units::round_to_u64(measured.requests_per_second));
+            let rate = format_with_commas(numbers::round_to_u64(measured.requests_per_second));
             say(&format!("round {} of {of}: {} {name} {rate}/s", round + 1, case.name));
             self.rows[row].rounds.push(measured);
         }
@@ -394,19 +396,19 @@ impl ComparisonRow {
     }
 
     fn to_text(&self, width: usize) -> String {
-        let latency = |us: f64| units::format_latency(units::round_to_u64(us * 1e3));
+        let latency = |us: f64| units::format_latency(numbers::round_to_u64(us * 1e3));
         let syncs: Option<f64> = self.rounds.iter().map(|round| round.syncs).sum();
         let syncs = syncs.map(|_| format_three_digits(self.mean_per_response(|it| it.syncs.unwrap_or_default())));
         format!(
             "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %\n",
             self.load,
             self.servers,
-            format_with_commas(units::round_to_u64(self.median(|it| it.requests_per_second))),
+            format_with_commas(numbers::round_to_u64(self.median(|it| it.requests_per_second))),
             latency(self.median(|it| it.p50_us)),
             latency(self.median(|it| it.p99_us)),
             format!("{} us", format_three_digits(1e6 * self.mean_per_response(|it| it.cpu_s))),
             format!("{} us", format_three_digits(1e6 * self.mean_per_response(|it| it.busiest_cpu_s))),
-            units::format_bytes(self.mean_per_response(|it| it.written_bytes as f64)),
+            units::format_measured_size(self.mean_per_response(|it| it.written_bytes as f64)),
             syncs.unwrap_or_else(|| "-".to_owned()),
             100.0 * self.median(|it| it.generator),
         )
@@ -455,7 +457,7 @@ impl ComparisonReport {
 
     pub(crate) fn to_text(&self) -> String {
         let rounds = self.rows.iter().map(|row| row.rounds.len()).max().unwrap_or_default();
-        let latency = |us: f64| units::format_latency(units::round_to_u64(us * 1e3));
+        let latency = |us: f64| units::format_latency(numbers::round_to_u64(us * 1e3));
         let mut text = format!(
             "medians of {rounds} rounds of {} s; {} keys, values of {} bytes\n\
              the disk syncs 4 KiB in {} (p50), {} (p99)\n\n",
@@ -507,10 +509,10 @@ mod tests {
             requests_per_second,
             p50_us,
             p99_us: 10.0 * p50_us,
-            answers: units::round_to_u64(requests_per_second),
+            answers: numbers::round_to_u64(requests_per_second),
             cpu_s,
             busiest_cpu_s: 0.5,
-            written_bytes: 2048 * units::round_to_u64(requests_per_second),
+            written_bytes: 2048 * numbers::round_to_u64(requests_per_second),
             syncs: Some(requests_per_second / 20.0),
             generator: 0.25,
             machine_busy: 1.0,

@@ -9,12 +9,11 @@
 //!   pace      when requests are due; polling
 //! ```
 
-use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use mio::Token;
 use parking_lot::Mutex;
@@ -25,9 +24,9 @@ use crate::clock::{self, MILLISECOND, Nanos, SECOND};
 use crate::error::BenchError;
 use crate::keys::{KeyGenerator, SequentialKeys, ZipfSampler};
 use crate::machine::{self, MachineBusyIdleCpuTimes};
+use crate::numbers::{self, format_with_commas};
 use crate::tally::LoadTally;
 use crate::target::LoadTarget;
-use crate::units::{self, format_with_commas};
 use crate::wire::etcd_grpc::EtcdGrpcCodec;
 use crate::wire::{LoadProtocol, LoadRequestCodec, LoadRequestOptions};
 
@@ -162,7 +161,8 @@ impl LoadSpec {
             target.endpoints.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")
         );
         for (kind, failure) in &filled.tally.failures {
-            let (kind, example) = (units::sanitize_for_terminal(kind), units::sanitize_for_terminal(&failure.example));
+            let (kind, example) =
+                (numbers::sanitize_for_terminal(kind), numbers::sanitize_for_terminal(&failure.example));
             what += &format!("\n    {} x {kind}: {example}", format_with_commas(failure.count));
         }
         Err(BenchError::unavailable(what, "check that the servers are healthy, then try again"))
@@ -261,7 +261,7 @@ impl LoadSpec {
         let (first, threads) = (thread as u64, self.threads as u64);
         let part = LoadPacingSchedule {
             // Threads take turns in an open loop.
-            start: pace.start + pace.interval.map_or(0, |it| units::round_to_u64(it * thread as f64)),
+            start: pace.start + pace.interval.map_or(0, |it| numbers::round_to_u64(it * thread as f64)),
             interval: pace.interval.map(|interval| interval * self.threads as f64),
             remaining: pace.remaining / threads + u64::from(first < pace.remaining % threads),
             ..pace.clone()

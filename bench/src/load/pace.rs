@@ -21,7 +21,7 @@ use rustix::time::{
 };
 
 use crate::clock::{self, Nanos, SECOND};
-use crate::units;
+use crate::numbers;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LoadPacingSchedule {
@@ -42,7 +42,7 @@ impl LoadPacingSchedule {
     pub(crate) fn next_due(&self, now: Nanos) -> Nanos {
         match self.interval {
             None => now,
-            Some(interval) => self.start + units::round_to_u64(interval * self.taken as f64),
+            Some(interval) => self.start + numbers::round_to_u64(interval * self.taken as f64),
         }
     }
 
@@ -67,7 +67,8 @@ impl LoadPacingSchedule {
     pub(crate) fn overdue_count(&self, now: Nanos) -> u64 {
         // The division below may round up to a request that is due at the very end, and so is never sent.
         let Some(interval) = self.interval.filter(|_| !self.is_finished(now)) else { return 0 };
-        let due_before = |time: Nanos| units::round_to_u64((time.saturating_sub(self.start) as f64 / interval).ceil());
+        let due_before =
+            |time: Nanos| numbers::round_to_u64((time.saturating_sub(self.start) as f64 / interval).ceil());
         let due = due_before(now.min(self.end));
         due.saturating_sub(self.taken.max(due_before(self.measure_from))).min(self.remaining)
     }

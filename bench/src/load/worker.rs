@@ -12,6 +12,7 @@ use mio::event::Event;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use steadfast_cli::api::units;
 
 use super::client::LoadClient;
 use super::pace::{LoadPacingSchedule, SocketPoller, TIMER_TOKEN};
@@ -19,7 +20,6 @@ use crate::clock::{self, MILLISECOND, Nanos};
 use crate::keys::KeyGenerator;
 use crate::tally::LoadTally;
 use crate::target::LoadTarget;
-use crate::units;
 use crate::wire::{
     ExpectedLoadResponseKind, LoadRequestCodec, LoadRequestFailure, LoadResponseVerdict, MalformedResponse,
 };

@@ -10,13 +10,14 @@ use std::fmt::Write;
 use hdrhistogram::Histogram;
 use hdrhistogram::iterators::IterationValue;
 use serde::Serialize;
+use steadfast_cli::api::units;
+use steadfast_cli::api::units::format_three_digits;
 
-use crate::clock;
 use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition, TimeSeriesPoint};
-use crate::machine;
+use crate::numbers::{self, format_with_commas, sanitize_for_terminal};
 use crate::target::{LoadRoutingMode, LoadTarget};
-use crate::units::{self, format_three_digits, format_with_commas, sanitize_for_terminal};
 use crate::wire::LoadProtocol;
+use crate::{clock, machine};
 
 pub(crate) mod page;
 
@@ -122,9 +123,9 @@ impl ResponseSummary {
     }
 
     fn format_row(&self, name: &str) -> String {
-        let mut row = format!("{name:<7} {:>12}", format_with_commas(units::round_to_u64(self.per_second)));
+        let mut row = format!("{name:<7} {:>12}", format_with_commas(numbers::round_to_u64(self.per_second)));
         for quantile in &self.quantiles {
-            let text = units::format_latency(units::round_to_u64(quantile.us * 1e3));
+            let text = units::format_latency(numbers::round_to_u64(quantile.us * 1e3));
             write!(row, " {text:>9}").expect("a string takes all");
         }
         row + "\n"
@@ -232,7 +233,7 @@ impl ReportedLoadParameters {
         let pace = match self.rate {
             None => "as fast as possible".to_owned(),
             Some(rate) => {
-                format!("fixed rate of {} requests/s", format_with_commas(units::round_to_u64(rate)))
+                format!("fixed rate of {} requests/s", format_with_commas(numbers::round_to_u64(rate)))
             }
         };
         let depth = match self.depth {
@@ -273,11 +274,11 @@ pub(crate) fn format_progress_line(point: &TimeSeriesPoint, length: LoadStopCond
         LoadStopCondition::Time(time) => format!(" of {} s", format_three_digits(time.as_secs_f64())),
         LoadStopCondition::Requests(_) => " s".to_owned(),
     };
-    let latency = |us: f64| units::format_latency(units::round_to_u64(us * 1e3));
+    let latency = |us: f64| units::format_latency(numbers::round_to_u64(us * 1e3));
     format!(
         "{:.1}{whole}   {} requests/s   p50 {}   p99 {}   {} failed",
         point.at_s,
-        format_with_commas(units::round_to_u64(point.requests_per_second)),
+        format_with_commas(numbers::round_to_u64(point.requests_per_second)),
         latency(point.p50_us),
         latency(point.p99_us),
         format_with_commas(point.failed),

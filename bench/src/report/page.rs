@@ -1,10 +1,11 @@
 //! The report as one self-contained HTML page, with SVG line plots.
 
+use steadfast_cli::api::units;
 use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, render_section};
 
 use super::{LoadReport, ResponseSummary};
 use crate::load::TimeSeriesPoint;
-use crate::units::{self, format_with_commas};
+use crate::numbers::{self, format_with_commas};
 
 const STYLE: &str = "\
 .big { display: flex; flex-wrap: wrap; gap: 40px; margin: 24px 0; color: var(--soft); }
@@ -19,7 +20,7 @@ type PlotSeries = (&'static str, Vec<(f64, f64)>);
 pub(crate) fn render_html_page(report: &LoadReport) -> String {
     let asked = escape_html(&report.load.to_text()).replace('\n', "<br>");
     let facts = [
-        (format_with_commas(units::round_to_u64(report.all.per_second)), "requests/s"),
+        (format_with_commas(numbers::round_to_u64(report.all.per_second)), "requests/s"),
         (format_latency_at_quantile(&report.all, 0.5), "p50"),
         (format_latency_at_quantile(&report.all, 0.99), "p99"),
         (format_with_commas(report.failed_count()), "failed"),
@@ -44,7 +45,7 @@ pub(crate) fn render_html_page(report: &LoadReport) -> String {
 
 fn format_latency_at_quantile(latencies: &ResponseSummary, wanted: f64) -> String {
     let found = latencies.quantiles.iter().find(|it| it.quantile.total_cmp(&wanted).is_eq());
-    found.map_or_else(String::new, |it| units::format_latency(units::round_to_u64(it.us * 1e3)))
+    found.map_or_else(String::new, |it| units::format_latency(numbers::round_to_u64(it.us * 1e3)))
 }
 
 fn render_failures(report: &LoadReport) -> String {
@@ -65,7 +66,7 @@ fn render_time_plots(points: &[TimeSeriesPoint]) -> String {
     let series = |value: fn(&TimeSeriesPoint) -> f64| points.iter().map(|it| (it.at_s, value(it))).collect();
     let time = PlotAxis::seconds(0.0..last.at_s);
     let most = points.iter().map(|it| it.requests_per_second).fold(0.0, f64::max);
-    let rate = PlotAxis::linear(most, |at| format_with_commas(units::round_to_u64(at)));
+    let rate = PlotAxis::linear(most, |at| format_with_commas(numbers::round_to_u64(at)));
     let mut rates = Plot::new(time.clone(), rate, PLOT_HEIGHT);
     rates.draw_line("all", points.iter().map(|it| Some((it.at_s, it.requests_per_second))));
     let latencies = [
@@ -112,9 +113,9 @@ fn render_latency_table(report: &LoadReport) -> String {
     let rows = [("reads", &report.reads), ("writes", &report.writes), ("all", &report.all)];
     let rows = rows.into_iter().filter(|(_, it)| 0 < it.count).map(|(name, latencies)| {
         let cells = latencies.quantiles.iter();
-        let cells = cells.map(|it| format!("<td>{}", units::format_latency(units::round_to_u64(it.us * 1e3))));
+        let cells = cells.map(|it| format!("<td>{}", units::format_latency(numbers::round_to_u64(it.us * 1e3))));
         let (count, rate) =
-            (format_with_commas(latencies.count), format_with_commas(units::round_to_u64(latencies.per_second)));
+            (format_with_commas(latencies.count), format_with_commas(numbers::round_to_u64(latencies.per_second)));
         format!("<tr><td>{name}<td>{count}<td>{rate}{}\n", cells.collect::<String>())
     });
     let rows: String = rows.collect();

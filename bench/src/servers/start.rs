@@ -13,8 +13,8 @@ use super::process::{BenchServerProcess, die_with_parent_command, steadfast_comm
 use super::site::BenchScratchSpace;
 use super::spec::{BenchServerSpec, BenchedSystemKind};
 use crate::error::BenchError;
+use crate::numbers;
 use crate::target::{LoadRoutingMode, ServerEndpoint, load_tls_config};
-use crate::units;
 use crate::wire::LoadProtocol;
 
 pub(crate) fn start_server_group(
@@ -129,7 +129,7 @@ fn check_preferred_leaders_lead(node: &ServerEndpoint, shards: u32) -> Result<()
 /// Runs a CLI command. `connect`: the flags that select the cluster.
 fn run_cli(program: &Path, connect: &[String], words: &[&str]) -> Result<(), BenchError> {
     let failed = |why: &str| {
-        let what = format!("`steadfast {}` failed: {}", words.join(" "), units::sanitize_for_terminal(why));
+        let what = format!("`steadfast {}` failed: {}", words.join(" "), numbers::sanitize_for_terminal(why));
         BenchError::unexpected(what, "check that `steadfast dev` works, then try again")
     };
     let output = steadfast_command(program).args(words).args(connect).output();

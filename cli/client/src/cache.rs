@@ -9,7 +9,7 @@ use reqwest::Method;
 use super::answer::{header_number, header_text};
 use super::kv::{Condition, Read, parse_read_response};
 use super::{ApiRequest, Client, ClientError, append_query_parameter};
-use crate::api::duration::{duration_to_ms, format_ms};
+use crate::api::units::{duration_to_ms, format_ms};
 use crate::api::{header, key};
 
 /// How long other callers wait for the one that computes the value.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use reqwest::Method;
 use serde::Serialize;
 
-use crate::api::duration::format_ms;
+use crate::api::units::format_ms;
 use crate::api::{READ_TIMEOUT_DEFAULT, WRITE_TIMEOUT_DEFAULT, bulk, command, incr, key, many, prefix, txn, watch};
 
 /// The routes about keys.

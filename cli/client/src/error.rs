@@ -6,8 +6,8 @@ use reqwest::header::HeaderMap;
 
 use super::tls::TlsError;
 use super::token::TokenError;
-use crate::api::duration::NoDuration;
 use crate::api::problem::{Outcome, Problem, code};
+use crate::api::units::NoDuration;
 use crate::exit::Exit;
 
 /// Why a call has no answer.

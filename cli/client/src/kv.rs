@@ -8,10 +8,10 @@ use reqwest::{Method, StatusCode};
 
 use super::answer::{header_number, header_text};
 use super::{ApiRequest, ApiResponse, Client, ClientError, append_query_parameter};
-use crate::api::duration::{duration_to_ms, format_ms};
 use crate::api::problem::code;
 use crate::api::session::SequentialKey;
 use crate::api::ttl::Ttl;
+use crate::api::units::{duration_to_ms, format_ms};
 use crate::api::{header, key};
 
 /// What a read found, and the response metadata.

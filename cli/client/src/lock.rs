@@ -26,9 +26,9 @@ use super::claims::Turn;
 use super::idempotency::{RETRY_PAUSE, RequestOrder};
 use super::session::Session;
 use super::{ApiRequest, Client, ClientError, append_query_parameter};
-use crate::api::duration::{duration_to_ms, format_ms};
 use crate::api::problem::{Outcome, code};
 use crate::api::session::{Fence, LOCKS_PATH, ListedLock, LockGrant, LockView, LocksView, lock_path};
+use crate::api::units::{duration_to_ms, format_ms};
 
 /// How long each long poll of a lock waits, and so how long a node that hangs can hide a change.
 const POLL_WAIT: Duration = Duration::from_secs(5);

@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::idempotency::RETRY_PAUSE;
 use super::{ApiRequest, Client, ClientError};
-use crate::api::duration::{duration_to_ms, format_ms};
 use crate::api::problem::code;
 use crate::api::session::{SESSIONS_PATH, SessionView, SessionsView};
+use crate::api::units::{duration_to_ms, format_ms};
 
 /// A session is kept alive this often per TTL, and each attempt gets as long.
 const KEEP_ALIVES_PER_TTL: u32 = 5;

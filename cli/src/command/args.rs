@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use super::error::CliError;
-use crate::api::duration::parse_ms;
+use crate::api::units::parse_ms;
 
 pub(super) fn parse_key(key: OsString) -> Result<Vec<u8>, CliError> {
     if key.is_empty() {

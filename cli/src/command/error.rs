@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::advice;
-use crate::api::duration::{duration_to_ms, format_ms};
+use crate::api::units::{duration_to_ms, format_ms};
 use crate::client::ClientError;
 use crate::client::tls::TlsError;
 use crate::client::token::TokenError;

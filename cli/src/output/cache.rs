@@ -7,8 +7,8 @@ use serde::Serialize;
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
 use crate::api::cache::{CacheView, Rank, TopKey, TopKeys};
-use crate::api::duration::format_ms;
 use crate::api::namespace::{NamespaceStats, NamespacesView};
+use crate::api::units::{format_exact_size, format_ms};
 
 const MIB: f64 = (1 << 20) as f64;
 
@@ -154,13 +154,6 @@ pub(super) fn namespace_table(view: &NamespacesView, style: TerminalStyle) -> St
 
 pub(super) fn namespace_names_as_lines(view: &NamespacesView) -> Vec<u8> {
     view.namespaces.keys().flat_map(|name| [name.as_bytes(), b"\n"].concat()).collect()
-}
-
-/// Writes a size in the largest unit that loses nothing.
-fn format_exact_size(bytes: u64) -> String {
-    let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
-    let (shift, unit) = units.find(|(shift, _)| *shift <= bytes.trailing_zeros()).unwrap_or((0, "B"));
-    format!("{}{unit}", bytes >> shift)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
 use crate::api::membership::{Already, Kind, Operation, Plan, PlannedChange, PlannedMemory, State};
-use crate::api::units::{format_count, format_size, format_utc};
+use crate::api::units::{format_count, format_elapsed, format_size, format_utc};
 use crate::client::membership::Change;
 use crate::exit::Exit;
 
@@ -58,7 +58,7 @@ impl MembershipCliOutput {
                 let moves = operation.kind != Kind::Drain && 0 < operation.changes_made;
                 let took = operation_duration(operation).filter(|_| moves);
                 let changes = format_count(operation.changes_made as usize, "change");
-                let took = took.map(|took| format!(" ({changes} in {})", format_duration(took)));
+                let took = took.map(|took| format!(" ({changes} in {})", format_elapsed(took)));
                 writeln!(out, "{}{}", operation.describe_state(), took.unwrap_or_default())
             }
             Self::History(operations) if operations.is_empty() => {
@@ -232,7 +232,7 @@ fn describe_moveless_change(change: &Change) -> &'static str {
 
 fn operation_history_table(operations: &[Operation], style: TerminalStyle) -> String {
     let row = |it: &Operation| {
-        let took = operation_duration(it).map(format_duration);
+        let took = operation_duration(it).map(format_elapsed);
         vec![
             it.id.to_string(),
             it.title(),
@@ -257,11 +257,4 @@ fn operation_history_table(operations: &[Operation], style: TerminalStyle) -> St
 fn operation_duration(operation: &Operation) -> Option<Duration> {
     let ended_ms = operation.ended_ms?;
     Some(Duration::from_millis(ended_ms.saturating_sub(operation.begun_ms)))
-}
-
-fn format_duration(time: Duration) -> String {
-    match time.as_secs() {
-        0..60 => format!("{:.1}s", time.as_secs_f64()),
-        s => format!("{}m{:02}s", s / 60, s % 60),
-    }
 }

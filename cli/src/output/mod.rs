@@ -13,10 +13,10 @@ use self::membership::MembershipCliOutput;
 use self::offline_export::OfflineExportSummary;
 use self::style::{OutputFormat, TerminalStyle};
 use crate::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
-use crate::api::duration::{duration_to_ms, format_ms};
 use crate::api::health::{ClusterHealthVerdict, ClusterReport, ClusterWaitGoal, ShardSummary};
 use crate::api::membership::FinishedUpgrade;
 use crate::api::namespace::NamespacesView;
+use crate::api::units::{duration_to_ms, format_ms};
 use crate::client::kv::{Deleted, Read, Stored};
 use crate::exit::Exit;
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
-use crate::api::units::format_utc;
+use crate::api::units::{format_age, format_utc};
 use crate::exit::Exit;
 
 /// The summary of an export that read data directories instead of a running cluster.
@@ -171,16 +171,5 @@ impl OfflineExportSummary {
         let header = ["SHARD", "FROM", "KEYS", "UP TO ENTRY", "UNCOMMITTED", "LAST WRITE (UTC)", "AGE"];
         let numbers = ["KEYS", "UP TO ENTRY", "UNCOMMITTED"];
         table_fitted_to_width(&header, self.shards.iter().map(row).collect(), &numbers, style)
-    }
-}
-
-/// Writes an age in its two largest units.
-fn format_age(age: Duration) -> String {
-    let s = age.as_secs();
-    match s {
-        0..60 => format!("{s}s"),
-        60..3_600 => format!("{}m{:02}s", s / 60, s % 60),
-        3_600..86_400 => format!("{}h{:02}m", s / 3_600, s / 60 % 60),
-        _ => format!("{}d{:02}h", s / 86_400, s / 3_600 % 24),
     }
 }

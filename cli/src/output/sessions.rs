@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use super::escape::escape_line;
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
-use crate::api::duration::format_ms;
 use crate::api::session::{ClaimView, ListedLock, LockView, SHARED_PERMITS, SequentialKey, SessionView};
+use crate::api::units::format_ms;
 
 #[derive(Clone, Debug)]
 pub enum SessionOutput {

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
+use crate::api::units::format_largest_unit;
 use crate::api::users::{GrantView, NewToken, TokenView, UserView, UsersView};
 
 #[derive(Clone, Debug)]
@@ -81,13 +82,9 @@ fn format_login_methods(user: &UserView) -> String {
 }
 
 fn format_token_name_and_expiry(token: &TokenView) -> String {
-    const UNITS_MS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     match (&token.name, token.expires_in_ms) {
         (name, None) => format!("token {name}"),
         (name, Some(0)) => format!("token {name} (expired)"),
-        (name, Some(ms)) => {
-            let (unit_ms, unit) = UNITS_MS.into_iter().find(|it| it.0 <= ms).unwrap_or((1, "ms"));
-            format!("token {name} ({}{unit} left)", ms / unit_ms)
-        }
+        (name, Some(ms)) => format!("token {name} ({} left)", format_largest_unit(ms)),
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use steadfast_cli::api::duration::parse_ms;
+use steadfast_cli::api::units::parse_ms;
 use steadfast_cli::client::token::Token;
 use steadfast_cli::command::GlobalCliOptions;
 use steadfast_cli::exit::Exit;

@@ -8,7 +8,7 @@ use rustix::process::{Resource, getrlimit};
 use steadfast_client::api::diagnostics::{
     Diagnostics, DiskFacts, FileFacts, MachineFacts, MemoryFacts, PeerRoundTrip, SyncLatency, TimerSettings,
 };
-use steadfast_client::api::duration::duration_to_ms;
+use steadfast_client::api::units::duration_to_ms;
 use steadfast_service::Node;
 use steadfast_service::status::diagnostics::MeasuredRoundTrip;
 use steadfast_state::entry::eviction::EvictionPolicy;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::duration::format_ms;
+use super::units::format_ms;
 
 /// How long a key lives; `None`: until it is deleted.
 ///

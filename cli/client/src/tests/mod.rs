@@ -389,7 +389,7 @@ fn all_client_errors_convert_and_give_advice() {
         match how {
             0 => drop(Client::new(&["x".to_owned()], None)?),
             1 => drop(token::Token::read(std::path::Path::new("/nowhere"))?),
-            _ => drop(api::duration::parse_ms("soon")?),
+            _ => drop(api::units::parse_ms("soon")?),
         }
         Ok(())
     }

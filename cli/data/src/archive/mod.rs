@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use steadfast_backup::format::BackupSummary;
 use steadfast_cli::command::tool::find_tool_executable;
-use steadfast_client::api::duration::parse_ms;
+use steadfast_client::api::units::parse_ms;
 use tempfile::TempDir;
 
 use self::name::ArchivedName;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::Path;
 
 use steadfast_cli::command::CliError;
-use steadfast_client::api::duration::parse_ms;
+use steadfast_client::api::units::parse_ms;
 use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::compose::compose;

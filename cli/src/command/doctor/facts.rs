@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::api::cluster::{ClusterView, NodesView};
-use crate::api::duration::duration_to_ms;
 use crate::api::health::{ClusterReport, HealthFacts, MissingDiagnostics, NodeFacts};
+use crate::api::units::duration_to_ms;
 use crate::api::users::UsersView;
 use crate::client::{Client, ClientError};
 use crate::command::cluster::survey_settled_cluster;

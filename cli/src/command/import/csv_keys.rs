@@ -9,7 +9,7 @@ use csv::{ByteRecord, Reader, ReaderBuilder};
 
 use super::error::{ImportParseError, LINE_BYTES_MAX};
 use crate::api::bulk::Line;
-use crate::api::duration::parse_ms;
+use crate::api::units::parse_ms;
 
 const DELIMITERS: &[u8] = b",;\t";
 /// How many rows of a CSV file are looked at to detect its dialect.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::error::{ImportParseError, LINE_BYTES_MAX};
 use crate::api::bulk::Line;
-use crate::api::duration::parse_ms;
+use crate::api::units::parse_ms;
 
 /// Fewest bytes that are read at a time.
 const BLOCK_BYTES: usize = 64 << 10;

@@ -12,7 +12,7 @@ use steadfast_io::transport::token::ClusterToken;
 use steadfast_sys::net::PeerAddress;
 
 use super::error::ConfigError;
-use super::units::{IntegerSetting, Switch};
+use super::values::{IntegerSetting, Switch};
 use crate::telemetry::LogFormat;
 
 /// Maximum threads. Each uses a few of the node's reserved file descriptors.

@@ -18,7 +18,7 @@ pub use self::keys::unknown_variable_warnings;
 pub use self::layer::{HELP, ServerFlags};
 pub use self::settings::ValidatedConfig;
 use self::settings::{ConfigLayer, Sources};
-pub(crate) use self::units::ByteSizeSetting;
+pub(crate) use self::values::ByteSizeSetting;
 use crate::telemetry::LogFormat;
 
 mod check;
@@ -28,7 +28,7 @@ mod error;
 mod keys;
 mod layer;
 mod settings;
-mod units;
+mod values;
 
 impl ValidatedConfig {
     /// Puts the settings together and checks them.

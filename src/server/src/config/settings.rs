@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
-use steadfast_client::api::duration::duration_to_ms;
+use steadfast_client::api::units::duration_to_ms;
 use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
 use steadfast_sys::net::PeerAddress;
 
 use super::check::{Given, ThreadCount, TokenFile, read_token_file};
 use super::effective::EffectiveValue;
 use super::error::ConfigError;
-use super::units::{ByteSizeSetting, IntegerSetting, Switch, deserialize_list};
+use super::values::{ByteSizeSetting, IntegerSetting, Switch, deserialize_list};
 use crate::memory::default_memory_max;
 use crate::telemetry::LogFormat;
 

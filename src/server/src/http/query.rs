@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use bytes::Bytes;
-use steadfast_client::api::duration;
 use steadfast_client::api::key::{from_key64, percent_decode};
 use steadfast_client::api::problem::Problem;
+use steadfast_client::api::units;
 use steadfast_codec::limits;
 use steadfast_codec::types::Database;
 use steadfast_state::commands::args::parse_db;
@@ -213,7 +213,7 @@ impl<'a> QueryParams<'a> {
     pub(super) fn timeout(&self, default: Duration) -> Result<Duration, Box<Problem>> {
         let Some(text) = self.get(QueryParam::Timeout) else { return Ok(default) };
         let refuse = |detail: String| ErrorCode::BadTimeout.with_detail(detail);
-        let timeout = duration::parse_ms(text).map_err(|error| refuse(error.to_string()))?;
+        let timeout = units::parse_ms(text).map_err(|error| refuse(error.to_string()))?;
         let timeout = Duration::from_millis(timeout);
         if timeout.is_zero() || limits::TIMEOUT_MAX < timeout {
             let max_s = limits::TIMEOUT_MAX.as_secs();

@@ -5,12 +5,12 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use steadfast_client::api::duration;
 use steadfast_client::api::key::percent_decode;
 use steadfast_client::api::problem::Problem;
 use steadfast_client::api::session::{
     ClaimView, ListedLock, LockGrant, LockView, LocksView, SESSIONS_PATH, SHARED_PERMITS, SessionView, SessionsView,
 };
+use steadfast_client::api::units;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_service::Node;
@@ -35,7 +35,7 @@ const _: () = assert!(SHARED_PERMITS == limits::LOCK_HOLDERS_MAX);
 pub(super) async fn open(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
     let (query, timeout) = parse_query(&request, &[QueryParam::Ttl])?;
     let refuse = |detail: String| ErrorCode::BadTtl.with_hint(detail, "ttl=10s");
-    let ttl_ms = duration::parse_ms(query.get(QueryParam::Ttl).unwrap_or(TTL_DEFAULT));
+    let ttl_ms = units::parse_ms(query.get(QueryParam::Ttl).unwrap_or(TTL_DEFAULT));
     let ttl = SessionTtl::from_ms(ttl_ms.map_err(|it| refuse(it.to_string()))?).map_err(|it| refuse(it.to_string()))?;
     let session = app.node.sessions().open(ttl, Instant::now() + timeout).await.map_err(write_problem(app))?;
     Ok(json_response(StatusCode::CREATED, &session_view(session)))

@@ -22,7 +22,7 @@ use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
-use steadfast_client::api::duration::duration_to_ms;
+use steadfast_client::api::units::duration_to_ms;
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, Key};
 use steadfast_service::admin::follow::FollowRequest;

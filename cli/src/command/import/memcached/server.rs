@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::connection::{MemcachedSourceConnection, quote_reply, server_io_error, unexpected_reply_error};
 use super::key_list::{ListedMemcachedKey, MemcachedKeyList};
 use crate::api::bulk::Line;
-use crate::api::duration::duration_to_ms;
+use crate::api::units::duration_to_ms;
 use crate::command::error::CliError;
 use crate::command::import::limits::{TTL_MS_MAX, VALUE_BYTES_MAX};
 use crate::memcached_text::{MemcachedValueHeader, parse_number};

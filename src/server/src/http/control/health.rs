@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
-use steadfast_client::api::duration::duration_to_ms;
 use steadfast_client::api::health::{
     Finding, FollowedSource, HealthFacts, NodeFacts, NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
 };
+use steadfast_client::api::units::duration_to_ms;
 use steadfast_cluster::status::health::{ClusterConditions, TableSizes};
 use steadfast_codec::CollectMap;
 use steadfast_codec::limits::USER_SESSIONS_BYTES_MAX;

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, Uri};
 use bytes::Bytes;
 use steadfast_client::api::key::{self, from_key64, needs_key64, percent_decode, to_key64};
 use steadfast_client::api::problem::Problem;
-use steadfast_client::api::{duration, header};
+use steadfast_client::api::{header, units};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
@@ -96,7 +96,7 @@ pub(in crate::http) fn parse_wait(text: &str, consistency: ReadConsistency) -> R
     if consistency != ReadConsistency::Linearizable {
         return Err(bad_wait_error("only a linearizable read can wait".to_owned()));
     }
-    let ms = duration::parse_ms(text).map_err(|error| bad_wait_error(error.to_string()))?;
+    let ms = units::parse_ms(text).map_err(|error| bad_wait_error(error.to_string()))?;
     let longest = Duration::from_millis(ms);
     if longest.is_zero() || limits::KEY_WAIT_MAX < longest {
         let max_s = limits::KEY_WAIT_MAX.as_secs();
@@ -116,7 +116,7 @@ fn parse_fill_lease_durations(
 ) -> Result<Option<FillPolicy>, Box<Problem>> {
     let of = |name: QueryParam| -> Result<Option<Duration>, Box<Problem>> {
         let Some(text) = query.get(name) else { return Ok(None) };
-        let ms = duration::parse_ms(text).map_err(|error| bad_lease_error(format!("{}: {error}", name.as_str())))?;
+        let ms = units::parse_ms(text).map_err(|error| bad_lease_error(format!("{}: {error}", name.as_str())))?;
         Ok(Some(Duration::from_millis(ms)))
     };
     let lease = of(QueryParam::Lease)?;
@@ -230,7 +230,7 @@ fn bad_min_revision_error(detail: String) -> Box<Problem> {
 }
 
 fn parse_max_staleness(text: &str) -> Result<Duration, Box<Problem>> {
-    match duration::parse_ms(text).map_err(|error| bad_staleness_error(error.to_string()))? {
+    match units::parse_ms(text).map_err(|error| bad_staleness_error(error.to_string()))? {
         0 => Err(bad_staleness_error("max_staleness must be at least 1ms".to_owned())),
         ms => Ok(Duration::from_millis(ms)),
     }
@@ -242,7 +242,7 @@ fn bad_staleness_error(detail: String) -> Box<Problem> {
 
 pub(in crate::http) fn parse_ttl(text: &str) -> Result<TtlMs, Box<Problem>> {
     let refuse = |detail: String| ErrorCode::BadTtl.with_hint(detail, "ttl=500ms or ttl=60s");
-    match duration::parse_ms(text).map_err(|error| refuse(error.to_string()))? {
+    match units::parse_ms(text).map_err(|error| refuse(error.to_string()))? {
         ms @ 1..=limits::TTL_MS_MAX => Ok(TtlMs(ms)),
         _ => Err(refuse(format!("ttl={text} is not between 1ms and a hundred years"))),
     }

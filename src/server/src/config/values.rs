@@ -5,8 +5,9 @@ use std::marker::PhantomData;
 use std::str::FromStr;
 
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
+use steadfast_client::api::units::parse_size;
 
-/// A number of bytes, in the units of Redis or Kubernetes: `4096`, `512MiB`, `512Mi`, `512mb`, `1.5GB`, `2G`.
+/// A number of bytes, as [`parse_size`] reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ByteSizeSetting(pub(crate) u64);
 
@@ -55,32 +56,7 @@ impl FromStr for ByteSizeSetting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = || format!("\"{text}\" is not a size; use bytes or KiB, MiB, GiB, TiB, such as 512MiB");
-        let (number, unit) = text.split_at(text.bytes().take_while(|it| it.is_ascii_digit() || *it == b'.').count());
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-        let unit_bytes = unit_bytes(unit).filter(|bytes| 1 < *bytes || whole == number);
-        let bytes = unit_bytes.and_then(|unit_bytes| {
-            let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-            let part = fraction.parse::<u128>().ok()?.checked_mul(unit_bytes.into())? / scale;
-            whole.parse::<u64>().ok()?.checked_mul(unit_bytes)?.checked_add(part.try_into().ok()?)
-        });
-        bytes.map(Self).ok_or_else(refuse)
-    }
-}
-
-/// Returns the bytes of a unit. In Redis and Kubernetes alike, a lone letter is a power of 1,000. In Redis `mb` is a
-/// power of 1,024, as `Mi` is in Kubernetes.
-fn unit_bytes(unit: &str) -> Option<u64> {
-    let unit = unit.strip_prefix(' ').filter(|unit| !unit.is_empty()).unwrap_or(unit).to_ascii_lowercase();
-    if ["", "b"].contains(&&*unit) {
-        return Some(1);
-    }
-    let (letter, rest) = unit.split_at_checked(1)?;
-    let (_, power) = ["k", "m", "g", "t"].into_iter().zip(1..).find(|(known, _)| *known == letter)?;
-    match rest {
-        "" => Some(1_000_u64.pow(power)),
-        "b" | "i" | "ib" => Some(1_024_u64.pow(power)),
-        _ => None,
+        parse_size(text).map(Self)
     }
 }
 
