@@ -20,9 +20,6 @@ use steadfast_dev::{self as dev, certs};
 use steadfast_server::{IS_UNOPTIMISED, config, memory, process, telemetry};
 
 mod help;
-#[cfg(test)]
-#[path = "../tests/reference/mod.rs"]
-mod reference;
 mod suggestions;
 mod tools;
 
@@ -297,7 +294,7 @@ mod tests {
     #[test]
     fn the_reference_lists_every_cli_command() {
         let tools = tools::TOOLS.iter().map(tools::ExternalTool::stub_clap_subcommand);
-        reference::assert_doc_table_matches(
+        steadfast_testkit::reference::assert_doc_table_matches(
             "cli.md",
             "Commands",
             command_table_rows(&MainCliArgs::command().subcommands(tools), ""),

@@ -59,8 +59,6 @@ mod peers;
 mod pressure;
 mod process;
 mod redis;
-#[path = "../reference/mod.rs"]
-mod reference;
 mod scripts;
 mod scrub;
 mod segments;

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use redis_protocol::resp2::decode::decode;
-use redis_protocol::resp2::types::OwnedFrame;
+use bytes::BytesMut;
 use rustix::process::{Pid, Signal, kill_process};
+use steadfast_testkit::resp::{RespReader, RespValue};
 
 use super::dev::DevProcess;
 use super::eventually;
@@ -23,7 +23,8 @@ use super::process::{PROGRAM, free_address};
 /// A connection. Replies are texts: `OK`, `1`, `[a, nil]`, `error ...`.
 pub(crate) struct RedisTextClient {
     stream: TcpStream,
-    received: Vec<u8>,
+    received: BytesMut,
+    reader: RespReader,
 }
 
 impl RedisTextClient {
@@ -31,7 +32,7 @@ impl RedisTextClient {
         let stream = TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let stream = stream.expect("it listens");
         stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a time");
-        Self { stream, received: Vec::new() }
+        Self { stream, received: BytesMut::new(), reader: RespReader::default() }
     }
 
     pub(crate) fn set_reply_timeout(&self, timeout: Duration) {
@@ -53,33 +54,15 @@ impl RedisTextClient {
 
     /// Reads a reply without keeping it, in time that is linear in its size. `None`: the connection has ended first.
     pub(crate) fn skip_reply(&mut self) -> Option<()> {
-        let mut frames_left = 1;
-        while 0 < frames_left {
-            let end = loop {
-                match self.received.iter().position(|byte| *byte == b'\n') {
-                    Some(end) => break end,
-                    None => self.receive_unless_closed()?,
-                }
-            };
-            let line: Vec<_> = self.received.drain(..=end).collect();
-            // A null has a negative length.
-            let length = String::from_utf8_lossy(&line[1..]).trim_end().parse::<usize>().ok();
-            frames_left = frames_left - 1 + length.filter(|_| line[0] == b'*').unwrap_or(0);
-            let mut bytes_left = length.filter(|_| line[0] == b'$').map_or(0, |length| length + 2);
-            while self.received.len() < bytes_left {
-                bytes_left -= self.received.len();
-                self.received.clear();
-                self.receive_unless_closed()?;
-            }
-            self.received.drain(..bytes_left);
+        while self.reader.skip(&mut self.received).is_none() {
+            self.receive_unless_closed()?;
         }
         Some(())
     }
 
-    pub(crate) fn read_frame(&mut self) -> OwnedFrame {
+    pub(crate) fn read_frame(&mut self) -> RespValue {
         loop {
-            if let Some((frame, length)) = decode(&self.received).expect("a reply") {
-                self.received.drain(..length);
+            if let Some(frame) = self.reader.read(&mut self.received) {
                 return frame;
             }
             self.receive();
@@ -100,15 +83,15 @@ impl RedisTextClient {
     }
 }
 
-fn frame_to_text(frame: OwnedFrame) -> String {
+fn frame_to_text(frame: RespValue) -> String {
     match frame {
-        OwnedFrame::SimpleString(bytes) | OwnedFrame::BulkString(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        OwnedFrame::Error(text) => format!("error {text}"),
-        OwnedFrame::Integer(number) => number.to_string(),
-        OwnedFrame::Array(items) => {
+        RespValue::Text(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        RespValue::Error(text) => format!("error {text}"),
+        RespValue::Integer(number) => number.to_string(),
+        RespValue::List(items) | RespValue::Push(items) => {
             format!("[{}]", items.into_iter().map(frame_to_text).collect::<Vec<_>>().join(", "))
         }
-        OwnedFrame::Null => "nil".to_owned(),
+        RespValue::Nil => "nil".to_owned(),
     }
 }
 

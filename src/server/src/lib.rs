@@ -16,9 +16,6 @@ mod memcached;
 pub mod memory;
 mod ports;
 pub mod process;
-#[cfg(test)]
-#[path = "../../../tests/reference/mod.rs"]
-mod reference;
 mod resp;
 #[cfg(feature = "simulation")]
 pub mod simulated;

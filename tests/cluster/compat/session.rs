@@ -8,8 +8,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use redis_protocol::resp2::types::OwnedFrame;
 use serde_json::Value;
+use steadfast_testkit::resp::{RespValue, encode_command};
 
 use super::releases::{PastRelease, run_checked};
 use crate::http::{TestHttpClient, TestHttpResponse};
@@ -141,13 +141,9 @@ impl CompatClient {
     }
 
     pub(super) fn send_redis(&mut self, words: &[&str]) {
-        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            bytes.extend(format!("${}\r\n", word.chars().count()).bytes());
-            bytes.extend(word.chars().map(|c| u8::try_from(c).expect("Latin-1")));
-            bytes.extend(b"\r\n");
-        }
-        self.redis_client().send(&bytes);
+        let to_latin1 = |word: &&str| word.chars().map(|c| u8::try_from(c).expect("Latin-1")).collect();
+        let words: Vec<Vec<u8>> = words.iter().map(to_latin1).collect();
+        self.redis_client().send(&encode_command(&words));
     }
 
     /// Reads a whole reply. It is an error if any part of it is one.
@@ -160,13 +156,13 @@ impl CompatClient {
     }
 }
 
-fn frame_to_json(frame: OwnedFrame) -> Result<Value, String> {
+fn frame_to_json(frame: RespValue) -> Result<Value, String> {
     match frame {
-        OwnedFrame::SimpleString(bytes) | OwnedFrame::BulkString(bytes) => Ok(decode_latin1(&bytes).into()),
-        OwnedFrame::Error(text) => Err(text),
-        OwnedFrame::Integer(number) => Ok(number.into()),
-        OwnedFrame::Array(items) => items.into_iter().map(frame_to_json).collect(),
-        OwnedFrame::Null => Ok(Value::Null),
+        RespValue::Text(bytes) => Ok(decode_latin1(&bytes).into()),
+        RespValue::Error(text) => Err(text),
+        RespValue::Integer(number) => Ok(number.into()),
+        RespValue::List(items) | RespValue::Push(items) => items.into_iter().map(frame_to_json).collect(),
+        RespValue::Nil => Ok(Value::Null),
     }
 }
 

@@ -1,10 +1,11 @@
 //! Generates the reference of metrics from what a node exposes.
 
+use steadfast_testkit::reference::assert_doc_table_matches;
+
 use super::example::read_page;
 use crate::eventually;
 use crate::harness::{ProcessCluster, SMALL};
 use crate::redis::{RedisTextClient, open_redis_ports};
-use crate::reference::assert_doc_table_matches;
 
 /// Returns a row for each exposed metric: name, kind, labels, help.
 fn metric_rows(exposed: &str) -> impl Iterator<Item = [String; 4]> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
+use steadfast_testkit::resp::encode_command;
 
 use super::commands::{Amplifier, Words, words};
 use crate::http::TestHttpClient;
@@ -31,8 +32,7 @@ pub(super) struct Ports {
 }
 
 fn encode(commands: &[Words]) -> String {
-    let word = |word: &String| format!("${}\r\n{word}\r\n", word.len());
-    commands.iter().map(|words| format!("*{}\r\n{}", words.len(), words.iter().map(word).collect::<String>())).collect()
+    commands.iter().map(|words| String::from_utf8(encode_command(words)).expect("the words are text")).collect()
 }
 
 /// Sends a pipeline, and reads its replies. Each may be a refusal.

@@ -10,8 +10,7 @@ use steadfast_codec::types::{Database, ReleaseVersion};
 use steadfast_state::commands::{CommandHandler, CommandSpec, KeySpec, OPERATIONS, validate_call_within};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::permissions::AclCategory;
-
-use super::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
+use steadfast_testkit::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
 
 pub(super) type Words = Vec<String>;
 

@@ -7,8 +7,6 @@ mod cgroup;
 mod clients;
 mod commands;
 mod neighbours;
-#[path = "../../simulation/src/draw/synopsis.rs"]
-mod synopsis;
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -13,13 +13,10 @@ use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::{BatchExecutionContext, Predicate, WriteRequest};
 use steadfast_state::permissions::AclCategory;
+use steadfast_testkit::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
 use tokio::time::sleep;
 
-use self::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
 use super::deadline;
-
-#[path = "../../../../tests/simulation/src/draw/synopsis.rs"]
-mod synopsis;
 
 /// An episode fills fresh keys, runs a few related calls on them, and ends with the operation, whose effect so stays.
 const EPISODES_MIN: usize = 4;

@@ -83,7 +83,7 @@ pub(crate) fn check_permissions_doc(heading: &str, seen: Vec<(String, String, [b
             allowed.0.map(|is_allowed| if is_allowed { "yes" } else { "-" }.to_owned());
         [group, names.join(", "), nobody, reader, other, writer, admin]
     });
-    crate::reference::assert_doc_table_matches("permissions.md", heading, rows);
+    steadfast_testkit::reference::assert_doc_table_matches("permissions.md", heading, rows);
 }
 
 /// The transport's own tests show that each is rejected without the token.

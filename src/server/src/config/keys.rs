@@ -68,10 +68,10 @@ fn closest_match<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option
 #[cfg(test)]
 mod tests {
     use clap::Args;
+    use steadfast_testkit::reference::assert_doc_table_matches;
 
     use super::*;
     use crate::config::{ConfigLayer, HELP};
-    use crate::reference::assert_doc_table_matches;
 
     fn has_flag(setting: &SettingSpec) -> bool {
         let command = ConfigLayer::augment_args(clap::Command::new("start"));

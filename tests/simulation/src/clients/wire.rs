@@ -9,6 +9,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use steadfast_sys::net::PeerStream;
+use steadfast_testkit::resp::{RespReader, RespValue, encode_command};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::value::Value;
@@ -20,15 +21,13 @@ const STREAMS: [&str; 3] = ["/v1/watch", "/v1/subscribe", "/v1/observe"];
 pub(crate) struct Wire {
     stream: PeerStream,
     input: BytesMut,
+    resp: RespReader,
     /// What RESP3 has pushed, until it is taken.
     pub(super) pushes: Vec<Value>,
 }
 
 pub(super) fn encode_redis(words: &[Bytes], out: &mut Vec<u8>) {
-    out.extend(format!("*{}\r\n", words.len()).bytes());
-    for word in words {
-        out.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-    }
+    out.extend(encode_command(words));
 }
 
 /// Returns the body of an HTTP request, or the value of a memcached request.
@@ -97,7 +96,7 @@ pub(super) fn encode_memcached_binary(words: &[Bytes], out: &mut Vec<u8>) {
 /// Each method returns `None` if the connection has ended.
 impl Wire {
     pub(super) fn new(stream: PeerStream) -> Self {
-        Self { stream, input: BytesMut::new(), pushes: Vec::new() }
+        Self { stream, input: BytesMut::new(), resp: RespReader::accepting_resp3(), pushes: Vec::new() }
     }
 
     /// Reads meanwhile, since the replies to a pipeline may fill the connection.
@@ -138,33 +137,14 @@ impl Wire {
         }
     }
 
-    /// Reads a reply. Maps and sets become lists, and all that is neither an integer nor nil becomes text.
+    /// Reads a reply, and keeps what is pushed before it.
     pub(super) async fn read_redis(&mut self) -> Option<Value> {
         loop {
-            let line = self.read_line().await?;
-            let (kind, rest) = line.split_at(1);
-            let count = || rest.parse::<usize>().expect("a length is a number");
-            return Some(match kind {
-                "_" => Value::Nil,
-                "$" | "*" if rest == "-1" => Value::Nil,
-                "+" | "," | "(" => Value::text(rest),
-                "-" => Value::error(rest),
-                ":" => Value::Int(rest.parse().expect("an integer is a number")),
-                "#" => Value::Int((rest == "t").into()),
-                "$" | "=" => Value::Text(self.read_block(count()).await?),
-                "*" | "~" | "%" | ">" => {
-                    let mut items = Vec::new();
-                    for _ in 0..count() * if kind == "%" { 2 } else { 1 } {
-                        items.push(Box::pin(self.read_redis()).await?);
-                    }
-                    if kind == ">" {
-                        self.pushes.push(Value::List(items));
-                        continue;
-                    }
-                    Value::List(items)
-                }
-                _ => panic!("this is not RESP: {line:?}"),
-            });
+            match self.resp.read(&mut self.input) {
+                None => self.read_more().await?,
+                Some(push @ RespValue::Push(_)) => self.pushes.push(push.into()),
+                Some(reply) => return Some(reply.into()),
+            }
         }
     }
 
@@ -264,4 +244,16 @@ impl Wire {
 /// Whether the body of this response does not end.
 pub(super) fn is_endless(request: &[Bytes], response: &Value) -> bool {
     response.get("status") == &Value::Int(200) && STREAMS.iter().any(|path| request[1].starts_with(path.as_bytes()))
+}
+
+impl From<RespValue> for Value {
+    fn from(reply: RespValue) -> Self {
+        match reply {
+            RespValue::Nil => Self::Nil,
+            RespValue::Integer(number) => Self::Int(number),
+            RespValue::Text(text) => Self::Text(text),
+            RespValue::Error(text) => Self::error(&text),
+            RespValue::List(items) | RespValue::Push(items) => Self::List(items.into_iter().map(Self::from).collect()),
+        }
+    }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use steadfast_server::simulated::{SimulatedSettings, connection_commands};
 use steadfast_state::commands::{KeySpec, OPERATIONS};
+use steadfast_testkit::synopsis::{is_keyword, tokens};
 
 use super::draw_script;
 use super::http::ROUTES;
-use super::synopsis::{is_keyword, tokens};
 use crate::script::{CLUSTER, SETTINGS, Script};
 
 const SEEDS_MAX: u64 = 1_500;

@@ -9,7 +9,6 @@ mod http;
 mod memcached;
 mod redis;
 mod surroundings;
-mod synopsis;
 
 use std::ops::RangeInclusive;
 

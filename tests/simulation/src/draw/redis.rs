@@ -8,8 +8,8 @@ use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::{FailureKind, WRONG_TYPE};
 use steadfast_state::limit;
 use steadfast_state::permissions::AclCategory;
+use steadfast_testkit::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
 
-use super::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
 use super::{Draw, join_chosen};
 use crate::model::replies::is_repeatable;
 use crate::names::{self, LOADED_KEY, LONG_TTL_MS, RATE_KEY, SCRIPT_ERROR_MARK, SEQUENCE_PREFIX};

@@ -3,9 +3,9 @@
 use serde_json::json;
 use steadfast_server::simulated::connection_commands;
 use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_testkit::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
 
 use super::redis::MODELLED;
-use super::synopsis::{draw_words, is_keyword, parse_synopsis, tokens};
 use super::{Draw, join_chosen};
 use crate::names::{FUNCTION_BODY, NAMESPACE_PREFIX};
 use crate::script::{CLUSTER, FAULT, OPERATOR, SETTINGS, SETUP};

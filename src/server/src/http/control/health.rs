@@ -140,11 +140,11 @@ impl LoggedFindings {
 #[cfg(test)]
 mod tests {
     use steadfast_client::api::health::{CHECKS, Rule, Severity};
+    use steadfast_testkit::reference::assert_doc_table_matches;
 
     use super::FindingChange::{Begun, Ended};
     use super::*;
     use crate::http::fixture::run_test_on_in_memory_http;
-    use crate::reference::assert_doc_table_matches;
 
     fn finding(nodes: &[u32]) -> Finding {
         let ([code, what, fix], nodes) = (["memory-full", "", ""].map(str::to_owned), nodes.to_vec());

@@ -565,7 +565,7 @@ mod tests {
             let statuses: Vec<_> = statuses.iter().map(u16::to_string).collect();
             [format!("`{name}`"), statuses.join(", "), meaning.into(), advice.into()]
         });
-        crate::reference::assert_doc_table_matches("error-codes.md", "Codes", rows);
+        steadfast_testkit::reference::assert_doc_table_matches("error-codes.md", "Codes", rows);
     }
 
     #[test]

@@ -233,9 +233,9 @@ pub(crate) fn normalize_acl_command_rule(rule: &str) -> Result<String, AclChange
 mod tests {
     use steadfast_state::commands::OPERATIONS;
     use steadfast_state::commands::args::CommandArity;
+    use steadfast_testkit::reference::assert_doc_table_matches;
 
     use super::*;
-    use crate::reference::assert_doc_table_matches;
 
     #[test]
     fn the_reference_lists_every_redis_command() {

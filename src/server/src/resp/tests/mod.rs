@@ -121,9 +121,8 @@ async fn start_node_with(token: ClusterToken, network: &SimNetwork, host: &str, 
     Node::start(NodeConfig { token, settings, ..machine.node_config() }, io).await.expect("it starts")
 }
 
-fn encode_command(args: &[impl AsRef<str>]) -> String {
-    let arg = |arg: &str| format!("${}\r\n{arg}\r\n", arg.len());
-    format!("*{}\r\n{}", args.len(), args.iter().map(|it| arg(it.as_ref())).collect::<String>())
+fn encode_command(args: &[impl AsRef<[u8]>]) -> String {
+    String::from_utf8(steadfast_testkit::resp::encode_command(args)).expect("the arguments are text")
 }
 
 struct RespTestClient {

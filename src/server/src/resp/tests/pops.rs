@@ -1,5 +1,7 @@
 //! Blocking commands.
 
+use steadfast_testkit::resp::encode_command as array_reply;
+
 use super::nodes::with_nodes;
 use super::*;
 
@@ -22,11 +24,6 @@ pub(super) async fn send_and_wait_until_blocked(
     while port.wait_queues.blocked_count() == before {
         tokio::time::sleep(MS).await;
     }
-}
-
-fn array_reply(args: &[&str]) -> Vec<u8> {
-    let args = args.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
-    format!("*{}\r\n{}", args.len(), args.collect::<String>()).into_bytes()
 }
 
 #[test]

@@ -4,14 +4,13 @@
 //! written by hand.
 
 use std::fs;
-use std::path::Path;
 
 use parking_lot::Mutex;
 
 /// Asserts that the first table under `heading` has exactly these rows below its header. With `STEADFAST_TEST_WRITE`
 /// set, it writes them instead.
 #[track_caller]
-pub(crate) fn assert_doc_table_matches<const COLUMNS: usize>(
+pub fn assert_doc_table_matches<const COLUMNS: usize>(
     page: &str,
     heading: &str,
     rows: impl IntoIterator<Item = [String; COLUMNS]>,
@@ -19,8 +18,7 @@ pub(crate) fn assert_doc_table_matches<const COLUMNS: usize>(
     /// Tests run in parallel, and several tables can share a page.
     static PAGES: Mutex<()> = Mutex::new(());
     let expected: String = rows.into_iter().map(|cells| render_row(&cells)).collect();
-    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|it| it.join("docs/reference"));
-    let path = folders.find(|it| it.is_dir()).expect("the crate is in the repository").join(page);
+    let path = format!("{}/../../docs/reference/{page}", env!("CARGO_MANIFEST_DIR"));
     let _lock = PAGES.lock();
     let mut text = fs::read_to_string(&path).expect("the page exists");
     let section = text.find(&format!("\n## {heading}\n")).expect("the page has the heading");

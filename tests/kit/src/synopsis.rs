@@ -4,7 +4,7 @@ use rand::{Rng, RngExt};
 
 /// A part of a synopsis.
 #[derive(Debug)]
-pub(super) enum Syntax {
+pub enum Syntax {
     Word(&'static str),
     Optional(Vec<Self>),
     /// `|`. How many words on either side it chooses between, only the operation's parser knows.
@@ -12,18 +12,18 @@ pub(super) enum Syntax {
 }
 
 /// Whether a word of a synopsis stands for itself.
-pub(super) fn is_keyword(word: &str) -> bool {
+pub fn is_keyword(word: &str) -> bool {
     !word.starts_with(|c: char| c.is_ascii_lowercase()) && !["[", "]", "|", "..."].contains(&word)
 }
 
-pub(super) fn tokens(synopsis: &'static str) -> impl Iterator<Item = &'static str> {
+pub fn tokens(synopsis: &'static str) -> impl Iterator<Item = &'static str> {
     let parts = synopsis.split(' ').flat_map(|word| word.split_inclusive(['[', ']', '|']));
     parts
         .flat_map(|part| <[_; 2]>::from(part.split_at(part.trim_end_matches(['[', ']', '|']).len())))
         .filter(|it| !it.is_empty())
 }
 
-pub(super) fn parse_synopsis(tokens: &mut impl Iterator<Item = &'static str>) -> Vec<Syntax> {
+pub fn parse_synopsis(tokens: &mut impl Iterator<Item = &'static str>) -> Vec<Syntax> {
     let mut parts = Vec::new();
     loop {
         parts.push(match tokens.next() {
@@ -36,7 +36,7 @@ pub(super) fn parse_synopsis(tokens: &mut impl Iterator<Item = &'static str>) ->
     }
 }
 
-pub(super) fn draw_words(syntax: &[Syntax], random: &mut impl Rng) -> Vec<&'static str> {
+pub fn draw_words(syntax: &[Syntax], random: &mut impl Rng) -> Vec<&'static str> {
     let (mut drawn, mut skipping) = (Vec::new(), 0);
     for part in syntax {
         match part {
