@@ -37,7 +37,7 @@ impl Client {
         self.with_failover(None, self.deadline(call), begin).await
     }
 
-    /// Sends an encoded step of a follower, which may be repeated, and returns the encoded reply.
+    /// Sends an encoded step of a replicator, which may be repeated, and returns the encoded reply.
     #[doc(hidden)]
     pub async fn follow(&self, step: Bytes, timeout: Duration) -> Result<Bytes, ClientError> {
         let call = ApiRequest {

@@ -10,7 +10,7 @@ use steadfast_client::api::backup::{CheckRestoreRequest, FinishRestoreRequest, S
 use steadfast_codec::types::LogTime;
 
 use crate::restore::compose::compose;
-use crate::restore::{SurveyedBackup, survey, transfer};
+use crate::restore::{AnalysedBackup, analyse, transfer};
 
 /// The bodies of the requests that restore a backup, in their order.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct RestoreRequests {
 impl RestoreRequests {
     /// Makes both passes over a backup in memory, for a caller that has no real network to send the requests over.
     pub fn new(mut backup: &[u8]) -> io::Result<Self> {
-        let SurveyedBackup { checked, request: check, .. } = survey(&mut &*backup, LogTime(0))?;
+        let AnalysedBackup { checked, request: check, .. } = analyse(&mut &*backup, LogTime(0))?;
         let (mut reader, mut imports) = (BackupReader::new(true), Vec::new());
         while let Some(keys) = reader.read_keys(&mut backup)? {
             imports.extend(transfer::import_bodies(&keys));

@@ -38,7 +38,7 @@ pub enum BackupOutput {
         had_restore: bool,
     },
     /// A part of a backup, restored into a cluster that serves.
-    PartRestored {
+    PartiallyRestored {
         taken_at_ms: u64,
         stored: u64,
         deleted: u64,
@@ -56,7 +56,7 @@ pub enum BackupOutput {
         as_of_ms: Option<u64>,
         paused_ms: Option<u64>,
     },
-    /// A follower whose cluster another command has opened.
+    /// A replicator whose cluster another command has opened.
     Relieved,
     RecoveryPlan {
         cluster: String,
@@ -129,7 +129,7 @@ impl BackupOutput {
                     memory_lines(nodes, notes)
                 )
             }
-            Self::PartRestored { taken_at_ms, stored, deleted } => {
+            Self::PartiallyRestored { taken_at_ms, stored, deleted } => {
                 format!("restored {stored} keys as of {} UTC, and deleted {deleted}", format_utc(*taken_at_ms))
             }
             Self::Exported { file, keys, taken_at_ms, .. } => {
@@ -182,9 +182,9 @@ impl BackupOutput {
     pub(super) fn to_raw(&self) -> String {
         match self {
             Self::Taken { backup, .. } | Self::Checked { backup, .. } => backup.keys.to_string(),
-            Self::Restored { stored, .. } | Self::PartRestored { stored, .. } | Self::Exported { keys: stored, .. } => {
-                stored.to_string()
-            }
+            Self::Restored { stored, .. }
+            | Self::PartiallyRestored { stored, .. }
+            | Self::Exported { keys: stored, .. } => stored.to_string(),
             Self::RecoveryPlan { cluster, .. } => cluster.clone(),
             Self::Recovered { .. } | Self::Abandoned { .. } | Self::Opened { .. } | Self::Relieved => String::new(),
         }

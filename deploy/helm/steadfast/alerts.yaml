@@ -115,7 +115,7 @@ groups:
         expr: min by (job) (steadfast_follow_lag_seconds) > 60
         labels: { severity: warning }
         annotations:
-          summary: "A standby, or a cluster that follows a Redis, is over a minute behind. Check that its stream or follower runs."
+          summary: "A standby, or a cluster that follows a Redis, is over a minute behind. Check that its stream or replicator runs."
           runbook: docs/operate/runbooks.md#followerbehind
       - alert: BackupTooOld
         expr: time() - max by (job) (steadfast_last_backup_timestamp_seconds) > 3 * 3600

@@ -11,7 +11,7 @@ use steadfast_state::machine::StoredKeyValue;
 use steadfast_state::values::collection::{Collection, KeyContent};
 use steadfast_sys::clock::{Clock, SystemClock};
 
-use crate::reader::{BackupPart, BackupReader};
+use crate::reader::{BackupContent, BackupReader};
 
 /// The file's bytes are passed on in pieces of about this size.
 const PIECE_BYTES: usize = 256 << 10;
@@ -71,7 +71,7 @@ impl RdbConverter {
     /// Takes the next bytes of the backup, and passes on those of the file.
     pub fn feed(&mut self, bytes: &[u8], emit: &mut impl FnMut(Vec<u8>)) -> io::Result<()> {
         self.reader.push(bytes);
-        while let Some(BackupPart::Keys(next)) = self.reader.next_part()? {
+        while let Some(BackupContent::Keys(next)) = self.reader.next_content()? {
             self.note_clock();
             for stored in next.ephemeral.iter().filter(|it| self.selection.has(it)) {
                 self.summary.left_out.add("of sessions, which would become permanent", stored.key());

@@ -30,7 +30,7 @@ pub struct BackupReader {
 }
 
 #[derive(Debug)]
-pub enum BackupPart {
+pub enum BackupContent {
     Keys(BackedUpKeys),
     /// The next calls of an increment.
     Changes(Vec<RedisCall>),
@@ -76,30 +76,30 @@ impl BackupReader {
     /// Checks the next bytes of the backup.
     pub fn feed(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.push(bytes);
-        while self.next_part()?.is_some() {}
+        while self.next_content()?.is_some() {}
         Ok(())
     }
 
-    /// Adds bytes for [`Self::next_part`] to decode.
+    /// Adds bytes for [`Self::next_content`] to decode.
     pub fn push(&mut self, bytes: &[u8]) {
         self.decoder.feed(bytes);
     }
 
     /// Reads the next keys of a whole backup. `None`: `input` has ended.
     pub fn read_keys(&mut self, input: &mut impl Read) -> io::Result<Option<BackedUpKeys>> {
-        match self.read_part(input)? {
+        match self.read_content(input)? {
             _ if self.seen().is_increment() => Err(invalid(BackupFileError::Increment)),
-            Some(BackupPart::Keys(keys)) => Ok(Some(keys)),
-            Some(BackupPart::Changes(_)) | None => Ok(None),
+            Some(BackupContent::Keys(keys)) => Ok(Some(keys)),
+            Some(BackupContent::Changes(_)) | None => Ok(None),
         }
     }
 
     /// Reads the next keys or changes. `None`: `input` has ended.
-    pub fn read_part(&mut self, input: &mut impl Read) -> io::Result<Option<BackupPart>> {
+    pub fn read_content(&mut self, input: &mut impl Read) -> io::Result<Option<BackupContent>> {
         let mut bytes = Vec::new();
         loop {
-            if let Some(part) = self.next_part()? {
-                return Ok(Some(part));
+            if let Some(content) = self.next_content()? {
+                return Ok(Some(content));
             }
             bytes.clear();
             if input.take(READ_BYTES as u64).read_to_end(&mut bytes)? == 0 {
@@ -123,7 +123,7 @@ impl BackupReader {
     }
 
     /// Decodes the next keys or changes from the bytes so far. `None`: the reader needs more bytes.
-    pub fn next_part(&mut self) -> io::Result<Option<BackupPart>> {
+    pub fn next_content(&mut self) -> io::Result<Option<BackupContent>> {
         loop {
             let offset = self.seen().file_bytes;
             let damaged = || invalid(BackupFileError::Damaged { offset });
@@ -135,12 +135,12 @@ impl BackupReader {
                     decompress(&compressed).and_then(|content| loader.feed(&content).ok()).ok_or_else(damaged)?;
                     self.has_settings |= *shard == ShardId::META;
                     let Some(state) = loader.take_keys() else { continue };
-                    return Ok(Some(BackupPart::Keys(self.restored_keys(&state))));
+                    return Ok(Some(BackupContent::Keys(self.restored_keys(&state))));
                 }
                 Some(BackupBlock::Changes(_)) if !self.loads_data_shards => continue,
                 Some(BackupBlock::Changes(compressed)) => {
                     self.changes.extend_from_slice(&decompress(&compressed).ok_or_else(damaged)?);
-                    return Ok(Some(BackupPart::Changes(self.take_whole_calls().ok_or_else(damaged)?)));
+                    return Ok(Some(BackupContent::Changes(self.take_whole_calls().ok_or_else(damaged)?)));
                 }
                 Some(_) if !self.changes.is_empty() => return Err(damaged()),
                 Some(BackupBlock::Shard(next)) => Some(next.shard)

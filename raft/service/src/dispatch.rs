@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_cluster::membership::reshards::survey::SHARD_SURVEY;
+use steadfast_cluster::membership::reshards::split_point::SPLIT_POINT;
 use steadfast_cluster::membership::upgrade::{PIN_RELEASE, check_release};
 use steadfast_codec::types::GroupId;
 use steadfast_io::transport::bootstrap::{CLAIM, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM};
@@ -31,8 +31,8 @@ use steadfast_raft::routing::final_outcome::FINAL_OUTCOME;
 use super::commands::scripts::{SCRIPT_CACHE, SCRIPT_KILL};
 use super::events::pubsub::census::SUBSCRIBER_COUNTS;
 use super::events::pubsub::notifications::{NOTIFY_FLAGS, NotifySetting};
-use super::events::pubsub::parts::PUBLISH;
-use super::events::pubsub::survey::PUBSUB_QUERY;
+use super::events::pubsub::pieces::PUBLISH;
+use super::events::pubsub::query::PUBSUB_QUERY;
 use super::events::watch::remote::SHARD_EVENTS;
 use super::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use super::keys::views::VIEW;
@@ -141,7 +141,9 @@ impl NodeInner {
                 SHARD_EVENTS.serve(body, async move |it| self.feed.handle_shard_events(group, it).await)
             }
             Kind::ChildProgress => CHILD_PROGRESS.serve(body, move |()| ready(Ok(self.replicas.child_progress(group)))),
-            Kind::ShardSurvey => SHARD_SURVEY.serve(body, move |by| ready(Ok(self.membership.survey_here(group, by)))),
+            Kind::SplitPoint => {
+                SPLIT_POINT.serve(body, move |by| ready(Ok(self.membership.split_point_here(group, by))))
+            }
             Kind::FinalOutcome => FINAL_OUTCOME.serve(body, move |it| ready(Ok(self.router.final_outcome_here(it)))),
             Kind::ScriptCache => SCRIPT_CACHE.serve(body, move |it| ready(Ok(self.scripts.handle_peer_request(it)))),
             Kind::ScriptKill => SCRIPT_KILL.serve(body, move |()| ready(Ok(self.kill_slow_scripts()))),

@@ -13,8 +13,8 @@ use crate::entry::request::{Atomicity, BatchExecutionContext};
 use crate::failure::Failure;
 use crate::limit;
 
-/// Estimated memory of a part of a reply, or of an item being visited, besides its bytes.
-const PART_MEMORY_BYTES: usize = 64;
+/// Estimated memory of an element of a reply, or of an item being visited, besides its bytes.
+const ELEMENT_MEMORY_BYTES: usize = 64;
 /// The longest string that a reply copies. It shares longer strings with the keyspace.
 const COPIED_BYTES_MAX: usize = 1 << 10;
 
@@ -50,7 +50,7 @@ impl CommandContext {
 
     /// Returns the limits of a [paged](crate::commands::paged) read that may build `memory_bytes_max` bytes.
     pub fn for_paged_read(memory_bytes_max: usize, seed: u64) -> Self {
-        let visits_max = limits::VISITS_MAX.max(memory_bytes_max / PART_MEMORY_BYTES);
+        let visits_max = limits::VISITS_MAX.max(memory_bytes_max / ELEMENT_MEMORY_BYTES);
         Self { reply_bytes_max: memory_bytes_max, visits_max, ..Self::with_default_limits(seed) }
     }
 
@@ -173,7 +173,7 @@ impl ReplyBudget {
     }
 
     pub(crate) fn charge_bytes(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {
-        let bytes = if self.counts_memory { bytes.min(COPIED_BYTES_MAX) + PART_MEMORY_BYTES } else { bytes };
+        let bytes = if self.counts_memory { bytes.min(COPIED_BYTES_MAX) + ELEMENT_MEMORY_BYTES } else { bytes };
         self.left = self.left.checked_sub(bytes).ok_or_else(|| Failure::reply_too_large(instead))?;
         self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(limit::TOO_MANY_VISITS)?;
         Ok(())

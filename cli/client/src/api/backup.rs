@@ -24,7 +24,7 @@ pub const FINISH_RESTORE_PATH: &str = "/v1/restore/finish";
 
 /// Streams the next file of a change stream.
 pub const CHANGES_PATH: &str = "/v1/backup/changes";
-/// Takes the steps of a follower.
+/// Takes the steps of a replicator.
 pub const FOLLOW_PATH: &str = "/v1/follow";
 
 /// Asks for the next file of a change stream.

@@ -1,4 +1,4 @@
-//! What a follower keeps in the cluster that it fills: how far it has come, and who it is. It is stored as JSON.
+//! What a replicator keeps in the cluster that it fills: how far it has come, and who it is. It is stored as JSON.
 
 use std::ops::RangeInclusive;
 
@@ -14,11 +14,11 @@ pub(super) struct Checkpoint {
     pub(super) holder: u64,
     /// Counts the checkpoints, so that no two are equal.
     pub(super) sequence: u64,
-    /// The holder's wall clock. A follower that runs writes a checkpoint several times a second.
+    /// The holder's wall clock. A replicator that runs writes a checkpoint several times a second.
     pub(super) written_at_ms: u64,
     /// The source, as the operator has named it.
     pub(super) source: String,
-    /// Whether a cut-over or a promotion has taken the checkpoint, so that no follower may go on.
+    /// Whether a cut-over or a promotion has taken the checkpoint, so that no replicator may go on.
     pub(super) is_ending: bool,
     /// The source's time up to which the cluster has all changes. `None`: it has no whole copy.
     pub(super) as_of_ms: Option<u64>,

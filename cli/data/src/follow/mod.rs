@@ -7,7 +7,7 @@
 //! ```
 //!
 //! They share one way of replaying: each batch of calls is a transaction that also advances the [`checkpoint`], on
-//! condition of the one before. So a change counts once whoever is killed, and a follower keeps nothing on its own disk.
+//! condition of the one before. So a change counts once whoever is killed, and a replicator keeps nothing on its own disk.
 
 mod checkpoint;
 pub(crate) mod promote;

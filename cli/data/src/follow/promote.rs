@@ -17,13 +17,14 @@ pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Resu
     let client = globals.build_client()?;
     let cluster = FollowingCluster::new(client.clone());
     let check_whole = |checkpoint: Option<&Checkpoint>| {
+        if is_forced || checkpoint.is_some_and(|it| it.as_of_ms.is_some()) {
+            return Ok(());
+        }
         let what = "the cluster has no whole copy of its source".to_owned();
         let advice =
             "let the copy finish, if the source still runs; --force opens the cluster with the keys that it has"
                 .to_owned();
-        (is_forced || checkpoint.is_some_and(|it| it.as_of_ms.is_some()))
-            .then_some(())
-            .ok_or(CliError::Refused { what, advice })
+        Err(CliError::Refused { what, advice })
     };
     let seen = cluster.checkpoint().await?;
     if seen.is_none() && !client.warnings().await?.iter().any(|it| it.code == "following") {
@@ -33,7 +34,7 @@ pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Resu
             advice,
         });
     }
-    // A refusal must leave the follower running.
+    // A refusal must leave the replicator running.
     check_whole(seen.as_ref())?;
     if !is_forced && seen.as_ref().is_some_and(follows_live_redis) {
         let what = "the Redis that the cluster follows still runs, and its next writes would be lost".to_owned();

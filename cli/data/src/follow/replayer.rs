@@ -26,9 +26,9 @@ use crate::stream::Outage;
 /// A batch takes no more calls once it has this many, or this many bytes. It is then still applied in place.
 pub(super) const BATCH_CALLS: usize = 2_000;
 pub(super) const BATCH_BYTES: usize = 384 << 10;
-/// The longest that a follower goes without writing a checkpoint.
+/// The longest that a replicator goes without writing a checkpoint.
 pub(super) const BEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// A follower that has written none for so long is taken for dead. If it is not, its next one fails.
+/// A replicator that has written none for so long is taken for dead. If it is not, its next one fails.
 const SILENCE: Duration = Duration::from_millis(1_500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a request with ordinary changes may take before it is sent again, perhaps to another node.
@@ -36,7 +36,7 @@ const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a command that ends by itself waits for a cluster that is unavailable.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A cluster, as its follower sees it.
+/// A cluster, as its replicator sees it.
 #[derive(Clone, Debug)]
 pub(super) struct FollowingCluster {
     client: Client,
@@ -61,7 +61,7 @@ pub(super) enum ReplayError {
     /// A call has failed, and its batch was undone.
     #[error("{0}")]
     Refused(Failure),
-    #[error("another follower has taken this one's place")]
+    #[error("another replicator has taken this one's place")]
     Superseded,
     /// The cluster has been opened to clients, or is about to be.
     #[error("the cluster follows nothing any more")]
@@ -114,7 +114,7 @@ impl FollowingCluster {
         Self { client, patience: Some(PATIENCE) }
     }
 
-    /// Returns the cluster for a follower that has begun, and outlasts any outage.
+    /// Returns the cluster for a replicator that has begun, and outlasts any outage.
     pub(super) fn with_endless_patience(self) -> Self {
         Self { patience: None, ..self }
     }
@@ -162,8 +162,8 @@ impl FollowingCluster {
         decode(&self.read_stored(MAIN_CHECKPOINT).await?)
     }
 
-    /// Whether another follower advances the checkpoint, which it has just been seen to be.
-    pub(super) async fn has_live_follower(&self, seen: &Checkpoint) -> Result<bool, ReplayError> {
+    /// Whether another replicator advances the checkpoint, which it has just been seen to be.
+    pub(super) async fn has_live_replicator(&self, seen: &Checkpoint) -> Result<bool, ReplayError> {
         let age = Duration::from_millis(SystemClock.wall_ms().abs_diff(seen.written_at_ms));
         let until = Instant::now() + SILENCE.saturating_sub(age);
         loop {
@@ -195,7 +195,7 @@ impl FollowingCluster {
 }
 
 impl Replayer {
-    /// Begins to follow, or takes over from a follower that has ended. `seen` is the cluster's checkpoint.
+    /// Begins to follow, or takes over from a replicator that has ended. `seen` is the cluster's checkpoint.
     pub(super) async fn attach(
         cluster: FollowingCluster,
         seen: Option<&Checkpoint>,
@@ -210,9 +210,9 @@ impl Replayer {
                     "steadfast cluster promote",
                 );
             }
-            if cluster.has_live_follower(seen).await? {
+            if cluster.has_live_replicator(seen).await? {
                 return refuse(
-                    format!("another follower is copying {} into this cluster", seen.source),
+                    format!("another replicator is copying {} into this cluster", seen.source),
                     "leave it running, or stop it first",
                 );
             }
@@ -276,7 +276,7 @@ impl Replayer {
         self.report_if_due().await
     }
 
-    /// Shows that the follower lives, until `work` has ended.
+    /// Shows that the replicator lives, until `work` has ended.
     pub(super) async fn beat_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, ReplayError> {
         // A commit must not be dropped halfway, so `work` waits for it.
         let mut work = pin!(work);

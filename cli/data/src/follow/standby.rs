@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 
 use bytes::Bytes;
-use steadfast_backup::reader::{BackupPart, BackupReader, CheckedBackup};
+use steadfast_backup::reader::{BackupContent, BackupReader, CheckedBackup};
 use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
@@ -236,10 +236,10 @@ impl FileCalls {
     /// Whether a call is left. If so, it is the first that is due.
     fn has_more(&mut self) -> io::Result<bool> {
         while self.due.is_empty() {
-            match self.reader.read_part(&mut self.file)? {
+            match self.reader.read_content(&mut self.file)? {
                 None => return Ok(false),
-                Some(BackupPart::Changes(calls)) => self.due.extend(calls),
-                Some(BackupPart::Keys(next)) => {
+                Some(BackupContent::Changes(calls)) => self.due.extend(calls),
+                Some(BackupContent::Keys(next)) => {
                     let emit = &mut |call| self.due.push_back(call);
                     next.keys.iter().for_each(|it| calls_that_store(&it.to_key(), &it.content(), it.deadline(), emit));
                 }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use steadfast_backup::format::{BackupBlock, BackupEncoder, BackupHeader};
-use steadfast_backup::reader::{BackupPart, BackupReader, CheckedBackup};
+use steadfast_backup::reader::{BackupContent, BackupReader, CheckedBackup};
 use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_state::machine::changes::ReplayedKeys;
@@ -39,7 +39,7 @@ pub(crate) fn compose(chain: &[PathBuf]) -> io::Result<File> {
     for pass in 0..passes {
         let (slots, mut keys) = (slots_of_pass(pass, passes), ReplayedKeys::default());
         for path in chain {
-            read_file(path, true, |part| apply(part, &slots, &mut keys))?;
+            read_file(path, true, |content| apply(content, &slots, &mut keys))?;
         }
         let state = keys.into_shard(slots, last.summary.header.taken_at, last.highest_revision());
         shard_blocks(ShardId(u32::from(pass) + 1), &state).try_for_each(&mut write)?;
@@ -56,16 +56,16 @@ fn slots_of_pass(pass: u16, passes: u16) -> RangeInclusive<Slot> {
     slot(start(pass))..=slot(start(pass + 1) - 1)
 }
 
-fn apply(part: BackupPart, slots: &RangeInclusive<Slot>, keys: &mut ReplayedKeys) -> io::Result<()> {
-    match part {
-        BackupPart::Keys(next) => {
+fn apply(content: BackupContent, slots: &RangeInclusive<Slot>, keys: &mut ReplayedKeys) -> io::Result<()> {
+    match content {
+        BackupContent::Keys(next) => {
             next.keys
                 .into_iter()
                 .filter(|it| slots.contains(&Slot::for_key_bytes(it.key())))
                 .for_each(|it| keys.store(it));
             Ok(())
         }
-        BackupPart::Changes(calls) => {
+        BackupContent::Changes(calls) => {
             let mut calls = calls.iter().filter(|call| call.slot().is_none_or(|slot| slots.contains(&slot)));
             calls.try_for_each(|call| keys.apply(call)).map_err(|why| io::Error::other(why.to_string()))
         }
@@ -75,12 +75,12 @@ fn apply(part: BackupPart, slots: &RangeInclusive<Slot>, keys: &mut ReplayedKeys
 fn read_file(
     path: &Path,
     loads_keys: bool,
-    mut take: impl FnMut(BackupPart) -> io::Result<()>,
+    mut take: impl FnMut(BackupContent) -> io::Result<()>,
 ) -> io::Result<CheckedBackup> {
     let mut read = || {
         let (mut file, mut reader) = (File::open(path)?, BackupReader::new(loads_keys));
-        while let Some(part) = reader.read_part(&mut file)? {
-            take(part)?;
+        while let Some(content) = reader.read_content(&mut file)? {
+            take(content)?;
         }
         reader.finish()
     };

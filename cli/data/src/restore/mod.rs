@@ -22,7 +22,7 @@ use steadfast_service::admin::restore::ClusterSettings;
 use steadfast_sys::clock::{Clock, SystemClock};
 
 use self::input::BackupInput;
-use self::part::Part;
+use self::partial::PartialRestore;
 use self::room::Footprint;
 use self::transfer::Transfer;
 use super::description::describe;
@@ -31,7 +31,7 @@ use super::namespaces::namespace_warnings;
 mod archived;
 pub(crate) mod compose;
 mod input;
-mod part;
+mod partial;
 pub(super) mod room;
 mod shards;
 pub(super) mod transfer;
@@ -106,7 +106,7 @@ pub struct RestoreFlags {
 
 /// What the first pass over a backup has found.
 #[derive(Debug)]
-pub(super) struct SurveyedBackup {
+pub(super) struct AnalysedBackup {
     pub(super) checked: CheckedBackup,
     pub(super) request: CheckRestoreRequest,
     pub(super) footprint: Footprint,
@@ -122,7 +122,7 @@ impl RestoreFlags {
         }
         let output = match &self.file {
             Some(file) if self.database.is_some() || self.prefix.is_some() => {
-                return self.restore_part(file, globals).await;
+                return self.restore_partially(file, globals).await;
             }
             Some(file) if self.check => self.check(file, globals).await?,
             Some(file) => self.restore(file, globals).await?,
@@ -136,70 +136,71 @@ impl RestoreFlags {
         archived.map_or_else(|| BackupInput::open(place), Ok).map_err(|error| unreadable(place, &error))
     }
 
-    async fn restore_part(&self, file: &Path, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+    async fn restore_partially(&self, file: &Path, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let prefix = self.prefix.clone().unwrap_or_default().into_encoded_bytes();
-        let (client, part) = (globals.build_client()?, Part { db: self.database, prefix, if_absent: self.if_absent });
+        let client = globals.build_client()?;
+        let partial = PartialRestore { db: self.database, prefix, if_absent: self.if_absent };
         let input = self.open(file)?.make_repeatable().map_err(|error| unreadable(file, &error))?;
-        let plan = part
-            .plan(&input, part.list_cluster(&client).await?, wall_time())
+        let plan = partial
+            .plan(&input, partial.list_cluster(&client).await?, wall_time())
             .map_err(|error| unreadable(file, &error))?;
         if plan.is_empty() {
             let advice = "check --database and --at; --prefix takes the beginning of names, without *";
             return Err(CliError::usage("neither the backup nor the cluster has a key in this part", advice));
         }
         if !(self.yes && globals.quiet) {
-            part.show(&plan);
+            partial.show(&plan);
         }
-        namespace_warnings(&client, &part.prefix, true).await?.iter().for_each(|warning| print_stderr(warning));
+        namespace_warnings(&client, &partial.prefix, true).await?.iter().for_each(|warning| print_stderr(warning));
         if self.check {
             return Ok(CliCommandResult::Streamed);
         }
         if !self.yes {
-            part::ask_to_go_on()?;
+            partial::ask_to_go_on()?;
         }
-        part.restore(&client, &input, plan).await.map(CliCommandResult::Backup)
+        partial.restore(&client, &input, plan).await.map(CliCommandResult::Backup)
     }
 
     /// Checks a backup file without restoring it. The cluster at hand may be the one that was backed up, or none, so
     /// neither is an error.
     async fn check(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
-        let surveyed = self.open(file)?.read_once().and_then(|mut bytes| survey(&mut bytes, wall_time()));
-        let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
+        let analysed = self.open(file)?.read_once().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
+        let analysed = analysed.map_err(|error| unreadable(file, &error))?;
         let ask = async || {
             let client = globals.build_client()?;
-            let target = client.check_restore(&surveyed.request).await?;
-            Ok::<_, CliError>((shards::need_splits(&client, &surveyed, &target).await?, target))
+            let target = client.check_restore(&analysed.request).await?;
+            Ok::<_, CliError>((shards::need_splits(&client, &analysed, &target).await?, target))
         };
         let (fits_cluster, nodes, notes) = match ask().await {
             Ok((true, target)) => (target.routing.cluster, Vec::new(), vec![shards::NOTE.to_owned()]),
             Ok((false, target)) => {
-                let mut notes = self.check_room(&surveyed, &target)?;
-                let nodes = surveyed.footprint.shares(&target);
+                let mut notes = self.check_room(&analysed, &target)?;
+                let nodes = analysed.footprint.shares(&target);
                 notes.extend(target.obstacle.map(|why| format!("a restore would be refused now, since {why}")));
                 (target.routing.cluster, nodes, notes)
             }
             Err(CliError::Client(error)) if error.has_code(code::RESTORE_REFUSED) => return Err(error.into()),
             Err(error) => (None, Vec::new(), vec![format!("no cluster's limits and memory were checked: {error}")]),
         };
-        Ok(BackupOutput::Checked { backup: describe(&surveyed.checked, Some(file)), fits_cluster, nodes, notes })
+        Ok(BackupOutput::Checked { backup: describe(&analysed.checked, Some(file)), fits_cluster, nodes, notes })
     }
 
     async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
         let client = globals.build_client()?;
         let input = self.open(file)?.make_repeatable().map_err(|it| unreadable(file, &it))?;
-        let surveyed = input.read_from_start().and_then(|mut bytes| survey(&mut bytes, wall_time()));
-        let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
-        let mut target = client.check_restore(&surveyed.request).await.map_err(not_started)?;
-        let splits = shards::need_splits(&client, &surveyed, &target).await?;
+        let analysed = input.read_from_start().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
+        let analysed = analysed.map_err(|error| unreadable(file, &error))?;
+        let mut target = client.check_restore(&analysed.request).await.map_err(not_started)?;
+        let splits = shards::need_splits(&client, &analysed, &target).await?;
         if splits {
             print_stderr(&format!("{}; {}", shards::NOTE, shards::ADVICE));
-            target = shards::split_and_spread(&client, &surveyed, target).await?;
+            target = shards::split_and_spread(&client, &analysed, target).await?;
         }
-        let notes = self.check_room(&surveyed, &target)?;
+        let notes = self.check_room(&analysed, &target)?;
         let client = client.bypassing_balancers(&target.routing).await;
-        let mut transfer = Transfer::start(&client, &surveyed.checked).await?;
+        let mut transfer = Transfer::start(&client, &analysed.checked).await?;
         notes.iter().for_each(|note| print_stderr(&format!("warning: {note}")));
-        let (backup, bar) = (describe(&surveyed.checked, Some(file)), progress_bar(PROGRESS_TEMPLATE, globals.quiet));
+        let (backup, bar) = (describe(&analysed.checked, Some(file)), progress_bar(PROGRESS_TEMPLATE, globals.quiet));
         bar.set_length(backup.keys);
         let sent = transfer.send_keys(input.read_from_start(), |stored| bar.inc(stored)).await;
         bar.finish_and_clear();
@@ -208,17 +209,17 @@ impl RestoreFlags {
         if splits {
             shards::make_automatic_again(&client).await?;
         }
-        let nodes = surveyed.footprint.shares(&target);
+        let nodes = analysed.footprint.shares(&target);
         Ok(BackupOutput::Restored { left_out: backup.keys.saturating_sub(stored), stored, backup, nodes, notes })
     }
 
-    fn check_room(&self, surveyed: &SurveyedBackup, target: &RestoreTarget) -> Result<Vec<String>, CliError> {
-        surveyed.footprint.check_room(&surveyed.checked, target, self.allow_eviction)
+    fn check_room(&self, analysed: &AnalysedBackup, target: &RestoreTarget) -> Result<Vec<String>, CliError> {
+        analysed.footprint.check_room(&analysed.checked, target, self.allow_eviction)
     }
 }
 
 /// Makes the first pass over a backup. Keys that have expired by `now` need no room.
-pub(super) fn survey(input: &mut impl Read, now: LogTime) -> io::Result<SurveyedBackup> {
+pub(super) fn analyse(input: &mut impl Read, now: LogTime) -> io::Result<AnalysedBackup> {
     let (mut reader, mut footprint, mut needs) = (BackupReader::new(true), Footprint::default(), Default::default());
     let mut text = Vec::new();
     while let Some(next) = reader.read_keys(input)? {
@@ -240,7 +241,7 @@ pub(super) fn survey(input: &mut impl Read, now: LogTime) -> io::Result<Surveyed
     if !ClusterSettings::of(checked.meta.cluster_map()).fits_into_entries() {
         return Err(io::Error::new(io::ErrorKind::Unsupported, "its users, functions or namespaces are too large"));
     }
-    Ok(SurveyedBackup { request: CheckRestoreRequest { backup: checked.summary.checksum, needs }, checked, footprint })
+    Ok(AnalysedBackup { request: CheckRestoreRequest { backup: checked.summary.checksum, needs }, checked, footprint })
 }
 
 fn wall_time() -> LogTime {

@@ -113,7 +113,7 @@ impl Footprint {
         found: &mut RoomFindings,
     ) {
         let (shards, shards_before) = (&target.routing.shards, backup.summary.shards.len() - 1);
-        let shares = backup.meta.cluster_map().namespaces().with_part_of_quotas(1, shards.len().max(1) as u64);
+        let shares = backup.meta.cluster_map().namespaces().with_fraction_of_quotas(1, shards.len().max(1) as u64);
         let refusals_before = found.refusals.len();
         for (index, used) in &self.namespaces {
             let namespace = &shares.list()[*index];

@@ -14,7 +14,7 @@ use steadfast_client::membership::Change;
 use steadfast_codec::limits;
 use tokio::time::{Instant, sleep};
 
-use super::SurveyedBackup;
+use super::AnalysedBackup;
 
 pub(super) const NOTE: &str = "the shards are split first, so that all nodes get a part of the backup";
 pub(super) const ADVICE: &str = "they stay fixed until this restore, or a repeat of it, has ended";
@@ -29,7 +29,7 @@ const SETTLED_TIME: Duration = Duration::from_secs(5);
 /// So it is, too, if an interrupted restore has left them fixed.
 pub(super) async fn need_splits(
     client: &Client,
-    backup: &SurveyedBackup,
+    backup: &AnalysedBackup,
     target: &RestoreTarget,
 ) -> Result<bool, CliError> {
     if target.obstacle.is_some() {
@@ -47,7 +47,7 @@ pub(super) async fn need_splits(
 /// Splits and spreads the shards. Returns the cluster as it is then.
 pub(super) async fn split_and_spread(
     client: &Client,
-    backup: &SurveyedBackup,
+    backup: &AnalysedBackup,
     mut target: RestoreTarget,
 ) -> Result<RestoreTarget, CliError> {
     let wanted = (SHARDS_PER_NODE * target.memory_limits.len()).min(limits::SHARDS_MAX as usize / 2);

@@ -24,7 +24,7 @@ use steadfast_state::entry::namespace::NamespaceConfig;
 use tokio::time::{Instant, sleep};
 
 use super::description::describe;
-use super::restore::survey;
+use super::restore::analyse;
 use super::restore::transfer::{finish_request, import_bodies, start_request};
 
 mod workload;
@@ -61,10 +61,10 @@ async fn post(connection: &HttpTestConnection, path: &str, body: impl Serialize)
 }
 
 async fn restore(connection: &HttpTestConnection, file: &[u8]) {
-    let surveyed = survey(&mut &file[..], LogTime(0)).unwrap();
-    let target = serde_json::from_slice(&post(connection, "/v1/restore/check", surveyed.request).await).unwrap();
-    assert_eq!(surveyed.footprint.check_room(&surveyed.checked, &target, false).unwrap(), [""; 0]);
-    let started = post(connection, "/v1/restore/start", start_request(&surveyed.checked, NonZeroU64::MIN)).await;
+    let analysed = analyse(&mut &file[..], LogTime(0)).unwrap();
+    let target = serde_json::from_slice(&post(connection, "/v1/restore/check", analysed.request).await).unwrap();
+    assert_eq!(analysed.footprint.check_room(&analysed.checked, &target, false).unwrap(), [""; 0]);
+    let started = post(connection, "/v1/restore/start", start_request(&analysed.checked, NonZeroU64::MIN)).await;
     let StartedRestore { attempt } = serde_json::from_slice(&started).unwrap();
     let (mut reader, mut input) = (BackupReader::new(true), file);
     while let Some(keys) = reader.read_keys(&mut input).unwrap() {
@@ -73,7 +73,7 @@ async fn restore(connection: &HttpTestConnection, file: &[u8]) {
             request(connection, &line, str::from_utf8(&body).unwrap()).await;
         }
     }
-    post(connection, "/v1/restore/finish", finish_request(&surveyed.checked, attempt)).await;
+    post(connection, "/v1/restore/finish", finish_request(&analysed.checked, attempt)).await;
 }
 
 /// Returns the content and deadline of each key that lives at `now`.
@@ -153,7 +153,7 @@ fn ephemeral_key_is_left_out_although_a_field_has_expired_since_its_last_write()
         sleep(Duration::from_secs(2)).await;
         backup = request(connection, "GET /v1/backup", "").await;
     });
-    assert_eq!(describe(&survey(&mut &backup[..], LogTime(0)).unwrap().checked, None).keys, 2);
+    assert_eq!(describe(&analyse(&mut &backup[..], LogTime(0)).unwrap().checked, None).keys, 2);
     assert_eq!(Vec::from_iter(keys_of(&backup, LogTime(0)).into_keys()), [(Database::ZERO, "lasting".into())]);
 }
 
@@ -208,7 +208,7 @@ fn what_does_not_fit_or_will_be_evicted_is_said_beforehand() {
         node.settings().edit_namespaces(&|table| table.set(cart.clone()), deadline()).await.unwrap().unwrap();
         node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, deadline()).await.unwrap();
         post(connection, "/v1/command", json!(["SETRANGE", "cart:1", 3 << 19, "x"])).await;
-        let mut surveyed = survey(&mut &request(connection, "GET /v1/backup", "").await[..], LogTime(0)).unwrap();
+        let mut analysed = analyse(&mut &request(connection, "GET /v1/backup", "").await[..], LogTime(0)).unwrap();
         let refused = Err("n1, whose memory_max is 1.4MiB, gets 1.5MiB: 1.5MiB in s1");
         for (limit_before, target, allows_eviction, expected) in [
             (Some(vec![]), target(1, 2 << 20), false, Ok("")),
@@ -225,8 +225,8 @@ fn what_does_not_fit_or_will_be_evicted_is_said_beforehand() {
             ),
             (None, target(2, 2 << 20), true, Ok("will evict about 512KiB")),
         ] {
-            surveyed.checked.summary.memory_limits = limit_before;
-            let found = surveyed.footprint.check_room(&surveyed.checked, &target, allows_eviction);
+            analysed.checked.summary.memory_limits = limit_before;
+            let found = analysed.footprint.check_room(&analysed.checked, &target, allows_eviction);
             let found = found.map(|notes| notes.concat()).map_err(|error| error.to_string());
             let is_right = match (&found, expected) {
                 (Ok(found), Ok(words)) | (Err(found), Err(words)) => {

@@ -16,7 +16,7 @@
 //! | 129      | acceptor | a refusal: reason `u8`, text                             |
 //! | 130      | either   | goodbye: why the connection ends, see [`super::refusal`] |
 //! | 131      | acceptor | go away: send no more requests; earlier ones complete    |
-//! | 132      | acceptor | an answer of `u32` bytes follows, see [`super::parts`]   |
+//! | 132      | acceptor | an answer of `u32` bytes follows, see [`super::pieces`]   |
 //! | 133      | acceptor | its next bytes                                           |
 //!
 //! Outgoing frames are coalesced into as few writes as possible.
@@ -42,7 +42,7 @@ pub(super) const GOODBYE: u8 = 130;
 pub(super) const GO_AWAY: u8 = 131;
 /// Announces a response that exceeds a frame. Since release 0.3.
 pub(super) const LARGE_RESPONSE: u8 = 132;
-pub(super) const RESPONSE_PART: u8 = 133;
+pub(super) const RESPONSE_PIECE: u8 = 133;
 
 /// Bodies up to this size are copied out of the receive buffer: an entry that stays in memory must not pin the frames
 /// that arrived with it.
@@ -121,7 +121,7 @@ pub enum PeerRequestKind {
     /// Asks how far a node has come with the child of a split or merge.
     ChildProgress = 52,
     /// Asks a replica where its shard should be split.
-    ShardSurvey = 53,
+    SplitPoint = 53,
     /// Asks any replica of a shard what became of a write.
     FinalOutcome = 54,
     /// The sender's numbers of subscribers, for the receiver's scripts.
@@ -163,7 +163,7 @@ impl PeerRequestKind {
         Self::View,
         Self::StateHash,
         Self::ChildProgress,
-        Self::ShardSurvey,
+        Self::SplitPoint,
         Self::FinalOutcome,
         Self::SubscriberCounts,
         Self::KeyCounts,

@@ -27,8 +27,8 @@ use super::handshake::{self, HandshakeAcceptor};
 use super::hello::{self, ConnectionPurpose, HandshakeHello, HandshakeMessage, HandshakeRefusalMessage, MemberId};
 use super::offload::RequestOffloader;
 use super::outbound::{check_boot_is_current, idle_timeout_error, is_eof, log_disconnect_maybe_stop_node};
-use super::parts::ResponseSplitter;
 use super::peer_state::{PeerState, SeenBoot};
+use super::pieces::ResponseSplitter;
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use super::{IncomingPeerRequest, PeerTransportInner};
 

@@ -74,8 +74,8 @@ mod inbound;
 mod non_member;
 pub mod offload;
 mod outbound;
-mod parts;
 pub mod peer_state;
+mod pieces;
 mod reads;
 #[cfg(test)]
 mod tests;

@@ -17,12 +17,12 @@ use super::closing::{DisconnectReason, send_goodbye};
 use super::connect::{self, AuthenticatedStream, PeerConnectError};
 use super::exchange::{self, GossipedAddress, PeerStatusMessage};
 use super::frame::{
-    FrameWriteBuffer, GO_AWAY, GOODBYE, LARGE_RESPONSE, PeerFrameReader, PeerRequestKind, RESPONSE_PART,
+    FrameWriteBuffer, GO_AWAY, GOODBYE, LARGE_RESPONSE, PeerFrameReader, PeerRequestKind, RESPONSE_PIECE,
 };
 use super::hello::{ConnectionPurpose, MemberId};
 use super::link::{PeerLink, PendingPeerResponse};
-use super::parts::ResponseJoiner;
 use super::peer_state::{PeerState, SeenBoot};
+use super::pieces::ResponseJoiner;
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 
 /// Keeps one connection to a peer, for ever.
@@ -218,7 +218,7 @@ impl OutboundPeerConnection<'_> {
                     self.link.stop_accepting_requests();
                     self.send_state = self.send_state.max(OutboundDrainPhase::Last);
                 }
-                LARGE_RESPONSE | RESPONSE_PART => {
+                LARGE_RESPONSE | RESPONSE_PIECE => {
                     if let Some(response) = self.large.add(frame)? {
                         self.link.deliver_response(response)?;
                     }

@@ -244,11 +244,11 @@ impl GroupLog {
     /// If there are no entries, or they do not continue the log.
     pub async fn append(&self, entries: Vec<LogEntry>, done: SyncCallback) -> Result<(), WalClosedError> {
         assert!(!entries.is_empty(), "{}: an append of nothing", self.id);
-        let mut parts = split_by_bytes(entries, self.shared.append_bytes_max).into_iter().peekable();
+        let mut pieces = split_by_bytes(entries, self.shared.append_bytes_max).into_iter().peekable();
         let mut done = Some(done);
-        while let Some(part) = parts.next() {
-            let done = if parts.peek().is_none() { done.take() } else { None };
-            self.submit_record(WalRecord::Append(self.id, part.into()), done).await?;
+        while let Some(piece) = pieces.next() {
+            let done = if pieces.peek().is_none() { done.take() } else { None };
+            self.submit_record(WalRecord::Append(self.id, piece.into()), done).await?;
         }
         Ok(())
     }

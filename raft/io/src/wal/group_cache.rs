@@ -13,7 +13,7 @@ use super::record::{WalRecord, entry_bytes};
 use super::space::{EntryMemoryGuard, WalSharedCounters};
 
 /// How many of a cache's newest appends a lookup checks before a full search.
-const NEWEST_PARTS: usize = 4;
+const NEWEST_APPENDS: usize = 4;
 
 pub(super) type LogCachesByGroup = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupLogCache>>>>;
 
@@ -28,7 +28,7 @@ pub(super) fn lock_or_panic<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) struct GroupLogCache {
     pub(super) summary: GroupLogSummary,
     /// The cached tail of the log, oldest first: all entries not yet written, and some before them.
-    parts: VecDeque<CachedAppend>,
+    appends: VecDeque<CachedAppend>,
     /// The payload bytes of each of the last entries, oldest first, cached or not.
     last_entry_bytes: VecDeque<u64>,
     /// How many changes to the group's log were queued.
@@ -90,7 +90,7 @@ impl GroupLogCache {
         if let WalRecord::Append(_, entries) = record {
             entries.iter().for_each(|entry| self.record_entry_bytes(entry));
             let (entries, _memory) = (Arc::clone(entries), gauges.track_memory(record.encoded_bytes_max()));
-            self.parts.push_back(CachedAppend { change: self.changes, entries, _memory });
+            self.appends.push_back(CachedAppend { change: self.changes, entries, _memory });
             return self.changes;
         }
         if let WalRecord::Truncate(..) | WalRecord::Reset(..) | WalRecord::Drop(_) = record {
@@ -98,13 +98,13 @@ impl GroupLogCache {
             self.last_entry_bytes.clear();
         }
         if let WalRecord::Reset(..) | WalRecord::Drop(_) = record {
-            self.parts.clear();
+            self.appends.clear();
         }
         if state.next < next {
             self.truncate_from(state.next);
         }
-        while self.parts.front().is_some_and(|part| part.next_index() <= state.first_unpurged_index()) {
-            self.parts.pop_front();
+        while self.appends.front().is_some_and(|append| append.next_index() <= state.first_unpurged_index()) {
+            self.appends.pop_front();
         }
         self.changes
     }
@@ -121,19 +121,19 @@ impl GroupLogCache {
     }
 
     fn truncate_from(&mut self, next: u64) {
-        while self.parts.back().is_some_and(|part| next <= part.first_index()) {
-            self.parts.pop_back();
+        while self.appends.back().is_some_and(|append| next <= append.first_index()) {
+            self.appends.pop_back();
         }
-        if let Some(part) = self.parts.back_mut().filter(|part| next < part.next_index()) {
-            let kept = part.entries.iter().take_while(|entry| entry.position.index < next);
-            part.entries = kept.cloned().collect();
+        if let Some(append) = self.appends.back_mut().filter(|append| next < append.next_index()) {
+            let kept = append.entries.iter().take_while(|entry| entry.position.index < next);
+            append.entries = kept.cloned().collect();
         }
     }
 
     /// Forgets entries that are on disk: those of the change with this number, and of all before it.
     pub(super) fn evict_through_change_number(&mut self, change: u64) {
-        while self.parts.front().is_some_and(|part| part.change <= change) {
-            self.parts.pop_front();
+        while self.appends.front().is_some_and(|append| append.change <= change) {
+            self.appends.pop_front();
         }
     }
 
@@ -143,17 +143,17 @@ impl GroupLogCache {
         let state = self.summary.state;
         let first = state.start.max(state.first_unpurged_index());
         let range = range.start.max(first)..range.end.min(state.next);
-        let in_memory = self.parts.front().map_or(state.next, CachedAppend::first_index);
+        let in_memory = self.appends.front().map_or(state.next, CachedAppend::first_index);
         if range.start < in_memory.min(range.end) {
             return LogCacheLookup::OnDisk(range.start..in_memory.min(range.end), self.truncations);
         }
         // Most lookups are for the newest entries, and a search would miss the CPU cache at each step.
-        let is_before = |part: &CachedAppend| part.next_index() <= range.start;
-        let before = match self.parts.iter().rev().take(NEWEST_PARTS).position(is_before) {
-            Some(behind) => self.parts.len() - behind,
-            None => self.parts.partition_point(is_before),
+        let is_before = |append: &CachedAppend| append.next_index() <= range.start;
+        let before = match self.appends.iter().rev().take(NEWEST_APPENDS).position(is_before) {
+            Some(behind) => self.appends.len() - behind,
+            None => self.appends.partition_point(is_before),
         };
-        let entries = self.parts.range(before..).flat_map(|part| part.entries.iter());
+        let entries = self.appends.range(before..).flat_map(|append| append.entries.iter());
         let mut bytes: u64 = 0;
         let fits = entries.skip_while(|entry| entry.position.index < range.start);
         let fits = fits.take_while(|entry| {
@@ -176,19 +176,19 @@ impl GroupLogCache {
     }
 }
 
-/// Splits entries into parts of at most `bytes_max` bytes, larger ones alone.
+/// Splits entries into appends of at most `bytes_max` bytes, larger ones alone.
 pub(super) fn split_by_bytes(entries: Vec<LogEntry>, bytes_max: usize) -> Vec<Vec<LogEntry>> {
-    let mut parts: Vec<Vec<LogEntry>> = Vec::new();
+    let mut appends: Vec<Vec<LogEntry>> = Vec::new();
     let mut bytes = usize::MAX;
     for entry in entries {
         let more = entry_bytes(&entry);
         if bytes.saturating_add(more) <= bytes_max {
             bytes += more;
-            parts.last_mut().expect("a part was begun").push(entry);
+            appends.last_mut().expect("an append was begun").push(entry);
         } else {
             bytes = more;
-            parts.push(vec![entry]);
+            appends.push(vec![entry]);
         }
     }
-    parts
+    appends
 }

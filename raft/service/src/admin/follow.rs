@@ -1,12 +1,12 @@
-//! What a follower asks of the cluster that it fills: a standby, or the successor of a Redis (decision 49).
+//! What a replicator asks of the cluster that it fills: a standby, or the successor of a Redis (decision 49).
 //!
 //! ```text
-//!   Begin    raise the follower's fence on an empty cluster
+//!   Begin    raise the replicator's fence on an empty cluster
 //!   Replay   apply the source's changes with their checkpoint, all or none       again and again
 //!   End      raise the revisions, and lower the fence
 //! ```
 //!
-//! Each request may be repeated. The checkpoint alone keeps a second follower out, and only the follower knows what is in
+//! Each request may be repeated. The checkpoint alone keeps a second replicator out, and only the replicator knows what is in
 //! it.
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use super::AdminHandle;
 use super::restore::{ClusterSettings, RestoreError, check_has_fences};
 
-/// The checkpoint that every follower writes before its first key.
+/// The checkpoint that every replicator writes before its first key.
 pub const MAIN_CHECKPOINT: u16 = 0;
 
 const ENDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
@@ -40,7 +40,7 @@ pub enum FollowRequest {
     Read(Vec<RedisCall>),
     /// The reply is the failure of the call that has undone all, if one has.
     Replay(Vec<RedisCall>),
-    /// Shows the follower's progress in the cluster's status and metrics.
+    /// Shows the replicator's progress in the cluster's status and metrics.
     Report(FollowProgress),
     Settings(ClusterSettings),
     /// Replaces all function libraries by those with this code.
@@ -51,7 +51,7 @@ pub enum FollowRequest {
     End(Revision),
 }
 
-layout!(enum FollowRequest, "request of a follower" {
+layout!(enum FollowRequest, "request of a replicator" {
     1 => Begin,
     2 => Read(calls: LIST32),
     3 => Replay(calls: LIST32),
@@ -83,7 +83,7 @@ impl FollowRequest {
 }
 
 impl<'a> AdminHandle<'a> {
-    /// Serves a follower, who must be an administrator.
+    /// Serves a replicator, who must be an administrator.
     pub fn follow(self, request: FollowRequest, deadline: Instant) -> BoxFuture<'a, Result<RedisReply, RestoreError>> {
         Box::pin(async move {
             self.node.require(Feature::Backups, deadline).await?;
@@ -91,7 +91,7 @@ impl<'a> AdminHandle<'a> {
             let settings = self.node.settings();
             match request {
                 FollowRequest::Begin => Box::pin(self.begin_following(deadline)).await?,
-                FollowRequest::Read(calls) => return Ok(self.read_for_follower(calls, deadline).await?),
+                FollowRequest::Read(calls) => return Ok(self.read_for_replicator(calls, deadline).await?),
                 FollowRequest::Replay(calls) => return Ok(Box::pin(self.replay(calls, deadline)).await?),
                 FollowRequest::Report(progress) => {
                     self.inner.router.change_map(MetaCommand::Followed(progress), deadline).await?;
@@ -143,9 +143,9 @@ impl<'a> AdminHandle<'a> {
     }
 
     async fn check_no_keys_of_clients(self, deadline: Instant) -> Result<(), RestoreError> {
-        // In this order, since another follower may be beginning.
+        // In this order, since another replicator may be beginning.
         let keys: u64 = self.count_keys_by_database(deadline).await?.iter().sum();
-        let checkpoint = self.read_for_follower(vec![RedisCall::get_checkpoint(MAIN_CHECKPOINT)], deadline).await?;
+        let checkpoint = self.read_for_replicator(vec![RedisCall::get_checkpoint(MAIN_CHECKPOINT)], deadline).await?;
         if keys == 0 || checkpoint != RedisReply::List(vec![RedisReply::Bytes(Bytes::new())]) {
             return Ok(());
         }
@@ -169,12 +169,16 @@ impl<'a> AdminHandle<'a> {
         Ok(())
     }
 
-    async fn read_for_follower(self, mut calls: Vec<RedisCall>, deadline: Instant) -> Result<RedisReply, RequestError> {
-        if let Err(why) = calls.iter().try_for_each(|call| self.check_follower_call(call)) {
+    async fn read_for_replicator(
+        self,
+        mut calls: Vec<RedisCall>,
+        deadline: Instant,
+    ) -> Result<RedisReply, RequestError> {
+        if let Err(why) = calls.iter().try_for_each(|call| self.check_replicator_call(call)) {
             return Ok(why.into());
         }
         if calls.iter().any(|call| call.is_write() || call.slot().is_none()) {
-            return Ok(Failure::from("a follower's read must name a key").into());
+            return Ok(Failure::from("a replicator's read must name a key").into());
         }
         let mut replies = Vec::with_capacity(calls.len());
         while !calls.is_empty() {
@@ -191,7 +195,7 @@ impl<'a> AdminHandle<'a> {
             Err(_) => following_number(self.node.settings().routing_table_linearizable(deadline).await?.cluster_map())?,
         };
         let calls = calls.into_iter().map(|call| {
-            self.check_follower_call(&call)?;
+            self.check_replicator_call(&call)?;
             // A search that stores what it finds is logged by its effects.
             let search = call.geosearchstore_args();
             search.map(|args| self.node.commands().parse_call(call.db, b"GEOSEARCHSTORE", args)).unwrap_or(Ok(call))
@@ -201,7 +205,7 @@ impl<'a> AdminHandle<'a> {
             Err(why) => return Ok(RedisReply::Failed(why)),
         };
         if calls.first().is_none_or(|call| call.slot().is_none()) {
-            return Ok(Failure::from("a follower's changes begin with their checkpoint").into());
+            return Ok(Failure::from("a replicator's changes begin with their checkpoint").into());
         }
         let node = self.node.for_restore(Some(number));
         Ok(match node.keys().exec_transaction(Vec::new(), calls, deadline).await? {
@@ -211,7 +215,7 @@ impl<'a> AdminHandle<'a> {
         })
     }
 
-    fn check_follower_call(self, call: &RedisCall) -> Result<(), Failure> {
+    fn check_replicator_call(self, call: &RedisCall) -> Result<(), Failure> {
         let commands = self.node.commands();
         call.keys().try_for_each(|key| commands.check_key_size(key))?;
         validate_call_within(call, ReleaseVersion::LATEST, commands.request_limits()).map(drop)
@@ -239,7 +243,7 @@ impl<'a> AdminHandle<'a> {
     }
 }
 
-/// Returns the number that a follower's writes name.
+/// Returns the number that a replicator's writes name.
 fn following_number(map: &ClusterMap) -> Result<u64, RequestError> {
     Some(map.restore_fence()).filter(|fence| fence.is_following()).map(|fence| fence.number).ok_or(ENDED)
 }

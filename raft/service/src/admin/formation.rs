@@ -39,7 +39,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the seeds have answered.
 #[derive(Debug, Default)]
-struct SeedSurvey {
+struct SeedAnswers {
     /// Several seeds may lead to one node.
     nodes: BTreeMap<DirectoryId, HandshakeInfo>,
     /// Why some seeds have not answered.
@@ -83,8 +83,8 @@ impl AdminHandle<'_> {
     pub(crate) async fn explain_wait(self) -> Option<String> {
         let why = self.inner.monitor.formation_wait.lock().clone()?;
         let Some(own) = self.node.cluster_id() else { return Some(why) };
-        let survey = self.survey_seeds().await;
-        let Some((other, at)) = survey.members().find(|(cluster, _)| *cluster != own) else { return Some(why) };
+        let answers = self.ask_seeds().await;
+        let Some((other, at)) = answers.members().find(|(cluster, _)| *cluster != own) else { return Some(why) };
         Some(format!(
             "{why}; its seed {at} is in another cluster, {other}; if cluster {own} is one that \
              `steadfast cluster recover` has replaced, stop this node, move its data directory to a safe place, since it \
@@ -114,8 +114,8 @@ impl AdminHandle<'_> {
 
     /// Returns what this node waits for after the attempt.
     async fn join_or_form(self, Formation { size, shards }: Formation) -> String {
-        let (ctx, survey) = (&self.inner.ctx, self.survey_seeds().await);
-        let members: Vec<_> = survey.members().collect();
+        let (ctx, answers) = (&self.inner.ctx, self.ask_seeds().await);
+        let members: Vec<_> = answers.members().collect();
         if let [(one, at), ..] = members[..] {
             return match members.iter().find(|(cluster, _)| *cluster != one) {
                 None => self.ask_to_join(members.iter().map(|(_, peer)| *peer)).await,
@@ -125,7 +125,7 @@ impl AdminHandle<'_> {
                 ),
             };
         }
-        let founders = match survey.founders(size, &ctx.config.peer_advertise) {
+        let founders = match answers.founders(size, &ctx.config.peer_advertise) {
             Ok(founders) => founders,
             Err(why) => return format!("this node waits to form a cluster of {size}: {why}"),
         };
@@ -145,9 +145,9 @@ impl AdminHandle<'_> {
         if self.inner.ctx.config.formation.is_none() || self.node.cluster_id().is_some() {
             return Ok(());
         }
-        let survey = self.survey_seeds().await;
-        let member = survey.members().next().map(|(cluster, at)| format!("{at} is in cluster {cluster}"));
-        member.or(survey.failures.into_iter().next()).map_or(Ok(()), |why| {
+        let answers = self.ask_seeds().await;
+        let member = answers.members().next().map(|(cluster, at)| format!("{at} is in cluster {cluster}"));
+        member.or(answers.failures.into_iter().next()).map_or(Ok(()), |why| {
             Err(BootstrapError::Conflict(format!(
                 "this node has the setting cluster_size, and not all its seeds are known to be new: {why}; nothing was \
                  changed; its /readyz says what it waits for"
@@ -155,8 +155,8 @@ impl AdminHandle<'_> {
         })
     }
 
-    async fn survey_seeds(self) -> SeedSurvey {
-        let (ctx, mut survey) = (&self.inner.ctx, SeedSurvey::default());
+    async fn ask_seeds(self) -> SeedAnswers {
+        let (ctx, mut answers) = (&self.inner.ctx, SeedAnswers::default());
         let ask_all_at = async |seed: &PeerAddress| {
             let found = timeout(BOOTSTRAP_TIMEOUT, ctx.io.net.resolve(seed)).await;
             match found.unwrap_or_else(|late| Err(late.into())) {
@@ -166,11 +166,11 @@ impl AdminHandle<'_> {
         };
         for answer in join_all(ctx.config.seeds.iter().map(ask_all_at)).await.into_iter().flatten() {
             match answer {
-                Ok(node) => drop(survey.nodes.insert(node.directory, node)),
-                Err(why) => survey.failures.push(why),
+                Ok(node) => drop(answers.nodes.insert(node.directory, node)),
+                Err(why) => answers.failures.push(why),
             }
         }
-        survey
+        answers
     }
 
     async fn ask_to_join(self, members: impl Iterator<Item = &PeerAddress>) -> String {
@@ -221,7 +221,7 @@ impl AdminHandle<'_> {
     }
 }
 
-impl SeedSurvey {
+impl SeedAnswers {
     /// Returns the cluster and the address of each node that is in one.
     fn members(&self) -> impl Iterator<Item = (ClusterId, &PeerAddress)> {
         self.nodes.values().filter_map(|it| Some((it.member?.cluster, &it.peer)))

@@ -21,7 +21,7 @@ use steadfast_raft::replica::read::paged::PagedQuery;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::commands::key::exists::KEYVERSION;
-use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
+use steadfast_state::commands::paged::{ReplyFragment, ReplyShape};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::{Failure, FailureKind};
@@ -53,15 +53,15 @@ pub(crate) struct LargeReplyLimiter {
 #[derive(Debug)]
 pub struct ReplyStream {
     views: Vec<ReplyView>,
-    steps: VecDeque<ReplyPartSource>,
+    steps: VecDeque<FragmentSource>,
     /// How many nested replies have begun and not ended within the current step.
     depth: usize,
 }
 
-/// Where the next parts of a [`ReplyStream`] come from.
+/// Where the next fragments of a [`ReplyStream`] come from.
 #[derive(Debug)]
-enum ReplyPartSource {
-    Part(ReplyPart),
+enum FragmentSource {
+    Ready(ReplyFragment),
     /// The next `count` replies of the view with the index `view`.
     Copy {
         view: usize,
@@ -142,10 +142,10 @@ impl<'a> KeysHandle<'a> {
         let opened = self
             .open_reply_view(PagedShardQuery { shard, query: PagedQuery::Call(call) }, consistency, &[], deadline)
             .await?;
-        if let Some(ReplyPart::Whole(RedisReply::Failed(why))) = opened.body.peek() {
+        if let Some(ReplyFragment::Whole(RedisReply::Failed(why))) = opened.body.peek() {
             return Err(why.clone());
         }
-        Ok(opened.map(|view| ReplyStream::new(vec![view], [ReplyPartSource::Copy { view: 0, count: 1 }])))
+        Ok(opened.map(|view| ReplyStream::new(vec![view], [FragmentSource::Copy { view: 0, count: 1 }])))
     }
 
     /// Opens the values of an `MGET` between two equal [versions](super::cross_shard) of its keys.
@@ -156,12 +156,12 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> Result<ShardResponse<ReplyStream>, Failure> {
         let owner_of = |key: &[u8]| self.shard_of_slot(Slot::for_key_bytes(key)).unwrap_or(ShardId::META);
-        let Some((parts, ReplyMerge::Values(_))) = mget.split(owner_of) else {
+        let Some((subcalls, ReplyMerge::Values(_))) = mget.split(owner_of) else {
             return Err(Failure::limit_exceeded(
                 "the answer would be too large for keys of several shards; ask for less, or give them a common {tag}",
             ));
         };
-        let versions: Vec<_> = parts.into_iter().map(|(_, it)| RedisCall::of(&KEYVERSION, it.db, it.args)).collect();
+        let versions: Vec<_> = subcalls.into_iter().map(|(_, it)| RedisCall::of(&KEYVERSION, it.db, it.args)).collect();
         let read_versions = || async {
             let read = self.read_versions(&versions, consistency, deadline).await;
             read.map_err(|error| PagedReadError::Unavailable(error.to_string()))
@@ -179,11 +179,11 @@ impl<'a> KeysHandle<'a> {
         let logged = self.log_calls(&mut calls, deadline).await;
         let logged = logged.map_err(|error| PagedReadError::Unavailable(error.to_string()))?;
         Ok(logged.map(|replies| {
-            ReplyStream::new(Vec::new(), replies.into_iter().map(|it| ReplyPartSource::Part(ReplyPart::Whole(it))))
+            ReplyStream::new(Vec::new(), replies.into_iter().map(|it| FragmentSource::Ready(ReplyFragment::Whole(it))))
         }))
     }
 
-    /// Completes an `MGET`, of which `mget` is any part. The unread keys of a shard are read at one instant.
+    /// Completes an `MGET`, of which `mget` is any subcall. The unread keys of a shard are read at one instant.
     pub fn stream_values(
         self,
         mget: RedisCall,
@@ -205,10 +205,10 @@ impl<'a> KeysHandle<'a> {
     ) -> Result<ReplyStream, Failure> {
         let (mut indexes, mut calls) = (BTreeMap::new(), Vec::new());
         let mut steps =
-            vec![ReplyPartSource::Part(ReplyPart::Begin { shape: ReplyShape::List, len: items.len() as u64 })];
+            vec![FragmentSource::Ready(ReplyFragment::Begin { shape: ReplyShape::List, len: items.len() as u64 })];
         for item in items {
             steps.push(match item {
-                MgetItem::Read(value) => ReplyPartSource::Part(ReplyPart::Whole(value.clone())),
+                MgetItem::Read(value) => FragmentSource::Ready(ReplyFragment::Whole(value.clone())),
                 MgetItem::Unread(key) => {
                     let shard = self.shard_of_slot(Slot::for_key_bytes(key))?;
                     let view = *indexes.entry(shard).or_insert_with(|| {
@@ -216,11 +216,11 @@ impl<'a> KeysHandle<'a> {
                         calls.len() - 1
                     });
                     calls[view].1.args.push(key.clone());
-                    ReplyPartSource::Copy { view, count: 1 }
+                    FragmentSource::Copy { view, count: 1 }
                 }
             });
         }
-        steps.push(ReplyPartSource::Part(ReplyPart::End));
+        steps.push(FragmentSource::Ready(ReplyFragment::End));
         let allowed = self.node.authorize(|rights| calls.iter().try_for_each(|(_, call)| rights.check_call(call)));
         allowed.map_err(PagedReadError::from)?;
         let queries =
@@ -250,9 +250,12 @@ impl<'a> KeysHandle<'a> {
                 self.open_lists(queries, ReadConsistency::Linearizable, deadline).await
             };
             let (views, lens) = retry_misplaced!(self.node, open().await)?;
-            let begin = ReplyPartSource::Part(ReplyPart::Begin { shape: ReplyShape::List, len: lens.iter().sum() });
-            let keys = lens.into_iter().enumerate().map(|(view, count)| ReplyPartSource::Copy { view, count });
-            Ok(ReplyStream::new(views, [begin].into_iter().chain(keys).chain([ReplyPartSource::Part(ReplyPart::End)])))
+            let begin = FragmentSource::Ready(ReplyFragment::Begin { shape: ReplyShape::List, len: lens.iter().sum() });
+            let keys = lens.into_iter().enumerate().map(|(view, count)| FragmentSource::Copy { view, count });
+            Ok(ReplyStream::new(
+                views,
+                [begin].into_iter().chain(keys).chain([FragmentSource::Ready(ReplyFragment::End)]),
+            ))
         })
     }
 
@@ -268,10 +271,12 @@ impl<'a> KeysHandle<'a> {
         let (mut views, mut lens) = (Vec::new(), Vec::new());
         for query in queries {
             let mut view = self.open_reply_view(query, consistency, &views, deadline).await?.body;
-            match view.next_part().await? {
-                ReplyPart::Begin { len, .. } => lens.push(len),
-                ReplyPart::Whole(RedisReply::Failed(why)) => return Err(why),
-                ReplyPart::Whole(_) | ReplyPart::Piece(_) | ReplyPart::End => unreachable!("it answers with a list"),
+            match view.next_fragment().await? {
+                ReplyFragment::Begin { len, .. } => lens.push(len),
+                ReplyFragment::Whole(RedisReply::Failed(why)) => return Err(why),
+                ReplyFragment::Whole(_) | ReplyFragment::Piece(_) | ReplyFragment::End => {
+                    unreachable!("it answers with a list")
+                }
             }
             views.push(view);
         }
@@ -285,12 +290,12 @@ impl<'a> KeysHandle<'a> {
 }
 
 impl ReplyStream {
-    fn new(views: Vec<ReplyView>, steps: impl IntoIterator<Item = ReplyPartSource>) -> Self {
+    fn new(views: Vec<ReplyView>, steps: impl IntoIterator<Item = FragmentSource>) -> Self {
         Self { views, steps: steps.into_iter().collect(), depth: 0 }
     }
 
-    /// Returns the next parts of the reply; none at its end. After an error the reply cannot be completed.
-    pub fn next_page(&mut self) -> BoxFuture<'_, Result<Vec<ReplyPart>, PagedReadError>> {
+    /// Returns the next fragments of the reply; none at its end. After an error the reply cannot be completed.
+    pub fn next_page(&mut self) -> BoxFuture<'_, Result<Vec<ReplyFragment>, PagedReadError>> {
         Box::pin(async move {
             // A view on this node never waits.
             tokio::task::yield_now().await;
@@ -298,20 +303,19 @@ impl ReplyStream {
             while bytes < limits::REPLY_PAGE_BYTES
                 && let Some(step) = self.steps.pop_front()
             {
-                let part = match step {
-                    ReplyPartSource::Part(part) => part,
-                    ReplyPartSource::Copy { count: 0, .. } => continue,
-                    ReplyPartSource::Copy { view, count } => {
-                        let part = self.views[view].next_part().await?;
-                        self.depth += usize::from(matches!(part, ReplyPart::Begin { .. }));
-                        self.depth -= usize::from(matches!(part, ReplyPart::End));
-                        self.steps
-                            .push_front(ReplyPartSource::Copy { view, count: count - u64::from(self.depth == 0) });
-                        part
+                let fragment = match step {
+                    FragmentSource::Ready(fragment) => fragment,
+                    FragmentSource::Copy { count: 0, .. } => continue,
+                    FragmentSource::Copy { view, count } => {
+                        let fragment = self.views[view].next_fragment().await?;
+                        self.depth += usize::from(matches!(fragment, ReplyFragment::Begin { .. }));
+                        self.depth -= usize::from(matches!(fragment, ReplyFragment::End));
+                        self.steps.push_front(FragmentSource::Copy { view, count: count - u64::from(self.depth == 0) });
+                        fragment
                     }
                 };
-                bytes += part.memory_bytes();
-                page.push(part);
+                bytes += fragment.memory_bytes();
+                page.push(fragment);
             }
             Ok(page)
         })

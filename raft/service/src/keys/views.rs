@@ -1,4 +1,4 @@
-//! Views: a collection, a read's reply or a whole shard, as of one moment, read in parts while the data goes on changing.
+//! Views: a collection, a read's reply or a whole shard, as of one moment, read in pages while the data goes on changing.
 //!
 //! A view is a clone at some replica of the key's shard. It is free to take, and then retains what
 //! later writes replace: at worst the whole collection. So a node bounds the size of its views, and
@@ -16,7 +16,7 @@
 //!   answer    to open   option (view u64 | type u8 | option expires in ms u64)
 //!             to read   option next u64 | words: list32 of bytes32 | option list32 of ends u64
 //!             to 4      header | guarantee | view u64 | first page
-//!             to 5      page: list32 of parts
+//!             to 5      page: list32 of fragments
 //!             to 6, 8   view u64 | summary of the shard
 //!             to 7      compressed content: bytes32
 //! ```
@@ -46,7 +46,7 @@ use steadfast_raft::replica::workspaces::HoldGrant;
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_raft::routing::read::{add_transit_to_staleness, read_shard};
 use steadfast_state::commands::item_page::CollectionItemPage;
-use steadfast_state::commands::paged::{PagedReply, ReplyPart};
+use steadfast_state::commands::paged::{PagedReply, ReplyFragment};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use steadfast_sys::runtime;
@@ -128,11 +128,11 @@ pub(super) struct PagedShardQuery {
     pub(super) query: PagedQuery,
 }
 
-/// A read's large reply as of one instant, taken part by part from the replica that keeps it.
+/// A read's large reply as of one instant, taken fragment by fragment from the replica that keeps it.
 #[derive(Debug)]
 pub(super) struct ReplyView {
     view: ViewHandle,
-    page: std::vec::IntoIter<ReplyPart>,
+    page: std::vec::IntoIter<ReplyFragment>,
     page_number: u64,
 }
 
@@ -195,10 +195,10 @@ pub(crate) struct BackupView {
     page_number: u64,
 }
 
-/// Consecutive parts of a large reply, as many as one frame carries.
+/// Consecutive fragments of a large reply, as many as one frame carries.
 #[derive(Clone, Debug, Default)]
 struct ReplyPage {
-    parts: Vec<ReplyPart>,
+    fragments: Vec<ReplyFragment>,
 }
 
 /// A replica's answer once it has opened a view of a reply: the view's number, and its first page.
@@ -230,7 +230,7 @@ layout!(enum ViewRequest, "request for a view" {
 });
 layout!(
     struct ReplyPage {
-        parts: LIST32,
+        fragments: LIST32,
     }
 );
 layout!(struct OpenedReply { header, guarantee, view, first });
@@ -335,7 +335,7 @@ impl<'a> KeysHandle<'a> {
             self.open_at_any_replica(shard, here, request, deadline).await?;
         let OpenedReply { header, guarantee, view: number, first } = answer;
         let view = ViewHandle { node: self.node.clone(), holder, number };
-        let view = ReplyView { view, page: first.parts.into_iter(), page_number: 0 };
+        let view = ReplyView { view, page: first.fragments.into_iter(), page_number: 0 };
         let mut response = ShardResponse::new(header, guarantee, view);
         if holder.0 != here {
             add_transit_to_staleness(&mut response, round_trip, consistency)
@@ -474,18 +474,18 @@ impl ViewHandle {
 }
 
 impl ReplyView {
-    /// Returns the next part of the reply without taking it, if that part has arrived.
-    pub(super) fn peek(&self) -> Option<&ReplyPart> {
+    /// Returns the next fragment of the reply without taking it, if that fragment has arrived.
+    pub(super) fn peek(&self) -> Option<&ReplyFragment> {
         self.page.as_slice().first()
     }
 
-    /// Returns the next part of the reply. Must not be called after the last part.
-    pub(super) async fn next_part(&mut self) -> Result<ReplyPart, PagedReadError> {
+    /// Returns the next fragment of the reply. Must not be called after the last fragment.
+    pub(super) async fn next_fragment(&mut self) -> Result<ReplyFragment, PagedReadError> {
         if self.peek().is_none() {
             let request = ViewRequest::ReadReply { view: self.view.number, page: self.page_number + 1 };
             let page: ReplyPage =
                 Box::pin(self.view.read(&request, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT)).await?;
-            (self.page, self.page_number) = (page.parts.into_iter(), self.page_number + 1);
+            (self.page, self.page_number) = (page.fragments.into_iter(), self.page_number + 1);
         }
         self.page.next().ok_or_else(|| PagedReadError::Unavailable("the reply ended early".to_owned()))
     }
@@ -633,7 +633,7 @@ impl ViewStore {
             if error == ShardReadError::Overloaded { overloaded_refusal() } else { self.behind_refusal(group) }
         })?;
         let shared_value = rest.shared_value.take().map(|(key, revision)| (group, key, revision));
-        let (bytes, first) = (rest.held_bytes, ReplyPage { parts: rest.next_page() });
+        let (bytes, first) = (rest.held_bytes, ReplyPage { fragments: rest.next_page() });
         let content = PageCursor::start(PageSource::Reply(rest));
         let view = self.admit(StoredView { shared_value, ..self.new_view(content, bytes) }, is_extra)?;
         Ok(OpenedReply { header, guarantee, view, first })
@@ -724,7 +724,7 @@ impl PageCursor {
     async fn read(&mut self, page_number: u64) -> Option<Bytes> {
         if page_number == self.page_number + 1 {
             self.page = match &mut self.source {
-                PageSource::Reply(rest) => ReplyPage { parts: rest.next_page() }.to_bytes(),
+                PageSource::Reply(rest) => ReplyPage { fragments: rest.next_page() }.to_bytes(),
                 PageSource::Shard(rest) => rest.next_page().await?.to_bytes(),
             };
             self.page_number = page_number;

@@ -296,8 +296,8 @@ async fn replicate_namespaces_to_shards(
     let (table, started) = (inner.ctx.routing_table(), Instant::now());
     let copies = shards.into_iter().map(|shard| {
         let share = match table.shard_record(shard).filter(|_| table.has_resharded()) {
-            Some(record) => namespaces.with_part_of_quotas(record.slot_count(), Slot::COUNT.into()),
-            None => namespaces.with_part_of_quotas(1, table.data_shards().len() as u64),
+            Some(record) => namespaces.with_fraction_of_quotas(record.slot_count(), Slot::COUNT.into()),
+            None => namespaces.with_fraction_of_quotas(1, table.data_shards().len() as u64),
         };
         let change =
             ShardAdminCommandRequest { shard, command: LogCommand::Meta(MetaCommand::Namespaces(share.into())) };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use steadfast_codec::types::Database;
 use steadfast_raft::node::api::ScanRequest;
-use steadfast_state::commands::paged::ReplyPart;
+use steadfast_state::commands::paged::ReplyFragment;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::FailureKind;
 
@@ -272,8 +272,8 @@ fn large_replies_reach_leaders_followers_and_nodes_without_a_replica() {
             while let page @ [_, ..] = &stream.next_page().await.unwrap()[..] {
                 parts.extend_from_slice(page);
             }
-            assert_eq!((parts.len(), parts.pop()), (92, Some(ReplyPart::End)));
-            assert!(parts.into_iter().skip(1).eq(whole.iter().cloned().map(ReplyPart::Whole)));
+            assert_eq!((parts.len(), parts.pop()), (92, Some(ReplyFragment::End)));
+            assert!(parts.into_iter().skip(1).eq(whole.iter().cloned().map(ReplyFragment::Whole)));
         }
     });
 }

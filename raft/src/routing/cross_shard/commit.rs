@@ -114,7 +114,7 @@ impl Coordinator<'_> {
             Err(CommitFailure::Aborted)
         } else if shards.written_bytes() == 0 {
             drop(shards);
-            executor.validate().await.then_some(()).ok_or(CommitFailure::Aborted)
+            if executor.validate().await { Ok(()) } else { Err(CommitFailure::Aborted) }
         } else {
             let writers = batch.iter().zip(&results).map(|(queued, executed)| UndecidedWrite { queued, executed });
             let writers: Vec<_> = writers.filter(|writer| writer.executed.has_written).collect();

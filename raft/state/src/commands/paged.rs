@@ -1,7 +1,7 @@
 //! A read's reply, produced a page at a time while the data goes on changing.
 //!
 //! A reply that lists a collection keeps only a clone of it, which is free to take. Any other is built first, but shares
-//! its long strings with the data. Both are cut into [parts](ReplyPart) that no page is too small for:
+//! its long strings with the data. Both are cut into [fragments](ReplyFragment) that no page is too small for:
 //!
 //! ```text
 //!   ["a", <1 MiB>]  -->  Begin(List, 2) Whole("a") Begin(Text, 1 MiB) Piece Piece ... End End
@@ -35,13 +35,13 @@ const BATCH_ITEMS: usize = 128;
 /// Most bytes of a piece of a string. A multiple of three, so that pieces can be turned into base64 one by one.
 const PIECE_BYTES_MAX: usize = 3 << 15;
 
-type Parts = Box<dyn Iterator<Item = ReplyPart> + Send>;
+type Fragments = Box<dyn Iterator<Item = ReplyFragment> + Send>;
 
-/// One piece of a Redis reply that is produced a page at a time.
+/// One fragment of a Redis reply that is produced a page at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReplyPart {
+pub enum ReplyFragment {
     Whole(RedisReply),
-    /// A reply of this many items, pairs or bytes follows, up to the matching [`ReplyPart::End`].
+    /// A reply of this many items, pairs or bytes follows, up to the matching [`ReplyFragment::End`].
     Begin {
         shape: ReplyShape,
         len: u64,
@@ -51,7 +51,7 @@ pub enum ReplyPart {
     End,
 }
 
-/// The kind of [`RedisReply`] that comes in parts. Maps and lists of pairs come as flat lists.
+/// The kind of [`RedisReply`] that comes in fragments. Maps and lists of pairs come as flat lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyShape {
     List,
@@ -65,23 +65,23 @@ pub enum ReplyShape {
     Binary,
 }
 
-layout!(enum ReplyPart, "part of a reply" { 1 => Whole(reply), 2 => Begin { shape, len }, 3 => Piece(bytes), 4 => End });
+layout!(enum ReplyFragment, "fragment of a reply" { 1 => Whole(reply), 2 => Begin { shape, len }, 3 => Piece(bytes), 4 => End });
 layout!(enum ReplyShape, "shape of a reply" {
     1 => List, 2 => Set, 3 => Map, 4 => Pairs, 5 => Named, 6 => Text, 7 => Binary,
 });
 
-/// What is left of a read's reply that is produced a page at a time. A list always comes in parts, however short it is.
+/// What is left of a read's reply that is produced a page at a time. A list always comes in fragments, however short it is.
 pub struct PagedReply {
     /// The replies that have begun, the innermost last.
-    open: Vec<Parts>,
+    open: Vec<Fragments>,
     /// The most memory that this reply keeps alive.
     pub held_bytes: u64,
     /// The key and its revision, if the memory that this reply holds is the key's value: all such replies share it.
     pub shared_value: Option<(Bytes, Revision)>,
 }
 
-impl ReplyPart {
-    /// Returns about how much memory this part takes.
+impl ReplyFragment {
+    /// Returns about how much memory this fragment takes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
@@ -132,8 +132,8 @@ impl PagedReply {
 
     fn from_reply(reply: RedisReply) -> Self {
         let held_bytes = (reply.approx_bytes() + size_of::<RedisReply>() * count_items(&reply)) as u64;
-        let parts = split(reply).unwrap_or_else(|reply| Box::new(once(ReplyPart::Whole(reply))));
-        Self { open: vec![parts], held_bytes, shared_value: None }
+        let fragments = split(reply).unwrap_or_else(|reply| Box::new(once(ReplyFragment::Whole(reply))));
+        Self { open: vec![fragments], held_bytes, shared_value: None }
     }
 
     /// Returns a reply that lists the items of `range`, without the hash fields that have expired by `now`.
@@ -152,34 +152,34 @@ impl PagedReply {
             }
             Some(items.into_iter().flat_map(|item| render_item(item, form)).collect::<Vec<_>>())
         });
-        let parts = enclose(shape, len, batches.flatten().map(ReplyPart::Whole));
-        Self { open: vec![parts], held_bytes, shared_value: None }
+        let fragments = enclose(shape, len, batches.flatten().map(ReplyFragment::Whole));
+        Self { open: vec![fragments], held_bytes, shared_value: None }
     }
 
-    /// Returns the next parts, up to twice [`limits::REPLY_PAGE_BYTES`]; none at the end.
-    pub fn next_page(&mut self) -> Vec<ReplyPart> {
+    /// Returns the next fragments, up to twice [`limits::REPLY_PAGE_BYTES`]; none at the end.
+    pub fn next_page(&mut self) -> Vec<ReplyFragment> {
         let (mut page, mut bytes) = (Vec::new(), 0);
         while bytes < limits::REPLY_PAGE_BYTES
-            && let Some(parts) = self.open.last_mut()
+            && let Some(fragments) = self.open.last_mut()
         {
-            let part = match parts.next() {
-                Some(ReplyPart::Whole(reply)) if limits::REPLY_PAGE_BYTES < reply.approx_bytes() => {
+            let fragment = match fragments.next() {
+                Some(ReplyFragment::Whole(reply)) if limits::REPLY_PAGE_BYTES < reply.approx_bytes() => {
                     match split(reply) {
                         Ok(inner) => {
                             self.open.push(inner);
                             continue;
                         }
-                        Err(reply) => ReplyPart::Whole(reply),
+                        Err(reply) => ReplyFragment::Whole(reply),
                     }
                 }
-                Some(part) => part,
+                Some(fragment) => fragment,
                 None => {
                     self.open.pop();
                     continue;
                 }
             };
-            bytes += part.memory_bytes();
-            page.push(part);
+            bytes += fragment.memory_bytes();
+            page.push(fragment);
         }
         page
     }
@@ -191,7 +191,7 @@ impl fmt::Debug for PagedReply {
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "other replies have no parts")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "other replies have no fragments")]
 impl ReplyShape {
     fn of_aggregate(reply: &RedisReply) -> Option<Self> {
         match reply {
@@ -206,7 +206,7 @@ impl ReplyShape {
 }
 
 /// Counts the replies within a reply.
-#[expect(clippy::wildcard_enum_match_arm, reason = "other replies have no parts")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "other replies have no fragments")]
 fn count_items(reply: &RedisReply) -> usize {
     match reply {
         RedisReply::List(items) | RedisReply::Set(items) => items.iter().map(|it| 1 + count_items(it)).sum(),
@@ -217,39 +217,43 @@ fn count_items(reply: &RedisReply) -> usize {
     }
 }
 
-/// Returns the parts of a reply, or the reply if it has none.
-fn split(reply: RedisReply) -> Result<Parts, RedisReply> {
+/// Returns the fragments of a reply, or the reply if it has none.
+fn split(reply: RedisReply) -> Result<Fragments, RedisReply> {
     match (ReplyShape::of_aggregate(&reply), reply) {
         (Some(shape), RedisReply::List(items) | RedisReply::Set(items)) => {
-            Ok(enclose(shape, items.len(), items.into_iter().map(ReplyPart::Whole)))
+            Ok(enclose(shape, items.len(), items.into_iter().map(ReplyFragment::Whole)))
         }
         (Some(shape), RedisReply::Map(pairs) | RedisReply::Pairs(pairs) | RedisReply::Named(pairs)) => {
             let len = pairs.len();
-            Ok(enclose(shape, len, pairs.into_iter().flat_map(<[RedisReply; 2]>::from).map(ReplyPart::Whole)))
+            Ok(enclose(shape, len, pairs.into_iter().flat_map(<[RedisReply; 2]>::from).map(ReplyFragment::Whole)))
         }
         (_, RedisReply::Bytes(string)) => Ok(split_string(string)),
         (_, reply) => Err(reply),
     }
 }
 
-fn split_string(mut rest: Bytes) -> Parts {
+fn split_string(mut rest: Bytes) -> Fragments {
     let (len, is_text) = (rest.len(), str::from_utf8(&rest).is_ok());
     let pieces = from_fn(move || {
         let mut end = rest.len().min(PIECE_BYTES_MAX);
         while is_text && rest.get(end).is_some_and(|byte| byte & 0xc0 == 0x80) {
             end -= 1;
         }
-        (0 < end).then(|| ReplyPart::Piece(rest.split_to(end)))
+        (0 < end).then(|| ReplyFragment::Piece(rest.split_to(end)))
     });
     enclose(if is_text { ReplyShape::Text } else { ReplyShape::Binary }, len, pieces)
 }
 
-fn enclose(shape: ReplyShape, len: usize, parts: impl Iterator<Item = ReplyPart> + Send + 'static) -> Parts {
-    Box::new(once(ReplyPart::Begin { shape, len: len as u64 }).chain(parts).chain(once(ReplyPart::End)))
+fn enclose(
+    shape: ReplyShape,
+    len: usize,
+    fragments: impl Iterator<Item = ReplyFragment> + Send + 'static,
+) -> Fragments {
+    Box::new(once(ReplyFragment::Begin { shape, len: len as u64 }).chain(fragments).chain(once(ReplyFragment::End)))
 }
 
 fn render_item(item: SequenceItemRef<'_>, form: ItemForm) -> impl Iterator<Item = RedisReply> + use<> {
-    let string = |part: SequenceItemRef<'_>| RedisReply::Bytes(part.to_bytes());
+    let string = |item: SequenceItemRef<'_>| RedisReply::Bytes(item.to_bytes());
     let (first, second) = match form {
         ItemForm::Element => (string(item), None),
         ItemForm::Name => (string(FieldPair::decode(item).name), None),

@@ -83,7 +83,7 @@ impl WriteRequest {
             || matches!(self.upload_step(), Some(UploadStep::Commit { has_scripts: true }))
     }
 
-    /// Whether only a coordinator runs the request, wherever its keys are. A follower's changes must be undone whole if
+    /// Whether only a coordinator runs the request, wherever its keys are. A replicator's changes must be undone whole if
     /// one fails, which a shard alone cannot do for a script or a flush.
     pub fn needs_coordinator(&self) -> bool {
         let is_hard_to_undo = |call: &RedisCall| call.as_script().is_some() || call.slot().is_none();

@@ -106,7 +106,7 @@ pub struct Mark {
     pub previous: Option<u64>,
 }
 
-/// What a follower has last reported.
+/// What a replicator has last reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FollowProgress {
     /// The source, as the operator knows it.
@@ -123,7 +123,7 @@ pub struct Seal {
     pub epoch: SlotMapEpoch,
 }
 
-/// Keeps all writes but those of one restore, or of a follower, out of a shard. Shard 0 sets the fence, and the others copy it.
+/// Keeps all writes but those of one restore, or of a replicator, out of a shard. Shard 0 sets the fence, and the others copy it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestoreFence {
     /// Counts the fence's changes, so of two changes made from the same fence only one is applied. The writes of the

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crate::failure::{Failure, FailureKind};
 use steadfast_codec::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use steadfast_codec::types::TtlMs;
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 use super::eviction::EvictionPolicy;
+use crate::failure::{Failure, FailureKind};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceTable {
@@ -104,7 +104,7 @@ impl NamespaceTable {
     }
 
     /// Returns the table for a data shard that gets `part` out of `whole` parts of the quotas.
-    pub fn with_part_of_quotas(&self, part: u64, whole: u64) -> Self {
+    pub fn with_fraction_of_quotas(&self, part: u64, whole: u64) -> Self {
         self.with_quotas(|_, quota| Self::part_of_quota(quota, part, whole))
     }
 
@@ -240,7 +240,7 @@ mod tests {
     fn quota_is_divided_unless_the_prefix_has_a_hash_tag() {
         for (prefix, share) in [("a", 2), ("a{", 2), ("{}{a}", 2), ("a{b}", 8)] {
             let all = NamespaceTable { version: 1, list: vec![test_namespace("n", prefix)] };
-            assert_eq!(all.with_part_of_quotas(1, 4).list[0].quota_bytes, Some(share), "{prefix}");
+            assert_eq!(all.with_fraction_of_quotas(1, 4).list[0].quota_bytes, Some(share), "{prefix}");
         }
     }
 }

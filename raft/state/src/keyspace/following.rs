@@ -82,7 +82,7 @@ impl Keyspace {
     /// Adds a record of a snapshot.
     pub(crate) fn load_checkpoint(&mut self, record: &[u8]) -> Result<(), DecodeError> {
         let is_new = NUMBER_BYTES < record.len() && self.following.checkpoints.upsert_sorted(record, NUMBER_BYTES);
-        is_new.then_some(()).ok_or(DecodeError::OutOfBounds { what: "checkpoint" })
+        if is_new { Ok(()) } else { Err(DecodeError::OutOfBounds { what: "checkpoint" }) }
     }
 }
 

@@ -70,7 +70,7 @@ impl ShardStateMachine {
     }
 }
 
-/// Keys to which changes are applied outside a cluster, as a follower would.
+/// Keys to which changes are applied outside a cluster, as a replicator would.
 #[derive(Debug)]
 pub struct ReplayedKeys(Keyspace);
 

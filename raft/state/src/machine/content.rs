@@ -237,20 +237,20 @@ impl<'a, U> SnapshotChunkEncoder<'a, U> {
     }
 }
 
-/// A part of the access statistics for eviction, which follow the keys in a snapshot.
-enum AccessStatsPart<'a> {
+/// A section of the access statistics for eviction, which follow the keys in a snapshot.
+enum AccessStatsSection<'a> {
     Page(&'a SketchPage),
     Queued(&'a [u8]),
 }
 
-fn access_stats_parts(uses: &EvictionAccessStats) -> impl Iterator<Item = AccessStatsPart<'_>> {
+fn access_stats_parts(uses: &EvictionAccessStats) -> impl Iterator<Item = AccessStatsSection<'_>> {
     let pages = uses.counts.pages().iter().chain(uses.ghosts.pages());
     pages
-        .map(|page| AccessStatsPart::Page(page))
-        .chain(uses.small_queue.iter().map(|key| AccessStatsPart::Queued(key.bytes())))
+        .map(|page| AccessStatsSection::Page(page))
+        .chain(uses.small_queue.iter().map(|key| AccessStatsSection::Queued(key.bytes())))
 }
 
-impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEncoder<'a, U> {
+impl<'a, U: Iterator<Item = AccessStatsSection<'a>>> Iterator for SnapshotChunkEncoder<'a, U> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
@@ -282,8 +282,8 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
             }
             let Some(stored) = self.keys.next() else {
                 match self.uses.next() {
-                    Some(AccessStatsPart::Page(page)) => self.buffer.extend_from_slice(page),
-                    Some(AccessStatsPart::Queued(key)) => Key::encode_sort_key(key, &mut self.buffer),
+                    Some(AccessStatsSection::Page(page)) => self.buffer.extend_from_slice(page),
+                    Some(AccessStatsSection::Queued(key)) => Key::encode_sort_key(key, &mut self.buffer),
                     None => break,
                 }
                 continue;

@@ -485,7 +485,7 @@ impl ShardStateMachine {
     }
 
     fn check_owned<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) -> Result<(), SlotUnavailable> {
-        self.owns_keys(keys.into_iter()).then_some(()).ok_or(SlotUnavailable::NotOwner { epoch: self.epoch })
+        if self.owns_keys(keys.into_iter()) { Ok(()) } else { Err(SlotUnavailable::NotOwner { epoch: self.epoch }) }
     }
 
     fn owns_keys<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {

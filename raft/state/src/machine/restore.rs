@@ -1,7 +1,7 @@
 //! What a shard refuses while the [fence](RestoreFence) of a restore is up: the writes of clients, of other restores and
 //! of commits across shards, and in shard 0 the settings that the restore will replace. It evicts nothing meanwhile.
 //!
-//! A [follower](crate::keyspace::following) has the same fence, but its writes may cross shards, and settings stay open.
+//! A [replicator](crate::keyspace::following) has the same fence, but its writes may cross shards, and settings stay open.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl ShardStateMachine {
         self.heed_fence();
     }
 
-    /// Tells the keyspace whether the fence is a follower's.
+    /// Tells the keyspace whether the fence is a replicator's.
     pub(super) fn heed_fence(&mut self) {
         self.keyspace.set_following(self.restore_fence().is_following());
     }

@@ -396,7 +396,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .body(json_body::<NextMarkRequest>())
         .with_backup_step_docs()
         .responses(&[(200, "A file of `steadfast stream`.", BodyKind::Bytes)]),
-    declare_route("POST", "/v1/follow", "follow", call!(backup::serve_follower))
+    declare_route("POST", "/v1/follow", "follow", call!(backup::serve_replicator))
         .summary(
             "Takes a step of `steadfast follow`, or of the stream to a standby. Only those programs know its body.",
         )

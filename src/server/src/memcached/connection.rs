@@ -8,7 +8,7 @@ use bytes::Bytes;
 use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, LogTime, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_state::commands::paged::ReplyPart;
+use steadfast_state::commands::paged::ReplyFragment;
 use steadfast_state::commands::string::memcached::Item;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -323,10 +323,10 @@ impl MemcachedSession {
             for part in next_reply_page(pages, kept, wire).await? {
                 match part {
                     // The item has gone meanwhile.
-                    ReplyPart::Whole(reply) => stream = Err(reply),
-                    ReplyPart::Begin { len, .. } => reply_bytes = usize::try_from(len).expect("it is in memory"),
-                    ReplyPart::Piece(bytes) if value_end.is_some() => wire.replies.put_value(bytes),
-                    ReplyPart::Piece(first) => {
+                    ReplyFragment::Whole(reply) => stream = Err(reply),
+                    ReplyFragment::Begin { len, .. } => reply_bytes = usize::try_from(len).expect("it is in memory"),
+                    ReplyFragment::Piece(bytes) if value_end.is_some() => wire.replies.put_value(bytes),
+                    ReplyFragment::Piece(first) => {
                         let item = Item::from_reply(first).ok_or(Disconnected)?;
                         let found = MemcachedResponse::Found {
                             item,
@@ -339,7 +339,7 @@ impl MemcachedSession {
                             return Ok(());
                         }
                     }
-                    ReplyPart::End => {
+                    ReplyFragment::End => {
                         wire.replies.put_raw(value_end.unwrap_or_default());
                         return Ok(());
                     }

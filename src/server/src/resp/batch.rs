@@ -23,7 +23,7 @@ use super::tracking::connection::ActiveTracking;
 /// Bytes of calls at which a batch is full.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// A command, or one slot's part of a command, that is still to be executed.
+/// A command, or its subcall for one slot, that is still to be executed.
 #[derive(Debug)]
 pub(super) struct PipelinedCall {
     /// The position of its result in the pipeline.
@@ -33,8 +33,8 @@ pub(super) struct PipelinedCall {
     pub(super) call: RedisCall,
     /// Further calls, if the command has too many keys for one call. They are atomic with `call`.
     pub(super) overflow: Vec<RedisCall>,
-    /// If the call is a part of a [split](super::split) command, the position of the first part.
-    pub(super) part_of: Option<usize>,
+    /// If the call is a subcall of a [split](super::split) command, the position of the first subcall.
+    pub(super) split_from: Option<usize>,
     /// Whether `SCRIPT KILL` has undone a batch that held this script. It then fails, and does not run again.
     pub(super) is_killed: bool,
 }
@@ -78,7 +78,7 @@ pub(super) enum ShardBatchOutcome {
 impl PipelinedCall {
     pub(super) fn new(position: usize, call: RedisCall) -> Self {
         let slot = call.slot().expect("it was checked to name a key");
-        Self { position, slot, writes: call.is_write(), call, overflow: Vec::new(), part_of: None, is_killed: false }
+        Self { position, slot, writes: call.is_write(), call, overflow: Vec::new(), split_from: None, is_killed: false }
     }
 
     /// Returns `call`, with the arguments of the `overflow` calls appended.

@@ -181,7 +181,7 @@ impl RedisSession {
     fn track(&mut self, command: &ClassifiedRedisCommand) {
         match command {
             ClassifiedRedisCommand::Batched(call) => self.tracking.before_calls([call]),
-            ClassifiedRedisCommand::Split(split) => self.tracking.before_calls(split.parts.iter().flatten()),
+            ClassifiedRedisCommand::Split(split) => self.tracking.before_calls(split.subcalls.iter().flatten()),
             ClassifiedRedisCommand::Refused(_) => self.tracking.before_calls([]),
             ClassifiedRedisCommand::Connection(args) => self.tracking.before_command(args, &self.transaction),
             ClassifiedRedisCommand::Blocking(..) => {}

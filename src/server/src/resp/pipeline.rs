@@ -43,7 +43,7 @@ use super::wire::BufferedRedisConnection;
 use crate::config::PipelineOrder;
 use crate::listener::{MemoryReservation, SMALL_BYTES};
 
-/// The part of its timeout that a pipeline spends on finding out which shards can still serve.
+/// The fraction of its timeout that a pipeline spends on finding out which shards can still serve.
 const PROBE_TIMEOUT_DIVISOR: u32 = 8;
 
 pub(crate) const BEHIND_UNKNOWN_WRITE: Failure = Failure::from_static(
@@ -83,7 +83,7 @@ type ExecutedBatches = SmallVec<[(ShardBatch, ShardBatchOutcome); 1]>;
 #[derive(Debug)]
 pub(crate) enum LargeRead {
     Call(RedisCall),
-    /// An `MGET` that was split: one of its parts, and its keys. Those already read must not be read again, since later
+    /// An `MGET` that was split: one of its subcalls, and its keys. Those already read must not be read again, since later
     /// commands may have changed them.
     Values(RedisCall, Vec<MgetItem>),
 }
@@ -158,11 +158,11 @@ impl CommandPipeline {
         self.set_result(self.results.len() - 1, output);
     }
 
-    pub(super) fn push_split(&mut self, CrossSlotSplitCommand { parts, merge }: CrossSlotSplitCommand) {
+    pub(super) fn push_split(&mut self, CrossSlotSplitCommand { subcalls, merge }: CrossSlotSplitCommand) {
         let first = self.results.len();
-        for mut calls in parts {
-            let part = PipelinedCall::new(self.results.len(), calls.remove(0));
-            self.enqueue(PipelinedCall { overflow: calls, part_of: Some(first), ..part });
+        for mut calls in subcalls {
+            let subcall = PipelinedCall::new(self.results.len(), calls.remove(0));
+            self.enqueue(PipelinedCall { overflow: calls, split_from: Some(first), ..subcall });
         }
         self.replies.push_back(PipelinedReplyShape::Merged(merge, first..self.results.len()));
     }
@@ -448,8 +448,8 @@ impl CommandPipeline {
     /// Reads no more slots of a split `MGET` whose merged reply exceeds one client's memory for replies.
     fn stream_rest_of_large_mget(&mut self) {
         if CLIENT_REPLIES_BYTES_MAX < self.buffered_reply_bytes
-            && let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(_), parts)) = self.replies.front()
-            && let Some(next) = self.waiting.first().filter(|next| parts.contains(&next.position))
+            && let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(_), subcalls)) = self.replies.front()
+            && let Some(next) = self.waiting.first().filter(|next| subcalls.contains(&next.position))
         {
             self.stream_later(next.position);
         }
@@ -467,14 +467,14 @@ impl CommandPipeline {
             return None;
         }
         self.large_read_at = None;
-        let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(order), parts)) = self.replies.pop_front()
+        let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(order), subcalls)) = self.replies.pop_front()
         else {
             return Some(Ok(LargeRead::Call(self.waiting.remove(0).into_call())));
         };
-        let count = self.waiting.partition_point(|command| command.position < parts.end);
+        let count = self.waiting.partition_point(|command| command.position < subcalls.end);
         let mut unread: VecDeque<_> = self.waiting.drain(..count).map(PipelinedCall::into_call).collect();
         let (mget, mut items, mut failed) = (unread[0].clone(), Vec::new(), None);
-        for result in self.results[parts].iter_mut().map(Option::take) {
+        for result in self.results[subcalls].iter_mut().map(Option::take) {
             self.buffered_reply_bytes -= result.as_ref().map_or(0, RedisReply::approx_bytes);
             match result {
                 None => items.extend(unread.pop_front().expect("it waited").args.into_iter().map(MgetItem::Unread)),
@@ -505,14 +505,14 @@ impl CommandPipeline {
                 nulls.mark(&mut output);
                 output
             }
-            PipelinedReplyShape::Merged(merge, parts) => {
-                let parts = &mut self.results[parts.clone()];
-                if parts.iter().any(Option::is_none) {
+            PipelinedReplyShape::Merged(merge, subcalls) => {
+                let subcalls = &mut self.results[subcalls.clone()];
+                if subcalls.iter().any(Option::is_none) {
                     return None;
                 }
-                let parts: Vec<_> = parts.iter_mut().filter_map(Option::take).collect();
-                self.buffered_reply_bytes -= parts.iter().map(RedisReply::approx_bytes).sum::<usize>();
-                merge.merge(parts)
+                let subcalls: Vec<_> = subcalls.iter_mut().filter_map(Option::take).collect();
+                self.buffered_reply_bytes -= subcalls.iter().map(RedisReply::approx_bytes).sum::<usize>();
+                merge.merge(subcalls)
             }
         };
         self.replies.pop_front();

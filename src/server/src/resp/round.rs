@@ -31,7 +31,7 @@ impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
     pub(super) fn destinations(&self, commands: &[PipelinedCall]) -> Vec<CallPlacement> {
         let Some(first) = commands.first() else { return Vec::new() };
         let is_unordered = |it: &&PipelinedCall| match self.order {
-            PipelineOrder::Connection => first.part_of.is_some() && it.part_of == first.part_of,
+            PipelineOrder::Connection => first.split_from.is_some() && it.split_from == first.split_from,
             PipelineOrder::Shard => !self.scripts_cross || it.call.as_script().is_none(),
         };
         let placements = commands.iter().take_while(is_unordered).map(&self.place);
@@ -41,7 +41,7 @@ impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
 
     /// Puts the commands that run together next into a single batch, which keeps them in order.
     fn one_batch(&self, commands: &[PipelinedCall]) -> Vec<CallPlacement> {
-        let whole = commands.iter().take(limits::BATCH_CALLS_MAX).take_while(|it| it.part_of.is_none());
+        let whole = commands.iter().take(limits::BATCH_CALLS_MAX).take_while(|it| it.split_from.is_none());
         let commands = &commands[..whole.count().max(1)];
         let count = if commands[0].writes {
             commands.iter().rposition(|it| it.writes).map_or(1, |last| last + 1)

@@ -1,4 +1,4 @@
-//! Commands such as `MSET` as one atomic part per slot, with their replies merged: if `redis_split_multi_key` asks for
+//! Commands such as `MSET` as one atomic subcall per slot, with their replies merged: if `redis_split_multi_key` asks for
 //! it, or while a node runs 0.2.
 
 use bytes::Bytes;
@@ -15,17 +15,17 @@ use super::reply::is_definitely_not_applied;
 #[derive(Debug)]
 pub(super) struct CrossSlotSplitCommand {
     /// For each slot, the calls to run atomically: several only if one cannot take all its keys, as before 0.3.
-    pub(super) parts: Vec<Vec<RedisCall>>,
+    pub(super) subcalls: Vec<Vec<RedisCall>>,
     pub(super) merge: CrossSlotReplyMerge,
 }
 
 #[derive(Debug)]
 pub(super) enum CrossSlotReplyMerge {
-    /// The parts' replies list values. The vector has each value's position in the merged reply, part by part.
+    /// The subcalls' replies list values. The vector has each value's position in the merged reply, subcall by subcall.
     Values(Vec<usize>),
-    /// The parts' replies are counts.
+    /// The subcalls' replies are counts.
     Counts,
-    /// The parts are writes, whose replies are counts or `OK`.
+    /// The subcalls are writes, whose replies are counts or `OK`.
     Writes,
 }
 
@@ -67,16 +67,16 @@ pub(super) fn split_by_slot(
         let args = keys.iter().flat_map(|(_, at)| &args[at * step..][..step]);
         port.node.commands().validate_call(db, number, args.cloned().collect())
     };
-    let (mut parts, request_limits) = (Vec::new(), port.node.commands().request_limits());
+    let (mut subcalls, request_limits) = (Vec::new(), port.node.commands().request_limits());
     for keys in keys.chunk_by(|a, b| a.0 == b.0) {
         let calls = keys.chunks(request_limits.command_args_max / step).map(call);
         match calls.collect::<Result<_, _>>().and_then(|it| check_calls_fit(it, request_limits.request_bytes_max)) {
-            Ok(calls) => parts.push(calls),
+            Ok(calls) => subcalls.push(calls),
             // Torn values would be a wrong result. Programs that clear or count keys in bulk would rather go on.
             Err(why) if reads_values || writes_values => return Err(why),
             Err(_) => {
                 for keys in keys.chunks(limits::BATCH_ITEMS_MAX) {
-                    parts.push(vec![call(keys)?]);
+                    subcalls.push(vec![call(keys)?]);
                 }
             }
         }
@@ -88,7 +88,7 @@ pub(super) fn split_by_slot(
     } else {
         CrossSlotReplyMerge::Counts
     };
-    Ok(Some(CrossSlotSplitCommand { parts, merge }))
+    Ok(Some(CrossSlotSplitCommand { subcalls, merge }))
 }
 
 /// Checks that a slot's calls fit into one request.
@@ -104,11 +104,11 @@ fn check_calls_fit(calls: Vec<RedisCall>, bytes_max: usize) -> Result<Vec<RedisC
 }
 
 impl CrossSlotReplyMerge {
-    pub(super) fn merge(&self, parts: Vec<RedisReply>) -> RedisReply {
-        let may_be_written = matches!(self, Self::Writes) && !parts.iter().all(is_definitely_not_applied);
+    pub(super) fn merge(&self, subcalls: Vec<RedisReply>) -> RedisReply {
+        let may_be_written = matches!(self, Self::Writes) && !subcalls.iter().all(is_definitely_not_applied);
         let merge =
             if let Self::Values(positions) = self { ReplyMerge::Values(positions.clone()) } else { ReplyMerge::Sum };
-        let merged = merge.merge(parts);
+        let merged = merge.merge(subcalls);
         // Any other error would say that nothing was applied.
         let Some(why) = merged.failure().filter(|_| may_be_written) else { return merged };
         Failure::new(FailureKind::OutcomeUnknown, format!("some of the keys may have been written: {why}")).into()
@@ -124,7 +124,7 @@ mod tests {
         let refused = || RedisReply::Failed(Failure::new(FailureKind::TryAgain, "later"));
         let unknown = || RedisReply::Failed(Failure::new(FailureKind::OutcomeUnknown, "time is up"));
         let is_unknown =
-            |parts, merge: CrossSlotReplyMerge| merge.merge(parts).failed_with(FailureKind::OutcomeUnknown);
+            |subcalls, merge: CrossSlotReplyMerge| merge.merge(subcalls).failed_with(FailureKind::OutcomeUnknown);
         assert!(is_unknown(vec![RedisReply::Done, refused()], CrossSlotReplyMerge::Writes));
         assert!(is_unknown(vec![refused(), unknown()], CrossSlotReplyMerge::Writes));
         assert!(!is_unknown(vec![refused(), refused()], CrossSlotReplyMerge::Writes));

@@ -4,7 +4,7 @@ use steadfast_codec::limits;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::Node;
 use steadfast_service::keys::large_replies::ReplyStream;
-use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
+use steadfast_state::commands::paged::{ReplyFragment, ReplyShape};
 use steadfast_state::failure::Failure;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
@@ -50,8 +50,8 @@ pub(super) async fn send_streamed(
     loop {
         let page = next_reply_page(&mut stream, kept, wire).await?;
         let is_last = page.is_empty();
-        for part in page {
-            put_part(part, &mut begun, protocol, &mut wire.replies);
+        for fragment in page {
+            put_fragment(fragment, &mut begun, protocol, &mut wire.replies);
         }
         wire.send_replies(kept).await?;
         if is_last {
@@ -65,7 +65,7 @@ pub(crate) async fn next_reply_page<S>(
     stream: &mut ReplyStream,
     kept: usize,
     wire: &mut BufferedRedisConnection<S>,
-) -> Result<Vec<ReplyPart>, RedisClientDisconnected> {
+) -> Result<Vec<ReplyFragment>, RedisClientDisconnected> {
     wire.memory.reserve_replies(kept + PAGE_MEMORY_BYTES).await?;
     stream.next_page().await.map_err(|error| {
         tracing::warn!(address = %wire.client.address(), %error, "a large reply cannot be completed");
@@ -73,17 +73,23 @@ pub(crate) async fn next_reply_page<S>(
     })
 }
 
-/// Appends a part of a reply. `begun` has the shape of each open array or map, and its elements so far.
-fn put_part(part: ReplyPart, begun: &mut Vec<(ReplyShape, u64)>, protocol: RespVersion, to: &mut ReplyBuffer) {
-    if let (ReplyPart::Whole(_) | ReplyPart::Begin { .. }, Some((shape, count))) = (&part, begun.last_mut()) {
+/// Appends a fragment of a reply. `begun` has the shape of each open array or map, and its elements so far.
+fn put_fragment(
+    fragment: ReplyFragment,
+    begun: &mut Vec<(ReplyShape, u64)>,
+    protocol: RespVersion,
+    to: &mut ReplyBuffer,
+) {
+    if let (ReplyFragment::Whole(_) | ReplyFragment::Begin { .. }, Some((shape, count))) = (&fragment, begun.last_mut())
+    {
         if count.is_multiple_of(2) && are_pairs_apart(*shape, protocol) {
             to.put_raw(b"*2\r\n");
         }
         *count += 1;
     }
-    match part {
-        ReplyPart::Whole(reply) => to.put(&reply, protocol),
-        ReplyPart::Begin { shape, len } => {
+    match fragment {
+        ReplyFragment::Whole(reply) => to.put(&reply, protocol),
+        ReplyFragment::Begin { shape, len } => {
             let is_resp3 = protocol == RespVersion::Resp3;
             let (kind, len) = match shape {
                 ReplyShape::Text | ReplyShape::Binary => ('$', len),
@@ -97,8 +103,8 @@ fn put_part(part: ReplyPart, begun: &mut Vec<(ReplyShape, u64)>, protocol: RespV
             to.put_raw(format!("{kind}{len}\r\n").as_bytes());
             begun.push((shape, 0));
         }
-        ReplyPart::Piece(bytes) => to.put_shared(bytes),
-        ReplyPart::End => {
+        ReplyFragment::Piece(bytes) => to.put_shared(bytes),
+        ReplyFragment::End => {
             if let Some((ReplyShape::Text | ReplyShape::Binary, _)) = begun.pop() {
                 to.put_raw(b"\r\n");
             }

@@ -79,7 +79,7 @@ pub(super) fn database(number: u64) -> Result<Database, FollowError> {
 /// Fails for a key that the master with these slots is taking over from another.
 pub(super) fn check_slot(slots: &[RangeInclusive<u16>], key: &[u8]) -> Result<(), FollowError> {
     let is_own = slots.is_empty() || slots.iter().any(|range| range.contains(&Slot::for_key_bytes(key).number()));
-    is_own.then_some(()).ok_or(FollowError::SlotsMoved)
+    if is_own { Ok(()) } else { Err(FollowError::SlotsMoved) }
 }
 
 /// Translates a command that the master with these slots has sent in a database, at about `now_ms`.
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_replayed_stops_the_follower() {
+    fn what_cannot_be_replayed_stops_the_replicator() {
         let refusal = |text, db, slots| translate(words(text), db, slots, 0).unwrap_err().to_string();
         assert_eq!(
             refusal("JSON.SET doc $ 1", 0, &[]),

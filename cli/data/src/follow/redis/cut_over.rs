@@ -1,4 +1,4 @@
-//! The cut-over from a Redis to the cluster that follows it. It runs on a thread of its own, beside a follower.
+//! The cut-over from a Redis to the cluster that follows it. It runs on a thread of its own, beside a replicator.
 //!
 //! ```text
 //!   compare all keys, and again those that differed      writers go on
@@ -38,7 +38,7 @@ use crate::follow::replayer::FollowingCluster;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a master may take to answer, for instance with a large value.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Writers are paused only once the follower has caught up this quickly.
+/// Writers are paused only once the replicator has caught up this quickly.
 const QUICK_CATCH_UP: Duration = Duration::from_millis(300);
 /// For how long the cut-over waits for that.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(120);
@@ -56,7 +56,7 @@ const FENCE_SETTING: &str = "min-replicas-to-write";
 /// Ten years.
 const ENDLESS_PAUSE_MS: &str = "315360000000";
 const FENCE_VALUE: &str = "1000000";
-/// A follower that writes no checkpoint for so long has ended.
+/// A replicator that writes no checkpoint for so long has ended.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) struct CutOver {
@@ -155,7 +155,7 @@ impl CutOver {
 
     fn wait_for_whole_copy(&self) -> io::Result<()> {
         let (mut sequence, mut heard_at) = (None, Instant::now());
-        self.say("waiting for the follower to catch up");
+        self.say("waiting for the replicator to catch up");
         loop {
             let checkpoint = self.runtime.block_on(self.cluster.checkpoint()).map_err(io::Error::other)?;
             match checkpoint.as_ref().map(|it| &it.position) {
@@ -163,7 +163,7 @@ impl CutOver {
                 _ if sequence != checkpoint.as_ref().map(|it| it.sequence) => {
                     (sequence, heard_at) = (checkpoint.map(|it| it.sequence), Instant::now());
                 }
-                _ if SILENCE_MAX < heard_at.elapsed() => return Err(io::Error::other("the follower has stopped")),
+                _ if SILENCE_MAX < heard_at.elapsed() => return Err(io::Error::other("the replicator has stopped")),
                 _ => std::thread::sleep(20 * POLL_INTERVAL),
             }
         }
@@ -213,7 +213,7 @@ impl CutOver {
             }
             if deadline <= Instant::now() {
                 return Err(io::Error::other(
-                    "the follower has not caught up with this source; does it follow another?",
+                    "the replicator has not caught up with this source; does it follow another?",
                 ));
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -294,9 +294,12 @@ impl CutOver {
         let count = |reply: &RedisReply| if let RedisReply::Integer(keys) = reply { keys.unsigned_abs() } else { 0 };
         let ours: BTreeMap<_, _> = (0..).zip(counts.iter().map(count)).filter(|(_, keys)| 0 < *keys).collect_map();
         theirs.retain(|_, keys| 0 < *keys);
-        (ours == theirs).then_some(()).ok_or_else(|| {
-            io::Error::other(format!("by database, the source has {theirs:?} keys, and the cluster {ours:?}"))
-        })
+        if ours != theirs {
+            return Err(io::Error::other(format!(
+                "by database, the source has {theirs:?} keys, and the cluster {ours:?}"
+            )));
+        }
+        Ok(())
     }
 
     /// Closes the source to writes, and opens the cluster. Returns the source's name.
@@ -328,10 +331,9 @@ impl CutOver {
     fn move_clients(&self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
         if let Some(command) = &self.switch {
             let status = Command::new("sh").args(["-c", command]).stdout(io::stderr()).status()?;
-            status
-                .success()
-                .then_some(())
-                .ok_or_else(|| io::Error::other(format!("the command of --switch has ended with {status}")))?;
+            if !status.success() {
+                return Err(io::Error::other(format!("the command of --switch has ended with {status}")));
+            }
         }
         masters.iter_mut().try_for_each(|master| {
             ["normal", "pubsub"].iter().try_for_each(|kind| master.ask(&["CLIENT", "KILL", "TYPE", kind]))

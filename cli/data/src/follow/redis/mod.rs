@@ -42,16 +42,16 @@ Copies a live Redis or Valkey into an empty cluster, and then each of its change
 Examples:
   steadfast follow redis://10.0.0.5:6379                  a server, a Sentinel, or any node of a Cluster
   steadfast follow 'rediss://user:password@redis1?ca=ca.pem'
-  steadfast follow redis://10.0.0.5:6379 --cut-over       ends the move, beside a running follower or alone
+  steadfast follow redis://10.0.0.5:6379 --cut-over       ends the move, beside a running replicator or alone
 
 You must be an administrator. The cluster serves reads meanwhile, and refuses writes. Each change counts
-once, whichever of the follower, the source and the nodes is killed: start it again, anywhere. The
+once, whichever of the replicator, the source and the nodes is killed: start it again, anywhere. The
 password may be in REDISCLI_AUTH. The source's RDB file, and changes that wait, are kept in TMPDIR.
 
 A cut-over compares all keys, pauses the source's writers, catches up, makes the source refuse writes,
 opens the cluster, and disconnects the source's clients. If keys differ, it only ends the pause.";
 
-/// With less than this, a busy source forgets its changes while a follower restarts.
+/// With less than this, a busy source forgets its changes while a replicator restarts.
 const BACKLOG_BYTES_MIN: u64 = 16 << 20;
 /// For how long no slot must have moved before a Redis Cluster is copied anew, for which each master forks.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
@@ -87,7 +87,7 @@ impl FollowFlags {
         let url = RedisUrl::parse(&self.url)?;
         if globals.db.is_some() || url.database.is_some_and(|db| 0 < db) {
             return Err(CliError::usage(
-                "a follower copies all databases",
+                "a replicator copies all databases",
                 "leave out the database, or use `steadfast import`",
             ));
         }
@@ -125,7 +125,7 @@ impl FollowFlags {
             return Box::pin(follow).await.map(CliCommandResult::Backup);
         }
         let is_followed = match &seen {
-            Some(seen) => seen.is_ending || cluster.has_live_follower(seen).await?,
+            Some(seen) => seen.is_ending || cluster.has_live_replicator(seen).await?,
             None => false,
         };
         let (runtime, (sender, done)) = (tokio::runtime::Handle::current(), oneshot::channel());
@@ -155,7 +155,7 @@ impl FollowFlags {
             }
             Some(_) | None => from_start(&masters),
         };
-        // The source forgets its changes while this waits for a former follower to stay silent.
+        // The source forgets its changes while this waits for a former replicator to stay silent.
         let early = positions.iter().all(|it| it.stream.is_some()).then(|| FollowSession::start(&source, &positions));
         let mut replayer = Replayer::attach(cluster, seen, &url.name, Position::Redis(positions.clone())).await?;
         if !quiet && !self.cut_over {
@@ -218,7 +218,7 @@ fn warn_of_small_backlog(master: &Master) {
         info.ok().and_then(|it| it.number("repl_backlog_size")).filter(|bytes| *bytes < BACKLOG_BYTES_MIN)
     {
         print_stderr(&format!(
-            "warning: {} keeps only {} of changes for a follower that restarts; `CONFIG SET repl-backlog-size 256mb` there keeps more",
+            "warning: {} keeps only {} of changes for a replicator that restarts; `CONFIG SET repl-backlog-size 256mb` there keeps more",
             master.url.name,
             format_size(bytes)
         ));

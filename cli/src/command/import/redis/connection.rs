@@ -139,7 +139,7 @@ pub struct RedisSourceConnection {
 
 /// A reply, or the header of an array.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum RedisReplyPart {
+pub(super) enum RedisReplyToken {
     String(StringHead),
     Integer(i64),
     /// An array of this many replies follows.
@@ -199,15 +199,15 @@ impl RedisSourceConnection {
     }
 
     fn read_nested(&mut self, depth: u8) -> io::Result<SourceReply> {
-        Ok(match self.read_reply_part_truncating(u64::MAX)? {
-            RedisReplyPart::String(string) => SourceReply::String(string.head),
-            RedisReplyPart::Integer(number) => SourceReply::Integer(number),
-            RedisReplyPart::Array(count) => {
+        Ok(match self.read_token_truncating(u64::MAX)? {
+            RedisReplyToken::String(string) => SourceReply::String(string.head),
+            RedisReplyToken::Integer(number) => SourceReply::Integer(number),
+            RedisReplyToken::Array(count) => {
                 let depth = depth.checked_sub(1).ok_or_else(protocol_error)?;
                 SourceReply::Array((0..count).map(|_| self.read_nested(depth)).collect::<io::Result<_>>()?)
             }
-            RedisReplyPart::Nil => SourceReply::Nil,
-            RedisReplyPart::Error(said) => SourceReply::Error(said),
+            RedisReplyToken::Nil => SourceReply::Nil,
+            RedisReplyToken::Error(said) => SourceReply::Error(said),
         })
     }
 
@@ -226,25 +226,25 @@ impl RedisSourceConnection {
         self.socket.send(commands)
     }
 
-    /// Returns the next reply, or the next part of one.
-    pub(super) fn read_reply_part(&mut self) -> io::Result<RedisReplyPart> {
-        self.read_reply_part_truncating(STRING_BYTES_MAX)
+    /// Returns the next reply, or the header of an array.
+    pub(super) fn read_token(&mut self) -> io::Result<RedisReplyToken> {
+        self.read_token_truncating(STRING_BYTES_MAX)
     }
 
-    /// Returns the next reply, or the next part of one, keeping up to `bytes_max` of a string.
-    pub(super) fn read_reply_part_truncating(&mut self, bytes_max: u64) -> io::Result<RedisReplyPart> {
+    /// Returns the next reply, or the header of an array, keeping up to `bytes_max` of a string.
+    pub(super) fn read_token_truncating(&mut self, bytes_max: u64) -> io::Result<RedisReplyToken> {
         let line = self.socket.read_line()?;
         let text = String::from_utf8_lossy(line.strip_suffix(b"\r\n").ok_or_else(protocol_error)?);
         let (kind, rest) = text.split_at_checked(1).ok_or_else(protocol_error)?;
         Ok(match kind {
-            "+" => RedisReplyPart::String(Vec::from(rest).into()),
-            "-" => RedisReplyPart::Error(rest.to_owned()),
-            ":" => RedisReplyPart::Integer(rest.parse().map_err(|_no_number| protocol_error())?),
-            "$" | "*" if rest == "-1" => RedisReplyPart::Nil,
-            "$" => RedisReplyPart::String(
+            "+" => RedisReplyToken::String(Vec::from(rest).into()),
+            "-" => RedisReplyToken::Error(rest.to_owned()),
+            ":" => RedisReplyToken::Integer(rest.parse().map_err(|_no_number| protocol_error())?),
+            "$" | "*" if rest == "-1" => RedisReplyToken::Nil,
+            "$" => RedisReplyToken::String(
                 self.socket.read_value(rest.parse().map_err(|_no_number| protocol_error())?, bytes_max)?,
             ),
-            "*" => RedisReplyPart::Array(rest.parse().map_err(|_no_number| protocol_error())?),
+            "*" => RedisReplyToken::Array(rest.parse().map_err(|_no_number| protocol_error())?),
             _ => return Err(protocol_error()),
         })
     }

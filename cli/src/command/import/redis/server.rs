@@ -13,7 +13,7 @@ use steadfast_rdb::functions::decode_libraries;
 
 use super::collection::{COLLECTION_BYTES_MAX, too_large_reason};
 use super::connection::{
-    RedisReplyPart, RedisSourceConnection, RedisUrl, STRING_BYTES_MAX, SourceReply, encode_command,
+    RedisReplyToken, RedisSourceConnection, RedisUrl, STRING_BYTES_MAX, SourceReply, encode_command,
 };
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::libraries::{LIBRARIES_BYTES_MAX, SourceLibraries};
@@ -94,11 +94,11 @@ impl RedisServerScanner {
         encode_command(&mut questions, &[b"INFO"]);
         encode_command(&mut questions, &[b"PEXPIRETIME", b"steadfast"]);
         connection.send(&questions).map_err(failed)?;
-        let info = connection.read_reply_part().map_err(failed)?;
+        let info = connection.read_token().map_err(failed)?;
         // It need not tell.
-        let info = if let RedisReplyPart::String(info) = info { info.head } else { Vec::new() };
+        let info = if let RedisReplyToken::String(info) = info { info.head } else { Vec::new() };
         let info = String::from_utf8_lossy(&info);
-        let tells_when = matches!(connection.read_reply_part().map_err(failed)?, RedisReplyPart::Integer(_));
+        let tells_when = matches!(connection.read_token().map_err(failed)?, RedisReplyToken::Integer(_));
         let told = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
         let mut server = Self {
             name: address.name.clone(),
@@ -150,7 +150,7 @@ impl RedisServerScanner {
         let mut command = Vec::new();
         encode_command(&mut command, &[b"SELECT", database.to_string().as_bytes()]);
         self.connection.send(&command)?;
-        Ok(if let RedisReplyPart::Error(said) = self.connection.read_reply_part()? { Err(said) } else { Ok(()) })
+        Ok(if let RedisReplyToken::Error(said) = self.connection.read_token()? { Err(said) } else { Ok(()) })
     }
 
     /// Returns where the next `SCAN` begins.
@@ -178,12 +178,12 @@ impl RedisServerScanner {
         self.connection.send(&question).map_err(failed)?;
         // More than a cluster takes, so that it can be said which libraries do not fit.
         let bytes_max = 16 * LIBRARIES_BYTES_MAX;
-        let codes = match self.connection.read_reply_part_truncating(bytes_max as u64).map_err(failed)? {
-            RedisReplyPart::String(dump) => decode_libraries(&dump.head, bytes_max).map_err(|error| error.to_string()),
+        let codes = match self.connection.read_token_truncating(bytes_max as u64).map_err(failed)? {
+            RedisReplyToken::String(dump) => decode_libraries(&dump.head, bytes_max).map_err(|error| error.to_string()),
             // It is older than Redis 7.
-            RedisReplyPart::Error(said) if said.starts_with("ERR unknown") => Ok(Vec::new()),
-            RedisReplyPart::Error(said) => Err(said),
-            RedisReplyPart::Integer(_) | RedisReplyPart::Array(_) | RedisReplyPart::Nil => {
+            RedisReplyToken::Error(said) if said.starts_with("ERR unknown") => Ok(Vec::new()),
+            RedisReplyToken::Error(said) => Err(said),
+            RedisReplyToken::Integer(_) | RedisReplyToken::Array(_) | RedisReplyToken::Nil => {
                 return Err(failed(unexpected_reply_error("FUNCTION DUMP")));
             }
         };
@@ -236,12 +236,12 @@ impl RedisServerScanner {
         let mut scan = Vec::new();
         encode_command(&mut scan, &[b"SCAN", place.cursor.as_bytes(), b"COUNT", SCAN_COUNT]);
         self.connection.send(&scan)?;
-        let reply = self.connection.read_reply_part()?;
-        if let RedisReplyPart::Error(said) = reply {
+        let reply = self.connection.read_token()?;
+        if let RedisReplyToken::Error(said) = reply {
             return Err(io::Error::other(format!("it refuses SCAN: {said}")));
         }
-        let (RedisReplyPart::Array(2), RedisReplyPart::String(next), RedisReplyPart::Array(count)) =
-            (reply, self.connection.read_reply_part()?, self.connection.read_reply_part()?)
+        let (RedisReplyToken::Array(2), RedisReplyToken::String(next), RedisReplyToken::Array(count)) =
+            (reply, self.connection.read_token()?, self.connection.read_token()?)
         else {
             return Err(unexpected_reply_error("SCAN"));
         };
@@ -251,7 +251,7 @@ impl RedisServerScanner {
         }
         let (mut keys, mut questions) = (Vec::new(), Vec::new());
         for _ in 0..count {
-            let RedisReplyPart::String(key) = self.connection.read_reply_part()? else {
+            let RedisReplyToken::String(key) = self.connection.read_token()? else {
                 return Err(unexpected_reply_error("SCAN"));
             };
             if (LONG_KEY_BYTES_MAX as u64) < key.len {
@@ -266,9 +266,9 @@ impl RedisServerScanner {
         }
         self.connection.send(&questions)?;
         for key in keys {
-            let kind = self.connection.read_reply_part()?;
+            let kind = self.connection.read_token()?;
             let (len, memory) = (self.read_size_reply()?, self.read_size_reply()?);
-            let held = if let RedisReplyPart::String(kind) = kind {
+            let held = if let RedisReplyToken::String(kind) = kind {
                 match &kind.head[..] {
                     b"none" => continue,
                     b"string" if STRING_BYTES_MAX < len => RedisValue::String(StringHead { head: Vec::new(), len }),
@@ -285,7 +285,7 @@ impl RedisServerScanner {
                     }
                     other => RedisValue::unsupported_type(&String::from_utf8_lossy(other)),
                 }
-            } else if let RedisReplyPart::Error(said) = kind {
+            } else if let RedisReplyToken::Error(said) = kind {
                 unimportable_from_error_reply(&said)
             } else {
                 return Err(unexpected_reply_error("TYPE"));
@@ -296,7 +296,7 @@ impl RedisServerScanner {
     }
 
     fn read_size_reply(&mut self) -> io::Result<u64> {
-        let RedisReplyPart::Integer(bytes) = self.connection.read_reply_part()? else { return Ok(UNKNOWN_SIZE_BYTES) };
+        let RedisReplyToken::Integer(bytes) = self.connection.read_token()? else { return Ok(UNKNOWN_SIZE_BYTES) };
         Ok(bytes.unsigned_abs())
     }
 
@@ -333,27 +333,27 @@ impl RedisServerScanner {
     fn read_value_replies(&mut self, fetch: RedisImportFetchMethod) -> io::Result<Option<(RedisValue, RedisExpiry)>> {
         let mut why = None;
         for _ in 0..3 {
-            if let RedisReplyPart::Error(said) = self.connection.read_reply_part()? {
+            if let RedisReplyToken::Error(said) = self.connection.read_token()? {
                 why = why.or(Some(said));
             }
         }
-        let reply = self.connection.read_reply_part()?;
-        if let RedisReplyPart::Error(said) = reply {
+        let reply = self.connection.read_token()?;
+        if let RedisReplyToken::Error(said) = reply {
             return Ok(Some((unimportable_from_error_reply(&why.unwrap_or(said)), RedisExpiry::Never)));
         }
         let bytes_max = if fetch == RedisImportFetchMethod::Dump { COLLECTION_BYTES_MAX } else { STRING_BYTES_MAX };
-        let (RedisReplyPart::Array(2), value, RedisReplyPart::Integer(ms)) =
-            (reply, self.connection.read_reply_part_truncating(bytes_max)?, self.connection.read_reply_part()?)
+        let (RedisReplyToken::Array(2), value, RedisReplyToken::Integer(ms)) =
+            (reply, self.connection.read_token_truncating(bytes_max)?, self.connection.read_token()?)
         else {
             return Err(unexpected_reply_error("EXEC"));
         };
         let held = match value {
-            RedisReplyPart::String(value) if fetch == RedisImportFetchMethod::GetRange => RedisValue::String(value),
-            RedisReplyPart::String(payload) if payload.is_whole() => decode_dumped_collection(&payload.head)?,
-            RedisReplyPart::String(_) => RedisValue::Unimportable(too_large_reason()),
-            RedisReplyPart::Error(said) => unimportable_from_error_reply(&said),
-            RedisReplyPart::Nil => return Ok(None),
-            RedisReplyPart::Integer(_) | RedisReplyPart::Array(_) => return Err(unexpected_reply_error("EXEC")),
+            RedisReplyToken::String(value) if fetch == RedisImportFetchMethod::GetRange => RedisValue::String(value),
+            RedisReplyToken::String(payload) if payload.is_whole() => decode_dumped_collection(&payload.head)?,
+            RedisReplyToken::String(_) => RedisValue::Unimportable(too_large_reason()),
+            RedisReplyToken::Error(said) => unimportable_from_error_reply(&said),
+            RedisReplyToken::Nil => return Ok(None),
+            RedisReplyToken::Integer(_) | RedisReplyToken::Array(_) => return Err(unexpected_reply_error("EXEC")),
         };
         let expiry = match u64::try_from(ms) {
             Err(_negative) if ms == -2 => return Ok(None),

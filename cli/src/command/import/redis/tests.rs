@@ -4,7 +4,7 @@ use std::thread::{self, JoinHandle};
 
 use indicatif::ProgressBar;
 
-use super::connection::{RedisReplyPart, RedisSourceConnection};
+use super::connection::{RedisReplyToken, RedisSourceConnection};
 use super::rdb::{RdbImportSource, decode_dumped_collection};
 use super::server::{RedisScanPosition, RedisServerScanner};
 use crate::api::bulk::Line;
@@ -326,9 +326,9 @@ fn spawn_mock_redis(keys: Vec<MockRedisKey>, knows_when: bool, clients: usize) -
 
 fn serve_mock_client(client: &mut RedisSourceConnection, keys: &[MockRedisKey], knows_when: bool) {
     let mut queue: Option<Vec<Vec<u8>>> = None;
-    while let Ok(RedisReplyPart::Array(count)) = client.read_reply_part() {
-        let args = (0..count).map(|_| match client.read_reply_part() {
-            Ok(RedisReplyPart::String(arg)) => String::from_utf8(arg.head).expect("names are text here"),
+    while let Ok(RedisReplyToken::Array(count)) = client.read_token() {
+        let args = (0..count).map(|_| match client.read_token() {
+            Ok(RedisReplyToken::String(arg)) => String::from_utf8(arg.head).expect("names are text here"),
             other => panic!("{other:?} is no word"),
         });
         let args: Vec<_> = args.collect();

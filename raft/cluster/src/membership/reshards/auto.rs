@@ -94,13 +94,13 @@ impl<'a> AutoSharder<'a> {
             DueReshard::Merge { lower, upper, why } => (MembershipRequest::Merge { lower, upper }, why),
             DueReshard::Split { shard, by, why } => {
                 let record = &map.shards()[&shard];
-                let Some(survey) = self.membership.survey(record, by).await else { return };
-                if let Some(futile) = survey.why_futile(record) {
+                let Some(point) = self.membership.find_split_point(record, by).await else { return };
+                if let Some(futile) = point.why_futile(record) {
                     tracing::warn!("{why}, but {futile}");
                     self.resting.lock().insert(shard, Instant::now() + RETRY_PAUSE);
                     return;
                 }
-                (MembershipRequest::Split { shard, at: survey.at }, why)
+                (MembershipRequest::Split { shard, at: point.at }, why)
             }
         };
         tracing::info!(?request, why, "the shards change by themselves");

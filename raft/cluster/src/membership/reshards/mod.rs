@@ -8,7 +8,7 @@
 //!
 //! [`driver`] is the first line, [`replicas`] the other two. Requests wait from the decision until a child's first
 //! commit. [`requests`] checks the splits and merges that operators ask for, [`auto`] begins those of the
-//! policy, and [`survey`] finds where to split.
+//! policy, and [`split_point`] finds where to split.
 //!
 //! # Invariants
 //!
@@ -20,4 +20,4 @@ pub(super) mod auto;
 pub(super) mod driver;
 pub(super) mod replicas;
 pub(super) mod requests;
-pub mod survey;
+pub mod split_point;

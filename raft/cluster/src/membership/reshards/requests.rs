@@ -21,10 +21,10 @@ impl LocalMembershipReconciler {
             return Err(format!("shard {shard} has only slot {}, and a slot cannot be split", record.slots[0].start()));
         }
         self.check_nodes_fit(map, &[shard])?;
-        let survey = self.survey(record, SplitMeasure::Bytes).await;
-        let survey =
-            survey.ok_or_else(|| format!("no replica of shard {shard} has said where to split it; try again"))?;
-        Ok((MembershipRequest::Split { shard, at: survey.at }, survey.why_futile(record)))
+        let point = self.find_split_point(record, SplitMeasure::Bytes).await;
+        let point =
+            point.ok_or_else(|| format!("no replica of shard {shard} has said where to split it; try again"))?;
+        Ok((MembershipRequest::Split { shard, at: point.at }, point.why_futile(record)))
     }
 
     pub(in crate::membership) fn resolve_merge(

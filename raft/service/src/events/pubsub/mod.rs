@@ -34,10 +34,10 @@ use super::watch::ChangeFeed;
 
 pub(crate) mod census;
 pub mod notifications;
-pub(crate) mod parts;
+pub(crate) mod pieces;
+pub(crate) mod query;
 mod registry;
 mod relay;
-pub(crate) mod survey;
 
 pub use registry::{Delivery, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionLimitError};
 pub use relay::PendingPublishReply;

@@ -27,7 +27,7 @@ use steadfast_io::transport::frame::PeerRequestRefusal;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::parts::{self, PubSubFrameAssembler};
+use super::pieces::{self, PubSubFrameAssembler};
 use super::{PubSubBroker, PubSubMessage, SubscriptionKind};
 
 const VERSION: u8 = 1;
@@ -205,7 +205,7 @@ pub(super) async fn run_relay(channels: &PubSubBroker) {
     let mut under_way = FuturesUnordered::new();
     loop {
         for (node, body) in relay.next_frames() {
-            under_way.push(async move { (node, parts::send_frame(channels.ctx.transport(), node, body).await) });
+            under_way.push(async move { (node, pieces::send_frame(channels.ctx.transport(), node, body).await) });
         }
         tokio::select! {
             biased;

@@ -20,9 +20,9 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
 use super::InvalidatedKeys;
-use super::follower::ShardFollower;
 use super::lineage::{first_cursor_of_child, leads_to};
 use super::position::{format_position, parse_position};
+use super::reader::ShardEventReader;
 use super::remote::HistoryRequest;
 use crate::events::EventsHandle;
 
@@ -73,9 +73,9 @@ impl<'a> EventsHandle<'a> {
                 {
                     cursors.extend(reshard.children.iter().map(|child| (child.id(), first_cursor_of_child())));
                 }
-                let mut follower = ShardFollower::new(shard, cursor);
-                while follower.cursor < head {
-                    let changed = timeout_at(deadline, follower.fetch_changes(feed, prefix)).await;
+                let mut reader = ShardEventReader::new(shard, cursor);
+                while reader.cursor < head {
+                    let changed = timeout_at(deadline, reader.fetch_changes(feed, prefix)).await;
                     let changed = changed
                         .map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })?;
                     let InvalidatedKeys::Some { keys: written, flushed } = changed else {

@@ -38,21 +38,21 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
-use self::follower::ShardFollower;
 use self::lineage::{drained_reshard, first_cursor_of_child, leads_to};
 use self::position::{Cursors, format_position, parse_position};
+use self::reader::ShardEventReader;
 use self::remote::{HistoryMirror, HistoryRequest};
 use super::EventsHandle;
 use crate::Node;
 
 pub mod changes;
-mod follower;
 mod lineage;
 mod position;
+mod reader;
 pub(crate) mod remote;
 pub mod tail;
 
-pub use follower::InvalidatedKeys;
+pub use reader::InvalidatedKeys;
 
 /// A node's access to the recent changes of keys in all shards, at its own replicas or as copied from other nodes.
 pub(crate) struct ChangeFeed {
@@ -155,7 +155,7 @@ pub struct PrefixWatch {
 /// How far a [`PrefixWatch`] has come in one shard.
 #[derive(Debug)]
 struct WatchedShard {
-    follower: ShardFollower,
+    reader: ShardEventReader,
     /// Whether the current round has read the shard to its end.
     has_had_turn: bool,
     /// Since when the watch has been at the shard's seal without knowing its children.
@@ -164,7 +164,7 @@ struct WatchedShard {
 
 impl WatchedShard {
     fn new((shard, cursor): (ShardId, WatchEventCursor)) -> Self {
-        Self { follower: ShardFollower::new(shard, cursor), has_had_turn: false, sealed_at: None }
+        Self { reader: ShardEventReader::new(shard, cursor), has_had_turn: false, sealed_at: None }
     }
 }
 
@@ -223,15 +223,12 @@ impl PrefixWatch {
 
     /// Returns the position right after the last item that the watch has yielded.
     pub fn resume_token(&self) -> String {
-        format_position(
-            self.cluster,
-            &self.shards.iter().map(|it| (it.follower.shard, it.follower.cursor)).collect_map(),
-        )
+        format_position(self.cluster, &self.shards.iter().map(|it| (it.reader.shard, it.reader.cursor)).collect_map())
     }
 
     /// Whether a watch that does not follow children has yielded all events of its shards.
     pub(crate) fn has_ended(&self) -> bool {
-        !self.follows_children && self.shards.iter().all(|watched| watched.follower.is_drained())
+        !self.follows_children && self.shards.iter().all(|watched| watched.reader.is_drained())
     }
 
     /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. Meanwhile the watch's
@@ -264,7 +261,7 @@ impl PrefixWatch {
     }
 
     fn pop_item(&mut self) -> Option<WatchItem> {
-        let ShardFollower { shard, cursor, .. } = &mut self.shards[self.current].follower;
+        let ShardEventReader { shard, cursor, .. } = &mut self.shards[self.current].reader;
         if *cursor < self.page.start {
             *cursor = self.page.start;
             return Some(WatchItem::Gap(*shard));
@@ -285,11 +282,11 @@ impl PrefixWatch {
         let mut idle = Vec::new();
         for step in 1..=self.shards.len() {
             let at = (self.current + step) % self.shards.len();
-            if self.shards[at].follower.is_drained() {
+            if self.shards[at].reader.is_drained() {
                 continue;
             }
-            let history = self.shards[at].follower.history(&self.feed)?;
-            let WatchedShard { follower: ShardFollower { shard, cursor, .. }, has_had_turn, .. } = self.shards[at];
+            let history = self.shards[at].reader.history(&self.feed)?;
+            let WatchedShard { reader: ShardEventReader { shard, cursor, .. }, has_had_turn, .. } = self.shards[at];
             if has_had_turn || history.end_cursor() <= cursor {
                 idle.push((history, cursor));
                 continue;
@@ -318,19 +315,18 @@ impl PrefixWatch {
     fn replace_sealed_shards(&mut self, map: &ClusterMap) -> Result<(), WatchStalledError> {
         let mut at = 0;
         while let Some(watched) = self.shards.get_mut(at).filter(|_| self.follows_children) {
-            let shard = watched.follower.shard;
+            let shard = watched.reader.shard;
             at += 1;
-            if !(watched.follower.is_drained() || Mutant::WatchFollowsMap.is_enabled() && map.is_past_shard(shard)) {
+            if !(watched.reader.is_drained() || Mutant::WatchFollowsMap.is_enabled() && map.is_past_shard(shard)) {
                 continue;
             }
             let waited = watched.sealed_at.get_or_insert_with(Instant::now).elapsed();
             if map.reshard_that_ended(shard).is_none() && limits::WATCH_STALENESS_MAX < waited {
                 return Err(WatchStalledError(shard));
             }
-            let is_drained =
-                |shard| self.shards.iter().any(|it| it.follower.shard == shard && it.follower.is_drained());
+            let is_drained = |shard| self.shards.iter().any(|it| it.reader.shard == shard && it.reader.is_drained());
             if let Some(reshard) = drained_reshard(map, shard, is_drained) {
-                self.shards.retain(|watched| reshard.parent(watched.follower.shard).is_none());
+                self.shards.retain(|watched| reshard.parent(watched.reader.shard).is_none());
                 self.shards
                     .extend(reshard.children.iter().map(|it| WatchedShard::new((it.id(), first_cursor_of_child()))));
                 (self.current, self.page, at) = (0, WatchEventPage::default(), 0);

@@ -25,7 +25,7 @@ use steadfast_sys::runtime::watch;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::follower::ShardFollower;
+use super::reader::ShardEventReader;
 use super::remote::HistoryRequest;
 use super::{ChangeFeed, InvalidatedKeys};
 use crate::events::EventsHandle;
@@ -122,11 +122,11 @@ impl InvalidationFeed {
                 None => sleep(limits::WATCH_RETRY_INTERVAL).await,
             }
         }
-        let (mut follower, reported) = (ShardFollower::new(shard, start.unwrap_or_default()), self.reported_of(shard));
-        reported.send_replace(follower.cursor);
-        while !follower.is_drained() {
-            report(follower.next_changes(&self.feed).await);
-            reported.send_replace(follower.cursor);
+        let (mut reader, reported) = (ShardEventReader::new(shard, start.unwrap_or_default()), self.reported_of(shard));
+        reported.send_replace(reader.cursor);
+        while !reader.is_drained() {
+            report(reader.next_changes(&self.feed).await);
+            reported.send_replace(reader.cursor);
             yield_now().await;
         }
         let table = self.feed.ctx.routing_table();

@@ -197,7 +197,7 @@ impl ClusterMap {
         self.restore_fence.is_restoring() || self.restore.is_some_and(|record| !record.is_complete)
     }
 
-    /// Returns what the follower has last reported, if the cluster follows another store.
+    /// Returns what the replicator has last reported, if the cluster follows another store.
     pub fn followed(&self) -> Option<&FollowProgress> {
         self.followed.as_ref()
     }

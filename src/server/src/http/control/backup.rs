@@ -1,4 +1,4 @@
-//! Backups, restores, change streams and followers.
+//! Backups, restores, change streams and replicators.
 
 use axum::Extension;
 use axum::body::Body;
@@ -55,7 +55,7 @@ pub(in crate::http) async fn stream_changes(
     Ok((Extension(RoutineStep), response).into_response())
 }
 
-pub(in crate::http) async fn serve_follower(
+pub(in crate::http) async fn serve_replicator(
     app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
@@ -66,7 +66,7 @@ pub(in crate::http) async fn serve_follower(
     body::check_length_and_encoding(&head.headers, bytes_max)?;
     let step = FollowRequest::from_message(body::read_body(body, bytes_max, deadline).await?).map_err(|error| {
         let hint = "use `steadfast follow` or `steadfast stream`, of the cluster's release";
-        ErrorCode::BadParameter.with_hint(format!("the body is no step of a follower: {error}"), hint)
+        ErrorCode::BadParameter.with_hint(format!("the body is no step of a replicator: {error}"), hint)
     })?;
     let routine = matches!(step, FollowRequest::Read(_) | FollowRequest::Replay(_) | FollowRequest::Report(_));
     let routine = routine.then_some(Extension(RoutineStep));

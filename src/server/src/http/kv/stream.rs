@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use steadfast_client::api::key::to_key64;
 use steadfast_service::keys::large_replies::ReplyStream;
-use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
+use steadfast_state::commands::paged::{ReplyFragment, ReplyShape};
 
 use super::command::reply_to_json;
 
@@ -20,8 +20,8 @@ pub(super) fn streamed_answer(reply: ReplyStream) -> Body {
             tracing::warn!(%error, "a large reply cannot be completed");
             io::Error::other(error)
         })?;
-        for part in &page {
-            put_part(part, &mut begun, &mut json)?;
+        for fragment in &page {
+            put_fragment(fragment, &mut begun, &mut json)?;
         }
         Ok::<_, io::Error>((!page.is_empty()).then(|| (Bytes::from(json), (reply, begun))))
     });
@@ -29,9 +29,10 @@ pub(super) fn streamed_answer(reply: ReplyStream) -> Body {
     Body::from_stream(text("{\"result\":").chain(pages).chain(text("}")))
 }
 
-/// Appends a part of a reply as JSON. `begun` has the shape of each open array or map, and its elements so far.
-fn put_part(part: &ReplyPart, begun: &mut Vec<(ReplyShape, u64)>, json: &mut Vec<u8>) -> io::Result<()> {
-    if let (ReplyPart::Whole(_) | ReplyPart::Begin { .. }, Some((shape, count))) = (part, begun.last_mut()) {
+/// Appends a fragment of a reply as JSON. `begun` has the shape of each open array or map, and its elements so far.
+fn put_fragment(fragment: &ReplyFragment, begun: &mut Vec<(ReplyShape, u64)>, json: &mut Vec<u8>) -> io::Result<()> {
+    if let (ReplyFragment::Whole(_) | ReplyFragment::Begin { .. }, Some((shape, count))) = (fragment, begun.last_mut())
+    {
         let begins_pair = *shape == ReplyShape::Named && count.is_multiple_of(2);
         let separator = match (*count, begins_pair) {
             (0, false) => "",
@@ -42,21 +43,21 @@ fn put_part(part: &ReplyPart, begun: &mut Vec<(ReplyShape, u64)>, json: &mut Vec
         json.extend(separator.as_bytes());
         *count += 1;
     }
-    match part {
-        ReplyPart::Whole(reply) => {
+    match fragment {
+        ReplyFragment::Whole(reply) => {
             let word = reply_to_json(reply).map_err(|problem| io::Error::other(problem.detail))?;
             serde_json::to_writer(json, &word)?;
         }
-        ReplyPart::Begin { shape, .. } => {
+        ReplyFragment::Begin { shape, .. } => {
             json.extend(brackets(*shape).0.as_bytes());
             begun.push((*shape, 0));
         }
-        ReplyPart::Piece(bytes) if matches!(begun.last(), Some((ReplyShape::Text, _))) => {
+        ReplyFragment::Piece(bytes) if matches!(begun.last(), Some((ReplyShape::Text, _))) => {
             let quoted = serde_json::to_vec(str::from_utf8(bytes).map_err(io::Error::other)?)?;
             json.extend(&quoted[1..quoted.len() - 1]);
         }
-        ReplyPart::Piece(bytes) => json.extend(to_key64(bytes).as_bytes()),
-        ReplyPart::End => {
+        ReplyFragment::Piece(bytes) => json.extend(to_key64(bytes).as_bytes()),
+        ReplyFragment::End => {
             let (shape, count) = begun.pop().expect("only what has begun ends");
             if shape == ReplyShape::Named && 0 < count {
                 json.push(b']');

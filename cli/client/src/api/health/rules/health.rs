@@ -107,7 +107,7 @@ pub(super) const HEALTH: Check = Check {
             severity: Severity::Warning,
             when: "the cluster is a [standby](operate/standby.md), or [follows a Redis](migrate/live.md)",
             what: "the cluster follows {source}, and takes no writes; {lag}",
-            fix: "if it falls behind, check that its stream or follower runs. `steadfast follow URL --cut-over` ends a \
+            fix: "if it falls behind, check that its stream or replicator runs. `steadfast follow URL --cut-over` ends a \
                   move from Redis, and `steadfast cluster promote` opens a standby",
             examine: |facts| {
                 let evidence = |source: &FollowedSource| {

@@ -30,16 +30,16 @@ const CONCURRENT_DELETES: usize = 32;
 type KeyName = (u8, Vec<u8>);
 
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(super) struct PartialRestore {
     pub(super) db: Option<u8>,
     pub(super) prefix: Vec<u8>,
     /// Whether the keys that the cluster has stay as they are.
     pub(super) if_absent: bool,
 }
 
-/// What restoring a part would do.
+/// What a partial restore would do.
 #[derive(Debug, Default)]
-pub(super) struct PartPlan {
+pub(super) struct PartialRestorePlan {
     taken_at_ms: u64,
     added: NamedCount,
     /// The keys that both the backup and the cluster have.
@@ -54,13 +54,13 @@ struct NamedCount {
     first: Vec<KeyName>,
 }
 
-impl PartPlan {
+impl PartialRestorePlan {
     pub(super) fn is_empty(&self) -> bool {
         self.added.count + self.shared.count + self.others.len() == 0
     }
 }
 
-impl Part {
+impl PartialRestore {
     fn has(&self, stored: &StoredKeyValue, now: LogTime) -> bool {
         self.db.is_none_or(|db| db == stored.db().number())
             && stored.key().starts_with(&self.prefix)
@@ -86,15 +86,15 @@ impl Part {
         Ok(names)
     }
 
-    /// Checks the whole backup, and compares its part with the keys that the cluster has there.
+    /// Checks the whole backup, and compares the selected keys with those that the cluster has.
     pub(super) fn plan(
         &self,
         input: &RepeatableInput,
         present: BTreeSet<KeyName>,
         now: LogTime,
-    ) -> io::Result<PartPlan> {
+    ) -> io::Result<PartialRestorePlan> {
         let (mut bytes, mut reader) = (input.read_from_start()?, BackupReader::new(true));
-        let mut plan = PartPlan { others: present, ..PartPlan::default() };
+        let mut plan = PartialRestorePlan { others: present, ..PartialRestorePlan::default() };
         while let Some(next) = reader.read_keys(&mut bytes)? {
             for name in next.keys.iter().filter(|it| self.has(it, now)).map(|it| (it.db().number(), it.key().to_vec()))
             {
@@ -103,10 +103,10 @@ impl Part {
                 kind.first.extend((kind.count <= NAMES_SHOWN).then_some(name));
             }
         }
-        Ok(PartPlan { taken_at_ms: reader.finish()?.summary.header.taken_at.0, ..plan })
+        Ok(PartialRestorePlan { taken_at_ms: reader.finish()?.summary.header.taken_at.0, ..plan })
     }
 
-    pub(super) fn show(&self, plan: &PartPlan) {
+    pub(super) fn show(&self, plan: &PartialRestorePlan) {
         let line = |verb: &str, count: usize, names: &mut dyn Iterator<Item = &KeyName>| {
             let shown = |(db, name): &KeyName| {
                 escape_line(name) + &if self.db.is_none() && 0 < *db { format!(" (db {db})") } else { String::new() }
@@ -129,7 +129,7 @@ impl Part {
         &self,
         client: &Client,
         input: &RepeatableInput,
-        plan: PartPlan,
+        plan: PartialRestorePlan,
     ) -> Result<BackupOutput, CliError> {
         let interrupted = |why: &dyn std::fmt::Display, exit| CliError::Failed {
             what: format!("the restore was interrupted: {why}"),
@@ -171,7 +171,7 @@ impl Part {
             .try_collect::<()>()
             .await
             .map_err(failed)?;
-        Ok(BackupOutput::PartRestored { taken_at_ms: plan.taken_at_ms, stored, deleted: others.len() as u64 })
+        Ok(BackupOutput::PartiallyRestored { taken_at_ms: plan.taken_at_ms, stored, deleted: others.len() as u64 })
     }
 
     async fn import(&self, client: &Client, keys: &BackedUpKeys, is_one_large: bool) -> Result<u64, ClientError> {
@@ -192,6 +192,8 @@ pub(super) fn ask_to_go_on() -> Result<(), CliError> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(CliError::usage("this changes keys, and there is no terminal to confirm it", "--yes confirms it"));
     }
-    let refused = || CliError::Refused { what: "not confirmed".to_owned(), advice: String::new() };
-    prompt_yes_no("Restore this part?", &mut io::stdin().lock()).then_some(()).ok_or_else(refused)
+    if !prompt_yes_no("Restore this part?", &mut io::stdin().lock()) {
+        return Err(CliError::Refused { what: "not confirmed".to_owned(), advice: String::new() });
+    }
+    Ok(())
 }

@@ -1,8 +1,8 @@
-//! A [relay](super::relay) frame with a large message goes to a node in parts, one at a time, so that entries and
+//! A [relay](super::relay) frame with a large message goes to a node in pieces, one at a time, so that entries and
 //! heartbeats pass between them. Only once all nodes run 0.3 can a message be that large.
 //!
 //! ```text
-//!   part   2 | frame bytes u32 | offset u32 | bytes      the last one's answer is that of the frame
+//!   piece   2 | frame bytes u32 | offset u32 | bytes      the last one's answer is that of the frame
 //! ```
 
 use std::collections::BTreeMap;
@@ -15,12 +15,12 @@ use steadfast_io::transport::PeerTransport;
 use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 
-/// Carries a frame of published messages, or a part of one. The response counts the subscribers of each message.
+/// Carries a frame of published messages, or a piece of one. The response counts the subscribers of each message.
 pub(crate) const PUBLISH: PeerCall<RawBody, Repeated<u32>> =
     PeerCall::new(PeerRequestKind::Publish).needs(Feature::PubSub);
 
-/// The first byte of a part of a frame, where a whole frame has its version.
-const PART: u8 = 2;
+/// The first byte of a piece of a frame, where a whole frame has its version.
+const PIECE: u8 = 2;
 /// Largest frame of published messages that is sent whole: larger than any frame of release 0.2.
 const WHOLE_BYTES_MAX: usize = 2 * limits::ENTRY_BYTES_MAX;
 
@@ -33,35 +33,35 @@ pub(super) async fn send_frame(transport: &PeerTransport, to: NodeId, frame: Byt
     }
     let mut answer = None;
     for (index, bytes) in frame.chunks(limits::PIECE_BYTES).enumerate() {
-        let mut part = BytesMut::new();
-        PART.put(&mut part);
-        part.put_len32(frame.len());
-        part.put_len32(index * limits::PIECE_BYTES);
-        part.put_raw(bytes);
-        answer = Some(send(part.freeze()).await?);
+        let mut piece = BytesMut::new();
+        PIECE.put(&mut piece);
+        piece.put_len32(frame.len());
+        piece.put_len32(index * limits::PIECE_BYTES);
+        piece.put_raw(bytes);
+        answer = Some(send(piece.freeze()).await?);
     }
     answer
 }
 
-/// The bytes received so far from each node that is sending a frame in parts.
+/// The bytes received so far from each node that is sending a frame in pieces.
 #[derive(Debug, Default)]
 pub(super) struct PubSubFrameAssembler(Mutex<BTreeMap<NodeId, BytesMut>>);
 
 impl PubSubFrameAssembler {
-    /// Takes a whole frame or a part of one, and returns the frame once it is whole.
+    /// Takes a whole frame or a piece of one, and returns the frame once it is whole.
     pub(super) fn receive(&self, from: NodeId, mut body: Bytes) -> Result<Option<Bytes>, DecodeError> {
         let mut frames = self.0.lock();
         // Unless this continues it, its sender has given it up.
         let begun = frames.remove(&from);
-        if body.first() != Some(&PART) {
+        if body.first() != Some(&PIECE) {
             return Ok(Some(body));
         }
         body.skip(1)?;
         let total = body.read_len32(limits::LARGE_REQUEST_BYTES_MAX + WHOLE_BYTES_MAX, "frame")?;
-        let offset = body.read_len32(total, "offset of a part")?;
+        let offset = body.read_len32(total, "offset of a piece")?;
         let mut frame = begun.filter(|_| 0 < offset).unwrap_or_default();
         if frame.len() != offset || total < offset + body.len() {
-            return Err(DecodeError::OutOfBounds { what: "part of a frame" });
+            return Err(DecodeError::OutOfBounds { what: "piece of a frame" });
         }
         frame.reserve(total - offset);
         frame.extend_from_slice(&body);
@@ -80,15 +80,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_in_any_order_give_their_frame_or_nothing() {
+    fn pieces_in_any_order_give_their_frame_or_nothing() {
         let (mut random, frames) = (rand::rngs::StdRng::seed_from_u64(1), PubSubFrameAssembler::default());
         let mut whole = 0;
         for _ in 0..2_000 {
             let offset = random.random_range(0..5_u8);
-            let part = (PART, 3_u32, u32::from(offset), offset).to_bytes();
-            let part =
-                part.slice(..if random.random_bool(0.1) { random.random_range(1..part.len()) } else { part.len() });
-            if let Ok(Some(frame)) = frames.receive(NodeId(1), part) {
+            let piece = (PIECE, 3_u32, u32::from(offset), offset).to_bytes();
+            let piece =
+                piece.slice(..if random.random_bool(0.1) { random.random_range(1..piece.len()) } else { piece.len() });
+            if let Ok(Some(frame)) = frames.receive(NodeId(1), piece) {
                 assert_eq!(frame, [0, 1, 2][..]);
                 whole += 1;
             }

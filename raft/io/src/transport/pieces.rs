@@ -1,4 +1,4 @@
-//! Responses too large for a frame. They are sent one after another, in parts, and only when nothing else waits: so
+//! Responses too large for a frame. They are sent one after another, in pieces, and only when nothing else waits: so
 //! they delay Raft's responses by no more than what the socket buffers.
 //!
 //! A node of release 0.2 never gets one: it asks for nothing that large, and no such value exists beside it.
@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
 
-use super::frame::{LARGE_RESPONSE, PeerFrame, RESPONSE, RESPONSE_PART};
+use super::frame::{LARGE_RESPONSE, PeerFrame, RESPONSE, RESPONSE_PIECE};
 
-const PART_BYTES: usize = 256 << 10;
+const PIECE_BYTES: usize = 256 << 10;
 
 /// The large responses that are still to be sent.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl ResponseSplitter {
     pub(super) fn next_frame(&mut self) -> Option<PeerFrame> {
         let PeerFrame { group, correlation, body: rest, .. } = self.responses.front_mut()?;
         let (kind, body) = if self.has_announced_first {
-            (RESPONSE_PART, rest.split_to(rest.len().min(PART_BYTES)))
+            (RESPONSE_PIECE, rest.split_to(rest.len().min(PIECE_BYTES)))
         } else {
             (LARGE_RESPONSE, u32::try_from(rest.len()).expect("it was checked").to_bytes())
         };
@@ -55,7 +55,7 @@ impl ResponseSplitter {
 }
 
 impl ResponseJoiner {
-    /// Takes the frame that announces a large response, or one of its parts, and returns the response once it is
+    /// Takes the frame that announces a large response, or one of its pieces, and returns the response once it is
     /// complete.
     pub(super) fn add(&mut self, frame: PeerFrame) -> Result<Option<PeerFrame>, DecodeError> {
         if frame.kind == LARGE_RESPONSE {
@@ -67,7 +67,7 @@ impl ResponseJoiner {
             return Ok(None);
         }
         if frame.correlation != self.correlation || !(1..=self.missing_bytes).contains(&frame.body.len()) {
-            return Err(DecodeError::invalid("a part that belongs to no response"));
+            return Err(DecodeError::invalid("a piece that belongs to no response"));
         }
         self.body.extend_from_slice(&frame.body);
         self.missing_bytes -= frame.body.len();
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn responses_survive_splitting_and_joining() {
-        let responses = [frame(RESPONSE, 7, vec![1; 2 * PART_BYTES]), frame(RESPONSE, 3, vec![2; PART_BYTES + 1])];
+        let responses = [frame(RESPONSE, 7, vec![1; 2 * PIECE_BYTES]), frame(RESPONSE, 3, vec![2; PIECE_BYTES + 1])];
         let (mut splitter, mut joiner) = (ResponseSplitter::default(), ResponseJoiner::default());
         responses.iter().for_each(|response| splitter.push(response.clone()));
         let frames: Vec<_> = std::iter::from_fn(|| splitter.next_frame()).collect();
@@ -97,14 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn stray_parts_of_responses_are_refused() {
+    fn stray_pieces_of_responses_are_refused() {
         let begin = || frame(LARGE_RESPONSE, 7, vec![0, 0, 0, 2]);
-        for stray in [begin(), frame(RESPONSE_PART, 8, vec![0]), frame(RESPONSE_PART, 7, vec![0; 3])] {
+        for stray in [begin(), frame(RESPONSE_PIECE, 8, vec![0]), frame(RESPONSE_PIECE, 7, vec![0; 3])] {
             let mut joiner = ResponseJoiner::default();
             assert_eq!(joiner.add(begin()), Ok(None));
             assert!(joiner.add(stray).is_err());
         }
-        for stray in [frame(RESPONSE_PART, 0, vec![]), frame(LARGE_RESPONSE, 7, vec![0xff; 4])] {
+        for stray in [frame(RESPONSE_PIECE, 0, vec![]), frame(LARGE_RESPONSE, 7, vec![0xff; 4])] {
             assert!(ResponseJoiner::default().add(stray).is_err());
         }
     }

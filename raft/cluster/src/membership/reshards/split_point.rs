@@ -15,8 +15,8 @@ use steadfast_state::keyspace::Keyspace;
 use crate::membership::LocalMembershipReconciler;
 use crate::placement::resharding::SplitMeasure;
 
-pub const SHARD_SURVEY: PeerCall<SplitMeasure, Option<ShardSurvey>> =
-    PeerCall::new(PeerRequestKind::ShardSurvey).needs(Feature::Resharding).timeout(Duration::from_secs(1));
+pub const SPLIT_POINT: PeerCall<SplitMeasure, Option<SplitPoint>> =
+    PeerCall::new(PeerRequestKind::SplitPoint).needs(Feature::Resharding).timeout(Duration::from_secs(1));
 
 /// How many places in a shard's bytes are looked at. The halves then differ by a few percent.
 const SAMPLES: usize = 1_000;
@@ -25,11 +25,11 @@ const MIDDLE_PREFERENCE: usize = 50;
 /// A split that gives a child fewer samples makes no room.
 const SMALLER_SAMPLES_MIN: usize = 100;
 /// The keys of a smaller shard say little about those to come.
-const SURVEYED_BYTES_MIN: u64 = 1 << 20;
+const SAMPLED_BYTES_MIN: u64 = 1 << 20;
 
 /// What a replica has found out about splitting its shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShardSurvey {
+pub struct SplitPoint {
     /// The first slot of the upper child.
     pub(crate) at: Slot,
     /// A key of the slot that has nearly all the bytes, if one has.
@@ -38,14 +38,14 @@ pub struct ShardSurvey {
     pub(crate) are_writes_indivisible: bool,
 }
 
-layout!(struct ShardSurvey { at, key_of_heavy_slot: OptionalValueCodec(KeyNameCodec), are_writes_indivisible });
+layout!(struct SplitPoint { at, key_of_heavy_slot: OptionalValueCodec(KeyNameCodec), are_writes_indivisible });
 
-impl ShardSurvey {
-    /// Returns the survey of a shard with these keys. `None`: it has only one slot.
+impl SplitPoint {
+    /// Returns where to split a shard with these keys. `None`: it has only one slot.
     fn of_bytes(keys: &Keyspace, bytes: u64, slots: &RangeInclusive<Slot>) -> Option<Self> {
         let middle = Slot::new((slots.start().number() + slots.end().number()).div_ceil(2));
         let middle = middle.filter(|middle| slots.start() < middle)?;
-        if bytes < SURVEYED_BYTES_MIN {
+        if bytes < SAMPLED_BYTES_MIN {
             return Some(Self { at: middle, key_of_heavy_slot: None, are_writes_indivisible: false });
         }
         let mut samples: Vec<_> =
@@ -63,7 +63,7 @@ impl ShardSurvey {
         Some(Self { at, key_of_heavy_slot, are_writes_indivisible: false })
     }
 
-    /// Returns the survey of a shard with these writes, each from its lowest slot to its highest. `None`: it has only
+    /// Returns where to split a shard with these writes, each from its lowest slot to its highest. `None`: it has only
     /// one slot.
     fn of_writes(writes: &[RangeInclusive<Slot>], slots: &RangeInclusive<Slot>) -> Option<Self> {
         let sides = |at: Slot| {
@@ -97,25 +97,25 @@ impl ShardSurvey {
 
 impl LocalMembershipReconciler {
     /// Asks the replicas of a shard in turn where to split it. `None`: it has one slot, or none answers.
-    pub(crate) async fn survey(&self, record: &ShardRecord, by: SplitMeasure) -> Option<ShardSurvey> {
-        if let Some(survey) = self.survey_here(record.group, by) {
-            return Some(survey);
+    pub(crate) async fn find_split_point(&self, record: &ShardRecord, by: SplitMeasure) -> Option<SplitPoint> {
+        if let Some(point) = self.split_point_here(record.group, by) {
+            return Some(point);
         }
         for node in self.ctx.other_nodes(&record.replicas) {
             let Some(peer) = self.ctx.transport().peer(node).filter(PeerHandle::is_connected) else { continue };
-            if let Ok(Some(survey)) = peer.call(SHARD_SURVEY, record.group, &by).await {
-                return Some(survey);
+            if let Ok(Some(point)) = peer.call(SPLIT_POINT, record.group, &by).await {
+                return Some(point);
             }
         }
         None
     }
 
-    pub fn survey_here(&self, group: GroupId, by: SplitMeasure) -> Option<ShardSurvey> {
+    pub fn split_point_here(&self, group: GroupId, by: SplitMeasure) -> Option<SplitPoint> {
         let (table, replica) = (self.ctx.routing_table(), self.replicas.get_by_group(group)?);
         let (state, slots) = (replica.read_applied_state().state.clone(), table.group_record(group)?.slots.first()?);
         match by {
-            SplitMeasure::Bytes => ShardSurvey::of_bytes(state.keyspace(), state.bytes(), slots),
-            SplitMeasure::Writes => ShardSurvey::of_writes(&replica.written_slots().samples(), slots),
+            SplitMeasure::Bytes => SplitPoint::of_bytes(state.keyspace(), state.bytes(), slots),
+            SplitMeasure::Writes => SplitPoint::of_writes(&replica.written_slots().samples(), slots),
         }
     }
 }
@@ -129,15 +129,15 @@ mod tests {
         let range = |first, last| Slot::new(first).unwrap()..=Slot::new(last).unwrap();
         let cut = |others: Vec<RangeInclusive<Slot>>| {
             let writes: Vec<_> = (100..200).map(|slot| range(slot, slot)).chain(others).collect();
-            let survey = ShardSurvey::of_writes(&writes, &range(0, 9_999)).unwrap();
-            (!survey.are_writes_indivisible).then_some(survey.at.number())
+            let point = SplitPoint::of_writes(&writes, &range(0, 9_999)).unwrap();
+            (!point.are_writes_indivisible).then_some(point.at.number())
         };
         assert_eq!(cut(vec![]), Some(150));
         assert_eq!(cut(vec![range(7, 7); 200]), Some(100));
         assert_eq!(cut(vec![range(7, 7); 400]), None);
         assert_eq!(cut(vec![range(0, 999); 10]), Some(150));
         assert_eq!(cut(vec![range(0, 999); 12]), None);
-        assert!(ShardSurvey::of_writes(&[], &range(0, 9)).unwrap().are_writes_indivisible);
-        assert_eq!(ShardSurvey::of_writes(&[range(7, 7)], &range(7, 7)), None);
+        assert!(SplitPoint::of_writes(&[], &range(0, 9)).unwrap().are_writes_indivisible);
+        assert_eq!(SplitPoint::of_writes(&[range(7, 7)], &range(7, 7)), None);
     }
 }

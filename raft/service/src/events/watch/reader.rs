@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::remote::HistoryMirror;
 use super::{ChangeFeed, WatchStalledError};
 
-/// How long a `ShardFollower` waits at one source of a shard's events, before it checks whether to read another
+/// How long a `ShardEventReader` waits at one source of a shard's events, before it checks whether to read another
 /// instead.
 const HISTORY_RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -27,9 +27,9 @@ pub enum InvalidatedKeys {
     All,
 }
 
-/// Follows the events of one shard, wherever its replicas are.
+/// Reads the events of one shard, wherever its replicas are.
 #[derive(Debug)]
-pub(super) struct ShardFollower {
+pub(super) struct ShardEventReader {
     pub(super) shard: ShardId,
     /// All events before this cursor have been passed on.
     pub(super) cursor: WatchEventCursor,
@@ -37,7 +37,7 @@ pub(super) struct ShardFollower {
     mirror: Option<Arc<HistoryMirror>>,
 }
 
-impl ShardFollower {
+impl ShardEventReader {
     pub(super) fn new(shard: ShardId, cursor: WatchEventCursor) -> Self {
         Self { shard, cursor, mirror: None }
     }
