@@ -34,7 +34,8 @@ pub(crate) fn apply_help_layout(command: clap::Command) -> clap::Command {
 }
 
 fn help_template(command: &clap::Command) -> StyledStr {
-    let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
+    let header = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
     let names = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names);
     let width = names.map(|name| name.len()).max().unwrap_or_default();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();

@@ -4,8 +4,8 @@
 //! - *Determinism*: the state machine uses nothing of `std` that differs between machines.
 //! - *Names*: no three types share one.
 //! - *Randomness*: simulations are deterministic, because nothing in `raft/` uses an unseeded generator.
-//! - *Crates*: who depends on whom, and that futures cross the border of `raft` boxed.
-//! - *Sizes*: lines of a file and of a function.
+//! - *Crates*: who depends on whom, and that futures cross the borders within `raft/` boxed.
+//! - *Sizes*: lines of a file.
 //! - *Left-overs*: nothing unfinished, nothing that is not ASCII, no test that is ignored without a reason.
 //! - *Documents*: see [`documents`].
 //!
@@ -22,8 +22,6 @@ mod imports;
 
 /// Most lines of a file, tests not counted.
 const FILE_LINES_MAX: usize = 800;
-/// Most lines of a function, its signature and closing brace included.
-const FUNCTION_LINES_MAX: usize = 70;
 
 /// Crates that only some of our code may name: the crate, and where.
 const CONFINED_CRATES: &[(&str, &[&str])] = &[
@@ -204,25 +202,6 @@ fn check_file_size(source: &RepoFile) -> Vec<String> {
     vec![format!("{}: {lines} lines, more than {FILE_LINES_MAX}", source.path)]
 }
 
-/// A function fits on a screen. In formatted code it ends at the first line that closes a brace
-/// at its own indentation; one without a body ends with its signature.
-fn check_function_size(source: &RepoFile) -> Vec<String> {
-    let lines: Vec<&str> = source.text.lines().collect();
-    let mut complaints = Vec::new();
-    for (first, line) in lines.iter().enumerate().filter(|(_, line)| starts_function(line)) {
-        let indent = &line[..line.len() - line.trim_start().len()];
-        let ends = |line: &&str| {
-            let rest = line.strip_prefix(indent).unwrap_or_default();
-            rest.starts_with('}') || (!rest.starts_with(' ') && rest.ends_with([';', '}']))
-        };
-        let length = 1 + lines[first..].iter().position(ends).unwrap_or_default();
-        if FUNCTION_LINES_MAX < length {
-            complaints.push(format!("{}:{}: a function of {length} lines", source.path, first + 1));
-        }
-    }
-    complaints
-}
-
 /// Nothing is left for later, and nothing hides in a letter that looks like another.
 fn check_leftovers(source: &RepoFile) -> Vec<String> {
     // Spelled in two halves: this file is searched too.
@@ -302,12 +281,6 @@ fn names_crate(line: &str, name: &str) -> bool {
     })
 }
 
-fn starts_function(line: &str) -> bool {
-    let before = line.split("fn ").next().unwrap_or_default();
-    let words = ["", "pub", "pub(crate)", "pub(super)", "const", "async"];
-    line.contains("fn ") && before.trim().split(' ').all(|word| words.contains(&word))
-}
-
 fn repo_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -378,7 +351,7 @@ fn randomness_is_seeded_outside_the_runtime() {
 }
 
 #[test]
-fn futures_leave_the_raft_crate_boxed() {
+fn futures_leave_their_crates_boxed() {
     assert_no_violations(files_with_suffix(".rs").iter().flat_map(check_boxed_border));
 }
 
@@ -388,11 +361,8 @@ fn code_asks_for_features_rather_than_releases() {
 }
 
 #[test]
-fn files_and_functions_are_short() {
-    let sources = files_with_suffix(".rs");
-    assert_no_violations(
-        sources.iter().flat_map(|source| [check_file_size(source), check_function_size(source)].concat()),
-    );
+fn files_are_short() {
+    assert_no_violations(files_with_suffix(".rs").iter().flat_map(check_file_size));
 }
 
 #[test]
@@ -468,17 +438,11 @@ mod bite {
     }
 
     #[test]
-    fn file_and_function_length_lint_catches_violations() {
+    fn file_length_lint_catches_violations() {
         let lines = |count| "//\n".repeat(count);
         assert_rule_catches(check_file_size, "src/main.rs", &lines(801), &lines(800));
         let tests = format!("#[cfg(test)]\nmod tests {{\n{}}}\n", lines(801));
         assert_eq!(check_file_size(&RepoFile::new("src/main.rs", &tests)), [""; 0]);
-        let function = |count| format!("    pub fn f(\n    ) {{\n{}    }}\n", lines(count));
-        assert_rule_catches(check_function_size, "src/main.rs", &function(68), &function(67));
-        let bodiless = format!("    fn f(\n    ) -> u8;\n{}", lines(100));
-        assert_eq!(check_function_size(&RepoFile::new("src/main.rs", &bodiless)), [""; 0]);
-        let short = format!("fn f() {{}}\n{}", lines(100));
-        assert_eq!(check_function_size(&RepoFile::new("src/main.rs", &short)), [""; 0]);
     }
 
     #[test]

@@ -18,8 +18,8 @@ use super::stopped::StoppedCluster;
 const BUFFER_BYTES: usize = 1 << 20;
 
 pub(crate) fn export_offline(export: &ExportCliArgs, db: Option<u8>) -> Result<CliCommandResult, CliError> {
-    let (cluster, mut done) =
-        (StoppedCluster::open(&export.data, export.uncommitted)?, OfflineExportSummary::default());
+    let cluster = StoppedCluster::open(&export.data, export.uncommitted)?;
+    let mut done = OfflineExportSummary::default();
     export.write_output(|out| {
         let out = BufWriter::with_capacity(BUFFER_BYTES, out);
         write_export(&cluster, (db, export.prefix.as_encoded_bytes()), out).map(|summary| done = summary)

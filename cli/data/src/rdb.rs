@@ -17,7 +17,8 @@ pub(crate) async fn export_rdb(
     globals: &GlobalCliOptions,
 ) -> Result<CliCommandResult, CliError> {
     let path = export.file.as_deref().ok_or_else(|| CliError::usage("an RDB file needs a name", "add -f dump.rdb"))?;
-    let (client, mut pending) = (globals.build_client()?, PendingFile::for_argument(path)?);
+    let client = globals.build_client()?;
+    let mut pending = PendingFile::for_argument(path)?;
     let field_deadlines = match export.server {
         None => FieldDeadlines::LeftOut,
         Some(RdbServer::Redis) => FieldDeadlines::ForRedis,

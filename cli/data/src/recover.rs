@@ -45,7 +45,8 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
     }
     let cluster = StoppedCluster::open(&args.data, true)?;
     let (mut meta, old) = (cluster.require_meta()?.clone(), cluster.first_node());
-    let (old_map, client) = (Arc::clone(meta.cluster_map()), globals.build_client()?);
+    let old_map = Arc::clone(meta.cluster_map());
+    let client = globals.build_client()?;
     let answering = || find_answering(&client, &old_map, args.assume_lost);
     let mut id = [0; 16];
     getrandom::fill(&mut id).map_err(|error| unchanged(io::Error::other(error)))?;
@@ -76,7 +77,8 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
 }
 
 fn plan(cluster: &StoppedCluster, data: &Path, answering: Vec<String>) -> Result<BackupOutput, CliError> {
-    let (map, node) = (cluster.require_meta()?.cluster_map(), cluster.first_node().node);
+    let map = cluster.require_meta()?.cluster_map();
+    let node = cluster.first_node().node;
     let (mut memory_bytes, mut memory_bytes_before) = (0, 0);
     let sources = cluster.visit_shards(|shard, state| {
         memory_bytes += state.bytes();
@@ -85,7 +87,8 @@ fn plan(cluster: &StoppedCluster, data: &Path, answering: Vec<String>) -> Result
         }
         Ok(state.key_count())
     });
-    let (sources, cluster) = (sources.map_err(unchanged)?, cluster.first_node().cluster.to_string());
+    let sources = sources.map_err(unchanged)?;
+    let cluster = cluster.first_node().cluster.to_string();
     let memory_bytes_max = read_memory_max(data);
     Ok(BackupOutput::RecoveryPlan { cluster, sources, memory_bytes, memory_bytes_before, memory_bytes_max, answering })
 }
@@ -122,7 +125,8 @@ fn check_none_answers(answering: &[String]) -> Result<(), CliError> {
 }
 
 fn write_new_cluster(old: &StoppedCluster, mut meta: ShardStateMachine, data: &Path) -> io::Result<()> {
-    let (directory, map) = (RecoveredDirectory::create(data)?, Arc::clone(meta.cluster_map()));
+    let directory = RecoveredDirectory::create(data)?;
+    let map = Arc::clone(meta.cluster_map());
     let (mut ephemeral, now) = (Vec::new(), LogTime(SystemClock.wall_ms()));
     let mut add = |shard: ShardId, mut state: ShardStateMachine| {
         ephemeral.extend(state.sessions().ephemeral_keys());
@@ -157,7 +161,8 @@ fn check_owner(data: &Path) -> Result<(), CliError> {
 }
 
 fn confirm(cluster: &str, given: Option<&str>) -> Result<(), CliError> {
-    let (short, mut typed) = (&cluster[..CONFIRMED_DIGITS_MIN], given.unwrap_or_default().to_owned());
+    let short = &cluster[..CONFIRMED_DIGITS_MIN];
+    let mut typed = given.unwrap_or_default().to_owned();
     if given.is_none() && io::stdin().is_terminal() {
         print_stderr(&format!("The lost nodes must never start again. To recover, type the cluster's id, or {short}:"));
         io::stdin().read_line(&mut typed).map_err(unchanged)?;
@@ -180,6 +185,7 @@ fn unfinished(error: io::Error) -> CliError {
 }
 
 fn failed(error: impl std::fmt::Display, state: &str) -> CliError {
-    let (what, advice) = (format!("the recovery failed: {error}"), "fix the cause, then repeat the command".to_owned());
+    let what = format!("the recovery failed: {error}");
+    let advice = "fix the cause, then repeat the command".to_owned();
     CliError::Failed { what, state: state.to_owned(), advice, exit: Exit::Unexpected }
 }

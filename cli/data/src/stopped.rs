@@ -68,7 +68,8 @@ impl StoppedCluster {
                 map.unfinished_reshards().filter(|it| it.children.iter().any(|child| found.contains_key(&child.id())));
             begun.for_each(|reshard| meta.decide_reshard(reshard.operation));
         }
-        let (meta_lost_entries, direct_decisions) = (lost.unwrap_or(0), RefCell::default());
+        let meta_lost_entries = lost.unwrap_or(0);
+        let direct_decisions = RefCell::default();
         Ok(Self { nodes, with_uncommitted, meta, meta_lost_entries, direct_decisions, _scratch: scratch })
     }
 

@@ -140,10 +140,13 @@ impl StreamFlags {
         if self.standby_token_file.is_some() {
             return Err(CliError::usage("--to names no standby", "begin its address with http:// or https://"));
         }
-        let (client, archive) = (globals.build_client()?, Archive::new(&self.to, self.key.as_deref()));
+        let client = globals.build_client()?;
+        let archive = Archive::new(&self.to, self.key.as_deref());
         let mut generation = self.find_generation(&archive).await?;
-        let (mut outage, mut store_outage, mut recorded_at, mut has_stored) =
-            (Outage::default(), Outage::default(), None, false);
+        let mut outage = Outage::default();
+        let mut store_outage = Outage::default();
+        let mut recorded_at = None;
+        let mut has_stored = false;
         loop {
             let started = Instant::now();
             let (name, bytes) = match self.store_next(&client, &archive, generation).await {

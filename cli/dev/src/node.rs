@@ -48,7 +48,9 @@ pub(super) struct DevNode {
 impl DevNode {
     pub(super) fn new(id: u16, place: &Path, base_port: u16, program: &Path, access: &DevCredentials) -> Self {
         let at = |offset: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + offset + id));
-        let (http, peer, redis) = (at(0), at(100), RedisAddresses { any: at(200), cluster: at(300) });
+        let http = at(0);
+        let peer = at(100);
+        let redis = RedisAddresses { any: at(200), cluster: at(300) };
         let mut command = Command::new(program);
         command.args(node_start_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
         command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);
@@ -129,7 +131,9 @@ impl DevNode {
     pub(super) fn reap_and_describe_exit(&mut self) -> Option<String> {
         let exit = self.process.reap()?;
         self.exit = Some(exit);
-        let (id, log, tail) = (self.id, self.process.log().display(), self.process.log_tail());
+        let id = self.id;
+        let log = self.process.log().display();
+        let tail = self.process.log_tail();
         Some(format!("node {id} exited unexpectedly: {exit}. The end of {log}:\n{tail}"))
     }
 

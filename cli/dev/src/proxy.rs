@@ -26,7 +26,9 @@ impl ConsoleProxy {
     pub(super) async fn listen(port: u16) -> io::Result<Self> {
         let choices = [port, 0].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let listener = TcpListener::bind(choices.as_slice()).await?;
-        let (address, targets, mut accepting) = (listener.local_addr()?, watch::Sender::default(), JoinSet::new());
+        let address = listener.local_addr()?;
+        let targets = watch::Sender::default();
+        let mut accepting = JoinSet::new();
         accepting.spawn(accept(listener, targets.subscribe()));
         Ok(Self { address, targets, _accepting: accepting })
     }

@@ -186,7 +186,11 @@ pub(super) fn welcome_message(
     let seconds = raised.took.as_secs_f32();
     let mut text = format!("{}\n{verb} in {seconds:.1} s\n", raised.report.headline());
     for node in &nodes.nodes {
-        let (id, http, redis, memcached, peer) = (node.id, &node.endpoint, node.redis.any, node.memcached, node.peer);
+        let id = node.id;
+        let http = &node.endpoint;
+        let redis = node.redis.any;
+        let memcached = node.memcached;
+        let peer = node.peer;
         let pid = node.process.pid().unwrap_or_default();
         text += &format!("\n  node {id}  {http}  redis {redis}  memcached {memcached}  peer {peer}  pid {pid}");
     }

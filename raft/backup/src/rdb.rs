@@ -97,9 +97,11 @@ impl RdbConverter {
     }
 
     fn put_key(&mut self, stored: &StoredKeyValue, now: LogTime, emit: &mut impl FnMut(Vec<u8>)) {
-        let (mut content, shift_ms) = (stored.content().without_expired(now), self.shift_ms.unwrap_or(0));
+        let mut content = stored.content().without_expired(now);
+        let shift_ms = self.shift_ms.unwrap_or(0);
         let shift = |time: LogTime| LogTime(time.0.saturating_add_signed(shift_ms).clamp(1, i64::MAX.cast_unsigned()));
-        let (left_out, field_deadlines) = (&mut self.summary.left_out, self.selection.field_deadlines);
+        let left_out = &mut self.summary.left_out;
+        let field_deadlines = self.selection.field_deadlines;
         match &mut content {
             KeyContent::Collection(Collection::Bloom(_)) => {
                 return left_out.add("that are Bloom filters", stored.key());
@@ -123,8 +125,8 @@ impl RdbConverter {
         {
             collection.shift_times(shift);
         }
-        let (value, deadline_ms) =
-            (RdbValue { content: &content, field_deadlines }, stored.deadline().map(|it| shift(it).0));
+        let value = RdbValue { content: &content, field_deadlines };
+        let deadline_ms = stored.deadline().map(|it| shift(it).0);
         self.writer.put_key(&mut self.out, (stored.db().number(), stored.key()), deadline_ms, value.rdb_type());
         let mut drain = |out: &mut Vec<u8>| {
             if PIECE_BYTES <= out.len() {

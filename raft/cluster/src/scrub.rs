@@ -57,7 +57,8 @@ impl Scrubber {
 
     pub(crate) async fn ask_for_comparison(&self, shard: &Shard) {
         if shard.is_leader() && self.ctx.routing_table().cluster_map().release().has(Feature::StateComparison) {
-            let (shard, deadline) = (shard.group().shard, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
+            let shard = shard.group().shard;
+            let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
             let request = ShardAdminCommandRequest { shard, command: LogCommand::Meta(MetaCommand::CompareStates) };
             if let Err(error) = self.router.send(&request, ForwardingMode::Proxy, deadline).await {
                 tracing::info!(%shard, %error, "the replicas are compared next time");

@@ -69,9 +69,11 @@ impl Node {
             let (directory, log_owners, writer) = open_data_files(&config, &seams).await?;
             let inner = Arc::new(NodeInner::new(NodeContext::new(config, seams, directory), log_owners));
             inner.spawn_wal_writer(writer);
-            let (net, threads) = (Arc::clone(&inner.ctx.io.net), inner.ctx.io.threads.clone());
+            let net = Arc::clone(&inner.ctx.io.net);
+            let threads = inner.ctx.io.threads.clone();
             let listen = &inner.ctx.config.peer_listen;
-            let (token, callbacks) = (inner.ctx.config.token.clone(), dispatch::transport_callbacks(&inner));
+            let token = inner.ctx.config.token.clone();
+            let callbacks = dispatch::transport_callbacks(&inner);
             let transport = PeerTransport::start(net, threads, listen, token, callbacks).await.map_err(|error| {
                 NodeStartError(format!(
                     "cannot listen for peers at {listen}: {error}; choose another address with \

@@ -47,7 +47,8 @@ impl Shard {
         let (namespaces, reads) = (content.state.namespaces(), self.inner.counts.lock_namespace_hits_and_misses());
         let counts = namespaces.settings().list().iter().enumerate().map(|(index, it)| {
             let (hits, misses) = reads.get(&it.name).copied().unwrap_or_default();
-            let (usage, evicted) = (namespaces.usage(index), namespaces.eviction_states()[index].evicted);
+            let usage = namespaces.usage(index);
+            let evicted = namespaces.eviction_states()[index].evicted;
             let (keys, bytes) = (usage.keys as u64, usage.bytes);
             (it.name.clone(), NamespaceCacheStats { hits, misses, keys, bytes, evicted })
         });

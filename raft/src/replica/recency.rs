@@ -30,7 +30,8 @@ impl KeyRecencyTable {
             self.slots.extend_from_within(..);
         }
         let ticks = now.0.saturating_sub(self.start.0) / TICK_MS + 1;
-        let (ticks, mask) = (u32::try_from(ticks).unwrap_or(u32::MAX), self.slots.len() - 1);
+        let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
+        let mask = self.slots.len() - 1;
         hashes.for_each(|hash| self.slots[hash as usize & mask] = ticks);
     }
 

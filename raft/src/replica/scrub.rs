@@ -54,7 +54,8 @@ impl Shard {
             let hash = move |pace: &mut BackgroundPace| content.state.content_hash_in_steps(|| pace.give_way());
             let own = self.inner.snapshot_queue.run_in_turn(self.inner.replica.blocking_thread(), hash).await?;
             hashes.record(position, own);
-            let (me, deadline) = (self.replica_id().node(), Instant::now() + COMPARE_TIMEOUT);
+            let me = self.replica_id().node();
+            let deadline = Instant::now() + COMPARE_TIMEOUT;
             let mut known = BTreeMap::from_iter(voters.contains(&me).then_some((me, own)));
             loop {
                 for node in &voters {

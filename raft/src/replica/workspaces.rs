@@ -78,7 +78,8 @@ impl Shard {
     /// or stayed busy.
     pub(crate) async fn hold_with_workspace(&self, options: HoldOptions, deadline: Instant) -> Option<HoldGrant> {
         let (hold, content) = self.hold(options.hold_time, deadline).await?;
-        let (token, revision) = (runtime::task_rng().random(), content.state.revision());
+        let token = runtime::task_rng().random();
+        let revision = content.state.revision();
         let grant = HoldGrant { token, position: hold.position, revision, time: hold.time };
         self.inner.network.announce_commit_to(options.coordinator.leader.node(), hold.position.index);
         let mut workspace = content.state.workspace(hold.time, options.release);

@@ -237,7 +237,8 @@ impl RequestRouter {
         tag: Option<TermTag>,
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
-        let (started, is_share) = (Instant::now(), request.modifiers().direct.is_some());
+        let started = Instant::now();
+        let is_share = request.modifiers().direct.is_some();
         let AppliedProposal { reply: LogCommandReply { result, applied, log_time }, term, proposed_at } =
             self.propose(shard, LogCommand::Write(request), tag, deadline).await?;
         let body = match result {
@@ -317,7 +318,9 @@ impl RequestRouter {
     /// Reserves `bytes` of the log. An entry that ends a commit across shards or a shard (`unblocks_keys`) may use what is
     /// kept free for followers, so that a full log leaves no key unreadable.
     pub(super) fn reserve_log(&self, bytes: usize, unblocks_keys: bool) -> Result<WalReservation, RequestRefusal> {
-        let (node, wal, bytes) = (self.ctx.node_id(), self.ctx.directory.wal(), bytes as u64);
+        let node = self.ctx.node_id();
+        let wal = self.ctx.directory.wal();
+        let bytes = bytes as u64;
         let room = if unblocks_keys { wal.reserve_for_follower_append(bytes) } else { wal.reserve_for_proposal(bytes) };
         room.map_err(|full| match full {
             WalFullError::Log => RequestRefusal::LogFull { node },

@@ -54,7 +54,8 @@ impl DiagnosticsSource {
 
     /// Returns the facts that the node has at hand, without those that take reading files.
     pub(crate) fn measured_by(&self, node: &Node) -> Diagnostics {
-        let (measured, following) = (node.status().measurements(), node.status().conditions().following);
+        let measured = node.status().measurements();
+        let following = node.status().conditions().following;
         Diagnostics {
             now_ms: SystemClock.wall_ms(),
             unoptimised: cfg!(debug_assertions),

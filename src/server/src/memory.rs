@@ -252,7 +252,8 @@ pub(crate) async fn warn_if_loading_nears(limit_bytes: u64) {
 pub(crate) async fn warn_if_data_exceeds_its_limit(node: &Node) {
     let Some(bytes_max) = node.memory_bytes_max() else { return };
     loop {
-        let (is_ready, bytes) = (node.status().why_not_ready().is_none(), node.status().data_bytes());
+        let is_ready = node.status().why_not_ready().is_none();
+        let bytes = node.status().data_bytes();
         if bytes_max + bytes_max / OVERSHOOT_DIVISOR < bytes {
             return tracing::warn!(
                 "this node holds {} of data, and its memory_max is {}: it evicts keys if the cluster has a policy for \

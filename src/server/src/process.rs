@@ -140,7 +140,8 @@ async fn serve_node(
     let numbers = [&redis, &redis_cluster, &memcached].map(|bound| bound.as_ref().map(|(_, number)| *number));
     let sentinel_port = sentinel.as_ref().map(|(_, number)| *number);
     let resources = PortResources { authenticator, tls: tls.clone(), files, numbers, sentinel_port, dev_console_port };
-    let (ports, threads) = (PortStates::start(&node, &config, resources)?, node.threads());
+    let ports = PortStates::start(&node, &config, resources)?;
+    let threads = node.threads();
     let mut listeners = Vec::new();
     if let Some((socket, port)) = redis_socket.zip(ports.redis.clone()) {
         listeners.push(ClientListener::start(socket, port, None, threads.clone()));
@@ -299,7 +300,9 @@ pub(crate) async fn shutdown(listeners: Vec<ClientListener>, node: &Node) {
 }
 
 fn node_config(config: ValidatedConfig) -> NodeConfig {
-    let (scheme, settings, formation) = (config.scheme(), config.tuning(), config.formation());
+    let scheme = config.scheme();
+    let settings = config.tuning();
+    let formation = config.formation();
     NodeConfig {
         data: config.data,
         peer_listen: PeerAddress(config.peer.to_string()),

@@ -121,7 +121,9 @@ impl FollowingCluster {
 
     /// Sends a request that may be repeated, until it is answered.
     pub(super) async fn ask(&self, request: &FollowRequest) -> Result<RedisReply, ReplayError> {
-        let (message, mut outage, mut timeout) = (request.to_message(), Outage::default(), QUICK_TIMEOUT);
+        let message = request.to_message();
+        let mut outage = Outage::default();
+        let mut timeout = QUICK_TIMEOUT;
         loop {
             match self.client.follow(message.clone(), timeout).await {
                 Ok(reply) => {

@@ -78,8 +78,8 @@ pub(crate) async fn stream_to_standby(
     }
     let endpoints = flags.to.to_string_lossy().split(',').map(str::to_owned).collect();
     let token_file = flags.standby_token_file.clone().or_else(|| globals.token_file.clone());
-    let (source, standby) =
-        (globals.build_client()?, GlobalCliOptions { endpoints, token_file, ..globals.clone() }.build_client()?);
+    let source = globals.build_client()?;
+    let standby = GlobalCliOptions { endpoints, token_file, ..globals.clone() }.build_client()?;
     let cluster = source.cluster_id().await?.unwrap_or_default();
     if standby.cluster_id().await?.as_ref() == Some(&cluster) {
         return Err(CliError::usage(
@@ -155,7 +155,8 @@ async fn replay_marks(
         apply_file(&mut replayer, file, &checked).await?;
         replayer.report().await?;
         if std::mem::take(&mut is_first) && !quiet {
-            let (time, size) = (format_utc(header.taken_at.0), format_size(checked.summary.file_bytes));
+            let time = format_utc(header.taken_at.0);
+            let size = format_size(checked.summary.file_bytes);
             print_stderr(&format!("the standby has the mark of {time} UTC ({size}), and follows from there"));
         }
         replayer.beat_during(sleep_until(started + flags.every)).await?;
@@ -201,7 +202,8 @@ async fn replay_file(replayer: &mut Replayer, file: File, checked: &CheckedBacku
     if checked.has_settings {
         replayer.cluster.ask(&FollowRequest::Settings(ClusterSettings::of(checked.meta.cluster_map()))).await?;
     }
-    let (mut calls, staged) = (FileCalls::new(file, checked)?, position_of(&replayer.checkpoint).staged);
+    let mut calls = FileCalls::new(file, checked)?;
+    let staged = position_of(&replayer.checkpoint).staged;
     let mut applied_calls = staged.map_or(0, |it| it.applied_calls);
     (0..applied_calls).try_for_each(|_| calls.next_call().map(drop))?;
     loop {
@@ -213,8 +215,8 @@ async fn replay_file(replayer: &mut Replayer, file: File, checked: &CheckedBacku
         let advance = |checkpoint: &mut Checkpoint| match staged {
             Some(staged) if !is_last => set_staged(checkpoint, StagedFile { applied_calls, ..staged }),
             Some(_) | None => {
-                let (mark, revision) =
-                    (checked.summary.mark.filter(|_| is_last).map(|it| it.id), checked.highest_revision().0);
+                let mark = checked.summary.mark.filter(|_| is_last).map(|it| it.id);
+                let revision = checked.highest_revision().0;
                 checkpoint.position =
                     Position::Standby(StandbyPosition { mark, revision, staged: None, ..position_of(checkpoint) });
                 checkpoint.as_of_ms = is_last.then_some(checked.summary.header.taken_at.0);

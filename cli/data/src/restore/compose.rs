@@ -32,7 +32,8 @@ pub(crate) fn compose(chain: &[PathBuf]) -> io::Result<File> {
     let (last, meta) = last.zip(meta).ok_or_else(|| io::Error::other("there is no file"))?;
     let passes =
         u16::try_from(bytes_max.div_ceil(PASS_BYTES).clamp(1, limits::SHARDS_MAX.into())).expect("it is bounded");
-    let (mut out, mut encoder) = (BufWriter::new(tempfile::tempfile()?), BackupEncoder::default());
+    let mut out = BufWriter::new(tempfile::tempfile()?);
+    let mut encoder = BackupEncoder::default();
     let mut write = |block: BackupBlock| out.write_all(&encoder.encode(&block));
     write(BackupBlock::Header(BackupHeader { shards: u32::from(passes) + 1, ..last.summary.header }))?;
     shard_blocks(ShardId::META, &meta).try_for_each(&mut write)?;
@@ -78,7 +79,8 @@ fn read_file(
     mut take: impl FnMut(BackupContent) -> io::Result<()>,
 ) -> io::Result<CheckedBackup> {
     let mut read = || {
-        let (mut file, mut reader) = (File::open(path)?, BackupReader::new(loads_keys));
+        let mut file = File::open(path)?;
+        let mut reader = BackupReader::new(loads_keys);
         while let Some(content) = reader.read_content(&mut file)? {
             take(content)?;
         }

@@ -200,7 +200,8 @@ impl RestoreFlags {
         let client = client.bypassing_balancers(&target.routing).await;
         let mut transfer = Transfer::start(&client, &analysed.checked).await?;
         notes.iter().for_each(|note| print_stderr(&format!("warning: {note}")));
-        let (backup, bar) = (describe(&analysed.checked, Some(file)), progress_bar(PROGRESS_TEMPLATE, globals.quiet));
+        let backup = describe(&analysed.checked, Some(file));
+        let bar = progress_bar(PROGRESS_TEMPLATE, globals.quiet);
         bar.set_length(backup.keys);
         let sent = transfer.send_keys(input.read_from_start(), |stored| bar.inc(stored)).await;
         bar.finish_and_clear();
@@ -220,7 +221,9 @@ impl RestoreFlags {
 
 /// Makes the first pass over a backup. Keys that have expired by `now` need no room.
 pub(super) fn analyse(input: &mut impl Read, now: LogTime) -> io::Result<AnalysedBackup> {
-    let (mut reader, mut footprint, mut needs) = (BackupReader::new(true), Footprint::default(), Default::default());
+    let mut reader = BackupReader::new(true);
+    let mut footprint = Footprint::default();
+    let mut needs = Default::default();
     let mut text = Vec::new();
     while let Some(next) = reader.read_keys(input)? {
         for stored in &next.keys {

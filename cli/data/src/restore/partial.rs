@@ -68,7 +68,8 @@ impl PartialRestore {
     }
 
     pub(super) async fn list_cluster(&self, client: &Client) -> Result<BTreeSet<KeyName>, ClientError> {
-        let (mut names, listing) = (BTreeSet::new(), Listing { prefix: self.prefix.clone(), ..Listing::default() });
+        let mut names = BTreeSet::new();
+        let listing = Listing { prefix: self.prefix.clone(), ..Listing::default() };
         for db in Database::all().map(Database::number).filter(|it| self.db.is_none_or(|db| db == *it)) {
             let (client, mut cursor) = (client.clone().with_db(db), None);
             loop {
@@ -111,8 +112,8 @@ impl PartialRestore {
             let shown = |(db, name): &KeyName| {
                 escape_line(name) + &if self.db.is_none() && 0 < *db { format!(" (db {db})") } else { String::new() }
             };
-            let (names, more) =
-                (Vec::from_iter(names.take(NAMES_SHOWN).map(shown)), if NAMES_SHOWN < count { ", ..." } else { "" });
+            let names = Vec::from_iter(names.take(NAMES_SHOWN).map(shown));
+            let more = if NAMES_SHOWN < count { ", ..." } else { "" };
             format!("\n  {verb:<8} {count:>9}  {}{more}", names.join(", ")).trim_end().to_owned()
         };
         let (shared, others) = if self.if_absent { ("keep", "leave") } else { ("replace", "delete") };
@@ -138,10 +139,8 @@ impl PartialRestore {
             advice: "fix the cause, then repeat the command".to_owned(),
             exit,
         };
-        let (unreadable, failed) = (
-            |error: io::Error| interrupted(&error, Exit::Unexpected),
-            |error: ClientError| interrupted(&error, error.exit()),
-        );
+        let unreadable = |error: io::Error| interrupted(&error, Exit::Unexpected);
+        let failed = |error: ClientError| interrupted(&error, error.exit());
         let (mut bytes, mut reader, mut stored) =
             (input.read_from_start().map_err(unreadable)?, BackupReader::new(true), 0);
         while let Some(BackedUpKeys { keys, now, .. }) = reader.read_keys(&mut bytes).map_err(unreadable)? {

@@ -41,7 +41,8 @@ impl BytesBySlot {
 
 impl Footprint {
     pub(super) fn add(&mut self, stored: &StoredKeyValue, namespaces: &NamespaceTable) {
-        let (slot, bytes) = (Slot::for_key_bytes(stored.key()).number(), accounted_bytes(stored));
+        let slot = Slot::for_key_bytes(stored.key()).number();
+        let bytes = accounted_bytes(stored);
         *self.all.0.entry(slot).or_default() += bytes;
         if let Ok(index) = namespaces.binary_search_by_key_prefix(stored.sort_key()) {
             *self.namespaces.entry(index).or_default().0.entry(slot).or_default() += bytes;
@@ -82,7 +83,9 @@ impl Footprint {
     }
 
     fn check_nodes(&self, backup: &CheckedBackup, target: &RestoreTarget, found: &mut RoomFindings) {
-        let (policy, mut small, mut needed_bytes) = (backup.meta.cluster_map().eviction_policy(), Vec::new(), 0);
+        let policy = backup.meta.cluster_map().eviction_policy();
+        let mut small = Vec::new();
+        let mut needed_bytes = 0;
         for RestoredShare { node, bytes, bytes_max } in self.shares(target) {
             let load = format!("n{node}, whose memory_max is {}, gets {}", format_size(bytes_max), format_size(bytes));
             let excess_bytes = (bytes + bytes_max / FREE_MEMORY_DIVISOR).saturating_sub(bytes_max);
@@ -112,7 +115,8 @@ impl Footprint {
         allows_eviction: bool,
         found: &mut RoomFindings,
     ) {
-        let (shards, shards_before) = (&target.routing.shards, backup.summary.shards.len() - 1);
+        let shards = &target.routing.shards;
+        let shards_before = backup.summary.shards.len() - 1;
         let shares = backup.meta.cluster_map().namespaces().with_fraction_of_quotas(1, shards.len().max(1) as u64);
         let refusals_before = found.refusals.len();
         for (index, used) in &self.namespaces {

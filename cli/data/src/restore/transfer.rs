@@ -74,8 +74,11 @@ impl<'a> Transfer<'a> {
         show: impl Fn(u64),
     ) -> Result<u64, CliError> {
         let unreadable = |error| partly_restored(&format!("the file cannot be read again: {error}"), Exit::Unexpected);
-        let (mut input, mut reader) = (input.map_err(unreadable)?, BackupReader::new(true));
-        let (mut in_flight, mut failed, mut last_error) = (FuturesUnordered::new(), Vec::new(), None);
+        let mut input = input.map_err(unreadable)?;
+        let mut reader = BackupReader::new(true);
+        let mut in_flight = FuturesUnordered::new();
+        let mut failed = Vec::new();
+        let mut last_error = None;
         let (mut stored, mut retries) = (0, Retries::default());
         loop {
             while last_error.is_none()

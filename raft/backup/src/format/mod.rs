@@ -111,7 +111,8 @@ pub enum BackupFileError {
 
 /// Compresses a shard's state into the bytes of its [`BackupBlock::Content`]s.
 pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
-    let (mut chunks, mut content) = (state.chunks_for_release(FORMAT_RELEASE), Vec::new());
+    let mut chunks = state.chunks_for_release(FORMAT_RELEASE);
+    let mut content = Vec::new();
     std::iter::from_fn(move || {
         content.clear();
         chunks.by_ref().take(CHUNKS_PER_BLOCK).for_each(|chunk| content.extend_from_slice(&chunk));
@@ -291,7 +292,8 @@ impl BackupDecoder {
     }
 
     fn may_follow(&self, block: &BackupBlock) -> bool {
-        let (expected, found) = (self.seen.header.shards as usize, self.seen.shards.len());
+        let expected = self.seen.header.shards as usize;
+        let found = self.seen.shards.len();
         match block {
             BackupBlock::Header(header) => expected == 0 && (1..=limits::SHARDS_MAX + 1).contains(&header.shards),
             BackupBlock::Shard(shard) => found < expected && (shard.shard == ShardId::META) == (found == 0),

@@ -106,7 +106,9 @@ impl ImportItems {
     /// Returns a command that adds items from `start` on, and the index of the next item.
     fn build_add_call(&self, key: &Key, start: usize, lead_ms: i64) -> (RedisCall, usize) {
         let end_of = |index: usize| self.deadlines_ms.get(index).map_or(0, |it| shift_field_deadline(*it, lead_ms));
-        let (end, mut next, mut bytes) = (end_of(start), start + 1, self.item_bytes(start));
+        let end = end_of(start);
+        let mut next = start + 1;
+        let mut bytes = self.item_bytes(start);
         while next < self.len().min(start + COMMAND_ARGS_MAX / self.args_per_item())
             && end_of(next) == end
             && bytes + self.item_bytes(next) <= COMMAND_BYTES_MAX
@@ -117,7 +119,8 @@ impl ImportItems {
         let mut words = Vec::new();
         let name = match self.kind {
             ValueType::Hash if end != 0 => {
-                let (until, count) = (end.to_string().into(), (next - start).to_string().into());
+                let until = end.to_string().into();
+                let count = (next - start).to_string().into();
                 words.extend(["PXAT".into(), until, "FIELDS".into(), count]);
                 "HSETEX"
             }

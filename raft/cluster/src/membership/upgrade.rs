@@ -50,8 +50,8 @@ impl LocalMembershipReconciler {
             let may_rise = self.lowest_running_release(map).is_none_or(|lowest| map.release() < lowest);
             map.release() < build_release() && may_rise && self.nodes_holding_upgrade(map).is_empty()
         };
-        let (mut tables, until) =
-            (self.ctx.watch_routing_table(), deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT));
+        let mut tables = self.ctx.watch_routing_table();
+        let until = deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT);
         // The caller finds out whether it has.
         drop(timeout_at(until, tables.wait_for(|table| !is_due(table.cluster_map()))).await);
     }

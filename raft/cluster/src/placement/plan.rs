@@ -161,10 +161,8 @@ fn shard_that_overfills(
         | MembershipRequest::SetAutoShards { .. } => return None,
     };
     let arrives = |it: &&PlannedReplicaMove| it.to.contains(&memory.node) && !it.from.contains(&memory.node);
-    let (shard, why) = (
-        changes.iter().rfind(arrives)?.shard,
-        memory.why_overfilled(peak_bytes(memory, changes, cluster_state), is_heir)?,
-    );
+    let shard = changes.iter().rfind(arrives)?.shard;
+    let why = memory.why_overfilled(peak_bytes(memory, changes, cluster_state), is_heir)?;
     Some(PlacementBlockingShard { shard, why, needs_another_node: false, lacks_memory: true })
 }
 
@@ -345,7 +343,9 @@ fn apply_decision(map: &ClusterMap, decision: MembershipOperationStep) -> Option
 
 fn simulate_pending_changes_done(mut map: ClusterMap) -> ClusterMap {
     while let Some((shard, change)) = map.pending_changes().first_key_value() {
-        let (shard, number, completed) = (*shard, change.number, !change.is_rolling_back);
+        let shard = *shard;
+        let number = change.number;
+        let completed = !change.is_rolling_back;
         let after = map.preview(&MetaCommand::MembershipChanged { shard, number, completed });
         map = after.expect("the change is on its way");
     }

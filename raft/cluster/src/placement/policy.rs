@@ -246,7 +246,8 @@ impl<'a> PlacementPlannerState<'a> {
         let mut new: Vec<NodeId> = old.iter().copied().filter(|node| !self.is_leaving(*node)).collect();
         while wanted < new.len() {
             let spare = |node: &&NodeId| {
-                let (active, near) = (self.is_active(**node), self.count_in_same_zone(**node, &new));
+                let active = self.is_active(**node);
+                let near = self.count_in_same_zone(**node, &new);
                 (!self.cluster_state.reachable.contains(node), !active, near, **node)
             };
             let spare = *new.iter().max_by_key(spare).expect("there are too many");
@@ -342,9 +343,10 @@ impl<'a> PlacementPlannerState<'a> {
             let [lower, upper] = record.request.shards_to_replace()[..] else { return None };
             let resting = |shard| self.map.shards().get(&shard).filter(|_| !self.is_changing(shard));
             let (staying, moving) = self.cluster_state.staying_and_moving(resting(lower)?, resting(upper)?);
-            let (wanted, old) = (&self.target_nodes[&staying.id()], &self.target_nodes[&moving.id()]);
-            let (from, to) =
-                (old.iter().rfind(|it| !wanted.contains(it))?, wanted.iter().find(|it| !old.contains(it))?);
+            let wanted = &self.target_nodes[&staying.id()];
+            let old = &self.target_nodes[&moving.id()];
+            let from = old.iter().rfind(|it| !wanted.contains(it))?;
+            let to = wanted.iter().find(|it| !old.contains(it))?;
             let may_move = !self.is_leaving(*to) && self.can_start_move_to(moving.id(), *to);
             self.place_if_safe(moving.id(), old, with_node_replaced(old, *from, *to)).filter(|_| may_move)
         })

@@ -166,8 +166,8 @@ impl StatusMonitor {
         let records = table.cluster_map().shards().values().filter(|it| it.group.shard != ShardId::META);
         let sizes = |shard: &Shard| {
             let applied = shard.read_applied_state();
-            let (session_bytes, idempotency_bytes) =
-                (applied.state.sessions().bytes(), applied.state.idempotency().own_bytes(applied.state.now()));
+            let session_bytes = applied.state.sessions().bytes();
+            let idempotency_bytes = applied.state.idempotency().own_bytes(applied.state.now());
             TableSizes { shard: shard.group().shard, session_bytes, idempotency_bytes }
         };
         ClusterConditions {
@@ -189,7 +189,8 @@ impl StatusMonitor {
     /// Whether writes that add data are refused for lack of memory: one just was, or nearly any would be.
     fn is_memory_full(&self) -> bool {
         let Some(bytes_max) = self.ctx.config.settings.memory_bytes_max else { return false };
-        let (bytes, policy) = (self.replicas.state_bytes(), self.ctx.routing_table().cluster_map().eviction_policy());
+        let bytes = self.replicas.state_bytes();
+        let policy = self.ctx.routing_table().cluster_map().eviction_policy();
         let bytes_with_margin = bytes + bytes_max / FREE_MEMORY_DIVISOR;
         let has_refused = self.ctx.last_memory_refusal().is_some_and(|refusal| {
             refusal.at.elapsed() < REFUSAL_AGE_MAX

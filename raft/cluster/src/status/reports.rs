@@ -41,7 +41,9 @@ struct ReceivedPeerReport {
 impl PeerReports {
     pub fn record_report(&self, node: NodeId, exchange: &PeerStatusMessage) {
         let PeerStatusMessage { disk_free_bytes, disk_total_bytes, .. } = *exchange;
-        let (received_at, replicas, health) = (Instant::now(), exchange.replicas.clone(), exchange.health.clone());
+        let received_at = Instant::now();
+        let replicas = exchange.replicas.clone();
+        let health = exchange.health.clone();
         let mut latest = self.latest.lock();
         let known_bytes_max = latest.get(&node).and_then(|it| it.memory_bytes_max);
         let memory_bytes_max = health.as_ref().map_or(known_bytes_max, |it| it.memory_bytes_max);
@@ -157,7 +159,8 @@ impl StatusMonitor {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
         let of = |&node: &NodeId| {
             if node == me {
-                let (address, is_up) = (self.redis_address.get().cloned(), !self.ctx.tasks.is_stopping());
+                let address = self.redis_address.get().cloned();
+                let is_up = !self.ctx.tasks.is_stopping();
                 let is_serving = address.is_some() && self.wants_redis_clients();
                 return RedisNode { node, is_local: true, address, is_up, is_serving, heard_ms_ago: Some(0) };
             }
@@ -231,7 +234,9 @@ impl StatusMonitor {
     pub fn placement_observations(&self) -> PlacementFacts {
         let peers = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
         let reachable: BTreeSet<_> = peers.map(|peer| peer.node_id()).chain([self.ctx.node_id()]).collect();
-        let (mut shard_bytes, mut shard_keys, mut free_bytes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut shard_bytes = BTreeMap::new();
+        let mut shard_keys = BTreeMap::new();
+        let mut free_bytes = BTreeMap::new();
         let mut degraded = BTreeSet::new();
         for facts in self.node_reports() {
             if 0 < facts.disk_total_bytes {

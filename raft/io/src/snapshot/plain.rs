@@ -53,7 +53,8 @@ impl SnapshotStore for PlainSnapshotStore {
 
     fn create_writer(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
         let path = self.directory.create_unpublished_dir(group, position)?;
-        let (directory, tally) = (self.directory.clone(), SnapshotChunkHasher::default());
+        let directory = self.directory.clone();
+        let tally = SnapshotChunkHasher::default();
         Ok(Box::new(PlainSnapshotWriter { directory, path, group, position, tally }))
     }
 

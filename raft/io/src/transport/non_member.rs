@@ -52,7 +52,8 @@ impl PeerTransport {
             let not_sent = |why: String| RequestToNonMemberError::NotSent { address: address.clone(), why };
             let (connection, theirs) = reached.map_err(|missed| not_sent_error(address, missed.cause))?;
             let node = theirs.member.map_or(NodeId::default(), |member| member.node);
-            let (link, known) = (PeerLink::new(node), PeerState::new(node, address.clone(), 1));
+            let link = PeerLink::new(node);
+            let known = PeerState::new(node, address.clone(), 1);
             let opened = link.open();
             let asked = link.enqueue_request(kind, GroupId::default(), body);
             let waiting = asked.map_err(|error: RequestNotSent| not_sent(error.to_string()))?;

@@ -162,7 +162,9 @@ impl PeerHandle {
             let address = connection.address.clone();
             let link = PeerLink::new(node);
             let opened = link.open();
-            let (inner, known, served) = (Arc::clone(&self.inner), Arc::clone(&self.state), link.clone());
+            let inner = Arc::clone(&self.inner);
+            let known = Arc::clone(&self.state);
+            let served = link.clone();
             let task = runtime::spawn(async move {
                 let cause = outbound::serve_outbound(&inner, &known, &served, connection).await;
                 drop(opened);

@@ -89,7 +89,8 @@ impl GroupLogCache {
         self.changes += 1;
         if let WalRecord::Append(_, entries) = record {
             entries.iter().for_each(|entry| self.record_entry_bytes(entry));
-            let (entries, _memory) = (Arc::clone(entries), gauges.track_memory(record.encoded_bytes_max()));
+            let entries = Arc::clone(entries);
+            let _memory = gauges.track_memory(record.encoded_bytes_max());
             self.appends.push_back(CachedAppend { change: self.changes, entries, _memory });
             return self.changes;
         }

@@ -266,7 +266,8 @@ impl<'a> WalRecovery<'a> {
 
     /// Reads what is left of a damaged log: every unbroken run of batches that begins at an intact start of a segment.
     pub(super) fn salvage(mut self) -> Result<SalvagedWal, WalError> {
-        let (mut salvaged, mut end) = (SalvagedWal::default(), None::<LastValidWalBatch>);
+        let mut salvaged = SalvagedWal::default();
+        let mut end = None::<LastValidWalBatch>;
         for (&segment, &file) in &self.heads {
             let batches = self.read_batch_chain(segment, &read_whole_file(&self.files[file])?);
             let (Some(head), Some(last)) = (batches.first(), batches.last()) else { continue };

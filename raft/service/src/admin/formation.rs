@@ -214,8 +214,8 @@ impl AdminHandle<'_> {
         if may_have_chosen || ctx.directory.current_claim().is_none_or(|claim| claim.shards != 1) {
             return true;
         }
-        let (asked, deadline) =
-            (MembershipChangeRequest::SetAutoShards { is_on: true }, Instant::now() + BOOTSTRAP_TIMEOUT);
+        let asked = MembershipChangeRequest::SetAutoShards { is_on: true };
+        let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
         let begun = self.begin_membership_change(&asked, REQUESTER, Some(table.version()), deadline).await;
         matches!(begun, Ok(_) | Err(MembershipChangeError::AlreadyDone(_)))
     }

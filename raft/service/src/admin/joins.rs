@@ -34,7 +34,8 @@ impl AdminHandle<'_> {
     }
 
     async fn let_in(self, peer: PeerAddress, deadline: Instant) -> Result<(), MembershipChangeError> {
-        let (router, unavailable) = (&self.inner.router, MembershipChangeError::Unavailable);
+        let router = &self.inner.router;
+        let unavailable = MembershipChangeError::Unavailable;
         if router.wait_for_newest_map(deadline).await.is_err() {
             return Err(unavailable(format!("no majority of its nodes is up with their data; {RECOVERY_ADVICE}")));
         }
@@ -82,7 +83,8 @@ impl AdminHandle<'_> {
                 tables.changed().await.expect("the node keeps the sending end");
                 continue;
             };
-            let (asked, deadline) = (MembershipChangeRequest::Remove { node }, Instant::now() + JOIN_TIMEOUT);
+            let asked = MembershipChangeRequest::Remove { node };
+            let deadline = Instant::now() + JOIN_TIMEOUT;
             if let Err(error) = self.begin_membership_change(&asked, REQUESTER, None, deadline).await {
                 tracing::info!(%node, %error, "a lost node is not being removed yet");
             }

@@ -111,7 +111,8 @@ impl<'a> AdminHandle<'a> {
 
     /// Returns the `memory_max` of each node that has one. A node that has not reported gets the lowest reported limit.
     pub fn memory_limits_of_nodes(self) -> Vec<(NodeId, u64)> {
-        let (table, reports) = (self.inner.ctx.routing_table(), self.inner.monitor.health_of_nodes());
+        let table = self.inner.ctx.routing_table();
+        let reports = self.inner.monitor.health_of_nodes();
         let lowest = reports.values().filter_map(|it| it.memory_bytes_max).min();
         let limit = |node: &NodeId| Some((*node, reports.get(node).map_or(lowest, |it| it.memory_bytes_max)?));
         table.cluster_map().nodes().keys().filter_map(limit).collect()
@@ -194,7 +195,8 @@ impl<'a> AdminHandle<'a> {
     ) -> BoxFuture<'a, Result<(), RestoreError>> {
         Box::pin(async move {
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
-            let (map, attempt) = (table.cluster_map(), attempt.or_else(|| self.unnamed_restore_attempt()));
+            let map = table.cluster_map();
+            let attempt = attempt.or_else(|| self.unnamed_restore_attempt());
             let Some(record) = map.restore().filter(|it| it.backup == backup) else {
                 return Err(if attempt.is_some() { SUPERSEDED.into() } else { RestoreError::NotBegun });
             };

@@ -75,7 +75,8 @@ impl CommandsHandle<'_> {
         }
         // Before it is measured: a script may be much longer than its name.
         let call = self.fcall_to_script(spec, self.cache_eval_or_expand_evalsha(call))?;
-        let (bytes, bytes_max) = (call.encoded_bytes(), request_limits.request_bytes_max);
+        let bytes = call.encoded_bytes();
+        let bytes_max = request_limits.request_bytes_max;
         if bytes_max < bytes {
             let why = format!("the command has {bytes} bytes, and request_bytes_max is {bytes_max}");
             return Err(explain(Failure::limit_exceeded(why)));

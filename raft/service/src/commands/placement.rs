@@ -76,7 +76,8 @@ impl<'a> CommandsHandle<'a> {
 
     /// Returns a function that says which shards a call needs, by the current slot map.
     pub fn call_placement_fn(self) -> impl Fn(&RedisCall, Slot) -> CallPlacement {
-        let (table, may_cross) = (self.inner.ctx.routing_table(), self.can_cross_shards());
+        let table = self.inner.ctx.routing_table();
+        let may_cross = self.can_cross_shards();
         let owner_of = owners(Arc::clone(&table));
         move |call, slot| {
             let names_several = || call.keys().nth(1).is_some() && call.only_shard(&owner_of).is_none();

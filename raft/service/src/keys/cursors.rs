@@ -88,7 +88,8 @@ impl<'a> KeysHandle<'a> {
     /// Returns how a scan of the shards `walked` numbers its cursors, and how it did before each split or merge, latest
     /// first, with the shards that it covered then.
     fn numberings(self, walked: &[ShardId]) -> impl Iterator<Item = (ScanCursorCodec, Vec<ShardId>)> + Send + use<> {
-        let (table, cluster) = (self.inner.ctx.routing_table(), self.node.cluster_id().unwrap_or_default());
+        let table = self.inner.ctx.routing_table();
+        let cluster = self.node.cluster_id().unwrap_or_default();
         let walks_all = self.node.forwarding == ForwardingMode::Proxy;
         // The map may have changed since the walk began.
         let walked: Vec<_> =

@@ -281,7 +281,8 @@ impl<'a> KeysHandle<'a> {
         let mut shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
         if self.node.forwarding != ForwardingMode::Proxy {
             // Until its first election, no node would answer for the child of a split or merge.
-            let (table, deadline) = (self.inner.ctx.routing_table(), Instant::now() + limits::READ_TIMEOUT_DEFAULT);
+            let table = self.inner.ctx.routing_table();
+            let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
             for child in shards.iter().filter(|shard| table.is_new_child_on(**shard, self.node.id())) {
                 Box::pin(self.wait_for_leader(*child, deadline)).await?;
             }

@@ -214,7 +214,9 @@ fn at_least_as_new_as(consistency: ReadConsistency, seen: Option<&ResponseHeader
 /// Merges the shards' pages, as far as all of them have scanned.
 fn merge_shard_pages(scanned: Vec<ShardResponse<ShardScanPage>>, keys_max: usize) -> KeyListPage {
     let horizon = scanned.iter().filter_map(|it| it.body.covered_up_to.clone()).min();
-    let (mut headers, mut all, mut staleness) = (Vec::new(), BTreeMap::new(), None);
+    let mut headers = Vec::new();
+    let mut all = BTreeMap::new();
+    let mut staleness = None;
     for it in scanned {
         headers.push(it.header);
         if let FreshnessGuarantee::Stale { staleness: one } = it.guarantee {

@@ -357,7 +357,8 @@ impl<'a> KeysHandle<'a> {
         leader: NodeId,
         mark: FileMark,
     ) -> Result<BackupView, PagedReadError> {
-        let (holders, mut error) = (self.view_host_candidates(shard, leader), format!("shard {shard} has ended"));
+        let holders = self.view_host_candidates(shard, leader);
+        let mut error = format!("shard {shard} has ended");
         for may_be_whole in [false, true] {
             for holder in &holders {
                 match self.open_backup_view(*holder, &ViewRequest::OpenMark { mark, may_be_whole }).await {
@@ -633,7 +634,8 @@ impl ViewStore {
             if error == ShardReadError::Overloaded { overloaded_refusal() } else { self.behind_refusal(group) }
         })?;
         let shared_value = rest.shared_value.take().map(|(key, revision)| (group, key, revision));
-        let (bytes, first) = (rest.held_bytes, ReplyPage { fragments: rest.next_page() });
+        let bytes = rest.held_bytes;
+        let first = ReplyPage { fragments: rest.next_page() };
         let content = PageCursor::start(PageSource::Reply(rest));
         let view = self.admit(StoredView { shared_value, ..self.new_view(content, bytes) }, is_extra)?;
         Ok(OpenedReply { header, guarantee, view, first })
@@ -660,7 +662,8 @@ impl ViewStore {
         let mut own_bytes = |view: &StoredView| {
             if view.shared_value.clone().is_none_or(|value| counted.insert(value)) { view.bytes } else { 0 }
         };
-        let (held, more) = (table.views.values().map(&mut own_bytes).sum::<u64>(), own_bytes(&view));
+        let held = table.views.values().map(&mut own_bytes).sum::<u64>();
+        let more = own_bytes(&view);
         let fits = held == 0 || more == 0 || held + more <= self.bytes_max();
         let in_reserve: u64 = table.views.values().filter(|it| it.is_in_reserve).map(|it| it.bytes).sum();
         let value_bytes_max = self.ctx.config.settings.request_limits.value_bytes_max + limits::REPLY_PAGE_BYTES;

@@ -112,7 +112,8 @@ impl SessionsHandle<'_> {
     pub(crate) async fn run_key_pruning(self) {
         let (mut due_at, mut due_bytes) = (Instant::now(), 0);
         loop {
-            let (table, started) = (self.inner.next_table_as_leader().await, Instant::now());
+            let table = self.inner.next_table_as_leader().await;
+            let started = Instant::now();
             let may_prune =
                 self.node.cluster_has(Feature::EphemeralKeyPruning) && !Mutant::EphemeralKeysNotPruned.is_enabled();
             if !may_prune || started < due_at && table.bytes() < due_bytes {

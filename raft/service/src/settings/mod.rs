@@ -262,7 +262,8 @@ async fn push_restore_fence_to_led_shards(inner: &NodeInner) {
     let fence = inner.ctx.with_cluster_map(ClusterMap::restore_fence);
     let mut behind = inner.replicas.serving();
     behind.retain(|it| it.is_leader() && it.read_applied_state().state.restore_fence().number < fence.number);
-    let (behind, deadline) = (behind.iter().map(|it| it.group().shard), Instant::now() + limits::MEMORY_POLL_INTERVAL);
+    let behind = behind.iter().map(|it| it.group().shard);
+    let deadline = Instant::now() + limits::MEMORY_POLL_INTERVAL;
     if let Err(error) = send_to_data_shards(inner, &MetaCommand::RestoreFence(fence), behind, deadline).await {
         tracing::debug!(%error, "copying the fence of a restore will be retried");
     }

@@ -54,7 +54,8 @@ impl<'a> StatusHandle<'a> {
                 InspectionTopic::RedisClients => INSPECT_REDIS_CLIENTS,
             };
             let peer = self.inner.ctx.transport().peer(node).ok_or("it is no member of this cluster")?;
-            let (mut answer, started) = (peer.call(call, GroupId::default(), &RawBody(question)), Instant::now());
+            let mut answer = peer.call(call, GroupId::default(), &RawBody(question));
+            let started = Instant::now();
             while started.elapsed() < limits::TIMEOUT_MAX {
                 if let Ok(answer) = timeout(SILENCE_CHECK_INTERVAL, &mut answer).await {
                     return answer.map(|answer| answer.0).map_err(|error| error.to_string());

@@ -63,7 +63,9 @@ impl RecoveredDirectory {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(xxhash_rust::xxh3::xxh3_64(&seed.to_be_bytes()));
         let mut identity =
             DataDirIdentityFile::generate(Arc::clone(&disk), staging.clone(), tuning.election_max, &mut random);
-        let (directory, id, boot) = (staging.join("log"), identity.directory_id(), identity.current_boot());
+        let directory = staging.join("log");
+        let id = identity.directory_id();
+        let boot = identity.current_boot();
         disk.create_dir_all(&directory)?;
         let config = WalConfig {
             segment_bytes: FIRST_SEGMENT_BYTES,
@@ -84,7 +86,8 @@ impl RecoveredDirectory {
 
 /// Finishes a run of `cluster recover` that was committed. Returns whether there was one.
 pub fn move_recovered_files(data: &Path) -> io::Result<bool> {
-    let (new, former) = (data.join(RECOVERED_DIRECTORY), data.join(FORMER_DIRECTORY));
+    let new = data.join(RECOVERED_DIRECTORY);
+    let former = data.join(FORMER_DIRECTORY);
     if !new.try_exists()? {
         return Ok(false);
     }

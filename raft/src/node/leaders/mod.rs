@@ -130,7 +130,8 @@ impl LeaderBalancer {
         }
         clients.retain(|shard, _| self.replicas.get(*shard).is_some());
         for shard in shards {
-            let (id, leader) = (shard.group().shard, shard.leadership().leader.map(|leader| leader.node()));
+            let id = shard.group().shard;
+            let leader = shard.leadership().leader.map(|leader| leader.node());
             clients.entry(id).or_default().observe(leader, &by_shard.remove(&id).unwrap_or_default());
         }
     }

@@ -97,7 +97,8 @@ impl LocalReplicas {
         let in_flight = self.capacity.in_flight();
         let mut turn = in_flight.wait_for_turn().await;
         loop {
-            let (used_bytes, growth_max) = (self.state_bytes(), self.capacity.trial_growth_max());
+            let used_bytes = self.state_bytes();
+            let growth_max = self.capacity.trial_growth_max();
             let (growth, kept_turn) = shard.measure_growth_in_background(command, growth_max, turn).await;
             turn = kept_turn;
             if self.must_wait_for_process(growth, growth_max) {
@@ -149,7 +150,8 @@ impl LocalReplicas {
 
     /// Reserves `bytes` for a write that adds at most `bytes_max`, if that fits beside the writes in flight.
     fn try_reserve(&self, shard: &Shard, bytes: u64, bytes_max: u64) -> Option<GrowthReservation> {
-        let (in_flight, fits) = (self.capacity.in_flight(), |reserved| self.has_memory_for(shard, bytes_max, reserved));
+        let in_flight = self.capacity.in_flight();
+        let fits = |reserved| self.has_memory_for(shard, bytes_max, reserved);
         let is_next = |reserved| bytes <= SMALL_GROWTH_BYTES || reserved <= self.capacity.in_flight_bytes_max();
         let reservation = in_flight.try_reserve(bytes, |reserved| is_next(reserved) && fits(reserved));
         if reservation.is_some() || PASSING_GROWTH_BYTES < bytes {
@@ -172,7 +174,8 @@ impl LocalReplicas {
 
     /// Whether `growth` more bytes fit beside `reserved` ones, now or after eviction.
     fn has_memory_for(&self, shard: &Shard, growth: u64, reserved: u64) -> bool {
-        let (bound_bytes, bytes) = (self.ctx.config.settings.memory_bytes_max.unwrap_or(u64::MAX), self.state_bytes());
+        let bound_bytes = self.ctx.config.settings.memory_bytes_max.unwrap_or(u64::MAX);
+        let bytes = self.state_bytes();
         if growth == 0 || (bytes + reserved).saturating_add(growth) <= bound_bytes {
             return true;
         }

@@ -121,7 +121,8 @@ impl LocalReplicas {
 
     async fn follow_parents(&self, reshard: &Reshard, child: &ShardRecord) -> io::Result<Option<DerivedChild>> {
         let thread = self.ctx.io.disk.io_thread_mode();
-        let (mut draft, mut has_begun) = (ChildDraft::new(reshard.operation, child.slots[0].clone()), false);
+        let mut draft = ChildDraft::new(reshard.operation, child.slots[0].clone());
+        let mut has_begun = false;
         while let Some((reshard, _)) = self.reshard_of_child(child.group) {
             let parents: Option<Vec<_>> = reshard.parents.iter().map(|it| self.get_by_group(it.group)).collect();
             let Some(parents) = parents else {

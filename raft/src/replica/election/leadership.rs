@@ -217,7 +217,8 @@ fn format_node_list(nodes: &[NodeId]) -> String {
 }
 
 pub(crate) fn describe_lag(entries: u64) -> String {
-    let (entries_max, mib_max) = (limits::TRANSFER_LAG_ENTRIES_MAX, limits::TRANSFER_LAG_BYTES_MAX >> 20);
+    let entries_max = limits::TRANSFER_LAG_ENTRIES_MAX;
+    let mib_max = limits::TRANSFER_LAG_BYTES_MAX >> 20;
     if entries_max < entries {
         format!("{entries} entries behind; the limit is {entries_max}")
     } else {

@@ -137,7 +137,8 @@ impl<'a> EncodedEventRef<'a> {
         let mut head = *input;
         let (cursor, revision, effect, operation_bytes, KeyHeader { db, name_bytes }): (_, _, _, u8, _) =
             head.read()?;
-        let (head_bytes, operation_bytes) = (input.len() - head.len(), usize::from(operation_bytes));
+        let head_bytes = input.len() - head.len();
+        let operation_bytes = usize::from(operation_bytes);
         let length = head_bytes + operation_bytes + name_bytes;
         let bytes = input.split_off(..length).ok_or_else(|| DecodeError::invalid("a truncated event"))?;
         let (operation, key) = bytes[head_bytes..].split_at(operation_bytes);

@@ -88,7 +88,8 @@ impl ReplicaNetwork {
         from: ReplicaId,
         on_data_loss: FollowerLostLogCallback,
     ) -> Self {
-        let (acks, highest_commit_index_sent) = (FollowerAckTimes::default(), Arc::default());
+        let acks = FollowerAckTimes::default();
+        let highest_commit_index_sent = Arc::default();
         let (deferral, retained_from, awaited_commit) = Default::default();
         Self {
             transport,
@@ -264,7 +265,8 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
         option: RPCOption,
     ) -> AppendEntriesStreamResult {
         self.network.record_announced_commit(&rpc);
-        let (range, call) = (AppendRange::of(&rpc), APPEND.timeout(stream::reply_timeout(&rpc, &option)));
+        let range = AppendRange::of(&rpc);
+        let call = APPEND.timeout(stream::reply_timeout(&rpc, &option));
         let response = self.call(call, rpc).await.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
         range.result_of(response).map_err(malformed_reply_error)
     }

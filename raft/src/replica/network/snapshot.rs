@@ -29,7 +29,9 @@ pub(super) async fn send_snapshot(
     }
     let peer = route.peer().map_err(|error| unreachable_error(&error))?;
     let link = peer.connect_for_snapshot().await.map_err(|error| unreachable_error(&error))?;
-    let (transfer, group, to) = (runtime::task_rng().random(), route.network.group, route.to);
+    let transfer = runtime::task_rng().random();
+    let group = route.network.group;
+    let to = route.to;
     let failed = |error| route.rpc_error(RPCTypes::InstallSnapshot, error);
 
     let message = SnapshotBeginRequest { transfer, vote, manifest: snapshot.manifest().clone() };

@@ -254,7 +254,8 @@ where
         else {
             return;
         };
-        let (network, vote) = (&self.route.network, types::from_raft_vote(&request.vote));
+        let network = &self.route.network;
+        let vote = types::from_raft_vote(&request.vote);
         if let Some(until) = network.deferral.defer_entries_until(self.route.to, vote, network.ack_times()) {
             self.is_deferring_entries = true;
             self.deferral_timer.as_mut().reset(until);

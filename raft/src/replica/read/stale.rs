@@ -244,7 +244,9 @@ impl Shard {
         bounds: StalenessBounds,
         deadline: Instant,
     ) -> Result<Option<(T, Duration)>, ShardReadError> {
-        let (freshness, mut locked, mut has_waited) = (&self.inner.freshness, LockedSlots::Refused, false);
+        let freshness = &self.inner.freshness;
+        let mut locked = LockedSlots::Refused;
+        let mut has_waited = false;
         loop {
             if self.halt_reason().is_some() {
                 return Err(ShardReadError::Halted);
@@ -278,7 +280,8 @@ impl Shard {
         if parts.is_empty() || bounds.min_applied.is_some_and(|wanted| revision_before < wanted) {
             return self.wait_for_any_finish(&parts, deadline).await.map(|()| LockedSlots::Refused);
         }
-        let (stalled, patience) = (&self.inner.freshness.stalled_part, Instant::now() + LOCK_WAIT_MAX);
+        let stalled = &self.inner.freshness.stalled_part;
+        let patience = Instant::now() + LOCK_WAIT_MAX;
         // Direct commits overlap, so there may always be another.
         let is_hopeless = stalled.lock().is_some_and(|id| parts.contains(&id))
             || has_waited && parts.iter().any(|id| matches!(id, PartId::Direct(_)));

@@ -486,7 +486,8 @@ fn to_raft_snapshot(data: SnapshotData) -> io::Result<RaftSnapshot> {
 }
 
 fn load_and_verify(reader: &mut dyn SnapshotReader) -> Result<AppliedReplicaState, SnapshotError> {
-    let (manifest, mut loader) = (reader.manifest().clone(), SnapshotStateLoader::default());
+    let manifest = reader.manifest().clone();
+    let mut loader = SnapshotStateLoader::default();
     snapshot::read_all_chunks(reader, |chunk| loader.feed(&chunk).map_err(|error| load_error(&manifest, error)))?;
     finish_load(loader, &manifest)
 }

@@ -174,7 +174,8 @@ impl NodeMemoryCapacity {
             return None;
         };
         let (replicas, all) = (replicas(policy), self.used_bytes());
-        let (free, over) = (bytes_max.saturating_sub(all), all.saturating_sub(bytes_max));
+        let free = bytes_max.saturating_sub(all);
+        let over = all.saturating_sub(bytes_max);
         // Not nothing, since a shard may be out of touch for long.
         let over = if self.is_over_limit_and_replicas_lag() { over.min(bytes_max / FREE_MEMORY_DIVISOR) } else { over };
         let needed = over + (bytes_max / FREE_MEMORY_DIVISOR).saturating_sub(free) / RECLAIM_DIVISOR;

@@ -154,8 +154,9 @@ impl ProposalPacer {
         if number != round.number {
             return None;
         }
-        let (until, queued, now) =
-            (round.until.map_or(latest, |until| until.min(latest)), self.queued_count(), Instant::now());
+        let until = round.until.map_or(latest, |until| until.min(latest));
+        let queued = self.queued_count();
+        let now = Instant::now();
         if queued < self.0.expected.load(SeqCst) && now < until {
             return Some(until);
         }

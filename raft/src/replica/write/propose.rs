@@ -198,7 +198,8 @@ pub(crate) fn proposal_queue(
     (eviction, network): (Arc<EvictionTracker>, ReplicaNetwork),
 ) -> (Proposer, ProposeLoop) {
     let (sender, queue) = mpsc::channel(limits::PROPOSALS_INFLIGHT_MAX);
-    let (inflight, tick) = (Arc::<InflightProposalBytes>::default(), Arc::new(Notify::new()));
+    let inflight = Arc::<InflightProposalBytes>::default();
+    let tick = Arc::new(Notify::new());
     let (hold_sender, holds) = mpsc::channel(HOLDS_QUEUED_MAX);
     let proposer = Proposer {
         queue: sender,

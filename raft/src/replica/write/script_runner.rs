@@ -85,12 +85,14 @@ impl ScriptRunner {
 
     /// Returns what runs the scripts of one entry or commit, on the calling thread. They share a budget of time.
     pub(crate) fn for_batch(&self, trial: Option<TrialControl>) -> Box<ScriptRunnerFn<'static>> {
-        let (runner, mut budget) = (self.clone(), CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX));
+        let runner = self.clone();
+        let mut budget = CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
         Box::new(move |script, mut stage| {
             if budget.is_exhausted() {
                 return (Err(BUSY), stage);
             }
-            let (limits, running) = (runner.limits_at(stage.release()), Arc::clone(&runner.running.0));
+            let limits = runner.limits_at(stage.release());
+            let running = Arc::clone(&runner.running.0);
             // The runner's own reference leaves a share to all else that the node does.
             let share_bytes = runner.headroom.script_bytes_max(Arc::strong_count(&running));
             let short_time = trial.as_ref().and_then(|trial| trial.short_time);
@@ -118,7 +120,8 @@ impl ScriptRunner {
     pub(crate) fn trial_of(&self, batch: &WriteRequest, deadline: Instant) -> ScriptTrial {
         let (mut batch, is_answer) = (batch.clone(), can_answer_by_trial(batch));
         let options = batch.batch_options_mut().expect("scripts go in batches");
-        let (time_max, left) = (self.limits_at(options.release).time_max, deadline.duration_since(Instant::now()));
+        let time_max = self.limits_at(options.release).time_max;
+        let left = deadline.duration_since(Instant::now());
         let is_short = options.release.has(Feature::SlowScripts) && left < 2 * time_max + COMMIT_TIME;
         options.script_time = if is_short { ScriptTimeLimit::Brief } else { ScriptTimeLimit::Full };
         options.is_transaction &= is_answer;

@@ -47,7 +47,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 impl ProposeLoop {
     /// Waits until the replica's state is the one that the next entry of `leader` is applied to.
     pub(super) async fn wait_until_current(&self, leader: &OpenraftLeaderId) -> Option<()> {
-        let (term, mut progress) = (types::term_from_leader_id(leader), self.replica.watch_progress());
+        let term = types::term_from_leader_id(leader);
+        let mut progress = self.replica.watch_progress();
         let is_current = progress.wait_for(|it| it.position.is_some_and(|it| it.term == term));
         timeout(CATCH_UP_TIMEOUT, is_current).await.ok()?.ok().map(drop)
     }
@@ -135,10 +136,14 @@ impl SharedReplicaState {
         entry: TimestampedLogCommands,
         trial: Option<TrialControl>,
     ) -> (ResolvedEntry, Vec<GrowthReservation>) {
-        let (capacity, cursors, bytes) = (self.capacity.clone(), Arc::clone(&self.cursors), state.bytes());
-        let (evictable_bytes, bytes_max) =
-            (capacity.evictable_bytes(&state), bytes.saturating_add(capacity.trial_growth_max()));
-        let (mut within_budget, mut reservations, mut own_bytes) = (self.script_runner.for_batch(trial), Vec::new(), 0);
+        let capacity = self.capacity.clone();
+        let cursors = Arc::clone(&self.cursors);
+        let bytes = state.bytes();
+        let evictable_bytes = capacity.evictable_bytes(&state);
+        let bytes_max = bytes.saturating_add(capacity.trial_growth_max());
+        let mut within_budget = self.script_runner.for_batch(trial);
+        let mut reservations = Vec::new();
+        let mut own_bytes = 0;
         let mut run = |script: &ScriptInvocation<'_>, mut stage: ScriptScratchKeyspace| {
             stage.limit_data_bytes(bytes_max);
             let (result, stage) = within_budget(script, stage.with_cursors(&cursors));

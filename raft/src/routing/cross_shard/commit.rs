@@ -65,8 +65,8 @@ enum CommitFailure {
 /// Coordinates the requests across shards while this node leads shard 0, and sends requests away while it does not.
 pub fn run_coordinator(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (queue, mut coordinator) =
-            (&router.coordinator, Coordinator { router: &router, sequence: 0, undecided: None });
+        let queue = &router.coordinator;
+        let mut coordinator = Coordinator { router: &router, sequence: 0, undecided: None };
         loop {
             match coordinator.undecided {
                 Some(_) => drop(timeout(ABORT_RETRY_INTERVAL, queue.wait_until_not_empty()).await),
@@ -81,7 +81,9 @@ pub fn run_coordinator(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
 
 impl Coordinator<'_> {
     async fn run_batch(&mut self, mut batch: Vec<QueuedRequest>) {
-        let (router, queue, started) = (self.router, &self.router.coordinator, Instant::now());
+        let router = self.router;
+        let queue = &self.router.coordinator;
+        let started = Instant::now();
         let meta = router.replicas.get(ShardId::META).filter(|meta| router.replicas.is_confirmed_leader(meta));
         let term = meta.as_ref().and_then(Shard::leader_position).map(|position| position.term);
         let is_stale =
@@ -226,7 +228,8 @@ impl Coordinator<'_> {
         participants: Vec<ShardId>,
         writers: &[UndecidedWrite<'_>],
     ) -> Result<(), CommitFailure> {
-        let (step, deadline) = (TwoPhaseStep::Decide { id, participants }, Instant::now() + ENTRY_TIMEOUT);
+        let step = TwoPhaseStep::Decide { id, participants };
+        let deadline = Instant::now() + ENTRY_TIMEOUT;
         let mut room_bytes = limits::TRANSACTION_BYTES_MAX - step.encoded_len();
         let tags = writers.iter().filter_map(|UndecidedWrite { queued, executed }| {
             let result = precomputed_result(executed.result.as_ref().ok()?, &mut room_bytes);

@@ -73,8 +73,8 @@ impl RequestRouter {
             };
         let cut: Cut = join_all(shards.iter().copied().map(hold)).await.into_iter().flatten().collect();
         // The map in the backup must list the shards that are in it.
-        let (is_whole, deadline) =
-            (cut.len() == shards.len() && shards == shards_now(), Instant::now() + CONFIRM_TIMEOUT);
+        let is_whole = cut.len() == shards.len() && shards == shards_now();
+        let deadline = Instant::now() + CONFIRM_TIMEOUT;
         let end = |(shard, HoldGrant { token, .. }): (ShardId, HoldGrant)| {
             let step = match request {
                 _ if !is_whole => ParticipantStep::Release { token, validates: false },
@@ -106,7 +106,8 @@ impl ShardRequest for BackupCutRequest {
 
     async fn serve(&self, router: &RequestRouter, meta: &Shard, deadline: Instant) -> AttemptResult<Cut> {
         let table = router.ctx.routing_table();
-        let (shards, release) = (table.cluster_map().shards_in_backup_order(), table.cluster_map().release());
+        let shards = table.cluster_map().shards_in_backup_order();
+        let release = table.cluster_map().release();
         for hold_time in HOLD_TIMES {
             let Some(position) = meta.leader_position().filter(|_| router.replicas.is_confirmed_leader(meta)) else {
                 break;

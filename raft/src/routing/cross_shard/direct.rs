@@ -102,7 +102,8 @@ impl RequestRouter {
         Box::pin(async move {
             let started = Instant::now();
             // The coordinator needs time too.
-            let (gives_up_at, mut conflicts) = (started + RETRY_TIME.min((deadline - started) / 2), 0);
+            let gives_up_at = started + RETRY_TIME.min((deadline - started) / 2);
+            let mut conflicts = 0;
             for tries in 1.. {
                 let shares = self.divide(request)?;
                 match self.try_direct_commit(&shares, deadline).await {
@@ -152,7 +153,8 @@ impl RequestRouter {
         shares: &Shares<'_>,
         deadline: Instant,
     ) -> Result<Result<WriteResult, RequestError>, Abort> {
-        let (home, step_deadline) = (shares.home, deadline.min(Instant::now() + STEP_TIMEOUT));
+        let home = shares.home;
+        let step_deadline = deadline.min(Instant::now() + STEP_TIMEOUT);
         let route = self.resolve_target(ShardDestination::Shard(home));
         self.find_leader(&route, STEP_TIMEOUT, step_deadline).await.ok_or(Abort::NeedsCoordinator)?;
         let sequence = self.direct.last_sequence.fetch_add(1, Ordering::Relaxed) + 1;
@@ -161,7 +163,9 @@ impl RequestRouter {
         let participants: Vec<_> = shares.by_shard.keys().copied().filter(|shard| *shard != home).collect();
         let prepare = |shard: &ShardId| self.send_share(shares, *shard, DirectRole::Part { id, home }, step_deadline);
         let votes = join_all(participants.iter().map(prepare)).await;
-        let (mut results, mut prepared, mut aborts) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut results = BTreeMap::new();
+        let mut prepared = Vec::new();
+        let mut aborts = Vec::new();
         for (shard, vote) in participants.iter().copied().zip(votes) {
             match self.check_vote(shares, shard, vote) {
                 Ok(result) => {

@@ -172,8 +172,9 @@ impl<'a> BatchExecutor<'a> {
     ) -> Option<ExecutedBatch> {
         let RequestRouter { ctx, replicas, coordinator, .. } = self.router;
         let shards = table.data_shards();
-        let (runner, trial, growth_max) =
-            (replicas.script_runner.clone(), self.trial.clone(), replicas.trial_growth_max());
+        let runner = replicas.script_runner.clone();
+        let trial = self.trial.clone();
+        let growth_max = replicas.trial_growth_max();
         let cursors = ShardScanCursors::new(Arc::clone(&replicas.cursors), table.cluster_map().cluster(), &shards);
         let (release, now) = (self.options.release, meta.time().current_log_time()?);
         let mut job = Job::start(ctx.io.disk.io_thread_mode(), move |caller| {
@@ -202,7 +203,8 @@ impl<'a> BatchExecutor<'a> {
         if coordinator.unavailable_shards().contains(&shard) {
             return None;
         }
-        let (asked_ms, deadline) = (elapsed_ms(self.began), Instant::now() + HOLD_TIMEOUT);
+        let asked_ms = elapsed_ms(self.began);
+        let deadline = Instant::now() + HOLD_TIMEOUT;
         let reply = self.router.ask_participant(shard, ParticipantStep::Hold(self.options), deadline).await;
         let Ok(ParticipantReply::Held(grant)) = reply else {
             coordinator.unavailable_shards().insert(shard);

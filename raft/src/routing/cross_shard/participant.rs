@@ -238,7 +238,8 @@ async fn end_and_validate(shard: &Shard, hold: Option<Hold>, deadline: Instant) 
 /// Waits until no majority has answered a leader for an election timeout. The other shards of a commit stay paused or
 /// locked for as long as its coordinator waits for this one. The answers need no disk, so a slow one does not count.
 async fn wait_for_loss_of_majority(router: &RequestRouter, shard: &Shard) -> RequestRefusal {
-    let (started, patience) = (Instant::now(), router.ctx.config.settings.election_min);
+    let started = Instant::now();
+    let patience = router.ctx.config.settings.election_min;
     loop {
         sleep(MAJORITY_CHECK_INTERVAL).await;
         let confirmed = shard.confirm_majority(Instant::now() + patience).await;

@@ -211,7 +211,8 @@ impl RequestRouter {
         let turn = timeout_at(deadline, self.coordinator.trial.lock()).await;
         let _turn = turn.map_err(|_elapsed| overloaded_error(InflightLimitKind::Commits))?;
         let trial = self.replicas.script_runner.trial_of(request, deadline);
-        let (control, run) = (trial.control.clone(), Box::pin(self.run_trial(meta, trial, tag, deadline)));
+        let control = trial.control.clone();
+        let run = Box::pin(self.run_trial(meta, trial, tag, deadline));
         let ran = control.supervise(run, meta.wait_until_deposed()).await;
         let (result, took) = ran.ok_or(ServeAttemptError::Retry(None))??;
         Ok((TrialVerdict::of(request, result), took))
@@ -228,7 +229,8 @@ impl RequestRouter {
         let (is_answer, batch) = (can_answer_by_trial(&batch), Arc::new(batch));
         let mut hold_time = if is_answer { HOLD_TIME_MIN } else { Duration::ZERO };
         while Instant::now() < deadline {
-            let (started, mut run) = (Instant::now(), BatchExecutor::new(self, tag.term, hold_time, deadline));
+            let started = Instant::now();
+            let mut run = BatchExecutor::new(self, tag.term, hold_time, deadline);
             run.trial = Some(control.clone());
             let ran = if is_answer {
                 run.execute_on_views(meta, Arc::clone(&batch)).await

@@ -70,7 +70,8 @@ impl ShardRequest for DirectStepRequest {
 impl RequestRouter {
     /// Has a shard log a step. A shard that is sealed accepts none: it has no parts or decisions.
     async fn log_direct_step(&self, shard: ShardId, step: DirectStep, timeout: Duration) -> Result<bool, RequestError> {
-        let (request, deadline) = (DirectStepRequest { shard, step }, Instant::now() + timeout);
+        let request = DirectStepRequest { shard, step };
+        let deadline = Instant::now() + timeout;
         match self.route_and_serve_with_retries(&request, ForwardingMode::Proxy, deadline).await {
             Err(_) if self.ctx.with_cluster_map(|map| map.is_retired_shard(shard)) => Ok(false),
             Err(error) => {

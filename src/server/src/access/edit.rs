@@ -115,7 +115,8 @@ impl Authenticator {
                 {
                     return Err(missing("user", name));
                 }
-                let (id, salt) = (Some(u64::from_be_bytes(secret::random_bytes())), secret::random_bytes());
+                let id = Some(u64::from_be_bytes(secret::random_bytes()));
+                let salt = secret::random_bytes();
                 let new = UserRecord { id, is_enabled: starts_enabled, salt, ..UserRecord::default() };
                 let user = users.users.entry(validate_name(name)?).or_insert(new);
                 for edit in edits {

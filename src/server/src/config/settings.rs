@@ -484,7 +484,8 @@ settings! {
         unit: "bytes", default: "64KiB", example: "2KiB",
         meaning: "longest key of a Redis command or an import; 1KiB to 256KiB",
         check: |set, _| {
-            let (min, max) = (limits::KEY_BYTES_MAX as u64, limits::LONG_KEY_BYTES_MAX as u64);
+            let min = limits::KEY_BYTES_MAX as u64;
+            let max = limits::LONG_KEY_BYTES_MAX as u64;
             set.or_default().at_least(min, "1KiB").at_most(max, "256KiB").size()
         },
     }
@@ -524,7 +525,8 @@ settings! {
         meaning: "[longest](reference/limits.md#large-requests) string, collection item, stream entry or message; \
                   1MiB to 256MiB",
         check: |set, all| {
-            let (min, usual) = (RequestLimits::V0_2.value_bytes_max, RequestLimits::DEFAULT.value_bytes_max);
+            let min = RequestLimits::V0_2.value_bytes_max;
+            let usual = RequestLimits::DEFAULT.value_bytes_max;
             let value = set.or((all.unchecked_request_bytes()? / 2).clamp(min as u64, usual as u64));
             value.at_least(min as u64, "1MiB").at_most(limits::LARGE_VALUE_BYTES_MAX as u64, "256MiB").size()
         },
@@ -577,7 +579,8 @@ settings! {
         unit: "bytes", default: "256MiB, at most an eighth of `memory_limit`, but at least 64MiB", example: "20MiB",
         meaning: "most memory of a script's values, and most bytes that it reads at once or writes; 8MiB to 512MiB",
         check: |set, all| {
-            let (least, usual) = (ScriptLimits::V0_3.bytes_max as u64, ScriptLimits::DEFAULT.bytes_max as u64);
+            let least = ScriptLimits::V0_3.bytes_max as u64;
+            let usual = ScriptLimits::DEFAULT.bytes_max as u64;
             let bytes = set.or(all.memory_limit()?.map_or(usual, |limit| (limit / 8).clamp(least, usual)));
             bytes.at_least(8 * MIB, "8MiB").at_most(limits::LARGE_REQUEST_BYTES_MAX as u64, "512MiB").size()
         },

@@ -67,7 +67,9 @@ impl ClientProtocolServer for HttpSharedState {
 
     async fn serve(self: Arc<Self>, socket: AcceptedSocket, slot: ConnectionSlot) {
         self.metrics.connections.inc();
-        let (phase, remote, local) = (socket.phase.clone(), socket.remote.ip(), socket.local);
+        let phase = socket.phase.clone();
+        let remote = socket.remote.ip();
+        let local = socket.local;
         if let Some((stream, lacks_tls)) = socket.configure_and_handshake(HEAD_TIMEOUT, slot.wait_for_eviction()).await
         {
             let plain = stream.is_plaintext().then_some(PlainConnection { remote, local, lacks_tls });
@@ -96,7 +98,9 @@ async fn serve_requests(
         plain,
         last_login: CachedLogin::default(),
     });
-    let (answered_in, reader, body_return) = (&phase.clone(), &reader, &UnreadBodySlot::new());
+    let answered_in = &phase.clone();
+    let reader = &reader;
+    let body_return = &UnreadBodySlot::new();
     let service = service_fn(|request: hyper::Request<Incoming>| async move {
         let has_body = !request.body().is_end_stream();
         let waits = has_body && request.headers().contains_key(EXPECT);

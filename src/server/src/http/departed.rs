@@ -35,6 +35,7 @@ async fn answer(request: hyper::Request<Incoming>) -> Result<Response, Infallibl
     if request.uri().path() == "/livez" {
         return Ok("alive\n".into_response());
     }
-    let (detail, hint) = ("this node has left the cluster", "stop this node, or restart it to have it join again");
+    let detail = "this node has left the cluster";
+    let hint = "stop this node, or restart it to have it join again";
     Ok(problem_response(&ErrorCode::NoCluster.with_hint(detail.to_owned(), hint)))
 }

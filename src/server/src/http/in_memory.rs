@@ -32,7 +32,8 @@ impl HttpTestConnection {
 
     pub(super) async fn run(node: Node, gate: Arc<Authenticator>, test: impl AsyncFnOnce(&Self)) {
         let app = HttpSharedState::new(node, gate, None, (None, ClientMemoryPools::new(None)), RedisPorts::default());
-        let (connections, phase) = (&app.capacity.connections, watch::Sender::default());
+        let connections = &app.capacity.connections;
+        let phase = watch::Sender::default();
         let remote = [127, 0, 0, 1].into();
         let slot = connections.register(remote, connections.acquire_permit_evicting_idle().await);
         let draining = DrainSignal::new(phase.subscribe(), None);

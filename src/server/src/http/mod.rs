@@ -92,7 +92,8 @@ impl HttpSharedState {
         (files, memory): (Option<u64>, ClientMemoryPools),
         redis_ports: RedisPorts,
     ) -> Self {
-        let (metrics, capacity) = (Arc::new(HttpMetrics::new()), HttpResourceBudgets::new(files, memory));
+        let metrics = Arc::new(HttpMetrics::new());
+        let capacity = HttpResourceBudgets::new(files, memory);
         let activity = Arc::new(NodeActivity::new(redis_ports));
         Self {
             node,

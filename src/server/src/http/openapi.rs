@@ -391,7 +391,8 @@ fn session_parameters() -> Value {
         let required = place == "path" || name == "session";
         json!({ "name": name, "in": place, "required": required, "description": description, "schema": schema })
     };
-    let (id, flag) = (json!({ "type": "integer", "minimum": 0 }), json!({ "type": "boolean" }));
+    let id = json!({ "type": "integer", "minimum": 0 });
+    let flag = json!({ "type": "boolean" });
     let name = json!({ "type": "string", "minLength": 1, "maxLength": limits::LOCK_NAME_BYTES_MAX });
     let permits = json!({ "type": "integer", "minimum": 1, "maximum": limits::LOCK_HOLDERS_MAX, "default": 1 });
     let mut optional_session = parameter("session", "query", "The written keys end with this session.", &id);

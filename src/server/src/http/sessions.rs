@@ -79,7 +79,8 @@ pub(super) async fn acquire(
     let (query, timeout) = parse_query(&request, &[KeepPlace, Permits, Sequence, Session, Shared, Wait])?;
     let node = with_idempotency_key(app, &request, &query)?;
     let (lock, session, permits) = (parse_lock_name(request.uri())?, parse_session(&query)?, parse_permits(&query)?);
-    let (wait, keeps_place) = (parse_wait(&query, timeout)?, query.parse_bool_param(KeepPlace)?);
+    let wait = parse_wait(&query, timeout)?;
+    let keeps_place = query.parse_bool_param(KeepPlace)?;
     let value = read_value(request, timeout).await?;
     let (request, mut draining) = (LockRequest { lock, session, permits, value }, caller.draining.clone());
     let state = node.sessions().acquire_lock(request, wait, keeps_place, Box::pin(draining.wait_for_end())).await;
@@ -96,7 +97,8 @@ pub(super) async fn set_value(app: &HttpSharedState, _: &HttpConnectionContext, 
     let (query, timeout) = parse_query(&request, &[QueryParam::Fence, QueryParam::Sequence, QueryParam::Session])?;
     let missing =
         || ErrorCode::BadLock.with_hint("no fencing token is given", "add fence=TOKEN, from the lock's grant");
-    let (node, token) = (with_idempotency_key(app, &request, &query)?, query.number(QueryParam::Fence)?);
+    let node = with_idempotency_key(app, &request, &query)?;
+    let token = query.number(QueryParam::Fence)?;
     let (lock, session) = (parse_lock_name(request.uri())?, parse_session(&query)?);
     let (grant, value) =
         (ClaimId { lock, session, token: token.ok_or_else(missing)? }, read_value(request, timeout).await?);
@@ -133,9 +135,11 @@ pub(super) async fn release(
     request: Request,
 ) -> HttpHandlerResult {
     let (query, timeout) = parse_query(&request, &[QueryParam::Fence, QueryParam::Sequence, QueryParam::Session])?;
-    let (node, token) = (with_idempotency_key(app, &request, &query)?, query.number(QueryParam::Fence)?);
+    let node = with_idempotency_key(app, &request, &query)?;
+    let token = query.number(QueryParam::Fence)?;
     let (lock, session) = (parse_lock_name(request.uri())?, parse_session(&query)?);
-    let (deadline, mut draining) = (Instant::now() + timeout, caller.draining.clone());
+    let deadline = Instant::now() + timeout;
+    let mut draining = caller.draining.clone();
     node.sessions()
         .release_lock(LockRelease { lock, session, token }, deadline, Box::pin(draining.wait_for_end()))
         .await
@@ -147,7 +151,8 @@ pub(super) async fn show(app: &HttpSharedState, caller: &HttpConnectionContext, 
     let (query, timeout) = parse_query(&request, &[QueryParam::After, QueryParam::AfterValue, QueryParam::Wait])?;
     let (lock, token) = (parse_lock_name(request.uri())?, query.number(QueryParam::After)?.unwrap_or(0));
     let known = KnownHolder { token, value: query.get(QueryParam::AfterValue).map(str::to_owned) };
-    let (wait, mut draining) = (parse_wait(&query, timeout)?, caller.draining.clone());
+    let wait = parse_wait(&query, timeout)?;
+    let mut draining = caller.draining.clone();
     let info = app.node.sessions().wait_for_new_holder(lock, known, wait, Box::pin(draining.wait_for_end())).await;
     let LockInfo { holder_count, waiter_count, holders, waiters } = info.map_err(read_problem(app))?;
     let [holders, waiters] = [holders, waiters].map(|claims| claims.into_iter().map(claim_view).collect());

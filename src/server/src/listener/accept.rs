@@ -236,8 +236,8 @@ async fn accept_simulated<P: ClientProtocolServer>(
         let Some(permit) = protocol.connections().try_acquire_permit() else { continue };
         let ((sender, phase), remote) = (watch::channel(ShutdownPhase::Serving), SocketAddr::new(local.ip(), port));
         phases.push(sender);
-        let (stream, slot) =
-            (MaybeTlsStream::Simulated(stream.into()), protocol.connections().register(local.ip(), permit));
+        let stream = MaybeTlsStream::Simulated(stream.into());
+        let slot = protocol.connections().register(local.ip(), permit);
         drop(spawn(Arc::clone(&protocol).serve(AcceptedSocket { stream, tls: None, remote, local, phase }, slot)));
     }
     protocol.begin_draining();

@@ -67,10 +67,14 @@ mod status {
 /// Takes a request off `input` up to its value, if that much has arrived.
 pub(super) fn parse(input: &mut BytesMut) -> Option<RequestHead> {
     let mut header = input.get(..HEADER_BYTES)?;
-    let (magic, opcode, key_bytes) = (header.get_u8(), header.get_u8(), usize::from(header.get_u16()));
+    let magic = header.get_u8();
+    let opcode = header.get_u8();
+    let key_bytes = usize::from(header.get_u16());
     let extras_bytes = usize::from(header.get_u8());
     header.advance(3);
-    let (body_bytes, opaque, cas) = (header.get_u32() as usize, header.get_u32(), header.get_u64());
+    let body_bytes = header.get_u32() as usize;
+    let opaque = header.get_u32();
+    let cas = header.get_u64();
     let mut request = MemcachedRequest::new(MemcachedCommand::Noop, Format::Binary { opcode, opaque });
     let value_bytes = body_bytes.checked_sub(extras_bytes + key_bytes);
     let Some(value_bytes) = value_bytes.filter(|_| magic == REQUEST_MAGIC && key_bytes <= KEY_BYTES_MAX) else {

@@ -185,7 +185,9 @@ impl MemcachedSession {
                 continue;
             }
             let in_flight = self.pipeline.reserve_round(wire).await?;
-            let (client, node, consistency) = (&*self.client, &self.login.node, ReadConsistency::Linearizable);
+            let client = &*self.client;
+            let node = &self.login.node;
+            let consistency = ReadConsistency::Linearizable;
             let sender = RespShardBatchExecutor { client, node, consistency, tracking: None };
             let round = self.pipeline.execute_round(&self.port, sender, &mut wire.memory).await;
             drop(in_flight);
@@ -318,7 +320,9 @@ impl MemcachedSession {
         let kept = self.pipeline.buffered_reply_bytes();
         wire.send_replies(kept).await?;
         let opened = async { open_large_read(read?, &self.login.node, ReadConsistency::Linearizable).await }.await;
-        let (mut stream, mut reply_bytes, mut value_end) = (opened.map_err(RedisReply::from), 0, None);
+        let mut stream = opened.map_err(RedisReply::from);
+        let mut reply_bytes = 0;
+        let mut value_end = None;
         while let Ok(pages) = &mut stream {
             for part in next_reply_page(pages, kept, wire).await? {
                 match part {

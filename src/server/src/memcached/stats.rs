@@ -72,7 +72,8 @@ pub(super) fn stats(port: &RedisPortState, group: &[u8]) -> MemcachedResponse {
 }
 
 fn general_stats(port: &RedisPortState, limit_bytes: u64) -> Vec<(&'static str, String)> {
-    let (counters, items) = (port.counters.sum(), port.node.status().local_db_totals(Database::ZERO));
+    let counters = port.counters.sum();
+    let items = port.node.status().local_db_totals(Database::ZERO);
     let calls: BTreeMap<_, _> = counters.calls_by_name().collect_map();
     let count = |names: &[&str]| names.iter().filter_map(|name| calls.get(*name)).sum::<u64>();
     let numbers = [

@@ -88,7 +88,8 @@ fn parse_store(mut request: MemcachedRequest, args: &[&[u8]], has_cas: bool) -> 
     let Some(value_bytes) = parse_number::<u32>(args[3]) else {
         return RequestHead::Fatal(request.refused(BAD_FORMAT));
     };
-    let (flags, cas) = (parse_number(args[1]), args.get(4).and_then(|cas| parse_number(cas)));
+    let flags = parse_number(args[1]);
+    let cas = args.get(4).and_then(|cas| parse_number(cas));
     (request.flags, request.expiry, request.cas) = (flags.unwrap_or(0), Expiry::parse(args[2]), cas);
     if flags.is_none() || request.expiry.is_none() || has_cas != cas.is_some() || KEY_BYTES_MAX < request.key.len() {
         request.error = Some(BAD_FORMAT);

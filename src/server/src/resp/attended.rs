@@ -40,7 +40,8 @@ pub(super) async fn run_attended(
     session.client.lock_details().command = name;
     let (sender, ended) = oneshot::channel();
     let stop = ended.map(|end| end.unwrap_or(LockWaitAbort::ClientLeft)).boxed();
-    let (node, timeout) = (session.login.node.clone(), session.port.timeout.duration);
+    let node = session.login.node.clone();
+    let timeout = session.port.timeout.duration;
     let mut command = handler(AttendedCommand { node, args, timeout, stop });
     let end = loop {
         tokio::select! {

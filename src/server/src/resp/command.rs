@@ -285,7 +285,8 @@ impl ConnectionCommandTable {
         let Some(action) = command.audit_action(args) else {
             return self.invoke(session, command, args).await.unwrap_or_else(RedisReply::from);
         };
-        let (audit, actor) = (Arc::clone(&session.port.authenticator.audit), session.login.actor.clone());
+        let audit = Arc::clone(&session.port.authenticator.audit);
+        let actor = session.login.actor.clone();
         let mut change = audit.begin_change(&actor, action.to_owned());
         let reply = self.invoke(session, command, args).await.unwrap_or_else(RedisReply::from);
         if is_definitely_not_applied(&reply) {

@@ -28,7 +28,8 @@ pub(super) fn classify_opening(input: &[u8]) -> Opening {
         return Opening::Incomplete;
     }
     let mut words = start[..end.unwrap_or(start.len())].splitn(3, |byte| *byte == b' ').skip(1);
-    let (target, version) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let target = words.next().unwrap_or_default();
+    let version = words.next().unwrap_or_default();
     let is_request = match end {
         Some(_) => target.starts_with(b"/") && version.starts_with(b"HTTP/"),
         // What is cut off may still make it one.

@@ -132,7 +132,8 @@ impl Sentinel {
     /// Returns what this node knows as a Sentinel. `None`: this node's cluster map may be out of date.
     pub(super) fn view(&self) -> Option<SentinelView> {
         self.confirmed_at.lock().filter(|at| at.elapsed() < self.unconfirmed_max())?;
-        let (route, nodes) = (self.node.status().first_shard_route()?, self.node.status().redis_nodes());
+        let route = self.node.status().first_shard_route()?;
+        let nodes = self.node.status().redis_nodes();
         let instances = nodes.iter().filter_map(|it| {
             let (host, port) = split_host_port(it.address.as_ref()?)?;
             Some(SentinelInstance {
@@ -144,7 +145,8 @@ impl Sentinel {
             })
         });
         let instances: Vec<_> = instances.collect();
-        let (recorded, mut serving) = (self.node.status().sentinel_master(), instances.iter().filter(|it| it.is_up));
+        let recorded = self.node.status().sentinel_master();
+        let mut serving = instances.iter().filter(|it| it.is_up);
         let master = match (recorded, route.leader) {
             (Some(master), _) => serving.find(|it| it.node == master.node),
             (None, Some(leader)) if instances.iter().any(|it| it.node == leader) => {

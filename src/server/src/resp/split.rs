@@ -67,7 +67,8 @@ pub(super) fn split_by_slot(
         let args = keys.iter().flat_map(|(_, at)| &args[at * step..][..step]);
         port.node.commands().validate_call(db, number, args.cloned().collect())
     };
-    let (mut subcalls, request_limits) = (Vec::new(), port.node.commands().request_limits());
+    let mut subcalls = Vec::new();
+    let request_limits = port.node.commands().request_limits();
     for keys in keys.chunk_by(|a, b| a.0 == b.0) {
         let calls = keys.chunks(request_limits.command_args_max / step).map(call);
         match calls.collect::<Result<_, _>>().and_then(|it| check_calls_fit(it, request_limits.request_bytes_max)) {

@@ -85,7 +85,8 @@ pub(super) type CommandsDeferredAfterExec = Vec<(usize, Vec<Bytes>)>;
 
 impl MultiState {
     pub(super) fn new(port: &RedisPortState) -> Self {
-        let (failed_watches, parked) = (WatchCommandErrors::None, port.capacity.new_parked_reservation());
+        let failed_watches = WatchCommandErrors::None;
+        let parked = port.capacity.new_parked_reservation();
         Self { queue: None, watched: BTreeMap::new(), watched_bytes: 0, failed_watches, parked }
     }
 
@@ -207,7 +208,8 @@ impl MultiState {
 
     /// Watches all of these keys, or none of them.
     async fn add_watched(&mut self, port: &RedisPortState, db: Database, keys: &[Bytes]) -> Result<(), Failure> {
-        let (keys, deadline) = (self.admit_watched(&port.node, db, keys)?, port.deadline());
+        let keys = self.admit_watched(&port.node, db, keys)?;
+        let deadline = port.deadline();
         let read = |key: Key| async move {
             let slot = Slot::for_key(&key);
             let condition = port.node.keys().read_unchanged_condition(key, deadline).await;

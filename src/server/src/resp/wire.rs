@@ -129,7 +129,8 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
             Opening::Browser => return Err(P::browser_error()),
             Opening::Client => {}
         }
-        let (most, had_input) = (if needs_login { 1 } else { limits::BATCH_CALLS_MAX }, !self.input.is_empty());
+        let most = if needs_login { 1 } else { limits::BATCH_CALLS_MAX };
+        let had_input = !self.input.is_empty();
         while requests.len() < most {
             let room_bytes = self.memory.spare_command_bytes();
             if let Some(request) = parser.parse_next(&mut self.input, needs_login, room_bytes)? {

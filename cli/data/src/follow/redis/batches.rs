@@ -131,7 +131,8 @@ impl Batcher {
             }
             RdbValueStart::String(_) => None,
             RdbValueStart::Collection(encoding) => {
-                let (mut builder, mut is_valid) = (CollectionBuilder::new(encoding.kind, LARGE_VALUE_BYTES_MAX), true);
+                let mut builder = CollectionBuilder::new(encoding.kind, LARGE_VALUE_BYTES_MAX);
+                let mut is_valid = true;
                 let add = |item| {
                     if matches!(item, RdbCollectionItem::ProducerIds) {
                         print_stderr(&format!(
@@ -159,7 +160,8 @@ impl Batcher {
     }
 
     fn translate_stream(&mut self, (mut offset, mut db): StreamPlace, spool: &Spool) -> Result<(), FollowError> {
-        let (mut input, mut is_in_transaction) = (BufReader::with_capacity(1 << 16, spool), false);
+        let mut input = BufReader::with_capacity(1 << 16, spool);
+        let mut is_in_transaction = false;
         while !self.sender.is_closed() {
             if !is_in_transaction && input.buffer().is_empty() && spool.is_drained() {
                 self.send();

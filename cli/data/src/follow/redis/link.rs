@@ -105,7 +105,8 @@ impl Link {
         from: Option<&StreamPosition>,
     ) -> (Self, Arc<SharedLink>) {
         let (id, received) = from.map(|it| (it.replication_id.clone(), it.offset)).unzip();
-        let (replication_id, committed_offset) = (id.unwrap_or_default().into(), received.unwrap_or(0).into());
+        let replication_id = id.unwrap_or_default().into();
+        let committed_offset = received.unwrap_or(0).into();
         let shared = Arc::new(SharedLink { replication_id, committed_offset, ..SharedLink::default() });
         (Self { shared: Arc::clone(&shared), source, master, received, is_down: false }, shared)
     }
@@ -149,8 +150,8 @@ impl Link {
                 return Err(LinkError::Fatal(FollowError::NeedsFullSync { master: url.name, index: self.master.0 }));
             }
             (["+FULLRESYNC", id, offset], None) => {
-                let (offset, file) =
-                    (offset.parse().map_err(|_no_number| unexpected("PSYNC"))?, self.receive_rdb(&mut connection)?);
+                let offset = offset.parse().map_err(|_no_number| unexpected("PSYNC"))?;
+                let file = self.receive_rdb(&mut connection)?;
                 (*self.shared.replication_id.lock(), self.received) = ((*id).to_owned(), Some(offset));
                 self.shared.add_sample(offset, asked_ms);
                 on_full_sync((file, offset));

@@ -52,8 +52,8 @@ impl FollowSession {
         let (sender, batches) = mpsc::channel(1);
         let start = |(index, master): (usize, &MasterPosition)| {
             let (link, shared) = Link::new(source.clone(), (index, master.slots.clone()), master.stream.as_ref());
-            let (mut batcher, spooled) =
-                (Some(Batcher::new(index, master.slots.clone(), sender.clone())), Arc::clone(&shared));
+            let mut batcher = Some(Batcher::new(index, master.slots.clone(), sender.clone()));
+            let spooled = Arc::clone(&shared);
             let mut start_batcher = move |rdb, place| {
                 let spooled = Arc::clone(&spooled);
                 batcher.take().map(|it| std::thread::spawn(move || it.run(rdb, place, &spooled.spool)))

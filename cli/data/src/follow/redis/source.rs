@@ -110,7 +110,8 @@ impl RedisSource {
     /// Asks a server what it is. `master` chooses among those of a Sentinel.
     pub(super) fn discover(url: &RedisUrl, master: Option<&str>) -> io::Result<Self> {
         let mut connection = connect(url)?;
-        let (info, mut seeds) = (Info::ask(&mut connection, "server")?, vec![url.clone()]);
+        let info = Info::ask(&mut connection, "server")?;
+        let mut seeds = vec![url.clone()];
         let kind = match info.mode() {
             Some("sentinel") => {
                 let master = choose_master(&mut connection, master)?;

@@ -51,7 +51,8 @@ impl<'a> AutoSharder<'a> {
         loop {
             let waited = tables.wait_for(|table| table.cluster_map().has_auto_shards()).await;
             let table = waited.map(|table| Arc::clone(&table)).expect("the node keeps the sending end");
-            let (map, facts) = (table.cluster_map(), self.membership.monitor.placement_observations());
+            let map = table.cluster_map();
+            let facts = self.membership.monitor.placement_observations();
             if map.pending_changes().is_empty()
                 && policy::next_placement_step(map, &facts).decision.is_none()
                 && let Some(due) = self.next_reshard(map, &facts)
@@ -104,10 +105,11 @@ impl<'a> AutoSharder<'a> {
             }
         };
         tracing::info!(?request, why, "the shards change by themselves");
-        let (requested_by, history_max) = (format!("policy {why}"), limits::OPERATIONS_KEPT_MAX);
+        let requested_by = format!("policy {why}");
+        let history_max = limits::OPERATIONS_KEPT_MAX;
         let decision = Box::new(MembershipOperationStep::Begin { request, requested_by, history_max });
-        let (command, deadline) =
-            (MetaCommand::Decide { at: map.version(), decision }, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
+        let command = MetaCommand::Decide { at: map.version(), decision };
+        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         if let Err(error) = self.membership.router.change_map(command, deadline).await {
             tracing::info!(%error, "the cluster map was not updated");
         }

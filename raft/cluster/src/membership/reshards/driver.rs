@@ -82,7 +82,8 @@ impl<'a> ReshardDriver<'a> {
         if let Some(decided) = reshard.filter(|it| it.phase == ReshardPhase::Decided) {
             return self.may_retire(decided).await.then(|| enter(ReshardPhase::Retired));
         }
-        let (facts, parents) = (self.membership.monitor.placement_observations(), request.shards_to_replace());
+        let facts = self.membership.monitor.placement_observations();
+        let parents = request.shards_to_replace();
         let unfit = why_nodes_unfit(map, &facts, &parents);
         let is_given_up = self.has_lasted((operation, Obstacle::UnfitNode), unfit.is_some(), UNFIT_TIME_MAX);
         if let Some(why) = unfit {
@@ -149,7 +150,8 @@ impl<'a> ReshardDriver<'a> {
     /// Returns whether the step took effect.
     async fn propose(&self, map: &ClusterMap, step: MembershipOperationStep) -> bool {
         tracing::info!(?step, "a split or merge goes on");
-        let (router, deadline) = (&self.membership.router, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
+        let router = &self.membership.router;
+        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         let command = MetaCommand::Decide { at: map.version(), decision: step.into() };
         let changed = router.change_map_between_batches(command, deadline).await;
         changed.inspect_err(|error| tracing::info!(%error, "the cluster map was not updated")).is_ok_and(|it| it.1)

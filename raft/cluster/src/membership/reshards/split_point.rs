@@ -111,7 +111,8 @@ impl LocalMembershipReconciler {
     }
 
     pub fn split_point_here(&self, group: GroupId, by: SplitMeasure) -> Option<SplitPoint> {
-        let (table, replica) = (self.ctx.routing_table(), self.replicas.get_by_group(group)?);
+        let table = self.ctx.routing_table();
+        let replica = self.replicas.get_by_group(group)?;
         let (state, slots) = (replica.read_applied_state().state.clone(), table.group_record(group)?.slots.first()?);
         match by {
             SplitMeasure::Bytes => SplitPoint::of_bytes(state.keyspace(), state.bytes(), slots),

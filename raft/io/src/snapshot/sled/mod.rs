@@ -165,7 +165,9 @@ impl SnapshotStore for SledSnapshotStore {
     fn create_writer(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
         let temp_dir = TempSnapshotDir(self.directory.create_unpublished_dir(group, position)?);
         let database = SledDatabase::create(&temp_dir.0)?;
-        let (directory, tally, rows) = (self.directory.clone(), SnapshotChunkHasher::default(), VecDeque::new());
+        let directory = self.directory.clone();
+        let tally = SnapshotChunkHasher::default();
+        let rows = VecDeque::new();
         Ok(Box::new(SledSnapshotWriter { database, temp_dir, directory, group, position, tally, rows }))
     }
 

@@ -59,7 +59,8 @@ impl<'a> EventsHandle<'a> {
                 return Err(RequestRefusal::OldRelease);
             }
             let heads = feed.heads(|_| true, &HistoryRequest::SettledHead, deadline).await?;
-            let (position, table) = (format_position(feed.cluster(), &heads), feed.ctx.routing_table());
+            let position = format_position(feed.cluster(), &heads);
+            let table = feed.ctx.routing_table();
             let cursors = after.and_then(|after| parse_position(feed.cluster(), after));
             let Some(mut cursors) = cursors.filter(|cursors| leads_to(table.cluster_map(), cursors, &heads)) else {
                 return Ok(ConfirmedChanges { keys: None, position });

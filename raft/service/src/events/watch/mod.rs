@@ -81,7 +81,8 @@ impl ChangeFeed {
 
     /// Returns the cursors that `position` stands for, where today's shards end at `heads`.
     fn cursors_to_resume(&self, position: &str, heads: Cursors) -> Option<Cursors> {
-        let (position, table) = (parse_position(self.cluster(), position)?, self.ctx.routing_table());
+        let position = parse_position(self.cluster(), position)?;
+        let table = self.ctx.routing_table();
         let map = table.cluster_map();
         if position.keys().any(|shard| map.is_past_shard(*shard) && map.present_or_past_shard(*shard).is_none()) {
             // So long ago that the map has forgotten those shards: the watch begins with gaps.

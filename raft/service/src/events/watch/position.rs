@@ -13,7 +13,8 @@ use steadfast_raft::replica::history::WatchEventCursor;
 pub(super) type Cursors = BTreeMap<ShardId, WatchEventCursor>;
 
 pub(super) fn format_position(cluster: ClusterId, cursors: &Cursors) -> String {
-    let (mut text, names_shards) = (String::new(), !cursors.keys().map(|it| it.0).eq((1..).take(cursors.len())));
+    let mut text = String::new();
+    let names_shards = !cursors.keys().map(|it| it.0).eq((1..).take(cursors.len()));
     let mut write = |part: std::fmt::Arguments<'_>| text.write_fmt(part).expect("a string grows");
     for (shard, WatchEventCursor { index, offset }) in cursors {
         if names_shards {

@@ -51,7 +51,8 @@ impl EventsHandle<'_> {
     /// [run](InvalidationFeed::run).
     pub fn tail_changes(self) -> Result<InvalidationFeed, RequestRefusal> {
         self.inner.replicas.all_data_shard_ids_in_cluster()?;
-        let (feed, confirmed_at) = (Arc::clone(&self.inner.feed), Mutex::new(Instant::now()));
+        let feed = Arc::clone(&self.inner.feed);
+        let confirmed_at = Mutex::new(Instant::now());
         Ok(InvalidationFeed { feed, reported: Mutex::default(), confirmed_at })
     }
 }
@@ -122,7 +123,8 @@ impl InvalidationFeed {
                 None => sleep(limits::WATCH_RETRY_INTERVAL).await,
             }
         }
-        let (mut reader, reported) = (ShardEventReader::new(shard, start.unwrap_or_default()), self.reported_of(shard));
+        let mut reader = ShardEventReader::new(shard, start.unwrap_or_default());
+        let reported = self.reported_of(shard);
         reported.send_replace(reader.cursor);
         while !reader.is_drained() {
             report(reader.next_changes(&self.feed).await);

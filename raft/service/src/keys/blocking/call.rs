@@ -217,10 +217,12 @@ impl BlockingCall {
         consistency: ReadConsistency,
         is_wanted: impl Fn(&RedisReply) -> bool,
     ) -> Result<(Option<(usize, RedisReply)>, usize), RequestError> {
-        let (mut done, mut reads, deadline) = (0, 0, Instant::now() + self.queues.timeout);
+        let mut done = 0;
+        let mut reads = 0;
+        let deadline = Instant::now() + self.queues.timeout;
         while done < probes.len() {
-            let (mut some, started) =
-                (probes[done..].iter().take(limits::BATCH_CALLS_MAX).cloned().collect(), Instant::now());
+            let mut some = probes[done..].iter().take(limits::BATCH_CALLS_MAX).cloned().collect();
+            let started = Instant::now();
             let answered = self.queues.node.keys().run_calls(&mut some, consistency, deadline).await;
             self.execution_time += started.elapsed();
             reads += 1;

@@ -184,7 +184,8 @@ impl ExportStream {
 
     /// Returns the next lines, which may be none.
     async fn next_chunk(&mut self) -> Result<Bytes, ExportError> {
-        let (capacity, until) = (Arc::clone(&self.capacity), Instant::now() + MEMORY_WAIT_MAX);
+        let capacity = Arc::clone(&self.capacity);
+        let until = Instant::now() + MEMORY_WAIT_MAX;
         // The size of a large string is not known before it is read, so such strings are read one at a time.
         let is_string = self.large_collection.as_ref().is_some_and(CollectionExport::is_string);
         let turn = if is_string { Some(capacity.wait_for_response_room(VALUE_BYTES_MAX, until).await) } else { None };
@@ -220,7 +221,8 @@ impl ExportStream {
             bytes_max: size.bytes(),
             with_values: true,
         };
-        let (consistency, deadline) = (self.params.consistency, Instant::now() + self.params.timeout);
+        let consistency = self.params.consistency;
+        let deadline = Instant::now() + self.params.timeout;
         let page = self.node.keys().list_keys(scan, consistency, &self.page_headers, deadline).await?;
         if self.page_headers.is_empty() {
             self.staleness_ms = page.staleness.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
@@ -228,7 +230,8 @@ impl ExportStream {
         self.page_headers = page.headers;
         let mut out = Vec::new();
         // The remaining TTL is relative to now.
-        let (now_ms, shard_of) = (self.node.wall_ms(), self.node.commands().slot_to_shard_fn());
+        let now_ms = self.node.wall_ms();
+        let shard_of = self.node.commands().slot_to_shard_fn();
         let mut upto = page.covered_up_to;
         let mut keys = page.keys.into_iter().peekable();
         while let Some(listed) = keys.next() {
@@ -256,7 +259,8 @@ impl ExportStream {
     }
 
     async fn next_large_collection_chunk(&mut self, mut large: CollectionExport) -> Result<Bytes, ExportError> {
-        let (consistency, deadline) = (self.params.consistency, Instant::now() + self.params.timeout);
+        let consistency = self.params.consistency;
+        let deadline = Instant::now() + self.params.timeout;
         let (line, then) = large.next_line(&self.node, consistency, deadline).await?;
         let mut out = Vec::new();
         if let Some(line) = line {

@@ -18,7 +18,8 @@ const CLIENTS_MAX: usize = 1_000;
 
 pub(in crate::http) async fn show_activity(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
     let after_ms = QueryParams::parse(uri, &[QueryParam::AfterMs, QueryParam::Node])?.number(QueryParam::AfterMs)?;
-    let (now_ms, elections) = (app.node.wall_ms(), app.node.status().recent_elections());
+    let now_ms = app.node.wall_ms();
+    let elections = app.node.status().recent_elections();
     let latest = elections[elections.len().saturating_sub(ELECTIONS_MAX)..].iter().map(|(at, shard, term)| Election {
         at_ms: now_ms.saturating_sub(to_millis(at.elapsed())),
         shard: shard.0,

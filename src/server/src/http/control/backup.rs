@@ -105,7 +105,8 @@ pub(in crate::http) async fn begin_restore(
 ) -> HttpHandlerResult {
     let (BeginRestoreRequest { backup, bytes, revision, needs }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
-    let (revision, holder) = (parse_revision(revision)?, FenceHolder::UnnamedRestore);
+    let revision = parse_revision(revision)?;
+    let holder = FenceHolder::UnnamedRestore;
     check_settings(needs, app.node.tuning())?;
     let start = RestoreStart { backup, revision, holder, is_renewal: false };
     no_content(app, app.node.admin().start_unnamed_restore(start, bytes, deadline).await)

@@ -54,7 +54,8 @@ pub(super) fn handle_metrics(app: &HttpSharedState, _: &HttpConnectionContext, r
     QueryParams::parse(request.uri(), &[])?;
     let format = MetricsFormat::from_accept_header(request.headers());
     let certificate_s = app.tls.as_ref().map(TlsContext::seconds_left);
-    let (memory, mut memory_parts) = (&app.capacity.memory, app.node.status().memory_usage_by_part());
+    let memory = &app.capacity.memory;
+    let mut memory_parts = app.node.status().memory_usage_by_part();
     memory_parts.push(("requests", memory.requests_held_bytes()));
     let mut memory_parts_max = app.node.status().memory_max_by_part();
     memory_parts_max.push(("requests", memory.requests_bytes_max()));
@@ -79,7 +80,8 @@ pub(super) fn handle_openapi(_: &HttpSharedState) -> HttpHandlerResult {
 }
 
 pub(super) fn handle_limits(app: &HttpSharedState) -> HttpHandlerResult {
-    let (data_bytes, connections_max) = (app.node.status().data_bytes(), app.capacity.connections.connections_max);
+    let data_bytes = app.node.status().data_bytes();
+    let connections_max = app.capacity.connections.connections_max;
     let limits = effective_limits(app.node.tuning(), data_bytes, connections_max);
     Ok(json_response(StatusCode::OK, &limits))
 }
@@ -94,7 +96,8 @@ pub(super) async fn handle_cluster_view(app: &HttpSharedState, uri: &Uri) -> Htt
 }
 
 fn local_view(app: &HttpSharedState) -> ClusterView {
-    let (node, certificate_days) = (&app.node, app.tls.as_ref().map(TlsContext::days_left));
+    let node = &app.node;
+    let certificate_days = app.tls.as_ref().map(TlsContext::days_left);
     let (status, conditions) = (node.status(), node.status().conditions());
     let warnings = health::local_facts(node, &conditions).warnings();
     view::status_to_wire(&status.cluster(), &conditions, status.why_not_ready(), certificate_days, warnings)

@@ -130,7 +130,8 @@ async fn apply_acl_change(app: &HttpSharedState, edit: &AclChange<'_>, deadline:
 }
 
 fn acl_error_to_problem(app: &HttpSharedState, error: &AclChangeError) -> Box<Problem> {
-    let (detail, hint) = (error.to_string(), "GET /v1/users shows users, tokens and roles");
+    let detail = error.to_string();
+    let hint = "GET /v1/users shows users, tokens and roles";
     match error {
         AclChangeError::Invalid(_) => ErrorCode::BadUser.with_detail(detail),
         AclChangeError::NotFound(..) => ErrorCode::NoSuchName.with_hint(detail, hint),

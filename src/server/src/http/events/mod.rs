@@ -45,7 +45,8 @@ impl SseRetryOnFailure {
         if !matches!(problem.status, 429 | 503) {
             return None;
         }
-        let (framing, reason) = (EventFraming::ServerSent, Some(problem.detail.clone()));
+        let framing = EventFraming::ServerSent;
+        let reason = Some(problem.detail.clone());
         // Without an id, so that the browser keeps its last one.
         let event = match self {
             Self::Watch(position) => {

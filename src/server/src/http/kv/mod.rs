@@ -115,7 +115,8 @@ pub(super) async fn handle_incr(
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = incr::IncrParams::parse(&head.uri, &head.headers)?;
-    let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
+    let node = app.node.with_forwarding(asked.route);
+    let deadline = started + asked.timeout;
     let bytes = body::read_body(body, incr::BODY_BYTES_MAX, deadline).await?;
     let command = asked.into_command(&head.headers, &bytes)?;
     write_and_respond(&node, command, deadline, &head.uri).await
@@ -129,7 +130,8 @@ pub(super) async fn handle_txn(
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = txn::TxnParams::parse(&head.uri, &head.headers)?;
-    let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
+    let node = app.node.with_forwarding(asked.route);
+    let deadline = started + asked.timeout;
     let command = txn::parse_txn_body(asked.db, &body::read_body(body, txn::BODY_BYTES_MAX, deadline).await?)?;
     txn::check_slots(&node, &command, deadline).await?;
     write_and_respond(&node, command, deadline, &head.uri).await
@@ -143,7 +145,8 @@ pub(super) async fn handle_command(
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = command::HttpCommandQueryParams::parse(&head.uri, &head.headers)?;
-    let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
+    let node = app.node.with_forwarding(asked.route);
+    let deadline = started + asked.timeout;
     let words = command::parse_body_args(&body::read_body(body, command::BODY_BYTES_MAX, deadline).await?)?;
     let call = command::authorize_and_parse_call(&node, asked.db, words, deadline).await?;
     let wanted = if call.is_write() { RequestKind::Write } else { RequestKind::Read };

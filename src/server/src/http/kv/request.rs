@@ -120,7 +120,8 @@ fn parse_fill_lease_durations(
         Ok(Some(Duration::from_millis(ms)))
     };
     let lease = of(QueryParam::Lease)?;
-    let (revalidate, error) = (of(QueryParam::StaleWhileRevalidate)?, of(QueryParam::StaleIfError)?);
+    let revalidate = of(QueryParam::StaleWhileRevalidate)?;
+    let error = of(QueryParam::StaleIfError)?;
     match query.get(QueryParam::OnMiss) {
         None if lease.or(revalidate).or(error).is_none() => return Ok(None),
         None => {
@@ -139,7 +140,8 @@ fn parse_fill_lease_durations(
     if lease.is_zero() || u128::from(limits::LEASE_MS_MAX) < lease.as_millis() {
         return Err(bad_lease_error("a lease must be between 1ms and 1h".to_owned()));
     }
-    let (stale_while_revalidate, stale_if_error) = (revalidate.unwrap_or_default(), error.unwrap_or_default());
+    let stale_while_revalidate = revalidate.unwrap_or_default();
+    let stale_if_error = error.unwrap_or_default();
     Ok(Some(FillPolicy { lease, stale_while_revalidate, stale_if_error }))
 }
 

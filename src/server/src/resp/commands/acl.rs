@@ -79,7 +79,8 @@ fn get_user(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 }
 
 fn acl_log(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (audit, now_ms) = (&it.session.port.authenticator.audit, it.session.port.node.wall_ms());
+    let audit = &it.session.port.authenticator.audit;
+    let now_ms = it.session.port.node.wall_ms();
     if it.args.first().is_some_and(|arg| is_keyword(arg, "RESET")) {
         audit.clear_recent_denials();
         return Ok(RedisReply::Done);
@@ -94,7 +95,9 @@ fn acl_log(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 fn acl_dryrun(
     ConnectionCommandContext { session, table, args, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
-    let (users, name, command) = (users_including_default(&session.port)?, &args[0], &args[1..]);
+    let users = users_including_default(&session.port)?;
+    let name = &args[0];
+    let command = &args[1..];
     let not_found = |what, arg: &[u8]| Failure::from(format!("{what} '{}' not found", truncate_for_error(arg)));
     let user = users.users.get(&*String::from_utf8_lossy(name));
     let user = user.ok_or_else(|| not_found("User", name))?;

@@ -105,7 +105,9 @@ async fn edit_libraries(
 async fn function_list(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.port.sync_libraries().await?;
     let all = it.session.port.node.settings().libraries();
-    let (mut options, mut pattern, mut with_code) = (it.args.iter(), &b"*"[..], false);
+    let mut options = it.args.iter();
+    let mut pattern = &b"*"[..];
+    let mut with_code = false;
     while let Some(option) = options.next() {
         match option.to_ascii_uppercase().as_slice() {
             b"WITHCODE" => with_code = true,

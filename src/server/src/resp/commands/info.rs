@@ -229,7 +229,9 @@ fn write_sentinel_section(RedisSession { port, .. }: &RedisSession, lines: &mut 
     lines.add("sentinel_masters", u8::from(view.master.is_some()));
     lines.add("sentinel_tilt", 0);
     if let Some(master) = &view.master {
-        let (name, address, nodes) = (&sentinel.name, format!("{}:{}", master.host, master.port), view.instances.len());
+        let name = &sentinel.name;
+        let address = format!("{}:{}", master.host, master.port);
+        let nodes = view.instances.len();
         lines.add(
             "master0",
             format_args!("name={name},status=ok,address={address},slaves={},sentinels={nodes}", nodes - 1),

@@ -42,7 +42,8 @@ pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>
 }
 
 pub(super) async fn swap_databases(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (port, dbs) = (&it.session.port, parse_swapped([&it.args[0], &it.args[1]])?);
+    let port = &it.session.port;
+    let dbs = parse_swapped([&it.args[0], &it.args[1]])?;
     if !port.node.commands().allows_cross_slot() {
         return Err("SWAPDB is not allowed in cluster mode".into());
     }

@@ -25,7 +25,8 @@ pub(super) async fn publish(it: ConnectionCommandContext<'_>) -> RespHandlerResu
 }
 
 async fn list_channels(it: ConnectionCommandContext<'_>, interest: SubscriptionKind) -> RespHandlerResult {
-    let (node, pattern) = (&it.session.login.node, it.args.first().map_or(&b"*"[..], |it| it));
+    let node = &it.session.login.node;
+    let pattern = it.args.first().map_or(&b"*"[..], |it| it);
     let is_visible = channel_visibility_filter(node)?;
     let names = node.events().cluster_active_channels(interest, pattern).await;
     Ok(RedisReply::List(names.into_iter().filter(is_visible).map(RedisReply::Bytes).collect()))

@@ -73,7 +73,8 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
     let Some(cluster) = port.cluster else {
         return Err("This instance has cluster support disabled: use the port of --redis-cluster".into());
     };
-    let (routing, nodes) = (port.node.status().routing_info(), port.node.status().redis_nodes());
+    let routing = port.node.status().routing_info();
+    let nodes = port.node.status().redis_nodes();
     let topology = RedisClusterTopology { cluster, routing: &routing, nodes: &nodes };
     Ok(match (it.args[0].to_ascii_uppercase().as_slice(), &it.args[1..]) {
         (b"SLOTS", []) => topology.slots_reply(),

@@ -60,7 +60,10 @@ async fn list(ConnectionCommandContext { session, args, .. }: ConnectionCommandC
 pub(super) async fn lock(AttendedCommand { node, args, timeout, stop }: AttendedCommand<'_>) -> RespHandlerResult {
     let (lock, id) = (parse_lock_name(&args[0])?, parse_session(&args[1])?);
     let mut request = LockRequest { lock, session: id, permits: 1, value: String::new() };
-    let (mut node, mut wait_max, mut keeps_place, mut options) = (node, Duration::ZERO, false, args[2..].iter());
+    let mut node = node;
+    let mut wait_max = Duration::ZERO;
+    let mut keeps_place = false;
+    let mut options = args[2..].iter();
     while let Some(option) = options.next() {
         let mut value = || options.next().ok_or(SYNTAX_ERROR);
         match option.to_ascii_uppercase().as_slice() {
@@ -159,7 +162,8 @@ pub(super) async fn set_lock_value(
 pub(super) async fn set_sequential(
     ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
-    let (prefix, value) = (Key::new(session.db, args[0].clone())?, Value::try_from(args[1].clone())?);
+    let prefix = Key::new(session.db, args[0].clone())?;
+    let value = Value::try_from(args[1].clone())?;
     let mut modifiers = WriteModifiers::default();
     args[2..].chunks(2).try_for_each(|option| add_modifier(&mut modifiers, option))?;
     let node = session.login.node.with_modifiers(modifiers);

@@ -74,7 +74,8 @@ async fn parse_options(session: &RedisSession, args: &[Bytes]) -> Result<Trackin
 }
 
 async fn open_redirect(session: &RedisSession, id: &[u8]) -> Result<Redirect, Failure> {
-    let (port, id) = (&session.port, parse_integer(id).ok_or(NOT_AN_INTEGER)?.cast_unsigned());
+    let port = &session.port;
+    let id = parse_integer(id).ok_or(NOT_AN_INTEGER)?.cast_unsigned();
     let user = session.login.node.caller_rights_if_restricted()?.and(session.login.actor.user.clone());
     let (redirect, receipt) = if let Some(peer) = port.peer_of_client(id) {
         let request =

@@ -28,7 +28,8 @@ pub(super) fn unwatch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 pub(super) async fn handle_exec(
     ConnectionCommandContext { session, table, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
-    let (audit, actor) = (Arc::clone(&session.port.authenticator.audit), session.login.actor.clone());
+    let audit = Arc::clone(&session.port.authenticator.audit);
+    let actor = session.login.actor.clone();
     let mut flush = session.transaction.queued_flush().map(|name| audit.begin_change(&actor, name.to_owned()));
     let reports = session.transaction.take_reports();
     let (started, port) = (Instant::now(), &session.port);
@@ -50,7 +51,8 @@ pub(super) async fn handle_exec(
         outputs[index] = with_keyspace_section(table.run(session, &args).await, &outputs[index]);
     }
     let mut published = Vec::new();
-    let (mut replies, mut outputs) = (Vec::with_capacity(outputs.len() + deferred.len()), outputs.into_iter());
+    let mut replies = Vec::with_capacity(outputs.len() + deferred.len());
+    let mut outputs = outputs.into_iter();
     for (position, args) in deferred {
         replies.extend(outputs.by_ref().take(position - replies.len()));
         if is_publish(&args) {
@@ -80,7 +82,8 @@ pub(super) async fn handle_exec(
 fn with_keyspace_section(of_node: RedisReply, of_shard: &RedisReply) -> RedisReply {
     const HEADING: &str = "# Keyspace\r\n";
     let (RedisReply::Verbatim(node), RedisReply::Bytes(shard)) = (&of_node, of_shard) else { return of_node };
-    let (node, shard) = (String::from_utf8_lossy(&node[VERBATIM_PREFIX_BYTES..]), String::from_utf8_lossy(shard));
+    let node = String::from_utf8_lossy(&node[VERBATIM_PREFIX_BYTES..]);
+    let shard = String::from_utf8_lossy(shard);
     let parts = node.split_once(HEADING).zip(shard.split_once(HEADING));
     let ((before, _), (_, dbs)) = parts.expect("both were asked for it");
     report_reply(&[before, HEADING, dbs].concat())

@@ -99,8 +99,9 @@ impl ConnectionTracking {
             off => {
                 let added = port.tracking.add_tracker(client, node);
                 let (id, tail) = added.map_err(|why| request_error_reply(&RequestError::NotApplied(why)))?;
-                let (node, port, client) =
-                    (port.tracking.listen_to_scripts(id, node), Arc::clone(port), Arc::clone(client));
+                let node = port.tracking.listen_to_scripts(id, node);
+                let port = Arc::clone(port);
+                let client = Arc::clone(client);
                 let (caching, written) = (CachingException::No, BTreeSet::new());
                 let on = off.insert(Box::new(ActiveTracking {
                     port,

@@ -88,7 +88,8 @@ impl KeyspaceNotifications {
     /// Adopts a setting unless this node has a newer one, and waits until the setting is in effect.
     async fn adopt_setting(&self, setting: NotifySetting) {
         self.setting.send_modify(|current| *current = setting.max(*current));
-        let (is_on, mut is_watching) = (self.setting().flags.is_enabled(), self.is_watching.subscribe());
+        let is_on = self.setting().flags.is_enabled();
+        let mut is_watching = self.is_watching.subscribe();
         let in_effect = is_watching.wait_for(|is_watching| *is_watching == is_on);
         if timeout(limits::NOTIFY_SETTING_TIMEOUT, in_effect).await.is_err() {
             tracing::debug!("notify-keyspace-events is not in effect yet");
