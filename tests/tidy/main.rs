@@ -61,6 +61,19 @@ const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast-sys", "codec"),
 ];
 
+/// The crates whose public futures are boxed.
+const BOXED_CRATES: &[&str] = &["raft/io/", "raft/src/", "raft/cluster/", "raft/service/"];
+/// The exceptions: they are small, and a box would cost an allocation for each request or log entry.
+const UNBOXED_FUNCTIONS: &[&str] = &[
+    "append",
+    "changed",
+    "entries",
+    "run_calls_unboxed",
+    "save_committed",
+    "wait_for_redis_capable_release",
+    "wait_for_second_poll",
+];
+
 struct RepoFile {
     /// From the root of the repository, with `/`.
     path: String,
@@ -168,20 +181,21 @@ fn check_wall_clock_use(source: &RepoFile) -> Vec<String> {
     reads.map(|(number, _)| format!("{}:{number}: take a Clock", source.path)).collect()
 }
 
-/// An `async fn` is compiled in each crate that awaits it, with all that it awaits. One that is generic has to be,
-/// and one that is worth it says so in its name.
+/// An `async fn` is compiled in each crate that awaits it, with all that it awaits. One that is generic has to be.
 fn check_boxed_border(source: &RepoFile) -> Vec<String> {
-    if !source.path.starts_with("raft/service/src/") {
+    if !BOXED_CRATES.iter().any(|folder| source.path.starts_with(folder)) {
         return Vec::new();
     }
-    let is_unboxed = |line: &str| {
-        let name = line.trim_start().strip_prefix("pub async fn ");
-        name.is_some_and(|name| {
-            !name.trim_start_matches(is_identifier_char).starts_with("<T") && !name.contains("_unboxed(")
-        })
-    };
-    let unboxed = source.code_lines().filter(|(_, line)| is_unboxed(line));
-    unboxed.map(|(number, _)| format!("{}:{number}: return a `BoxFuture`", source.path)).collect()
+    let mut complaints = Vec::new();
+    for function in source.non_test_text().split("pub async fn ").skip(1) {
+        let signature = function.split('{').next().unwrap_or_default();
+        let name = signature.split(['<', '(']).next().unwrap_or_default();
+        let has_type_parameter = signature[name.len()..].strip_prefix('<').is_some_and(|it| !it.starts_with('\''));
+        if !has_type_parameter && !signature.contains("impl ") && !UNBOXED_FUNCTIONS.contains(&name) {
+            complaints.push(format!("{}: `{name}` must return a `BoxFuture`", source.path));
+        }
+    }
+    complaints
 }
 
 /// Code asks for a feature. Only the table of features and the state machine, which replays old entries, name releases.
@@ -471,7 +485,7 @@ mod bite {
                 "workspace_default_members": default,
             })
         };
-        let (good, bad) = ("steadfast", "steadfast-cli");
+        let (good, bad) = ("steadfast-service", "steadfast-cli");
         let graph =
             |name, default: &[u8]| check_crate_graph(&metadata(package(name, "steadfast-raft"), default.to_vec()));
         assert_eq!(graph(good, &[1, 2]), [""; 0]);
