@@ -6,7 +6,6 @@ import socket
 from http.client import HTTPConnection
 
 BASE_PORT = int(os.environ["BASE_PORT"])
-ALL_MEMORY = "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1e5) .. i end"
 
 
 def http(node: int, timeout: float | None = None) -> HTTPConnection:
