@@ -91,6 +91,11 @@ def prepare(apps: list[App]) -> None:
             install.go(app.project)
 
 
+def spaced(ports: list[int]) -> str:
+    """Ports as the programs read them from a variable."""
+    return " ".join(map(str, ports))
+
+
 class Workspace(contextlib.ExitStack):
     """A folder with a copy of the programs, and the processes started in it. They end with the `with` block."""
 

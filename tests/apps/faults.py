@@ -4,15 +4,14 @@ import argparse
 import contextlib
 import dataclasses
 import itertools
-import json
 import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from catalog import Workspace
+from catalog import Workspace, spaced
+from launcher import Cluster, await_condition
 from queues import COLUMNS, QUEUES, Queue
-from servers import Cluster, await_condition, spaced
 from stores import Steadfast, Store
 
 # Longer than the 5 s after which redis-py gives up on a reply.
@@ -80,7 +79,7 @@ def partition(store: Store, node: int, load: Load) -> None:
 
 def change_shards(cluster: Cluster, change: str, load: Load) -> None:
     load.feed()
-    shards = [it for it in json.loads(cluster.cli("cluster", "status"))["shards"] if it["slots"]]
+    shards = cluster.data_shards()
     # The oldest shard has the most slots, and the first two are neighbours.
     chosen = shards[:1] if change == "split" else sorted(shards, key=lambda it: it["slots"])[:2]
     ids = [str(it["id"]) for it in chosen]

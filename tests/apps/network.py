@@ -11,7 +11,7 @@ import struct
 import threading
 from collections.abc import Callable, Iterator
 
-from servers import HOST
+from launcher import HOST
 
 # From linux/netlink.h and linux/sock_diag.h.
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, ANY_STATE, NO_COOKIE = 4, 20, 1, 0xFFFFFFFF, b"\xff" * 8

@@ -6,8 +6,9 @@ import time
 from pathlib import Path
 
 from catalog import App, Workspace
+from launcher import Cluster
 from queues import Queue
-from servers import Cluster, call
+from resp import ask
 
 ROUNDS = 3
 WARM_UP_JOBS = 100
@@ -15,7 +16,7 @@ WARM_UP_JOBS = 100
 
 def measure(app: App, folder: Path, cluster: Cluster, jobs: int) -> float:
     """From the first enqueue to the last run, at one node."""
-    call(cluster.all_ports("redis")[0], "FLUSHALL")
+    ask(cluster.all_ports("redis")[0], "FLUSHALL")
     with Workspace(app, folder, PORT=str(cluster.all_ports("redis")[-1])) as space:
         queue = Queue(space)
         for total in [WARM_UP_JOBS, WARM_UP_JOBS + jobs]:

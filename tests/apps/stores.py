@@ -6,8 +6,9 @@ import subprocess
 from pathlib import Path
 
 import references
+from launcher import HOST, MASTER_NAME, Cluster, await_condition
 from network import Network
-from servers import HOST, MASTER_NAME, Cluster, ask, await_condition
+from resp import ask
 
 # Sentinel's default of 30 s would sit out every freeze and partition. A cluster replaces a silent master in about 3 s.
 DOWN_AFTER_MS = 3000
@@ -16,7 +17,7 @@ FAILOVER_TIMEOUT_MS = 5000
 
 
 def master_port(sentinel_port: int) -> int:
-    return int(ask(sentinel_port, f"SENTINEL GET-MASTER-ADDR-BY-NAME {MASTER_NAME}")[1])
+    return int(ask(sentinel_port, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)[1])
 
 
 class Steadfast(Cluster):
@@ -38,9 +39,6 @@ class Steadfast(Cluster):
     def kill(self, node: int) -> None:
         super().kill(node)
         self.network.close(node)
-
-    def process(self, node: int) -> subprocess.Popen:
-        return self.processes[node]
 
     def master(self) -> int:
         return self.all_ports("redis").index(master_port(self.sentinel_ports[0])) + 1
@@ -112,10 +110,10 @@ class RedisWithSentinel(contextlib.ExitStack):
 
     def is_healthy(self) -> bool:
         def members(port: int, kind: str) -> list[dict[str, str]]:
-            return [dict(zip(it[::2], it[1::2])) for it in ask(port, f"SENTINEL {kind} {MASTER_NAME}")]
+            return [dict(zip(it[::2], it[1::2])) for it in ask(port, "SENTINEL", kind, MASTER_NAME)]
 
         master = self.master()
-        return len(re.findall("state=online", ask(self.servers[master].port, "INFO replication"))) == 2 and all(
+        return len(re.findall("state=online", ask(self.servers[master].port, "INFO", "replication"))) == 2 and all(
             master_port(port) == self.relay_ports[master]
             and [it["flags"] for it in members(port, "SENTINELS")] == ["sentinel"] * 2
             and [(it["flags"], it["master-link-status"]) for it in members(port, "REPLICAS")] == [("slave", "ok")] * 2

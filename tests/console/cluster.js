@@ -1,16 +1,15 @@
 // A `steadfast dev` cluster of the binary in CONSOLE_BINARY, and its API.
 
 const { spawn } = require("node:child_process");
-const { randomInt, randomUUID } = require("node:crypto");
+const { randomUUID } = require("node:crypto");
 const { once } = require("node:events");
 const fs = require("node:fs");
-const net = require("node:net");
 const os = require("node:os");
 const path = require("node:path");
+const readline = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
 
-/** Up to 17,599: apart from the ports of the other tests and scripts, and below the ephemeral range. */
-const FIRST_PORT = 15_200;
+const DEV_CLUSTER = path.join(__dirname, "../drivers/dev-cluster");
 const DEADLINE_MS = 60_000;
 
 /** Returns the first truthy result of `attempt`. Until the deadline, an error counts as a miss. */
@@ -27,61 +26,33 @@ async function until(what, attempt) {
   }
 }
 
-/** Returns a server on this port, or null if it is taken. */
-const listen = (port) =>
-  new Promise((resolve) => {
-    const server = net.createServer().on("error", () => resolve(null));
-    server.listen(port, "127.0.0.1", () => resolve(server.unref()));
-  });
-
-async function isFree(port) {
-  const server = await listen(port);
-  return server && new Promise((resolve) => server.close(() => resolve(true)));
-}
-
-/** No two of these bases share a port. Holding one more port claims a base against tests that start meanwhile. */
-const claimBasePort = (nodes) =>
-  until("free ports", async () => {
-    const base = FIRST_PORT + 500 * randomInt(5) + 10 * randomInt(10);
-    const ports = [0, 100, 200, 300, 400].flatMap((offset) =>
-      Array.from({ length: nodes + 1 }, (_, id) => base + offset + id),
-    );
-    return (await listen(base + 9)) && (await Promise.all(ports.map(isFree))).every(Boolean) && base;
-  });
-
 // The test runner ends a file that takes too long with this signal, which would skip the handlers of "exit".
 process.once("SIGTERM", () => process.exit(1));
 
 class Cluster {
   static async start({ nodes, shards, hasToken = false, env = {} }) {
     const cluster = new Cluster();
-    const base = await claimBasePort(nodes);
     const folder = fs.mkdtempSync(path.join(os.tmpdir(), "steadfast-console-"));
-    const args = ["dev", "--nodes", nodes, "--shards", shards, "--base-port", base];
+    const args = [process.env.CONSOLE_BINARY, "--nodes", nodes, "--shards", shards];
     if (hasToken) {
       cluster.token = randomUUID();
       fs.writeFileSync(path.join(folder, "token"), cluster.token, { mode: 0o600 });
       args.push("--token-file", path.join(folder, "token"));
     }
-    const child = spawn(process.env.CONSOLE_BINARY, args, {
+    const child = spawn(DEV_CLUSTER, args, {
       env: { ...process.env, ...env },
-      stdio: ["ignore", "pipe", "pipe"],
+      stdio: ["ignore", "pipe", "inherit"],
     });
     process.on("exit", () => {
       child.kill();
       fs.rmSync(folder, { recursive: true, force: true });
     });
-    Object.assign(cluster, { base, child, closed: once(child, "close"), url: `http://127.0.0.1:${base}` });
-    let output = "";
-    for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (output += text));
-    try {
-      await until("the console's address", () => output.includes(`${cluster.url}/ui/`) || child.exitCode !== null);
-      if (child.exitCode !== null) throw new Error(`it exited with ${child.exitCode}`);
-    } catch (cause) {
-      await cluster.stop();
-      throw new Error(`steadfast dev did not start:\n${output}`, { cause });
+    const closed = once(child, "close");
+    for await (const line of readline.createInterface({ input: child.stdout })) {
+      const base = Number(line);
+      return Object.assign(cluster, { base, child, closed, url: `http://127.0.0.1:${base}` });
     }
-    return cluster;
+    throw new Error("steadfast dev did not start");
   }
 
   async stop() {

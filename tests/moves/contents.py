@@ -1,61 +1,13 @@
 """Reads all that a server holds by ordinary commands, so that no code of ours judges whether two are equal."""
 
-import socket
 import time
-from collections.abc import Callable, Sequence
-from typing import Any, Self
+from collections.abc import Callable
+from typing import Any
 
-from servers import HOST, WAIT_S
+from launcher import WAIT_S
+from resp import Client, Refusal
 
 Contents = dict[tuple[int, str], object]
-
-
-class Refusal(str):
-    """An error reply."""
-
-
-class Client:
-    """A connection. Strings are Latin-1, so that any bytes fit."""
-
-    def __init__(self, port: int):
-        self.socket = socket.create_connection((HOST, port), timeout=WAIT_S)
-        self.replies = self.socket.makefile("rb")
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.replies.close()
-        self.socket.close()
-
-    def pipeline(self, commands: Sequence[Sequence[object]]) -> list[Any]:
-        text = "".join(f"*{len(words)}\r\n" + "".join(f"${len(str(word))}\r\n{word}\r\n" for word in words) for words in commands)
-        self.socket.sendall(text.encode("latin-1"))
-        return [self.read() for _ in commands]
-
-    def ask(self, *words: object) -> Any:
-        """Sends a command that must succeed."""
-        [reply] = self.pipeline([words])
-        assert not isinstance(reply, Refusal), f"{words}: {reply}"
-        return reply
-
-    def read(self) -> Any:
-        line = self.replies.readline().decode("latin-1")
-        kind, rest = line[:1], line[1:-2]
-        if not line:
-            raise ConnectionError("the server has closed the connection")
-        if kind in "$*" and rest == "-1":
-            return None
-        if kind == "$":
-            return self.replies.read(int(rest) + 2)[:-2].decode("latin-1")
-        if kind == "*":
-            return [self.read() for _ in range(int(rest))]
-        return {"-": Refusal, "+": str, ":": int}[kind](rest)
-
-
-def reply_of(port: int, *words: object) -> Any:
-    with Client(port) as client:
-        return client.pipeline([words])[0]
 
 
 def fields(flat: list[Any]) -> dict[Any, Any]:

@@ -10,9 +10,10 @@ import install
 import references
 from testbed import Testbed, kill_a_leader, redis_port, split_a_shard
 from catalog import APPS, Workspace
-from contents import Client, Contents, Refusal, await_equal, contents, reply_of
+from contents import Contents, await_equal, contents
+from launcher import HOST, MASTER_NAME, Cluster, Server, await_condition
 from queues import Queue
-from servers import HOST, MASTER_NAME, Cluster, ask, await_condition
+from resp import Client, Refusal, ask, reply_of
 from writers import Writer, random_commands
 
 LIBRARY = "#!lua name=moved\nredis.register_function('answer', function() return 42 end)"
@@ -78,7 +79,7 @@ def move_back(bed: Testbed, ours: Cluster) -> None:
         print(f"{name}: {keys} equal keys")
 
 
-def restart(server: references.Server) -> None:
+def restart(server: Server) -> None:
     server.kill()
     server.start()
 
@@ -96,10 +97,10 @@ def sentinel(bed: Testbed) -> None:
     bed.enter_context(references.sentinels(bed.reference, bed.folder, ports, first.port, *timers))
 
     def masters() -> list[int]:
-        return [int(ask(ports[0], f"SENTINEL GET-MASTER-ADDR-BY-NAME {MASTER_NAME}")[1])]
+        return [int(ask(ports[0], "SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)[1])]
 
     def fail_over() -> None:
-        await_condition("a replica", lambda: all("'master-link-status', 'ok'" in str(ask(it, f"SENTINEL REPLICAS {MASTER_NAME}")) for it in ports))
+        await_condition("a replica", lambda: all("'master-link-status', 'ok'" in str(ask(it, "SENTINEL", "REPLICAS", MASTER_NAME)) for it in ports))
         [old] = masters()
         servers[old].kill()
         await_condition("another master", lambda: masters() != [old])

@@ -7,9 +7,9 @@ import time
 from pathlib import Path
 
 from testbed import Testbed, redis_port
-from contents import Client, reply_of
 from from_redis import url
-from servers import await_condition
+from launcher import await_condition
+from resp import Client, reply_of
 from streams import await_mark
 
 REQUESTS = 300_000

@@ -7,9 +7,10 @@ import subprocess
 import time
 from pathlib import Path
 
-from testbed import Testbed, Tool, kill_a_leader, redis_port, split_a_shard, urls
-from contents import Client, await_equal, contents, reply_of
-from servers import HOST, Cluster, await_condition, await_port
+from testbed import Testbed, Tool, kill_a_leader, redis_port, split_a_shard
+from contents import await_equal, contents
+from launcher import HOST, Cluster, await_condition, await_port
+from resp import Client, reply_of
 from writers import ACCOUNTS, BALANCE, Writer, random_commands, transfer
 
 
@@ -37,7 +38,7 @@ def bank(bed: Testbed) -> None:
     """The total holds at every mark, and on a standby that is promoted after its source was lost under load."""
     ours, standby, archive, total = bed.cluster(3, 3), bed.cluster(1, 2), bed.folder / "archive", BALANCE * len(ACCOUNTS)
     assert reply_of(redis_port(ours), "MSET", *(word for name in ACCOUNTS for word in (name, BALANCE))) == "OK"
-    streams = [bed.start(ours, "stream", "--to", str(archive)), bed.start(ours, "stream", "--to", urls(standby), "--every", "500ms")]
+    streams = [bed.start(ours, "stream", "--to", str(archive)), bed.start(ours, "stream", "--to", standby.endpoints(), "--every", "500ms")]
     writer = Writer(bed.rng, lambda: ours.all_ports("redis"), transfer)
 
     def restart_standby() -> None:
@@ -77,7 +78,7 @@ def bank(bed: Testbed) -> None:
 def all_types(bed: Testbed) -> None:
     """Random commands arrive in a standby and in a restore, and so does a mark that takes many batches."""
     ours, standby, restored, archive = bed.cluster(1, 3), bed.cluster(1, 2), bed.cluster(1, 1), bed.folder / "archive"
-    streams = [bed.start(ours, "stream", "--to", to, "--every", "200ms") for to in (str(archive), urls(standby))]
+    streams = [bed.start(ours, "stream", "--to", to, "--every", "200ms") for to in (str(archive), standby.endpoints())]
     with Writer(bed.rng, lambda: [redis_port(ours)], random_commands).running():
         for _ in range(bed.rounds):
             await_mark(archive, streams[0])

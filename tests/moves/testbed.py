@@ -3,7 +3,6 @@
 import argparse
 import contextlib
 import itertools
-import json
 import os
 import random
 import socket
@@ -13,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import references
-from servers import HOST, Cluster
+from launcher import HOST, Cluster, Server
 
 
 class Tool:
@@ -56,17 +55,16 @@ class Testbed(contextlib.ExitStack):
 
     def cluster(self, nodes: int, shards: int | str, **settings: str) -> Cluster:
         port = next(self.ports)
-        (self.folder / f"cluster-{port}").mkdir()
         cluster = Cluster(self.binary, self.folder / f"cluster-{port}", port, nodes, shards)
         cluster.settings |= {f"STEADFAST_{name.upper()}": value for name, value in settings.items()}
         return self.enter_context(cluster)
 
-    def redis(self, *settings: str) -> references.Server:
+    def redis(self, *settings: str) -> Server:
         defaults = ['save ""', "repl-diskless-sync-delay 0", "repl-backlog-size 64mb"]
         return self.enter_context(references.redis(self.reference, self.folder, next(self.ports), *defaults, *settings))
 
     def start(self, cluster: Cluster, *words: str) -> Tool:
-        return self.start_program(words[0], str(self.binary), f"--endpoint={urls(cluster)}", *words)
+        return self.start_program(words[0], *cluster.command(*words))
 
     def start_program(self, name: str, *command: str) -> Tool:
         tool = Tool(list(command), self.environment, self.folder / f"{name}-{next(self.logs)}.log")
@@ -75,7 +73,7 @@ class Testbed(contextlib.ExitStack):
 
     def expect(self, cluster: Cluster, words: list[str], code: int = 0, says: str = "") -> str:
         """Runs a command to its end, and returns all that it has printed."""
-        command = [str(self.binary), f"--endpoint={urls(cluster)}", *words]
+        command = cluster.command(*words)
         done = subprocess.run(command, env=self.environment, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, text=True, timeout=120)
         assert done.returncode == code and says in done.stdout, f"steadfast {' '.join(words)}: {done.returncode}\n{done.stdout}"
@@ -106,10 +104,6 @@ class Testbed(contextlib.ExitStack):
         return listener.getsockname()[1]
 
 
-def urls(cluster: Cluster) -> str:
-    return ",".join(f"http://{HOST}:{port}" for port in cluster.all_ports("http"))
-
-
 def redis_port(cluster: Cluster) -> int:
     """That of the node which is never killed."""
     return cluster.ports(1)["redis"]
@@ -125,5 +119,5 @@ def kill_a_leader(cluster: Cluster, rng: random.Random) -> None:
 
 
 def split_a_shard(cluster: Cluster) -> None:
-    oldest = next(it for it in json.loads(cluster.cli("cluster", "status"))["shards"] if it["slots"])
+    oldest = cluster.data_shards()[0]
     cluster.cli("shard", "split", str(oldest["id"]), "--yes", "--wait")

@@ -7,9 +7,9 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
-from contents import Client
+from launcher import await_condition
 from redis_grammar import GRAMMAR, RECENT_GRAMMAR, draw_command
-from servers import await_condition
+from resp import Client
 
 # What a master rewrites before it sends it on, and what shows a change that is applied twice.
 REWRITTEN = """

@@ -6,7 +6,8 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from servers import HOST, MASTER_NAME, ask, await_condition, await_port, call, require_free
+from launcher import HOST, MASTER_NAME, Server, await_condition
+from resp import ask
 
 SLOTS = 16384
 
@@ -15,33 +16,9 @@ def name(program: str) -> str:
     return re.sub(r"(?s) server v=(\S+).*", r" \1", subprocess.check_output([program, "--version"], text=True)).strip()
 
 
-class Server:
-    """A process that listens on a port, and can be killed and started again."""
-
-    def __init__(self, command: list[str | Path], port: int, log: Path):
-        self.command, self.port, self.log = command, port, log
-
-    def __enter__(self) -> "Server":
-        self.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.kill()
-
-    def start(self) -> None:
-        require_free(self.port)
-        with open(self.log, "a") as log:
-            self.process = subprocess.Popen(self.command, cwd=self.log.parent, stdout=log, stderr=log)
-        await_port(self.port, self.process, self.log)
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-
 def memcached(folder: Path, port: int) -> Server:
     # Only root needs to name a user.
-    return Server(["memcached", "--listen", HOST, "--port", str(port), "--udp-port", "0", "--user", "root"], port,
+    return Server(["memcached", "--listen", HOST, "--port", str(port), "--udp-port", "0", "--user", "root"], [port],
                   folder / "memcached.log")
 
 
@@ -49,8 +26,8 @@ def redis(program: str, folder: Path, port: int, *settings: str) -> Server:
     """Its settings are in a file, because Sentinel records there what the server has become."""
     home = folder / f"redis-{port}"
     home.mkdir()
-    (home / "redis.conf").write_text("\n".join([f"bind {HOST}", f"port {port}", *settings, ""]))
-    return Server([program, home / "redis.conf"], port, home / "redis.log")
+    (home / "redis.conf").write_text("\n".join([f"bind {HOST}", f"port {port}", f'dir "{home}"', *settings, ""]))
+    return Server([program, home / "redis.conf"], [port], home / "redis.log")
 
 
 @contextlib.contextmanager
@@ -62,7 +39,7 @@ def sentinels(program: str, folder: Path, ports: list[int], master_port: int, *s
         for server in servers:
             server.command.append("--sentinel")
             stack.enter_context(server)
-        await_condition("the Sentinels to meet", lambda: all(len(ask(it, f"SENTINEL SENTINELS {MASTER_NAME}")) == 2 for it in ports))
+        await_condition("the Sentinels to meet", lambda: all(len(ask(it, "SENTINEL", "SENTINELS", MASTER_NAME)) == 2 for it in ports))
         yield servers
 
 
@@ -74,8 +51,8 @@ def redis_masters(program: str, folder: Path, first_port: int, *settings: str) -
     with contextlib.ExitStack() as stack:
         for i, port in enumerate(ports):
             stack.enter_context(servers[i])
-            call(port, f"CLUSTER ADDSLOTSRANGE {SLOTS * i // 3} {SLOTS * (i + 1) // 3 - 1}")
+            ask(port, "CLUSTER", "ADDSLOTSRANGE", SLOTS * i // 3, SLOTS * (i + 1) // 3 - 1)
             for earlier in ports[:i]:
-                call(port, f"CLUSTER MEET {HOST} {earlier} {earlier + 3}")
-        await_condition("Redis Cluster to form", lambda: all("cluster_state:ok" in ask(it, "CLUSTER INFO") for it in ports))
+                ask(port, "CLUSTER", "MEET", HOST, earlier, earlier + 3)
+        await_condition("Redis Cluster to form", lambda: all("cluster_state:ok" in ask(it, "CLUSTER", "INFO") for it in ports))
         yield servers
