@@ -13,13 +13,20 @@ shift
 rate=${RATE:-700000}
 round_trip=${ROUND_TRIP:-100}
 seconds=${TIME_S:-10}
-. "$(dirname "$0")/lib/nodes.sh"
-need ip vde_switch wirefilter wrk python3
+binary=$(realpath "${1:-target/release/steadfast}")
+for tool in "$binary" curl ip vde_switch wirefilter wrk python3; do
+    command -v "$tool" >/dev/null || { echo "$tool is missing: see the head of $0" >&2; exit 2; }
+done
+work=$(mktemp -d)
+pids=()
 
 hub=steadfast-hub
 space() { echo "steadfast-$1"; }
 clean() {
-    stop
+    # After a failure, some processes have ended, and some namespaces were never made.
+    kill "${pids[@]}" 2>/dev/null || true
+    wait
+    rm -rf "$work"
     for name in $hub $(space 1) $(space 2) $(space 3); do ip netns delete "$name" 2>/dev/null || true; done
 }
 trap clean EXIT
@@ -64,10 +71,12 @@ PY
 }
 
 # --- the nodes ---------------------------------------------------------------------------------
+# The launcher of tests/drivers reaches only nodes on its own loopback.
 http() { echo "10.77.0.$1:7301"; }
 peer() { echo "10.77.0.$1:7401"; }
 at() { local node=$1; shift; ip netns exec "$(space "$node")" "$@"; }
-export STEADFAST_LOG_MEMORY_BYTES_MAX=8MiB STEADFAST_ENDPOINTS=http://$(http 1)
+STEADFAST_ENDPOINTS=http://$(http 1)
+export STEADFAST_ENDPOINTS STEADFAST_LOG_MEMORY_BYTES_MAX=8MiB
 for node in 1 2 3; do
     ip netns exec "$(space $node)" "$binary" start --insecure --data "$work/$node" --http "$(http $node)" --peer "$(peer $node)" \
         2>"$work/$node.log" &
