@@ -9,13 +9,13 @@ use steadfast_client::api::diagnostics::{
     Diagnostics, DiskFacts, FileFacts, MachineFacts, MemoryFacts, PeerRoundTrip, SyncLatency, TimerSettings,
 };
 use steadfast_client::api::units::duration_to_ms;
+use steadfast_config::ValidatedConfig;
 use steadfast_service::Node;
 use steadfast_service::status::diagnostics::MeasuredRoundTrip;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_sys::clock::{Clock, SystemClock};
 use steadfast_sys::runtime::spawn_blocking;
 
-use crate::config::ValidatedConfig;
 use crate::{memory, sys};
 
 /// The part of a node's settings that its diagnostics report needs.

@@ -1,12 +1,11 @@
-//! The process of a node: its settings, its ports, and the protocols that they speak.
+//! The process of a node: its ports, and the protocols that they speak.
 //!
 //! ```text
-//!   config -> process -> listener -> http, resp, memcached -> steadfast_service
+//!   process -> listener -> http, resp, memcached -> steadfast_service
 //! ```
 
 mod access;
 pub mod allocator;
-pub mod config;
 pub mod dev_link;
 mod diagnostics;
 mod directory;

@@ -1,8 +1,4 @@
-//! How `memory_limit`, the memory of the whole process, is divided (decision 34).
-//!
-//! ```text
-//!   | base | clients | log | data: four fifths of the rest | snapshots, the allocator |
-//! ```
+//! The budgets of a node's clients, and the watch over the memory of its process.
 //!
 //! The default limit comes from the cgroups of the process: its container's or its service's.
 
@@ -15,6 +11,9 @@ use std::time::Duration;
 use steadfast_client::api::units::format_size;
 use steadfast_codec::limits;
 use steadfast_codec::limits::OVERSHOOT_DIVISOR;
+use steadfast_config::memory::{
+    BASE_BYTES, CLIENTS_BYTES_MAX, available_data_bytes, bytes_for_clients, client_budget_bytes,
+};
 use steadfast_raft::node::NodeTuning;
 use steadfast_service::Node;
 use steadfast_service::events::pubsub::PubSubMemoryBudget;
@@ -25,14 +24,6 @@ use tokio::sync::Semaphore;
 use crate::allocator;
 use crate::sys::resident_bytes;
 
-/// Memory set aside for the program, the history for watches, and the buffers of snapshots.
-const BASE_BYTES: u64 = 96 << 20;
-/// The limits on connections and their requests add up to 1/N of the memory limit. Half as much is set aside for them,
-/// since few connections hold what they may.
-const CLIENTS_DIVISOR: u64 = 4;
-const CLIENTS_BYTES_MAX: u64 = 1 << 30;
-/// What the smallest pools for large requests and replies hold together.
-const CLIENTS_BYTES_MIN: u64 = 96 << 20;
 /// Estimated memory per connection, without large requests.
 const CONNECTION_BYTES: u64 = 64 << 10;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
@@ -54,9 +45,6 @@ const OVERFLOWS_MAX: usize = 8;
 /// Subscriptions, and unread messages, get at most 1/N of the memory limit.
 const SUBSCRIPTIONS_DIVISOR: u64 = 16;
 const MESSAGES_DIVISOR: u64 = 8;
-/// Of the memory limit that is left for data, 1/N is kept for the allocator's waste, what snapshots retain, sessions
-/// and the replies kept for idempotency keys. Writes slow down if that runs out.
-const SLACK_DIVISOR: u64 = 5;
 /// Within the last 1/N of the memory limit, freed pages are released every `RELEASE_INTERVAL`.
 const RELEASE_DIVISOR: u64 = 4;
 /// What the shards leave free for requests and replies that are on their way, which do not wait for the process to shrink.
@@ -66,8 +54,6 @@ const ARRIVING_BYTES: u64 = 40 << 20;
 const PROMPT_RELEASE_BYTES: u64 = 384 << 20;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// Stored data gets at least 1/N of the memory limit, even if the memory set aside for other uses leaves less.
-const DATA_MIN_DIVISOR: u64 = 8;
 
 /// What clients may take of a node's memory. Clones share it.
 #[derive(Clone, Debug)]
@@ -111,7 +97,7 @@ impl ClientMemoryPools {
         // Two pools get two shares each, as far as the other four leave room.
         let two_shares = limit_bytes
             .zip(share)
-            .map(|(limit, share)| (2 * share).min((clients_part_bytes(limit) - 4 * budget_bytes(share) as u64) / 2));
+            .map(|(limit, share)| (2 * share).min((bytes_for_clients(limit) - 4 * budget_bytes(share) as u64) / 2));
         let replies = two_shares.unwrap_or(REPLIES_BYTES_MAX);
         let values = share.unwrap_or(CLIENTS_BYTES_MAX);
         Self {
@@ -186,25 +172,6 @@ impl ClientMemoryBudget {
 /// Returns the size of a budget of about `bytes`: whole permits, and room for two requests at least.
 fn budget_bytes(bytes: u64) -> usize {
     usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("2 GiB at most") / PERMIT_BYTES * PERMIT_BYTES
-}
-
-fn client_budget_bytes(limit_bytes: u64) -> u64 {
-    CLIENTS_BYTES_MAX.min(limit_bytes / CLIENTS_DIVISOR)
-}
-
-/// Returns the part of the limit that is set aside for clients.
-fn clients_part_bytes(limit_bytes: u64) -> u64 {
-    client_budget_bytes(limit_bytes / 2).max(CLIENTS_BYTES_MIN)
-}
-
-fn available_data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
-    let rest_bytes = limit_bytes.saturating_sub(BASE_BYTES + clients_part_bytes(limit_bytes)).saturating_sub(log_bytes);
-    // At the smallest limits, the least share of the data takes the slack.
-    (rest_bytes - rest_bytes / SLACK_DIVISOR).max(rest_bytes.min(limit_bytes / DATA_MIN_DIVISOR))
-}
-
-pub(crate) fn default_memory_max(limit_bytes: u64, log_bytes: u64) -> u64 {
-    available_data_bytes(limit_bytes, log_bytes).max(limit_bytes / DATA_MIN_DIVISOR)
 }
 
 /// Explains why the settings cannot keep a node within a limit, if so.
@@ -302,6 +269,8 @@ fn lowest_cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use steadfast_config::memory::default_memory_max;
+
     use super::*;
 
     #[test]
@@ -340,7 +309,7 @@ mod tests {
     fn budgets_of_requests_add_up_to_the_clients_part() {
         for limit_bytes in (256..70_000).step_by(64).map(|mib: u64| mib << 20) {
             let bytes = ClientMemoryPools::new(Some(limit_bytes)).requests_bytes_max();
-            assert!(bytes <= clients_part_bytes(limit_bytes), "{bytes} of {limit_bytes}");
+            assert!(bytes <= bytes_for_clients(limit_bytes), "{bytes} of {limit_bytes}");
         }
     }
 

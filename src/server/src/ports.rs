@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use steadfast_client::api::activity::ClientProtocol;
+use steadfast_config::{PipelineOrder, ValidatedConfig};
 use steadfast_io::transport::exchange::ClientPorts;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::Node;
 
 use crate::access::Authenticator;
-use crate::config::{PipelineOrder, ValidatedConfig};
 use crate::diagnostics::DiagnosticsSource;
 use crate::http::{AllowedHosts, FILES_WANTED, HttpSharedState};
 use crate::listener::CONNECTIONS_MAX;

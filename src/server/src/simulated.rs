@@ -4,13 +4,13 @@ use std::io::{self};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use steadfast_config::{ServerFlags, ValidatedConfig};
 use steadfast_raft::node::{Formation, NodeTuning};
 use steadfast_service::Node;
 use steadfast_sys::net::{PeerAddress, PeerNetwork};
 
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
-use crate::config::{ServerFlags, ValidatedConfig};
 pub use crate::http::in_memory::HttpTestConnection;
 use crate::listener::{ClientListener, ClientProtocolServer};
 use crate::ports::{PortResources, PortStates};

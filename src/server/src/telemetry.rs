@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
+use steadfast_config::logging::{LOG_FILTER_ENV, LogFormat};
 use steadfast_raft::replica::NOISY_LOG_TARGET;
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
@@ -24,20 +25,10 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-/// The environment variable with the log filter, in tracing's syntax: `info,openraft=debug`.
-pub(crate) const ENV: &str = "STEADFAST_LOG";
 /// Maximum lines that wait to be written. More are left out, and counted.
 const LINES_MAX: usize = 4_096;
 /// How long logging an error may block until it is written.
 const WRITE_WAIT: Duration = Duration::from_millis(500);
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LogFormat {
-    #[default]
-    Text,
-    /// One object per line.
-    Json,
-}
 
 /// Starts logging: info for a node, which has a format, and warnings for a command. Keep the result until exit, when it
 /// flushes the last lines.
@@ -51,7 +42,7 @@ pub fn init(node: Option<LogFormat>, verbose: u8, no_color: bool) -> Option<LogF
         (_, 1) => "info,openraft=error,steadfast=debug,steadfast_raft=debug,steadfast_cli=debug",
         (_, _) => "trace",
     };
-    let filter = match std::env::var(ENV) {
+    let filter = match std::env::var(LOG_FILTER_ENV) {
         Ok(typed) if verbose == 0 => EnvFilter::new(filter_directives(&typed, default)),
         Ok(_) | Err(_) => EnvFilter::new(default),
     };

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use steadfast_config::read_token_file;
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_sys::runtime::spawn_blocking;
 use tokio::time::sleep;
-
-use crate::config::read_token_file;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -45,7 +45,7 @@ enum ClassifiedRedisCommand {
     Batched(RedisCall),
     /// The call runs alone, blocking if necessary.
     Blocking(RedisCall, BlockingSpec),
-    /// The command runs in parts.
+    /// The command runs as one subcall for each slot.
     Split(CrossSlotSplitCommand),
     /// The command does not run.
     Refused(Failure),

@@ -19,6 +19,7 @@ use futures_util::future::join_all;
 use smallvec::{SmallVec, smallvec};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
+use steadfast_config::PipelineOrder;
 use steadfast_raft::node::api::RequestError;
 use steadfast_service::commands::placement::CallPlacement;
 use steadfast_service::keys::large_replies::MgetItem;
@@ -40,7 +41,6 @@ use super::reply::{ReplyBuffer, RespVersion};
 use super::round::RoundPlanner;
 use super::split::{CrossSlotReplyMerge, CrossSlotSplitCommand};
 use super::wire::BufferedRedisConnection;
-use crate::config::PipelineOrder;
 use crate::listener::{MemoryReservation, SMALL_BYTES};
 
 /// The fraction of its timeout that a pipeline spends on finding out which shards can still serve.

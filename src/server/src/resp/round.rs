@@ -7,10 +7,10 @@
 //! ```
 
 use steadfast_codec::limits;
+use steadfast_config::PipelineOrder;
 use steadfast_service::commands::placement::CallPlacement;
 
 use super::batch::PipelinedCall;
-use crate::config::PipelineOrder;
 
 /// Writes that change shards at most this often go to one shard after another: a commit across shards takes three
 /// entries in a row too, and pauses its shards.

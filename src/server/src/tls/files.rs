@@ -15,11 +15,11 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 use steadfast_client::tls::{provider, without_byte_order_marks};
+use steadfast_config::{ConfigError, TlsSettings};
 use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::chain::{chain_expiry_s, has_host_names, is_ca, is_version_1, put_own_certificate_first};
 use super::verifier::PeerCertVerifier;
-use crate::config::{ConfigError, TlsSettings};
 
 const VERSION_1: &str = "it is of X.509 version 1, which has no host names; sign it again with them, as with `openssl x509 -req \
                          -extfile <(echo subjectAltName=DNS:HOST)`, or use `steadfast certs HOST`";

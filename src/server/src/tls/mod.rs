@@ -18,13 +18,12 @@ use std::time::Duration;
 use files::{DAY_S, TlsConfigs, TlsFileContents};
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
+use steadfast_config::{ConfigError, TlsSettings};
 use steadfast_sys::net::MovableSocket;
 use steadfast_sys::runtime::{spawn, spawn_blocking};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
-
-use crate::config::{ConfigError, TlsSettings};
 
 mod chain;
 mod files;

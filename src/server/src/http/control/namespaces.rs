@@ -6,13 +6,13 @@ use axum::response::Response;
 use steadfast_client::api::namespace::{NamespaceRequest, NamespaceView, NamespacesView};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::{CollectMap, limits};
+use steadfast_config::ByteSizeSetting;
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::eviction::UnknownPolicyError;
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceError, NamespaceTable};
 
 use super::setting;
 use super::users::names_from_path;
-use crate::config::ByteSizeSetting;
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::auth::with_audit_detail;
 use crate::http::kv;

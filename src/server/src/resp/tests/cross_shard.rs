@@ -6,11 +6,11 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use steadfast_config::RedisTimeout;
 
 use super::{RespTestClient, encode_command, with_node, with_port};
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
-use crate::config::RedisTimeout;
 use crate::memory::ClientMemoryPools;
 use crate::resp::RedisPortSettings;
 use crate::resp::port::RedisPortState;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits::{RequestLimits, ScriptLimits};
+use steadfast_config::RedisTimeout;
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::api::BootstrapRequest;
 use steadfast_raft::node::{NodeConfig, NodeTuning};
@@ -20,7 +21,6 @@ use super::port::RedisPortState;
 use super::{RedisPortSettings, connection};
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
-use crate::config::RedisTimeout;
 use crate::memory::ClientMemoryPools;
 
 mod access;

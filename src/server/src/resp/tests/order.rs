@@ -2,11 +2,11 @@
 
 use futures_util::future::join_all;
 use steadfast_codec::types::{ShardId, Slot};
+use steadfast_config::PipelineOrder;
 use tokio::time::sleep;
 
 use super::nodes::{RedisTestNodes, with_nodes};
 use super::*;
-use crate::config::PipelineOrder;
 
 /// Returns a key of each of the six shards.
 pub(super) fn key_of_each_shard(node: &Node) -> [String; 6] {

@@ -11,15 +11,15 @@
 
 use std::ffi::OsString;
 
-pub(crate) use self::check::read_token_file;
-pub(crate) use self::derived::{PipelineOrder, RedisTimeout, TlsSettings};
+pub use self::check::read_token_file;
+pub use self::derived::{PipelineOrder, RedisTimeout, TlsSettings};
 pub use self::error::ConfigError;
 pub use self::keys::unknown_variable_warnings;
 pub use self::layer::{HELP, ServerFlags};
 pub use self::settings::ValidatedConfig;
 use self::settings::{ConfigLayer, Sources};
-pub(crate) use self::values::ByteSizeSetting;
-use crate::telemetry::LogFormat;
+pub use self::values::ByteSizeSetting;
+use crate::logging::LogFormat;
 
 mod check;
 mod derived;
@@ -27,6 +27,8 @@ mod effective;
 mod error;
 mod keys;
 mod layer;
+pub mod logging;
+pub mod memory;
 mod settings;
 mod values;
 
@@ -34,7 +36,7 @@ impl ValidatedConfig {
     /// Puts the settings together and checks them.
     ///
     /// `environment` holds the process's variables, `container_bytes` its cgroup memory limit.
-    pub(crate) fn load(
+    pub fn load(
         flags: ServerFlags,
         environment: impl Iterator<Item = (OsString, OsString)>,
         container_bytes: Option<u64>,

@@ -8,7 +8,7 @@ const ENV_PREFIX: &str = "STEADFAST_";
 pub(super) const CONFIG_ENV: &str = "STEADFAST_CONFIG";
 /// Environment variables that are no settings of a node, but that other parts of the program read.
 const OTHER_VARIABLES: [&str; 5] = [
-    crate::telemetry::ENV,
+    crate::logging::LOG_FILTER_ENV,
     "STEADFAST_ENDPOINTS",
     steadfast_client::tls::CA_ENV,
     steadfast_client::tls::CERT_ENV,
@@ -71,7 +71,7 @@ mod tests {
     use steadfast_testkit::reference::assert_doc_table_matches;
 
     use super::*;
-    use crate::config::{ConfigLayer, HELP};
+    use crate::{ConfigLayer, HELP};
 
     fn has_flag(setting: &SettingSpec) -> bool {
         let command = ConfigLayer::augment_args(clap::Command::new("start"));
@@ -95,7 +95,7 @@ mod tests {
             [format!("`{name}`{flag}<br>`{variable}`"), unit.into(), default.into(), meaning.into()]
         };
         assert_doc_table_matches("settings.md", "Node settings", SETTINGS.iter().map(row));
-        let document = include_str!("../../../../docs/reference/settings.md");
+        let document = include_str!("../../../docs/reference/settings.md");
         for variable in OTHER_VARIABLES.iter().chain([&CONFIG_ENV]) {
             let row = format!("\n| `{variable}` | ");
             assert!(document.contains(&row), "docs/reference/settings.md lacks {variable}");
@@ -105,9 +105,9 @@ mod tests {
     #[test]
     fn deploy_files_name_existing_variables_and_version() {
         let files = [
-            include_str!("../../../../deploy/Dockerfile"),
-            include_str!("../../../../deploy/compose.yaml"),
-            include_str!("../../../../deploy/kubernetes.yaml"),
+            include_str!("../../../deploy/Dockerfile"),
+            include_str!("../../../deploy/compose.yaml"),
+            include_str!("../../../deploy/kubernetes.yaml"),
         ];
         for file in files {
             let words = file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -117,8 +117,8 @@ mod tests {
             assert_eq!(unknown_variable_warnings(variables, true), [""; 0]);
             assert!(file.contains(concat!("steadfast:", env!("CARGO_PKG_VERSION"))));
         }
-        toml::from_str::<ConfigLayer>(include_str!("../../../../deploy/steadfast.toml")).expect("good settings");
-        let all = include_str!("../../../../deploy/steadfast.toml").replace("\n#", "\n");
+        toml::from_str::<ConfigLayer>(include_str!("../../../deploy/steadfast.toml")).expect("good settings");
+        let all = include_str!("../../../deploy/steadfast.toml").replace("\n#", "\n");
         let settings = all.lines().filter(|line| line.contains(" = ")).collect::<Vec<_>>().join("\n");
         toml::from_str::<ConfigLayer>(&settings).expect("good settings once they are no remarks");
     }

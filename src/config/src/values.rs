@@ -9,15 +9,15 @@ use steadfast_client::api::units::parse_size;
 
 /// A number of bytes, as [`parse_size`] reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ByteSizeSetting(pub(crate) u64);
+pub struct ByteSizeSetting(pub u64);
 
 /// A whole number, such as of milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct IntegerSetting(pub(crate) u64);
+pub struct IntegerSetting(pub u64);
 
 /// A boolean, in any usual spelling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Switch(pub(crate) bool);
+pub(crate) struct Switch(pub bool);
 
 impl FromStr for Switch {
     type Err = String;

@@ -13,7 +13,7 @@ use steadfast_sys::net::PeerAddress;
 
 use super::error::ConfigError;
 use super::values::{IntegerSetting, Switch};
-use crate::telemetry::LogFormat;
+use crate::logging::LogFormat;
 
 /// Maximum threads. Each uses a few of the node's reserved file descriptors.
 const THREADS_MAX: usize = 64;
@@ -39,9 +39,9 @@ pub(super) struct Bounded {
 
 /// The cluster token, required of clients and peers, and the file that it was read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TokenFile {
-    pub(crate) path: PathBuf,
-    pub(crate) token: ClusterToken,
+pub struct TokenFile {
+    pub path: PathBuf,
+    pub token: ClusterToken,
 }
 
 impl<T> Given<T> {
@@ -110,10 +110,10 @@ impl Given<PathBuf> {
 
 /// The threads for shards and connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ThreadCount {
-    pub(crate) max: NonZeroUsize,
+pub struct ThreadCount {
+    pub max: NonZeroUsize,
     /// Whether only as many get work as the load needs. Otherwise all do.
-    pub(crate) follows_load: bool,
+    pub follows_load: bool,
 }
 
 impl Given<IntegerSetting> {
@@ -238,7 +238,7 @@ impl Given<Vec<String>> {
     }
 }
 
-pub(crate) fn read_token_file(path: &Path) -> Result<ClusterToken, ConfigError> {
+pub fn read_token_file(path: &Path) -> Result<ClusterToken, ConfigError> {
     let refuse = |why: String| ConfigError::InvalidValue {
         key: "token_file",
         value: path.display().to_string(),

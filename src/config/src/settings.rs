@@ -14,8 +14,8 @@ use super::check::{Given, ThreadCount, TokenFile, read_token_file};
 use super::effective::EffectiveValue;
 use super::error::ConfigError;
 use super::values::{ByteSizeSetting, IntegerSetting, Switch, deserialize_list};
+use crate::logging::LogFormat;
 use crate::memory::default_memory_max;
-use crate::telemetry::LogFormat;
 
 const MIB: u64 = 1 << 20;
 /// Lowest `request_bytes_max`: what release 0.2 took for a command on many keys.
@@ -61,7 +61,7 @@ macro_rules! settings {
         /// The settings in effect.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct ValidatedConfig {
-            $(pub(crate) $name: $effective,)*
+            $(pub $name: $effective,)*
         }
 
         /// All settings, in the order in which they are documented and checked.

@@ -41,7 +41,7 @@ SIGTERM transfers leadership and stops the node within 8 seconds; a second one s
 pub struct ServerFlags {
     /// Read settings from this TOML file
     #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
+    pub config: Option<PathBuf>,
     /// Exit when this parent process exits
     #[arg(long, value_name = "PID", hide = true)]
     pub parent: Option<i32>,

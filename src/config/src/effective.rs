@@ -7,7 +7,7 @@ use std::time::Duration;
 use steadfast_sys::net::PeerAddress;
 
 use super::check::{ThreadCount, TokenFile};
-use crate::telemetry::LogFormat;
+use crate::logging::LogFormat;
 
 pub(super) trait EffectiveValue {
     /// Returns the setting's value as text, which is empty if the setting is unset.

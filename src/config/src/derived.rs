@@ -13,7 +13,7 @@ use super::settings::ValidatedConfig;
 
 /// In which order a connection's commands take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PipelineOrder {
+pub enum PipelineOrder {
     /// Commands take effect in the order in which they were sent.
     Connection,
     /// Commands take effect as they were sent within each shard, and in any order across shards.
@@ -22,10 +22,10 @@ pub(crate) enum PipelineOrder {
 
 /// How long a Redis command waits for its shard, and what its client sees then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RedisTimeout {
-    pub(crate) duration: Duration,
+pub struct RedisTimeout {
+    pub duration: Duration,
     /// Job queues reconnect after a lost connection, but exit on an error that they do not know.
-    pub(crate) closes_connection: bool,
+    pub closes_connection: bool,
 }
 
 impl Default for RedisTimeout {
@@ -36,18 +36,18 @@ impl Default for RedisTimeout {
 
 /// How a node speaks TLS. All files are in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TlsSettings {
-    pub(crate) cert: PathBuf,
-    pub(crate) key: PathBuf,
-    pub(crate) ca: PathBuf,
+pub struct TlsSettings {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    pub ca: PathBuf,
     /// Whether clients must present a certificate.
-    pub(crate) requires_client_certs: bool,
+    pub requires_client_certs: bool,
     /// Whether plaintext connections are also accepted.
-    pub(crate) optional: bool,
+    pub optional: bool,
 }
 
 impl ValidatedConfig {
-    pub(crate) fn tuning(&self) -> NodeTuning {
+    pub fn tuning(&self) -> NodeTuning {
         let Self { value_bytes_max, request_bytes_max, command_args_max, transaction_commands_max, .. } = *self;
         NodeTuning {
             heartbeat: self.heartbeat_ms,
@@ -77,15 +77,15 @@ impl ValidatedConfig {
         }
     }
 
-    pub(crate) fn formation(&self) -> Option<Formation> {
+    pub fn formation(&self) -> Option<Formation> {
         self.cluster_size.map(|size| Formation { size, shards: self.cluster_shards })
     }
 
-    pub(crate) fn redis_timeout(&self) -> RedisTimeout {
+    pub fn redis_timeout(&self) -> RedisTimeout {
         RedisTimeout { duration: self.redis_timeout_ms, closes_connection: self.redis_close_on_timeout }
     }
 
-    pub(crate) fn tls(&self) -> Option<TlsSettings> {
+    pub fn tls(&self) -> Option<TlsSettings> {
         Some(TlsSettings {
             cert: self.tls_cert.clone()?,
             key: self.tls_key.clone()?,
@@ -96,13 +96,13 @@ impl ValidatedConfig {
     }
 
     /// Returns the settings by name, for diagnostics. `insecure` is left out: diagnostics give only its effect.
-    pub(crate) fn effective_settings(&self) -> BTreeMap<String, String> {
+    pub fn effective_settings(&self) -> BTreeMap<String, String> {
         let values = self.values().into_iter().filter(|(name, _)| *name != "insecure");
         values.map(|(name, value)| (name.to_owned(), value)).collect_map()
     }
 
     /// Returns the names under which web pages may use this node: those that it advertises, and `allowed_hosts`.
-    pub(crate) fn host_names(&self) -> Vec<String> {
+    pub fn host_names(&self) -> Vec<String> {
         let advertised = [&self.advertise_http, &self.advertise_peer].into_iter().chain(&self.advertise_redis);
         let advertised = advertised.filter_map(|address| address.0.rsplit_once(':'));
         let advertised = advertised.map(|(host, _)| host.trim_end_matches('.').to_ascii_lowercase());
@@ -110,12 +110,12 @@ impl ValidatedConfig {
     }
 
     /// Returns the URL scheme advertised to clients. While TLS is optional, some may not trust the CA yet.
-    pub(crate) fn scheme(&self) -> &'static str {
+    pub fn scheme(&self) -> &'static str {
         if self.tls().is_some_and(|tls| !tls.optional) { "https" } else { "http" }
     }
 
     /// Whether other machines get full access without a credential, which only `insecure` allows.
-    pub(crate) fn is_unauthenticated(&self) -> bool {
+    pub fn is_unauthenticated(&self) -> bool {
         let is_exposed = |address: SocketAddr| !address.ip().to_canonical().is_loopback();
         let strict_tls = self.tls().filter(|tls| !tls.optional);
         let mut client_ports =
