@@ -11,7 +11,7 @@
 //!   status()    reports, metrics and the probe
 //! ```
 //!
-//! [`lifecycle`] builds, starts and stops the parts behind them, and [`dispatch`] hands those the frames from peers.
+//! [`lifecycle`] builds, starts and stops the components behind them, and [`dispatch`] hands those the frames from peers.
 
 pub mod access;
 pub mod admin;
@@ -77,7 +77,7 @@ pub struct Node {
     pub(crate) script_reads: Option<ScriptReadsListener>,
 }
 
-/// The parts of a running node, which all clones of a [`Node`] share.
+/// The components of a running node, which all clones of a [`Node`] share.
 pub(crate) struct NodeInner {
     pub(crate) ctx: Arc<NodeContext>,
     pub(crate) replicas: Arc<LocalReplicas>,

@@ -1,4 +1,4 @@
-//! The requests and answers of a node. `src/` converts HTTP and RESP to and from these.
+//! The requests and answers of a node. The server converts HTTP and RESP to and from these.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

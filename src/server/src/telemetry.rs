@@ -39,7 +39,7 @@ pub fn init(node: Option<LogFormat>, verbose: u8, no_color: bool) -> Option<LogF
     let default = match (node.is_some(), verbose) {
         (true, 0) => &format!("info,openraft=error,{NOISY_LOG_TARGET}=off,sled=warn"),
         (false, 0) => "warn",
-        (_, 1) => "info,openraft=error,steadfast=debug,steadfast_raft=debug,steadfast_cli=debug",
+        (_, 1) => "info,openraft=error,steadfast=debug",
         (_, _) => "trace",
     };
     let filter = match std::env::var(LOG_FILTER_ENV) {

@@ -7,7 +7,7 @@
 //!    whatever spawns tasks must itself run under [`with_seed`] or have been spawned by [`spawn`].
 //! 2. *Wake-up order.* tokio's watch channels spread their waiters at random. [`watch`] wakes
 //!    them in the order in which they began to wait, for us and for openraft alike.
-//! 3. *Polling order.* `select!` starts with a random branch unless it says `biased;`, and in this crate
+//! 3. *Polling order.* `select!` starts with a random branch unless it says `biased;`, and in `raft/`
 //!    it always does: a test enforces that.
 //!
 //! So a simulation (one thread, paused time, simulated I/O) is reproducible to the byte, while a server,
