@@ -153,7 +153,7 @@ def refusals(bed: Testbed) -> None:
     reply_of(redis.port, "SET", "kept", 1)
     follower = bed.start(ours, *follow)
     await_condition("the copy", lambda: "following:" in follower.log.read_text())
-    bed.expect(ours, follow, 9, "another follower")
+    bed.expect(ours, follow, 9, "another replicator")
     bed.expect(ours, ["cluster", "promote"], 9, "--cut-over")
     restart(redis)
     follower.expect_end(9, "--resync")
