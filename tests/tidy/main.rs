@@ -62,6 +62,9 @@ const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast-sys", "codec"),
 ];
 
+/// Features for dev-dependencies alone. Cargo unites the features of all crates, so any other would give them to the server.
+const TEST_FEATURES: &[&str] = &["paused-time", "simulation", "test-hooks", "test-util"];
+
 /// The crates whose public futures are boxed.
 const BOXED_CRATES: &[&str] = &["raft/io/", "raft/src/", "raft/cluster/", "raft/service/"];
 /// The exceptions: they are small, and a box would cost an allocation for each request or log entry.
@@ -264,6 +267,10 @@ fn check_crate_graph(metadata: &serde_json::Value) -> Vec<String> {
         let name = package["name"].as_str().expect("a package has a name");
         let dependencies = package["dependencies"].as_array().expect("cargo lists dependencies");
         let linked = dependencies.iter().filter(|one| one["kind"] != "dev");
+        let features = linked.clone().filter_map(|one| one["features"].as_array()).flatten();
+        for feature in features.filter(|feature| TEST_FEATURES.iter().any(|it| *feature == it)) {
+            complaints.push(format!("{name} turns on {feature} outside its tests"));
+        }
         let on: Vec<&str> = linked.filter_map(|one| one["name"].as_str()).collect();
         let allowed = CRATE_EDGES.iter().find(|(user, _)| *user == name).map_or("", |edges| edges.1);
         for other in on.into_iter().filter(|other| names.contains(other)) {
@@ -492,5 +499,8 @@ mod bite {
         assert_eq!(graph(good, &[1, 2]), [""; 0]);
         assert_eq!(graph(bad, &[1, 2]).len(), 1);
         assert_eq!(graph(good, &[1]).len(), 1);
+        let mut paused = package(good, "tokio");
+        paused["dependencies"][0]["features"] = serde_json::json!(["test-util"]);
+        assert_eq!(check_crate_graph(&metadata(paused, vec![1, 2])).len(), 1);
     }
 }

@@ -1,22 +1,14 @@
 //! Simulated machines, with their clocks, disks and network, which tests drive from a seed. No program links this crate.
 
-use steadfast_sys::runtime::with_seed;
-use tokio::runtime::{Builder, Runtime};
-
 pub mod clock;
 pub mod disk;
 pub mod machine;
 pub mod net;
+#[cfg(feature = "paused-time")]
+mod runtime;
 
-/// Returns a runtime whose time advances only when all its tasks wait.
-pub fn paused_runtime() -> Runtime {
-    Builder::new_current_thread().enable_time().start_paused(true).build().expect("it needs no I/O")
-}
-
-/// Runs a test in simulated time, with the randomness of `seed`.
-pub fn simulate<F: Future>(seed: u64, test: F) -> F::Output {
-    paused_runtime().block_on(with_seed(seed, test))
-}
+#[cfg(feature = "paused-time")]
+pub use self::runtime::{paused_runtime, simulate};
 
 /// Returns the rounds of a randomized test: `few`, scaled by how far `STEADFAST_TEST_ROUNDS` is above its default of 3.
 pub fn test_rounds(few: u64) -> u64 {

@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn a_backup_that_is_made_in_several_passes_has_each_key_once() {
-        let directory = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/0.4.0-stream")).unwrap();
+        let directory =
+            std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/0.4.0-stream")).unwrap();
         let mut chain: Vec<_> = directory.map(|entry| entry.unwrap().path()).collect();
         chain.sort();
         let (mut file, mut reader, mut names) = (compose(&chain).unwrap(), BackupReader::new(true), Vec::new());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
+#[cfg(feature = "simulation")]
 use steadfast_sys::net::PeerListener;
 use steadfast_sys::runtime::{RuntimeHandlePool, Task, spawn};
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -114,6 +115,7 @@ impl ClientListener {
     }
 
     /// Starts to serve a protocol on a simulated network, as if at the address `local`.
+    #[cfg(feature = "simulation")]
     pub(crate) fn start_simulated<P: ClientProtocolServer>(
         socket: Box<dyn PeerListener>,
         local: SocketAddr,
@@ -219,6 +221,7 @@ impl<P: ClientProtocolServer> Acceptor<P> {
 }
 
 /// Each connection gets a channel of its own for the phase, because tokio wakes the waiters of one in a random order.
+#[cfg(feature = "simulation")]
 async fn accept_simulated<P: ClientProtocolServer>(
     mut socket: Box<dyn PeerListener>,
     local: SocketAddr,

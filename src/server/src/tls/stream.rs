@@ -17,6 +17,7 @@ pub(crate) enum MaybeTlsStream {
     Unix(MovableSocket<UnixStream>),
     Encrypted(Box<TlsStream<Self>>),
     /// The lock is never taken: it makes the stream `Sync`.
+    #[cfg_attr(not(feature = "simulation"), expect(dead_code, reason = "only a simulation has such connections"))]
     Simulated(Mutex<PeerStream>),
 }
 

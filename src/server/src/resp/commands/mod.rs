@@ -215,6 +215,7 @@ const fn unsubscribe_handler(name: &'static str, interest: SubscriptionKind) -> 
 }
 
 /// Returns the name and the synopsis of each command of the table.
+#[cfg(feature = "simulation")]
 pub(crate) fn connection_command_synopses() -> Vec<(&'static str, &'static str)> {
     COMMANDS.0.iter().map(|command| (command.name, command.synopsis)).collect()
 }
