@@ -38,6 +38,7 @@ pub enum BackupOutput {
         had_restore: bool,
     },
     /// A part of a backup, restored into a cluster that serves.
+    #[serde(rename = "part_restored")]
     PartiallyRestored {
         taken_at_ms: u64,
         stored: u64,
@@ -256,5 +257,16 @@ impl BackupDescription {
             format_size(self.file_bytes),
             format_size(self.memory_bytes)
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_restore_keeps_its_released_name_in_json() {
+        let output = BackupOutput::PartiallyRestored { taken_at_ms: 1, stored: 2, deleted: 3 };
+        assert_eq!(serde_json::to_value(output).unwrap()["result"], "part_restored");
     }
 }
