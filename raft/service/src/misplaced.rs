@@ -14,10 +14,9 @@ macro_rules! retry_misplaced {
     ($node:expr, $attempt:expr, after = $error:pat) => {
         loop {
             let ctx = &$node.inner.ctx;
-            // A cluster's first map replaces no shard.
-            let placed_by = ctx.slot_map_epoch().max(steadfast_state::entry::meta::ShardRecord::FIRST_EPOCH);
+            let placed_by = ctx.slot_map_epoch();
             match $attempt {
-                Err($error) if placed_by < ctx.slot_map_epoch() => {}
+                Err($error) if ctx.has_resharded_since(placed_by) => {}
                 result => break result,
             }
         }

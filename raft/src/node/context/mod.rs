@@ -13,6 +13,7 @@ use steadfast_io::transport::bootstrap::{BootstrapCall, BootstrapClaimResponse};
 use steadfast_io::transport::{PeerTransport, RequestToNonMemberError};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::net::PeerAddress;
 use steadfast_sys::runtime::watch;
@@ -100,6 +101,11 @@ impl NodeContext {
     /// Returns the version of the slot map.
     pub fn slot_map_epoch(&self) -> SlotMapEpoch {
         self.current_table.load().slot_map_epoch()
+    }
+
+    /// Whether a shard was split or merged since the slot map had this version. A cluster's first map replaces no shard.
+    pub fn has_resharded_since(&self, epoch: SlotMapEpoch) -> bool {
+        epoch.max(ShardRecord::FIRST_EPOCH) < self.slot_map_epoch()
     }
 
     pub fn watch_routing_table(&self) -> watch::LatestValueReceiver<Arc<RoutingTable>> {

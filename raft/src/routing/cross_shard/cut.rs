@@ -11,7 +11,7 @@ use steadfast_state::entry::meta::Mark;
 use tokio::time::Instant;
 
 use super::participant::{ParticipantReply, ParticipantStep};
-use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
+use crate::node::api::{ForwardingMode, RequestError};
 use crate::replica::Shard;
 use crate::replica::workspaces::{HoldGrant, HoldOptions};
 use crate::routing::RequestRouter;
@@ -115,7 +115,7 @@ impl ShardRequest for BackupCutRequest {
             // So that no shard is held while another has no leader.
             let probes = shards.iter().map(|shard| router.ask_participant(*shard, ParticipantStep::Probe, deadline));
             match try_join_all(probes).await {
-                Err(RequestError::NotApplied(RequestRefusal::Misplaced { .. })) => break,
+                Err(_) if router.ctx.has_resharded_since(table.slot_map_epoch()) => break,
                 probed => probed.map_err(ServeAttemptError::Failed)?,
             };
             let options = HoldOptions { coordinator: position.term, release, hold_time };
