@@ -258,7 +258,7 @@ const SAVED_TOGETHER: &str = "the replicas of small children are saved within mi
 const LAPSED_HOLD_IS_RARE: &str = "it needs a delay between two holds of one batch, which no fault here can aim at";
 
 /// Mutants that the harness's clients do not see, why not, and the test that fails for them: under
-/// `STEADFAST_MUTANT=NAME cargo test -p steadfast-raft --features mutants TEST -- --include-ignored`.
+/// `STEADFAST_MUTANT=NAME cargo test --lib --features mutants TEST -- --include-ignored`.
 pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
     (
         "no-directory-fsync",

@@ -66,7 +66,8 @@ impl<'a> AdminHandle<'a> {
                 let mark = (kind != BackupKind::Plain).then(|| FileMark { id: cut[0].1.token, base });
                 // Until an upgrade ends, the former release can restore the file.
                 let release = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().release();
-                let limits = (release.has(Feature::BackupMemoryLimits))
+                let limits = release
+                    .has(Feature::BackupMemoryLimits)
                     .then(|| BackupBlock::MemoryLimits(self.memory_limits_of_nodes()));
                 let header = BackupHeader {
                     cluster: self.node.cluster_id().unwrap_or_default(),

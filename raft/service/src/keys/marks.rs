@@ -1,4 +1,4 @@
-//! What a node can contribute to a file of a change stream, from the [states that it has kept](steadfast_raft::replica::marks).
+//! What a node can contribute to a file of a change stream, from the states that its replicas have kept at marks.
 
 use std::time::Duration;
 

@@ -58,15 +58,17 @@ pub struct ListedKey {
     pub expires_in: Option<TtlMs>,
 }
 
+/// A key's collection, the state's time, and the key's time to live.
+type ClonedCollection = (Collection, LogTime, Option<TtlMs>);
+
 impl Shard {
-    /// Returns a clone of a key's collection, the state's time and the key's time to live, once the
-    /// local state has `min_applied` mutations.
+    /// Returns a clone of a key's collection, once the local state has `min_applied` mutations.
     pub fn clone_collection<'a>(
         &'a self,
         key: &'a Key,
         min_applied: Revision,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<Option<(Collection, LogTime, Option<TtlMs>)>, ShardReadError>> {
+    ) -> BoxFuture<'a, Result<Option<ClonedCollection>, ShardReadError>> {
         Box::pin(async move {
             self.wait_for_revision(min_applied, deadline).await?;
             let view = self.unlocked_view(|state| state.get(key).map(drop), deadline).await?;

@@ -105,7 +105,7 @@ impl NamespaceTable {
 
     /// Returns the table for a data shard that gets `part` out of `whole` parts of the quotas.
     pub fn with_fraction_of_quotas(&self, part: u64, whole: u64) -> Self {
-        self.with_quotas(|_, quota| Self::part_of_quota(quota, part, whole))
+        self.with_quotas(|_, quota| Self::fraction_of_quota(quota, part, whole))
     }
 
     /// Returns the table with other shares of the quotas that shards divide. `share` gets a namespace's index and quota.
@@ -117,7 +117,7 @@ impl NamespaceTable {
         table
     }
 
-    pub(crate) fn part_of_quota(bytes: u64, part: u64, whole: u64) -> u64 {
+    pub(crate) fn fraction_of_quota(bytes: u64, part: u64, whole: u64) -> u64 {
         u64::try_from(u128::from(bytes) * u128::from(part) / u128::from(whole)).unwrap_or(u64::MAX)
     }
 

@@ -93,9 +93,9 @@ impl Keyspace {
         let (own_slots, all_slots) = (Slot::count_in(slots), sum(&|it| Slot::count_in(it.slots)));
         let own = self.namespaces.usage(index).bytes;
         match quota.checked_sub(used) {
-            _ if all_slots <= own_slots => NamespaceTable::part_of_quota(quota, own_slots, all_slots),
-            Some(free) => own + NamespaceTable::part_of_quota(free, own_slots, all_slots),
-            None => NamespaceTable::part_of_quota(quota, own, used),
+            _ if all_slots <= own_slots => NamespaceTable::fraction_of_quota(quota, own_slots, all_slots),
+            Some(free) => own + NamespaceTable::fraction_of_quota(free, own_slots, all_slots),
+            None => NamespaceTable::fraction_of_quota(quota, own, used),
         }
     }
 

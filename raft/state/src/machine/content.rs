@@ -136,7 +136,7 @@ impl ShardStateMachine {
             keys: self.keyspace.iter(),
             items: None,
             long: None,
-            uses: all_uses.flat_map(access_stats_parts),
+            uses: all_uses.flat_map(access_stats_sections),
         }
     }
 
@@ -243,7 +243,7 @@ enum AccessStatsSection<'a> {
     Queued(&'a [u8]),
 }
 
-fn access_stats_parts(uses: &EvictionAccessStats) -> impl Iterator<Item = AccessStatsSection<'_>> {
+fn access_stats_sections(uses: &EvictionAccessStats) -> impl Iterator<Item = AccessStatsSection<'_>> {
     let pages = uses.counts.pages().iter().chain(uses.ghosts.pages());
     pages
         .map(|page| AccessStatsSection::Page(page))
