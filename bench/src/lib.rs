@@ -10,7 +10,7 @@
 //!   servers   starts and stops them
 //!   target    endpoints and leaders                   wire      requests and responses, as bytes
 //!   keys      key distributions                       tally     latencies and failures
-//!   machine, clock, units, error                      shared helpers
+//!   machine, clock, numbers, error                    shared helpers
 //! ```
 
 use std::ffi::OsString;

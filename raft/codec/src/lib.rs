@@ -1,4 +1,5 @@
-//! The binary encoding shared by the log, the peer protocol, snapshots and a node's small files.
+//! The binary encoding shared by the log, the peer protocol, snapshots and a node's small files. The crate also has the ids,
+//! the limits, and the table of which release brought each [`Feature`].
 //!
 //! A type with a byte representation implements [`Encode`] and [`Decode`], usually through one
 //! [`layout!`] that lists its fields in order. A field is encoded as its type says, unless the layout

@@ -4,7 +4,8 @@
 //!   run(script, stage)     one interpreter per thread, which caches compiled scripts
 //!     prelude.lua          the globals of a script, new for each run
 //!     value                replies <--> Lua
-//!     json, pack, layout   cjson, cmsgpack, struct
+//!     json, msgpack        cjson, cmsgpack
+//!     struct_pack          struct
 //!     bits                 bit
 //!     pattern              string.find and similar
 //! ```

@@ -5,6 +5,8 @@
 //!   commands     SET, HGET, ZADD, ...: one declaration each
 //!   permissions  what a user's rights allow
 //!   keyspace     keys, deadlines, eviction, rollback
+//!   idempotency  what makes a retry count once
+//!   sessions     sessions and locks
 //!   values       hashes, lists, sets, streams, ...: as they are stored
 //!   context      a command's budgets and random seed; `limit` has their errors
 //!   entry        log entries, requests, replies, and their bytes
