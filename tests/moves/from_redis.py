@@ -28,33 +28,33 @@ def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_so
     """Follows through each kind of fault, with a comparison after each, and cuts over."""
     ours, writer = bed.cluster(3, 2), Writer(bed.rng, masters, random_commands)
     with writer.running():
-        follower = bed.start(ours, "follow", url(seed_port), "--resync")
-        await_condition("the first copy", lambda: "following:" in follower.log.read_text())
+        replicator = bed.start(ours, "follow", url(seed_port), "--resync")
+        await_condition("the first copy", lambda: "following:" in replicator.log.read_text())
 
     def copied() -> Contents:
-        follower.expect_running()
+        replicator.expect_running()
         return contents(redis_port(ours))
 
-    faults = [kill_source, follower.restart, lambda: kill_a_leader(ours, bed.rng), lambda: split_a_shard(ours)]
+    faults = [kill_source, replicator.restart, lambda: kill_a_leader(ours, bed.rng), lambda: split_a_shard(ours)]
     for fault in bed.rounds * faults:
-        copies = follower.log.read_text().count("copying anew")
+        copies = replicator.log.read_text().count("copying anew")
         with writer.running():
             fault()
         await_equal(lambda: contents(*masters()), copied)
         # A new copy would hide a change that was lost or applied twice.
-        assert fault == kill_source or copies == follower.log.read_text().count("copying anew"), follower.log.read_text()
+        assert fault == kill_source or copies == replicator.log.read_text().count("copying anew"), replicator.log.read_text()
     assert "READONLY" in reply_of(redis_port(ours), "SET", "early", 1)
     for port in masters():
         assert reply_of(port, "FUNCTION", "LOAD", LIBRARY) == "moved"
     await_condition("the function", lambda: reply_of(redis_port(ours), "FUNCTION", "DELETE", "moved") == "OK")
     with writer.running():
         said = bed.expect(ours, ["follow", url(seed_port), "--cut-over"])
-    follower.expect_end(0, "")
+    replicator.expect_end(0, "")
     keys = await_equal(lambda: contents(*masters()), lambda: contents(redis_port(ours)))
     assert all(isinstance(reply_of(port, "SET", "late", 1), Refusal) for port in masters())
     assert reply_of(redis_port(ours), "FCALL", "answer", 0) == 42
     print(f"{references.name(bed.reference)}: {writer.commands} commands, {bed.rounds * len(faults)} faults, "
-          f"{follower.log.read_text().count('copying anew')} new copies, {keys} equal keys\n{said.strip()}")
+          f"{replicator.log.read_text().count('copying anew')} new copies, {keys} equal keys\n{said.strip()}")
     return ours
 
 
@@ -124,15 +124,15 @@ def moving_slot(bed: Testbed) -> None:
     ours, masters = bed.cluster(1, 1), bed.enter_context(references.redis_masters(bed.reference, bed.folder, next(bed.ports)))
     giver, taker, slot = masters[0].port, masters[1].port, reply_of(masters[0].port, "CLUSTER", "KEYSLOT", "b")
     reply_of(giver, "MSET", "{b}1", 1, "{b}2", 2)
-    follower = bed.start(ours, "follow", url(giver))
-    await_condition("the copy", lambda: "following:" in follower.log.read_text())
+    replicator = bed.start(ours, "follow", url(giver))
+    await_condition("the copy", lambda: "following:" in replicator.log.read_text())
     reply_of(taker, "CLUSTER", "SETSLOT", slot, "IMPORTING", reply_of(giver, "CLUSTER", "MYID"))
     reply_of(giver, "CLUSTER", "SETSLOT", slot, "MIGRATING", reply_of(taker, "CLUSTER", "MYID"))
     assert reply_of(giver, "MIGRATE", HOST, taker, "{b}1", 0, 5_000) == "OK"
-    follower.expect_end(9, "slots have moved")
+    replicator.expect_end(9, "slots have moved")
     bed.expect(ours, ["cluster", "promote"], 9, "no whole copy")
-    follower = bed.start(ours, "follow", url(giver), "--resync")
-    await_condition("the follower to wait", lambda: "is moving" in follower.log.read_text())
+    replicator = bed.start(ours, "follow", url(giver), "--resync")
+    await_condition("the replicator to wait", lambda: "is moving" in replicator.log.read_text())
     assert reply_of(giver, "MIGRATE", HOST, taker, "{b}2", 0, 5_000) == "OK"
     for master in reversed(masters):
         reply_of(master.port, "CLUSTER", "SETSLOT", slot, "NODE", reply_of(taker, "CLUSTER", "MYID"))
@@ -148,15 +148,15 @@ def refusals(bed: Testbed) -> None:
         bed.expect(ours, follow, 9, "1 key")
         client.ask("DEL", "mine")
     bed.expect(ours, ["follow", f"redis://limited:secret@{HOST}:{redis.port}"], 9, "steadfast import")
-    assert reply_of(redis_port(ours), "DEL", "mine") == 0, "a follower that cannot begin has closed the cluster"
+    assert reply_of(redis_port(ours), "DEL", "mine") == 0, "a replicator that cannot begin has closed the cluster"
 
     reply_of(redis.port, "SET", "kept", 1)
-    follower = bed.start(ours, *follow)
-    await_condition("the copy", lambda: "following:" in follower.log.read_text())
+    replicator = bed.start(ours, *follow)
+    await_condition("the copy", lambda: "following:" in replicator.log.read_text())
     bed.expect(ours, follow, 9, "another replicator")
     bed.expect(ours, ["cluster", "promote"], 9, "--cut-over")
     restart(redis)
-    follower.expect_end(9, "--resync")
+    replicator.expect_end(9, "--resync")
     assert reply_of(redis_port(ours), "GET", "kept") == "1", "a source that came back empty has emptied the copy"
 
     with Client(redis.port) as client:
@@ -167,6 +167,19 @@ def refusals(bed: Testbed) -> None:
     bed.expect(ours, [*follow, "--resync", "--cut-over"])
     assert contents(redis_port(ours)) == {}
     bed.expect(ours, follow, 9, "has been cut over from")
+
+
+def cut_over_after_stop(bed: Testbed) -> None:
+    """The cut-over has to run a replicator of its own, although an idle source needs no catching up."""
+    ours, redis = bed.cluster(1, 1), bed.redis()
+    reply_of(redis.port, "SET", "kept", 1)
+    replicator = bed.start(ours, "follow", url(redis.port))
+    await_condition("the copy", lambda: "following:" in replicator.log.read_text())
+    replicator.process.kill()
+    # Clients take a while to move.
+    bed.expect(ours, ["follow", url(redis.port), "--cut-over", "--switch", "sleep 1"], 0, "paused")
+    assert reply_of(redis_port(ours), "GET", "kept") == "1"
+    assert reply_of(redis.port, "CONFIG", "GET", "min-replicas-to-write") == ["min-replicas-to-write", "1000000"]
 
 
 def celery(bed: Testbed) -> None:

@@ -1,4 +1,4 @@
-"""How fast a follower is, and what a stream costs. Each figure is a ratio of rates from one run."""
+"""How fast a replicator is, and what a stream costs. Each figure is a ratio of rates from one run."""
 
 import re
 import statistics
@@ -26,17 +26,17 @@ def follow_rate(bed: Testbed) -> None:
         for _ in range(bed.rounds):
             direct.append(set_rate(redis_port(ours), 16))
         assert reply_of(redis_port(ours), "FLUSHALL") == "OK"
-        follower = bed.start(ours, "follow", url(redis.port))
-        await_condition("the first copy", lambda: "following:" in follower.log.read_text())
+        replicator = bed.start(ours, "follow", url(redis.port))
+        await_condition("the first copy", lambda: "following:" in replicator.log.read_text())
         for _ in range(bed.rounds):
             began = time.monotonic()
             set_rate(redis.port, 16)
             with Client(redis.port) as client:
                 assert client.pipeline([["SET", "last", 1], ["WAIT", 1, 0]])[1] == 1
             followed.append(REQUESTS / (time.monotonic() - began))
-        [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{follower.process.pid}/status").read_text())
+        [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{replicator.process.pid}/status").read_text())
         one, other = statistics.median(direct), statistics.median(followed)
-        print(f"shards {shards}: clients {one:.0f}/s, follower {other:.0f}/s in {int(peak_kib) >> 10} MiB: {other / one:.2f}", flush=True)
+        print(f"shards {shards}: clients {one:.0f}/s, replicator {other:.0f}/s in {int(peak_kib) >> 10} MiB: {other / one:.2f}", flush=True)
         bed.close()
 
 

@@ -120,7 +120,9 @@ impl FollowFlags {
         if self.cut_over {
             namespace_warnings(&client, b"", false).await?.iter().for_each(|warning| print_stderr(warning));
         }
-        let follow = self.follow((&url, source.clone(), masters), cluster.clone(), seen.as_ref(), globals.quiet);
+        let (on_attached, attached) = oneshot::channel();
+        let follow =
+            self.follow((&url, source.clone(), masters), (cluster.clone(), seen.as_ref()), on_attached, globals.quiet);
         if !self.cut_over {
             return Box::pin(follow).await.map(CliCommandResult::Backup);
         }
@@ -128,21 +130,31 @@ impl FollowFlags {
             Some(seen) => seen.is_ending || cluster.has_live_replicator(seen).await?,
             None => false,
         };
-        let (runtime, (sender, done)) = (tokio::runtime::Handle::current(), oneshot::channel());
+        let mut follow = Box::pin(follow);
+        if !is_followed {
+            // Until it has the checkpoint, the replicator would take the cut-over for a rival, and end the process.
+            tokio::select! {
+                biased;
+                ended = &mut follow => return ended.map(CliCommandResult::Backup),
+                _ = attached => {}
+            }
+        }
+        let runtime = tokio::runtime::Handle::current();
+        let (sender, done) = oneshot::channel();
         let cut_over = CutOver { source, cluster, runtime, switch: self.switch.clone(), quiet: globals.quiet };
         std::thread::spawn(move || drop(sender.send(cut_over.run())));
         tokio::select! {
             biased;
             done = done => done.expect("the cut-over has not panicked").map(CliCommandResult::Backup),
-            Err(error) = Box::pin(follow), if !is_followed => Err(error),
+            Err(error) = follow, if !is_followed => Err(error),
         }
     }
 
     async fn follow(
         &self,
         (url, mut source, masters): (&RedisUrl, RedisSource, Vec<Master>),
-        cluster: FollowingCluster,
-        seen: Option<&Checkpoint>,
+        (cluster, seen): (FollowingCluster, Option<&Checkpoint>),
+        on_attached: oneshot::Sender<()>,
         quiet: bool,
     ) -> Result<BackupOutput, CliError> {
         masters.iter().try_for_each(|master| link::check_allows_replicas(&master.url))?;
@@ -158,6 +170,7 @@ impl FollowFlags {
         // The source forgets its changes while this waits for a former replicator to stay silent.
         let early = positions.iter().all(|it| it.stream.is_some()).then(|| FollowSession::start(&source, &positions));
         let mut replayer = Replayer::attach(cluster, seen, &url.name, Position::Redis(positions.clone())).await?;
+        on_attached.send(()).expect("the caller keeps the receiver");
         if !quiet && !self.cut_over {
             masters.iter().for_each(warn_of_small_backlog);
         }
