@@ -1,6 +1,7 @@
 //! Writes that are logged in pieces, on three nodes.
 
 use futures_util::future::join;
+use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::entry::call::RedisReply;
 
 use super::heavy::run_command;
@@ -44,6 +45,23 @@ fn small_writes_pass_a_large_one_that_outlives_its_leader() {
         for host in &hosts {
             assert_eq!(run_command(host, "STRLEN large").await, RedisReply::Integer(5 << 20));
         }
+    });
+}
+
+#[test]
+fn a_large_write_counts_once_although_its_shard_splits_between_its_pieces() {
+    with_hosts(3, |hosts, fabric| async move {
+        let (leader, follower) = bootstrap_upgraded(&hosts).await;
+        fabric.set_latency(Duration::from_millis(1), Duration::from_millis(1));
+        let append = format!("APPEND large {}", "v".repeat(5 * MIB));
+        let mut write = Box::pin(run_command(&hosts[follower], &append));
+        while !has_uploads(&hosts[leader]) {
+            assert!(timeout(Duration::from_millis(1), &mut write).await.is_err(), "it has ended before the split");
+        }
+        // The write is not polled meanwhile, so it sends no further piece.
+        hosts[leader].run_change(&MembershipChangeRequest::Split { shard: SHARD }).await;
+        assert_eq!(write.await, RedisReply::Integer(5 << 20));
+        assert_eq!(run_command(&hosts[leader], "STRLEN large").await, RedisReply::Integer(5 << 20));
     });
 }
 
