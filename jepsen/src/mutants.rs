@@ -26,13 +26,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::nemesis::{FaultKind, FaultSchedule, FaultSpec, FaultTarget, PartitionShape, ScheduledFault};
-use crate::workload::{WorkloadKind, WorkloadProtocol};
-
 use FaultKind::{
     DamagedLog, Kill, OldDirectory, Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError,
 };
 use WorkloadKind::{Bank, Counter, Election, Ephemeral, Lock, NearCache, Register, Retry, Set, Txn};
+
+use crate::nemesis::{FaultKind, FaultSchedule, FaultSpec, FaultTarget, PartitionShape, ScheduledFault};
+use crate::workload::{WorkloadKind, WorkloadProtocol};
 
 pub const MUTANT_ENV_VAR: &str = "STEADFAST_MUTANT";
 
@@ -318,10 +318,19 @@ pub(crate) const CAUGHT_BY_SIMULATION: &[&str] = &[
     "watch-keeps-its-shards",
 ];
 
+/// Faults of release 0.4, which the simulation of the tools must find unaided.
+pub(crate) const CAUGHT_BY_TOOL_DRILLS: &[&str] = &[
+    // One to a line, for `tests/simulation/run`.
+    "large-key-not-staged",
+    "load-ignores-checkpoint",
+    "archive-mixes-clusters",
+    "backup-of-half-a-mark",
+];
+
 pub fn mutant_names() -> BTreeSet<&'static str> {
     let hunted = MUTANT_SCENARIOS.iter().map(|cell| cell.mutant);
     let unit_tested = CAUGHT_BY_UNIT_TEST.iter().map(|(name, ..)| *name);
-    hunted.chain(unit_tested).chain(CAUGHT_BY_SIMULATION.iter().copied()).collect()
+    hunted.chain(unit_tested).chain(CAUGHT_BY_SIMULATION.iter().chain(CAUGHT_BY_TOOL_DRILLS).copied()).collect()
 }
 
 #[cfg(test)]

@@ -122,7 +122,7 @@ fn scheduled_backups_of_an_empty_new_or_half_restored_cluster_displace_no_others
     expect(&cluster, 0, &format!("steadfast del key; {back_up}"), (0, "the cluster is empty"));
     expect(&cluster, new, &back_up, (0, "the cluster is empty"));
     interrupt_restore(&cluster, new, "kept/2002Z.backup");
-    expect(&cluster, new, &back_up, (0, "the cluster is half-restored"));
+    expect(&cluster, new, &back_up, (7, "only a part of what a restore"));
     expect(
         &cluster,
         new,

@@ -20,6 +20,8 @@ use crate::api::routing::{Node, Routing};
 /// The timeout of a request that starts or ends a restore, which changes several shards, or settings.
 const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTORE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// A larger step goes to one node at a time: each copy of it would cost the cluster as much again.
+const HEDGED_BYTES_MAX: usize = 16 << 10;
 
 impl Client {
     /// Starts a backup of the whole cluster at one instant. Its chunks make a file for `steadfast restore`.
@@ -45,7 +47,15 @@ impl Client {
             shown_body: Some("STEP".into()),
             ..ApiRequest::new(Method::POST, FOLLOW_PATH.to_owned())
         };
-        Ok(self.send(call.read_only().with_default_timeout(timeout)).await?.body)
+        let call = &call.read_only();
+        // Only a client's own timeout is passed on to the node.
+        let client = &Self { timeout: self.timeout.max(Some(timeout)), ..self.clone() };
+        let deadline = client.deadline(call);
+        if call.body.len() <= HEDGED_BYTES_MAX {
+            return Ok(client.send_preferring(None, call, deadline).await?.body);
+        }
+        let send = |endpoint: String| async move { client.send_following_redirects(&endpoint, call, deadline).await };
+        Ok(client.with_failover(None, deadline, send).await?.body)
     }
 
     /// Tells the cluster that a backup is safely stored, for its metrics.

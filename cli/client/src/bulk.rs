@@ -60,10 +60,9 @@ impl Client {
         call: &'a ApiRequest,
     ) -> SyncBoxFuture<'a, Result<Export, ClientError>> {
         Box::pin(async move {
-            let sending = self.build_http_request(endpoint, call, self.timeout).send();
+            let sending = self.transmit(self.build_http_request(endpoint, call, self.timeout), endpoint, false);
             let silent = || stalled_export_error(endpoint);
-            let sent = timeout(self.export_start_timeout(), sending).await.map_err(|_elapsed| silent())?;
-            let response = sent.map_err(|error| ClientError::from_send_error(endpoint, false, &error))?;
+            let response = timeout(self.export_start_timeout(), sending).await.map_err(|_elapsed| silent())??;
             let endpoint = endpoint.to_owned();
             if response.status() == StatusCode::OK {
                 return Ok(Export { response, endpoint });

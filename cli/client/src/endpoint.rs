@@ -6,6 +6,7 @@ use super::error::ClientError;
 pub(super) fn parse_endpoint_list(texts: &[String], usual_scheme: &str) -> Result<Vec<String>, ClientError> {
     let mut endpoints = Vec::new();
     for text in texts {
+        check_has_no_login(text)?;
         let names = text.split([',', ' ', '\t', '\r', '\n']).filter(|name| !name.is_empty());
         let before = endpoints.len();
         for name in names {
@@ -19,12 +20,20 @@ pub(super) fn parse_endpoint_list(texts: &[String], usual_scheme: &str) -> Resul
     Ok(endpoints)
 }
 
+/// Refuses an address with a login, and leaves that out of the error. A password may have any character.
+fn check_has_no_login(text: &str) -> Result<(), ClientError> {
+    let Some((_, host)) = text.rsplit_once('@') else { return Ok(()) };
+    let why = "it must be host:port and nothing more; a login goes into a token file".to_owned();
+    Err(ClientError::BadEndpoint { text: format!("***@{host}"), why })
+}
+
 pub(super) fn uses_tls(endpoints: &[String]) -> bool {
     endpoints.iter().any(|endpoint| endpoint.starts_with("https://"))
 }
 
 /// Returns `text` as `http://host:port` or `https://host:port`.
 pub(super) fn parse_endpoint(text: &str, usual_scheme: &str) -> Result<String, ClientError> {
+    check_has_no_login(text)?;
     let refuse = |why: &str| ClientError::BadEndpoint { text: text.to_owned(), why: why.to_owned() };
     let (named, authority) = text.split_once("://").unwrap_or(("", text));
     let scheme = if named.is_empty() { usual_scheme } else { named }.to_ascii_lowercase();
@@ -32,7 +41,7 @@ pub(super) fn parse_endpoint(text: &str, usual_scheme: &str) -> Result<String, C
         return Err(refuse("only http and https are supported"));
     }
     let authority = authority.strip_suffix('/').unwrap_or(authority);
-    if authority.is_empty() || authority.contains(['/', '?', '#', '@']) {
+    if authority.is_empty() || authority.contains(['/', '?', '#']) {
         return Err(refuse("it must be host:port and nothing more"));
     }
     let url = format!("{scheme}://{authority}");

@@ -67,6 +67,8 @@ mod routing_table;
 pub mod session;
 pub mod tls;
 pub mod token;
+#[doc(hidden)]
+pub mod transport;
 pub mod txn;
 mod users;
 pub mod watch;
@@ -125,6 +127,7 @@ pub struct Client {
     curl: Option<Arc<curl::CurlPrinter>>,
     near_caches: Arc<near::own_writes::NearCacheRegistry>,
     claims: claims::Claims,
+    transport: Option<Arc<dyn transport::Transport>>,
 }
 
 impl Client {
@@ -178,6 +181,7 @@ impl Client {
             curl,
             near_caches: Arc::default(),
             claims: claims::Claims::default(),
+            transport: None,
         }
     }
 
@@ -288,11 +292,9 @@ impl Client {
             // After a failover, pass on only the remaining time.
             let told = self.timeout.is_some() || self.router.is_some();
             let told = told.then_some(left.saturating_sub(call.long_poll_wait));
-            let sent = self.build_http_request(endpoint, call, told).timeout(left + RESPONSE_GRACE).send().await;
-            let response = sent.map_err(|error| {
-                self.health.mark_unresponsive(endpoint);
-                ClientError::from_send_error(endpoint, mutates, &error)
-            })?;
+            let request = self.build_http_request(endpoint, call, told).timeout(left + RESPONSE_GRACE);
+            let sent = self.transmit(request, endpoint, mutates).await;
+            let response = sent.inspect_err(|_| self.health.mark_unresponsive(endpoint))?;
             let at_once = !mutates && call.long_poll_wait.is_zero();
             self.health.record_response(endpoint, at_once.then(|| begun.elapsed()));
             let (status, headers) = (response.status(), response.headers().clone());

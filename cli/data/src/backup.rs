@@ -3,9 +3,11 @@
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::fstat;
+use steadfast_backup::checkpoint::shows_partial_copy;
 use steadfast_backup::format::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, compress};
 use steadfast_backup::reader::BackupReader;
-use steadfast_cli::command::stderr::{print_stderr, progress_bar};
+use steadfast_cli::command::stderr::progress_bar;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
@@ -15,15 +17,15 @@ use steadfast_cli::output::style::TerminalStyle;
 use steadfast_client::Client;
 use steadfast_client::api::backup::StoredBackup;
 use steadfast_codec::types::{LogTime, ShardId};
+use steadfast_service::admin::backup::BackupError;
 use steadfast_state::machine::ShardStateMachine;
-use steadfast_sys::clock::{Clock, SystemClock};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::archive::name::ArchivedName;
-use super::archive::{Archive, IncomingFile, parse_retention};
+use super::archive::{Archive, IncomingFile, check_place, parse_retention};
 use super::description::describe;
 use super::pending::PendingFile;
 use super::stopped::StoppedCluster;
+use crate::environment::{build_client, say, wait_for_signal, wall_ms};
 
 pub(crate) const HELP: &str = "\
 Saves keys, users, functions and cluster-wide settings as of one instant, while the cluster serves.
@@ -86,9 +88,18 @@ impl BackupFlags {
         if globals.db.is_some() {
             return Err(CliError::usage("a backup has all databases", "leave out --db, or use `steadfast export`"));
         }
+        self.to.iter().chain(&self.file).try_for_each(|place| check_place(place))?;
         let writer = BackupWriter::create(&self)?;
+        // With `> FILE 2>&1`, a message would become a part of the backup.
+        let is_mute = matches!(writer.target, BackupTarget::Stdout) && is_stderr_stdout();
+        let warn = |text: &str| {
+            if !is_mute {
+                say(text);
+            }
+        };
+        let globals = &GlobalCliOptions { show_curl: globals.show_curl && !is_mute, ..globals.clone() };
         let (backup, sources) = if self.data.is_empty() {
-            (back_up_cluster(&globals.build_client()?, writer, globals.quiet).await?, None)
+            (back_up_cluster(&build_client(globals)?, writer, globals.quiet, warn).await?, None)
         } else {
             let (backup, sources) = back_up_directories(&StoppedCluster::open(&self.data, self.uncommitted)?, writer)?;
             (backup, Some(sources))
@@ -97,7 +108,7 @@ impl BackupFlags {
         let is_readable = backup.settings.is_some();
         if !is_readable {
             let kept = if self.keep.is_some() { ", and --keep removes nothing" } else { "" };
-            print_stderr(&format!(
+            warn(&format!(
                 "warning: the backup is whole, but only release {} or later can read it{kept}; upgrade this command",
                 backup.release
             ));
@@ -118,20 +129,24 @@ impl BackupFlags {
             return Ok(CliCommandResult::Backup(output));
         }
         if !globals.quiet {
-            print_stderr(&output.to_table(TerminalStyle::for_stdout(true)));
+            warn(&output.to_table(TerminalStyle::for_stdout(true)));
         }
         Ok(CliCommandResult::Streamed)
     }
+}
+
+fn is_stderr_stdout() -> bool {
+    let [out, err] = [fstat(io::stdout()), fstat(io::stderr())].map(|it| it.ok().map(|it| (it.st_dev, it.st_ino)));
+    out.is_some() && out == err
 }
 
 async fn back_up_cluster(
     client: &Client,
     mut writer: BackupWriter,
     quiet: bool,
+    warn: impl Fn(&str),
 ) -> Result<BackupDescription, CliError> {
     let failed = writer.failure();
-    let [mut interrupt, mut terminate] =
-        [SignalKind::interrupt(), SignalKind::terminate()].map(|kind| signal(kind).expect("it can be caught"));
     let bar = progress_bar(PROGRESS_TEMPLATE, quiet);
     let copy = async {
         let mut stream = client.backup().await?;
@@ -146,8 +161,7 @@ async fn back_up_cluster(
     };
     let copied: Result<(), CliError> = tokio::select! {
         biased;
-        _ = interrupt.recv() => Err(failed(&"it was interrupted", Exit::Unexpected)),
-        _ = terminate.recv() => Err(failed(&"it was terminated", Exit::Unexpected)),
+        why = wait_for_signal() => Err(failed(&why, Exit::Unexpected)),
         copied = copy => copied,
     };
     bar.finish_and_clear();
@@ -158,7 +172,7 @@ async fn back_up_cluster(
         return Ok(backup);
     }
     if let Err(error) = client.record_backup(StoredBackup { taken_at_ms: backup.taken_at_ms }).await {
-        print_stderr(&format!("warning: the backup is whole, but the cluster's metrics may not show it: {error}"));
+        warn(&format!("warning: the backup is whole, but the cluster's metrics may not show it: {error}"));
     }
     Ok(backup)
 }
@@ -172,7 +186,7 @@ fn back_up_directories(
         cluster: cluster.first_node().cluster,
         release: FORMAT_RELEASE,
         // Shard 0 is rarely written, so its own time may be far behind.
-        taken_at: LogTime(SystemClock.wall_ms()),
+        taken_at: LogTime(wall_ms()),
         shards: u32::try_from(meta.cluster_map().shards().len()).expect("their number is bounded"),
     };
     let mut encoder = BackupEncoder::default();
@@ -181,9 +195,18 @@ fn back_up_directories(
     write(BackupBlock::Header(header))
         .and_then(|()| shard_blocks(ShardId::META, meta).try_for_each(&mut write))
         .map_err(unwritten)?;
-    let sources = cluster
-        .visit_shards(|shard, state| shard_blocks(shard, &state).try_for_each(&mut write).map(|()| state.key_count()));
+    let mut is_partial_copy = shows_partial_copy(meta);
+    let sources = cluster.visit_shards(|shard, state| {
+        is_partial_copy |= shows_partial_copy(&state);
+        shard_blocks(shard, &state).try_for_each(&mut write).map(|()| state.key_count())
+    });
     let sources = sources.map_err(unwritten)?;
+    if is_partial_copy {
+        return Err(CliError::Refused {
+            what: BackupError::PartialCopy.to_string(),
+            advice: "start the nodes, and let the copy finish; `steadfast export --data` saves what is here".to_owned(),
+        });
+    }
     if let Some(missing) = sources.missing.first() {
         let nodes: Vec<_> = missing.nodes.iter().map(|node| format!("n{node}")).collect();
         return Err(CliError::Refused {

@@ -6,15 +6,19 @@ use std::process::ExitCode;
 
 use steadfast_cli::command::cluster::ClusterSubcommand;
 use steadfast_cli::command::export::ExportFormat;
-use steadfast_cli::command::{CliCommand, GlobalCliOptions, report_result, run_and_report};
+use steadfast_cli::command::{CliCommand, CliError, GlobalCliOptions, report_result, run_and_report};
+use steadfast_cli::output::CliCommandResult;
 
 mod archive;
 mod backup;
 mod description;
+mod environment;
 mod export;
 mod follow;
+mod load;
 mod lost_nodes;
 mod namespaces;
+mod outage;
 mod pending;
 mod rdb;
 mod recover;
@@ -43,14 +47,18 @@ pub enum DataCommand {
 
 impl DataCommand {
     pub fn run(self, globals: &GlobalCliOptions) -> ExitCode {
+        run_and_report(self.execute(globals), globals)
+    }
+
+    async fn execute(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         match self {
-            Self::Backup(flags) => run_and_report(flags.run(globals), globals),
+            Self::Backup(flags) => Box::pin(flags.run(globals)).await,
             Self::Stream(flags) if flags.is_to_standby() => {
-                run_and_report(follow::standby::stream_to_standby(&flags, globals), globals)
+                Box::pin(follow::standby::stream_to_standby(&flags, globals)).await
             }
-            Self::Stream(flags) => run_and_report(flags.run(globals), globals),
-            Self::Follow(flags) => run_and_report(flags.run(globals), globals),
-            Self::Restore(flags) => run_and_report(flags.run(globals), globals),
+            Self::Stream(flags) => Box::pin(flags.run(globals)).await,
+            Self::Follow(flags) => Box::pin(flags.run(globals)).await,
+            Self::Restore(flags) => Box::pin(flags.run(globals)).await,
         }
     }
 }

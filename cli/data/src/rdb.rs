@@ -11,13 +11,14 @@ use steadfast_cli::output::backup::BackupOutput;
 use steadfast_state::commands::key::dump::serialize::FieldDeadlines;
 
 use super::pending::PendingFile;
+use crate::environment::build_client;
 
 pub(crate) async fn export_rdb(
     export: &ExportCliArgs,
     globals: &GlobalCliOptions,
 ) -> Result<CliCommandResult, CliError> {
     let path = export.file.as_deref().ok_or_else(|| CliError::usage("an RDB file needs a name", "add -f dump.rdb"))?;
-    let client = globals.build_client()?;
+    let client = build_client(globals)?;
     let mut pending = PendingFile::for_argument(path)?;
     let field_deadlines = match export.server {
         None => FieldDeadlines::LeftOut,

@@ -1,38 +1,56 @@
-//! What the simulation needs of streams and restores, without a real network. The commands use none of this.
+//! How the simulation runs the commands, with its own network and clock. The commands use none of this.
 
 use std::io::{self, Read};
-use std::num::NonZeroU64;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use clap::Parser;
+use futures_util::future::LocalBoxFuture;
 use steadfast_backup::format::FileMark;
 use steadfast_backup::reader::BackupReader;
-use steadfast_client::api::backup::{CheckRestoreRequest, FinishRestoreRequest, StartRestoreRequest};
-use steadfast_codec::types::LogTime;
+use steadfast_cli::command::{CliError, GlobalCliOptions};
 
+use crate::DataCommand;
+use crate::environment::SIMULATED;
+pub use crate::environment::SimulatedProcess;
+use crate::follow::promote::promote;
+use crate::follow::redis::recorded::follow_recording;
 use crate::restore::compose::compose;
-use crate::restore::{AnalysedBackup, analyse, transfer};
 
-/// The bodies of the requests that restore a backup, in their order.
-#[derive(Debug)]
-pub struct RestoreRequests {
-    pub check: CheckRestoreRequest,
-    pub start: StartRestoreRequest,
-    pub imports: Vec<Bytes>,
-    /// It has yet to name the attempt that `start` returns.
-    pub finish: FinishRestoreRequest,
+#[derive(Debug, Parser)]
+#[command(no_binary_name = true)]
+struct SimulatedCommandLine {
+    #[command(flatten)]
+    globals: GlobalCliOptions,
+    #[command(subcommand)]
+    command: SimulatedCommand,
 }
 
-impl RestoreRequests {
-    /// Makes both passes over a backup in memory, for a caller that has no real network to send the requests over.
-    pub fn new(mut backup: &[u8]) -> io::Result<Self> {
-        let AnalysedBackup { checked, request: check, .. } = analyse(&mut &*backup, LogTime(0))?;
-        let (mut reader, mut imports) = (BackupReader::new(true), Vec::new());
-        while let Some(keys) = reader.read_keys(&mut backup)? {
-            imports.extend(transfer::import_bodies(&keys));
-        }
-        let start = transfer::start_request(&checked, NonZeroU64::MIN);
-        Ok(Self { check, start, imports, finish: transfer::finish_request(&checked, 0) })
-    }
+#[derive(Debug, clap::Subcommand)]
+enum SimulatedCommand {
+    #[command(flatten)]
+    Data(DataCommand),
+    Promote {
+        #[arg(long)]
+        force: bool,
+    },
+    /// Follows a Redis whose RDB file and replication stream are in these files.
+    FollowRecording { rdb: std::path::PathBuf, stream: std::path::PathBuf },
+}
+
+/// Runs a command as `process`. Dropping the future kills it. The error is the text that it would print.
+pub fn run_command(process: Arc<dyn SimulatedProcess>, words: &[&str]) -> LocalBoxFuture<'static, Result<(), String>> {
+    let parsed = SimulatedCommandLine::try_parse_from(words);
+    Box::pin(SIMULATED.scope(process, async move {
+        let SimulatedCommandLine { globals, command } = parsed.map_err(|error| error.to_string())?;
+        let ended: Result<(), CliError> = match command {
+            SimulatedCommand::Data(command) => command.execute(&globals).await.map(drop),
+            SimulatedCommand::Promote { force } => Box::pin(promote(&globals, force)).await.map(drop),
+            SimulatedCommand::FollowRecording { rdb, stream } => {
+                Box::pin(follow_recording(&globals, &rdb, &stream)).await
+            }
+        };
+        ended.map_err(|error| error.to_text())
+    }))
 }
 
 /// Returns the mark of a whole file of a change stream.

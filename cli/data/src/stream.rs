@@ -9,18 +9,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use steadfast_backup::reader::{BackupReader, CheckedBackup};
-use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
-use steadfast_client::api::backup::{NextMarkRequest, StoredBackup};
+use steadfast_client::api::backup::NextMarkRequest;
 use steadfast_client::api::units::{format_size, parse_ms};
 use steadfast_client::{Client, ClientError};
-use steadfast_sys::clock::{Clock, SystemClock};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::archive::name::{ArchivedName, format_instant};
-use super::archive::{Archive, chain, parse_retention};
+use super::archive::upkeep::Upkeep;
+use super::archive::{Archive, chain, check_place, parse_retention};
+use crate::environment::{build_client, say, wall_ms};
+use crate::outage::Outage;
 
 pub(crate) const HELP: &str = "\
 Copies the cluster, and then every few seconds what has changed, until it is stopped. Each step ends at a
@@ -36,12 +37,9 @@ it: after ten minutes, or when memory is short, the nodes forget that mark, and 
 
 A standby must be empty at first. It serves reads meanwhile, and gets the users, functions and settings too.";
 
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A stream begins with a new backup once its increments are as large as the last one, and at least this large.
 const INCREMENT_BYTES_MIN: u64 = 64 << 20;
 const BACKUP_AGE_MS_MAX: u64 = 24 * 3_600_000;
-/// How often the cluster is told that its data is stored, for the alert on the age of backups.
-const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 /// How long an archive may fail without a pause before the stream ends.
 const FAILURE_TIME_MAX: Duration = Duration::from_secs(300);
 
@@ -66,6 +64,10 @@ pub struct StreamFlags {
     /// Authenticate at the standby with the token in this file [default: as at the cluster]
     #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "keep"])]
     pub(crate) standby_token_file: Option<PathBuf>,
+
+    /// Make a standby of a cluster that was promoted, and has been emptied; leave it out of a service
+    #[arg(long, conflicts_with_all = ["key", "keep"])]
+    pub(crate) from_start: bool,
 }
 
 /// Why the next file of a stream has not arrived.
@@ -75,29 +77,6 @@ pub(crate) enum DownloadError {
     Cluster(#[from] ClientError),
     #[error(transparent)]
     File(#[from] io::Error),
-}
-
-/// Says once that something fails, and once that it works again.
-#[derive(Debug, Default)]
-pub(crate) struct Outage {
-    since: Option<Instant>,
-}
-
-impl Outage {
-    /// Notes a failure, and pauses. Returns for how long it has failed.
-    pub(crate) async fn pause(&mut self, why: &(dyn std::fmt::Display + Sync)) -> Duration {
-        if self.since.is_none() {
-            print_stderr(&format!("warning: {why}; trying again"));
-        }
-        sleep(RETRY_PAUSE).await;
-        self.since.get_or_insert_with(Instant::now).elapsed()
-    }
-
-    pub(crate) fn end(&mut self) {
-        self.since
-            .take()
-            .inspect(|since| print_stderr(&format!("going on after {:.1} s", since.elapsed().as_secs_f64())));
-    }
 }
 
 /// The files since an archive's last whole backup.
@@ -137,20 +116,29 @@ impl StreamFlags {
         if globals.db.is_some() {
             return Err(CliError::usage("a stream has all databases", "leave out --db"));
         }
-        if self.standby_token_file.is_some() {
+        if self.standby_token_file.is_some() || self.from_start {
             return Err(CliError::usage("--to names no standby", "begin its address with http:// or https://"));
         }
-        let client = globals.build_client()?;
+        check_place(&self.to)?;
+        let client = build_client(globals)?;
         let archive = Archive::new(&self.to, self.key.as_deref());
         let mut generation = self.find_generation(&archive).await?;
         let mut outage = Outage::default();
         let mut store_outage = Outage::default();
-        let mut recorded_at = None;
+        let mut upkeep = Upkeep::default();
         let mut has_stored = false;
         loop {
             let started = Instant::now();
+            if upkeep.has_found_a_gap() {
+                say("warning: files of the stream have been removed; taking a new backup");
+                generation = None;
+            }
             let (name, bytes) = match self.store_next(&client, &archive, generation).await {
-                Ok(stored) => stored,
+                Ok(Some(stored)) => stored,
+                Ok(None) => {
+                    generation = None;
+                    continue;
+                }
                 Err(DownloadError::Cluster(error)) if has_stored && error.is_transient() => {
                     outage.pause(&error).await;
                     continue;
@@ -168,17 +156,10 @@ impl StreamFlags {
             store_outage.end();
             if !globals.quiet && (name.base().is_none() || !has_stored) {
                 let what = if name.base().is_none() { "a backup" } else { "the changes since the last mark" };
-                print_stderr(&format!("stored {what}, as of {} ({})", format_instant(name.at_ms), format_size(bytes)));
+                say(&format!("stored {what}, as of {} ({})", format_instant(name.at_ms), format_size(bytes)));
             }
             (generation, has_stored) = (Some(Generation::after(generation, name, bytes)), true);
-            if name.base().is_none() || recorded_at.is_none_or(|at: Instant| RECORD_INTERVAL < at.elapsed()) {
-                recorded_at = Some(started);
-                self.record_and_trim(&client, &archive, name).await;
-                if archive.names().is_ok_and(|names| chain::chain_to(&names, name).is_none()) {
-                    print_stderr("warning: files of the stream have been removed; taking a new backup");
-                    generation = None;
-                }
-            }
+            upkeep.after_file(&client, &archive, name, self.keep).await;
             sleep_until(started + self.every).await;
         }
     }
@@ -194,7 +175,7 @@ impl StreamFlags {
         let files = list()?;
         let Some((last, _)) = files.last().copied() else { return Ok(None) };
         // A stream that runs has stored its next file by then.
-        let age = Duration::from_millis(SystemClock.wall_ms().saturating_sub(last.at_ms));
+        let age = Duration::from_millis(wall_ms().saturating_sub(last.at_ms));
         let its_interval = files.iter().nth_back(1).map(|(before, _)| Duration::from_millis(last.at_ms - before.at_ms));
         let interval = its_interval.filter(|it| it.as_secs() <= 30).unwrap_or_default().max(self.every);
         if let Some(rest) = (interval + Duration::from_secs(1)).checked_sub(age) {
@@ -208,16 +189,21 @@ impl StreamFlags {
         // Encrypted files may have another key, which nothing shows.
         let chain =
             chain::chain_to(&names, last).filter(|_| !last.is_encrypted && self.key.is_none()).unwrap_or_default();
+        if let Err(error) = archive.check_chain(&chain, &files) {
+            say(&format!("warning: the stream cannot go on from its last mark: {error}; taking a new backup"));
+            return Ok(None);
+        }
         let since = files.into_iter().filter(|(name, _)| chain.first().is_some_and(|first| first.at_ms <= name.at_ms));
         Ok(since.fold(None, |generation, (name, bytes)| Some(Generation::after(generation, name, bytes))))
     }
 
+    /// `None`: another cluster has answered, whose files do not continue those before.
     async fn store_next(
         &self,
         client: &Client,
         archive: &Archive,
         after: Option<Generation>,
-    ) -> Result<(ArchivedName, u64), DownloadError> {
+    ) -> Result<Option<(ArchivedName, u64)>, DownloadError> {
         let age_ms_max = self.keep.unwrap_or(u64::MAX).min(BACKUP_AGE_MS_MAX);
         let is_whole = after.is_none_or(|it| {
             it.backup_bytes.max(INCREMENT_BYTES_MIN) <= it.increment_bytes
@@ -226,19 +212,16 @@ impl StreamFlags {
         let request = NextMarkRequest { previous: after.and_then(|it| it.last.mark).map(|mark| mark.id), is_whole };
         let mut incoming = archive.begin_file()?;
         let checked = download(client, request, BackupReader::for_storing(), incoming.file()).await?;
-        Ok((archive.store(incoming, &checked.summary)?, checked.summary.file_bytes))
-    }
-
-    async fn record_and_trim(&self, client: &Client, archive: &Archive, last: ArchivedName) {
-        if let Err(error) = client.record_backup(StoredBackup { taken_at_ms: last.at_ms }).await {
-            print_stderr(&format!("warning: the cluster's metrics may not show the last mark: {error}"));
+        let cluster = ArchivedName::of(&checked.summary, false).cluster;
+        if let Some(former) = after.and_then(|it| it.last.cluster).filter(|former| Some(*former) != cluster) {
+            say(&format!(
+                "warning: the files so far are of cluster {former:08x}, and another now answers; they stay, and \
+                 `steadfast restore {} --cluster {former:08x}` brings them back",
+                self.to.display()
+            ));
+            return Ok(None);
         }
-        // Files become unneeded only a whole backup at a time.
-        if let Some(keep_ms) = self.keep.filter(|_| last.base().is_none())
-            && let Err(error) = archive.trim(last, keep_ms)
-        {
-            print_stderr(&format!("warning: old files cannot be removed: {error}"));
-        }
+        Ok(Some((archive.store(incoming, &checked.summary)?, checked.summary.file_bytes)))
     }
 
     fn failure(&self, error: &io::Error, generation: Option<Generation>) -> CliError {

@@ -54,7 +54,7 @@ impl CliError {
         Self::Usage { what: what.into(), advice: advice.into() }
     }
 
-    pub(super) fn exit_code(&self) -> Exit {
+    pub fn exit_code(&self) -> Exit {
         match self {
             Self::Client(error) | Self::Import { error, .. } => error.exit(),
             Self::PartlyDeleted { .. } | Self::SessionLost => Exit::OutcomeUnknown,
@@ -69,7 +69,7 @@ impl CliError {
     }
 
     /// Returns what failed and why, what state that leaves, and what to do next.
-    pub(super) fn to_text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let advice = self.advice();
         let next = if advice.is_empty() { advice } else { format!("\n  next   {advice}") };
         format!("error: {self}\n  state  {}{next}", self.describe_data_state())

@@ -140,7 +140,7 @@ impl BackupOutput {
             Self::Relieved => "the cluster has been opened to writes, so the following has ended".to_owned(),
             Self::Abandoned { had_restore: false } => "the cluster has no unfinished restore".to_owned(),
             Self::Abandoned { had_restore: true } => "the restore is abandoned, and the cluster takes writes\n  \
-                 state  it keeps what had arrived: keys and users may be missing, and collections incomplete\n  \
+                 state  it keeps what had arrived: keys and users may be missing\n  \
                  next   before another restore, empty it with `redis-cli FLUSHALL`, or bootstrap a new cluster"
                 .to_owned(),
             Self::Restored { backup, stored, left_out, nodes, notes } => {

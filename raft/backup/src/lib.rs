@@ -7,6 +7,7 @@
 //!   rdb      a backup as an RDB file
 //! ```
 
+pub mod checkpoint;
 pub mod format;
 pub mod lines;
 pub mod rdb;

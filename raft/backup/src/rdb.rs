@@ -86,6 +86,11 @@ impl RdbConverter {
         Ok(())
     }
 
+    /// Returns about how much it holds of a key that has not yet arrived whole.
+    pub fn pending_bytes(&self) -> u64 {
+        self.reader.pending_bytes
+    }
+
     fn note_clock(&mut self) {
         let taken_at_ms = self.reader.seen().header.taken_at.0;
         if self.shift_ms.is_none() && 0 < taken_at_ms {
@@ -102,6 +107,10 @@ impl RdbConverter {
         let shift = |time: LogTime| LogTime(time.0.saturating_add_signed(shift_ms).clamp(1, i64::MAX.cast_unsigned()));
         let left_out = &mut self.summary.left_out;
         let field_deadlines = self.selection.field_deadlines;
+        let is_for_redis_cluster = self.selection.slots.is_some() && field_deadlines != FieldDeadlines::ForValkey;
+        if is_for_redis_cluster && stored.db().number() != 0 {
+            return left_out.add("outside database 0, the only one of a Redis Cluster", stored.key());
+        }
         match &mut content {
             KeyContent::Collection(Collection::Bloom(_)) => {
                 return left_out.add("that are Bloom filters", stored.key());

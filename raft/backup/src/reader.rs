@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::Decode;
 use steadfast_codec::types::{Database, LogTime, Revision, ShardId};
+use steadfast_state::commands::following::staging::is_staging_key;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
@@ -27,6 +28,8 @@ pub struct BackupReader {
     has_settings: bool,
     /// The beginning of a call of an increment.
     changes: BytesMut,
+    /// The content that has been decoded since the last whole key.
+    pub(crate) pending_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -132,9 +135,12 @@ impl BackupReader {
                 Some(_) if self.seen().is_of_later_release() => continue,
                 Some(BackupBlock::Content(compressed)) => {
                     let Some((shard, loader)) = &mut self.loading else { continue };
-                    decompress(&compressed).and_then(|content| loader.feed(&content).ok()).ok_or_else(damaged)?;
+                    let content = decompress(&compressed).ok_or_else(damaged)?;
+                    loader.feed(&content).ok().ok_or_else(damaged)?;
+                    self.pending_bytes += content.len() as u64;
                     self.has_settings |= *shard == ShardId::META;
                     let Some(state) = loader.take_keys() else { continue };
+                    self.pending_bytes = 0;
                     return Ok(Some(BackupContent::Keys(self.restored_keys(&state))));
                 }
                 Some(BackupBlock::Changes(_)) if !self.loads_data_shards => continue,
@@ -191,6 +197,7 @@ impl BackupReader {
                 || !self.ephemeral.contains(&(stored.revision(), stored.db(), Bytes::copy_from_slice(stored.key())))
         };
         let keys = Database::all().flat_map(|db| state.scan(db, b"", b"")).filter_map(|(_, stored)| stored);
+        let keys = keys.filter(|it| !is_staging_key(it.key()));
         let (keys, ephemeral) = keys.cloned().partition(|it| it.owner().is_none() && is_lasting(it));
         BackedUpKeys { keys, ephemeral, now: state.now() }
     }

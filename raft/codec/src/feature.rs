@@ -134,6 +134,10 @@ features! {
         VotesWithReads,
     ],
     V0_5: [
+        /// A mark says that only the changes since the one before are wanted.
+        IncrementalMarks,
+        /// Restores send patches, and large keys are staged.
+        PatchLoads,
         /// Requests about locks may share an idempotency key.
         SharedLockIdempotencyKeys,
     ],

@@ -90,6 +90,7 @@ pub struct RdbFileReader<R> {
     version: u32,
     database: u64,
     is_aof_base: bool,
+    stream_database: u64,
 }
 
 struct ChecksumReader<R> {
@@ -117,11 +118,16 @@ impl<R: Read> RdbFileReader<R> {
         let digits = str::from_utf8(&header[if is_valkey { 6 } else { 5 }..]).ok();
         let version = digits.and_then(|digits| digits.parse().ok());
         let version = version.ok_or_else(|| corrupt_data_error("its version is not a number"))?;
-        Ok(Self { decoder, is_valkey, version, database: 0, is_aof_base: false })
+        Ok(Self { decoder, is_valkey, version, database: 0, is_aof_base: false, stream_database: 0 })
     }
 
     pub fn offset(&self) -> u64 {
         self.decoder.input.offset
+    }
+
+    /// Returns the database that is selected in the replication stream after the file, once the file has been read.
+    pub fn stream_database(&self) -> u64 {
+        self.stream_database
     }
 
     /// Returns the next record, or `None` at the end of a complete and intact file.
@@ -142,6 +148,9 @@ impl<R: Read> RdbFileReader<R> {
                     let (name, value) = (self.decoder.read_string()?, self.decoder.read_string()?);
                     let is_about_aof = matches!(&name.head[..], b"aof-base" | b"aof-preamble");
                     self.is_aof_base |= is_about_aof && value.head == b"1";
+                    if name.head == b"repl-stream-db" {
+                        self.stream_database = String::from_utf8_lossy(&value.head).parse().unwrap_or(0);
+                    }
                 }
                 RDB_OPCODE_FUNCTION2 => return Ok(Some(RdbRecord::Library(self.decoder.read_string()?))),
                 RDB_OPCODE_MODULE_AUX => {

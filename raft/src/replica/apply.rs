@@ -89,8 +89,8 @@ impl StateMachineAdapter {
             }
             *steps += entry_steps;
             let part_bytes = entry.map_or(0, |entry| retained_by_part(&content.state, entry));
-            let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
-            self.replica.keep_state_if_asked(&committed, &content);
+            let ApplyOutcome { replies, changes } = self.replica.apply_entry(&committed, &mut content);
+            self.replica.hashes.keep_if_asked(&committed, &content);
             self.replica.record_outcomes(&committed, &replies);
             self.replica.wake_watchers_and_update_usage(&committed, &content, changes);
             if let Some(responder) = responder {
@@ -123,9 +123,9 @@ impl StateMachineAdapter {
         // Only this task changes the content, so the copy stays current.
         let mut content: AppliedReplicaState = replica.read_content().clone();
         let apply = move || {
-            let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
+            let ApplyOutcome { replies, changes } = replica.apply_entry(&committed, &mut content);
             let before = std::mem::replace(&mut *replica.write_content(), content.clone());
-            replica.keep_state_if_asked(&committed, &content);
+            replica.hashes.keep_if_asked(&committed, &content);
             replica.record_outcomes(&committed, &replies);
             replica.wake_watchers_and_update_usage(&committed, &content, changes);
             Ok::<_, io::Error>((ApplyProgress::from_content(&content), replies, before))

@@ -5,7 +5,7 @@ use std::io;
 use openraft::StoredMembership;
 use openraft::entry::EntryPayload;
 use steadfast_codec::DecodeError;
-use steadfast_codec::types::{LogPosition, LogTime};
+use steadfast_codec::types::{LogPosition, LogTime, Revision};
 use steadfast_state::entry::tag::{TaggedCommand, decode_tagged_entry};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::release::CommandTooNewError;
@@ -96,12 +96,16 @@ impl CommittedEntry {
 }
 
 impl AppliedReplicaState {
-    pub(super) fn apply_committed_entry(&mut self, committed: &CommittedEntry) -> ApplyOutcome {
+    pub(super) fn apply_committed_entry(
+        &mut self,
+        committed: &CommittedEntry,
+        marked_revision: Option<Revision>,
+    ) -> ApplyOutcome {
         if let CommittedPayload::Membership(membership) = &committed.change {
             self.membership.clone_from(membership);
         }
         self.position = Some(committed.position());
-        committed.command_batch().map(|entry| self.state.apply(entry)).unwrap_or_default()
+        committed.command_batch().map(|entry| self.state.apply_after_mark(entry, marked_revision)).unwrap_or_default()
     }
 }
 

@@ -22,7 +22,7 @@ use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::{AppliedKeyChanges, access_stats};
-use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 use steadfast_sys::disk::is_disk_full_or_out_of_fds;
 use steadfast_sys::runtime::watch;
 use tokio::sync::Notify;
@@ -35,7 +35,7 @@ use super::hot_keys::HotKeys;
 use super::idle_times::IdleTimes;
 use super::load::WrittenSlots;
 use super::log::RaftLogStore;
-use super::marks::MarkedStates;
+use super::marks::{AppliedMark, KeptMarks, WriteJournal};
 use super::outcomes::WriteOutcomes;
 use super::recency::KeyRecencyTable;
 use super::snapshots::ShardSnapshots;
@@ -80,7 +80,8 @@ pub struct SharedReplicaState {
     /// Whether the replica was told to stop.
     pub(super) is_stopped: AtomicBool,
     pub(super) hashes: StateHashes,
-    marks: MarkedStates,
+    marks: KeptMarks,
+    journal: Mutex<Option<WriteJournal>>,
     /// The thread that frees discarded states.
     thread: DiskIoThreadMode,
     /// The node's waiters for key changes.
@@ -133,7 +134,8 @@ impl SharedReplicaState {
             cursors: Arc::default(),
             recency: Mutex::default(),
             idle_times: IdleTimes::default(),
-            marks: MarkedStates::default(),
+            marks: KeptMarks::default(),
+            journal: Mutex::default(),
             hot_keys: HotKeys::default(),
             written_slots: WrittenSlots::default(),
             outcomes: Arc::new(Mutex::new(outcomes)),
@@ -158,26 +160,31 @@ impl SharedReplicaState {
         self
     }
 
-    pub(super) fn with_marks(mut self, marks: MarkedStates) -> Self {
+    pub(super) fn with_marks(mut self, marks: KeptMarks) -> Self {
         self.marks = marks;
         self
     }
 
-    /// Keeps the state after an entry that asks for a comparison of the replicas, or is the mark of a change stream.
-    pub(super) fn keep_state_if_asked(&self, committed: &CommittedEntry, content: &AppliedReplicaState) {
-        self.hashes.keep_if_asked(committed, content);
-        if let Some([LogCommand::Meta(MetaCommand::Mark(mark))]) = committed.command_batch().map(|it| &it.commands[..])
-            && content.state.seal().is_none()
-            && !content.state.has_locks()
-        {
-            let resident_bytes = self.headroom.resident_bytes();
-            self.thread.drop_in_background(self.marks.keep(
-                self.group.shard,
-                *mark,
-                content.state.clone(),
-                resident_bytes,
-            ));
+    /// Applies an entry, and notes what change streams need of it.
+    pub(super) fn apply_entry(&self, committed: &CommittedEntry, content: &mut AppliedReplicaState) -> ApplyOutcome {
+        let journal = &mut *self.journal.lock();
+        let Some(entry) = committed.command_batch() else { return content.apply_committed_entry(committed, None) };
+        let marked_revision = self.marks.before_entry(journal, entry, &content.state);
+        let outcome = content.apply_committed_entry(committed, marked_revision);
+        if let Some(useless) = self.marks.after_entry(journal, &outcome.changes, &content.state) {
+            self.thread.drop_in_background(useless);
         }
+        let (mark, is_incremental) = match entry.commands[..] {
+            [LogCommand::Meta(MetaCommand::Mark(mark))] => (mark, false),
+            [LogCommand::Meta(MetaCommand::IncrementalMark(mark))] => (mark, true),
+            _ => return outcome,
+        };
+        if content.state.seal().is_none() && !content.state.has_locks() {
+            let resident_bytes = self.headroom.resident_bytes();
+            let applied = AppliedMark { shard: self.group.shard, mark, is_incremental, resident_bytes };
+            self.thread.drop_in_background(self.marks.keep(applied, journal, &content.state));
+        }
+        outcome
     }
 
     pub(super) fn with_headroom(mut self, headroom: MemoryHeadroom) -> Self {
@@ -198,7 +205,8 @@ impl SharedReplicaState {
         if self.group.shard == ShardId::META || self.headroom.has_room_for(self.state_bytes().max(2 * snapshot_bytes)) {
             return Ok(());
         }
-        let outdated = std::mem::take(&mut *self.write_content());
+        let journal = self.journal.lock().take();
+        let outdated = (std::mem::take(&mut *self.write_content()), journal);
         let free = move || {
             drop(outdated);
             Ok(())
@@ -327,6 +335,10 @@ impl SharedReplicaState {
     }
 
     fn replace_content(&self, content: AppliedReplicaState) -> AppliedReplicaState {
+        // The entries in between are not seen here.
+        if let Some(journal) = self.journal.lock().take() {
+            self.thread.drop_in_background(journal);
+        }
         let progress = ApplyProgress::from_content(&content);
         self.set_state_bytes(counted_bytes(&content.state));
         self.lock_outcomes().skip_to(content.position);

@@ -48,7 +48,7 @@ pub mod log;
 pub mod log_time;
 pub mod lookup;
 pub mod machine;
-pub(crate) mod marks;
+pub mod marks;
 pub mod membership;
 pub mod namespaces;
 pub mod network;
@@ -153,7 +153,7 @@ pub(crate) struct ShardOpenParams {
     pub headroom: MemoryHeadroom,
     pub cursors: ShardScanCursors,
     pub waits: KeyWaitQueues,
-    pub marks: marks::MarkedStates,
+    pub marks: marks::KeptMarks,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
     pub load: Arc<load::ReplicaLoad>,

@@ -94,6 +94,11 @@ mutants! {
     TrackingIgnoresDatabase "tracking-ignores-database" "tracking names keys of databases closed to the user"
     RestoreRefusesProducers "restore-refuses-producers" "a restore refuses a stream with the state of XADD IDMP"
     ErrorTextRerunsWrite "error-text-reruns-write" "a write runs again if its first error reads like a size limit"
+    // Faults that release 0.4 had.
+    LargeKeyNotStaged "large-key-not-staged" "a restore builds a large key under its own name"
+    LoadIgnoresCheckpoint "load-ignores-checkpoint" "a partial restore's batch is applied whenever it arrives"
+    ArchiveMixesClusters "archive-mixes-clusters" "a restore takes the latest file of a place, whichever cluster's it is"
+    BackupOfHalfAMark "backup-of-half-a-mark" "a standby is backed up while it applies a mark"
 }
 
 /// Why a process cannot run as the requested mutant. It must not start then: the caller would mistake a correct node

@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_data::simulated::{RestoreRequests, compose_backup, stream_mark};
+use steadfast_data::simulated::{compose_backup, stream_mark};
 use steadfast_sys::runtime::Task;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::clients::observers::Observer;
-use crate::clients::{ClientProfile, Clients, Connection, SentRequest};
-use crate::cluster::bootstrap::bootstrap_cluster;
-use crate::cluster::{LOOK_INTERVAL, SimCluster};
+use crate::clients::{ClientProfile, Clients, Connection};
+use crate::cluster::LOOK_INTERVAL;
 use crate::model::DUMP_SCRIPT;
 use crate::names::{self, BACKUP_TTL_MS_MIN, LOCKS, SHORT_TTL_MS_MAX};
 use crate::script::{SETTINGS, Script, split_words};
+use crate::tools::process::ToolHost;
+use crate::tools::site::Site;
 use crate::value::Value;
 
 /// How long anything may take once the faults have ended.
@@ -229,37 +230,18 @@ impl<'a> Audit<'a> {
     }
 
     async fn restore(&self, backup: &[u8], place: usize) -> Result<Value, String> {
-        let RestoreRequests { check, start, imports, mut finish } =
-            RestoreRequests::new(backup).map_err(|it| it.to_string())?;
+        let file = tempfile::NamedTempFile::new().expect("there is room");
+        std::fs::write(&file, backup).expect("there is room");
         // A quota is divided among the shards, and would then evict.
         let shards = if self.script.mentions("quota") { 1 } else { 1 + place % 3 };
         let shape = format!(
-            "0 cluster shards={shards} segment_bytes={}",
+            "shards={shards} segment_bytes={}",
             self.clients.cluster.options.number("segment_bytes", 256 << 10)
         );
-        let script = Script::parse(&shape);
-        let cluster = SimCluster::new(&script, false);
-        bootstrap_cluster(&cluster).await;
-        let clients = Clients::new(&cluster, false);
-        let target = Audit::new(&script, &clients);
-        target.wait_for_rest().await;
-        let post = async |path: &str, body: Vec<u8>| {
-            let words = vec!["POST".into(), path.to_owned().into(), body.into()];
-            let mut connection = clients.connect(&self.http, 0).await.ok_or("no connection")?;
-            let replies =
-                clients.exchange(&mut connection, vec![SentRequest { text: String::new(), words }], false).await;
-            let response = replies.ok_or("no response")?.remove(0);
-            let is_done = matches!(response.get("status"), Value::Int(200 | 204));
-            if is_done { Ok(response.get("body").parse_json()) } else { Err(format!("{path} gets {response}")) }
-        };
-        post("/v1/restore/check", serde_json::to_vec(&check).expect("it is JSON")).await?;
-        let started = post("/v1/restore/start", serde_json::to_vec(&start).expect("it is JSON")).await?;
-        let attempt = started.get("attempt").as_int().ok_or("there is no attempt")?.cast_unsigned();
-        for body in imports {
-            post(&format!("/v1/import?first_line=2&restore={attempt}"), body.into()).await?;
-        }
-        finish.attempt = Some(attempt);
-        post("/v1/restore/finish", serde_json::to_vec(&finish).expect("it is JSON")).await?;
+        let site = Site::start(&shape).await;
+        let words = ["restore", &file.path().to_string_lossy(), "--allow-eviction"];
+        ToolHost::new(0, 0.0, &[("new", &site)]).run("new", &words, None).await.expect("it is not killed")?;
+        let (cluster, target) = (&site.clients.cluster, Audit::new(self.script, &site.clients));
         let dump = target.command(&format!("EVAL_RO `{DUMP_SCRIPT}` 0 {BACKUP_TTL_MS_MIN}")).await;
         cluster.machines[0].stop().await?;
         cluster.violations().pop().map_or(Ok(dump), Err)

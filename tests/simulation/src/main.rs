@@ -27,6 +27,7 @@ mod registers;
 mod run;
 mod script;
 mod shrink;
+mod tools;
 mod value;
 
 #[global_allocator]

@@ -63,15 +63,16 @@ fn install_panic_hook() {
     });
 }
 
-/// Runs a script on a thread of its own, so that nothing of an earlier one is left.
 pub(crate) fn run_script(script: &Script, keeps_trace: bool) -> RunReport {
+    let (mut report, panics) = catch_panics(|| run_and_judge(script, keeps_trace));
+    report.violations.splice(0..0, panics);
+    report
+}
+
+/// Runs a simulation on a thread of its own, so that nothing of an earlier one is left. Returns its panics too.
+pub(crate) fn catch_panics<T: Default + Send>(simulate: impl FnOnce() -> T + Send) -> (T, Vec<String>) {
     install_panic_hook();
-    let run = || {
-        let run = std::panic::AssertUnwindSafe(|| run_and_judge(script, keeps_trace));
-        let mut report = std::panic::catch_unwind(run).unwrap_or_default();
-        report.violations.splice(0..0, PANICS.take());
-        report
-    };
+    let run = || (std::panic::catch_unwind(std::panic::AssertUnwindSafe(simulate)).unwrap_or_default(), PANICS.take());
     let thread = std::thread::Builder::new().name("script".to_owned()).stack_size(STACK_BYTES);
     std::thread::scope(|scope| {
         thread.spawn_scoped(scope, run).expect("a thread starts").join().expect("panics are caught")

@@ -80,6 +80,8 @@ pub mod code {
     pub const IMPORT_STOPPED: &str = "import-stopped";
     /// The node that was asked cannot take the request, and another may.
     pub const ELSEWHERE: [&str; 4] = [NOT_LED_HERE, "stopping", "halted", NO_CLUSTER];
+    /// A parameter or the body is not valid.
+    pub const BAD_PARAMETER: &str = "bad-parameter";
     /// A value did not fit in the response; request it again.
     pub const RESPONSE_FULL: &str = "response-full";
     /// No node responded. Set by clients, for the items of a batch that were in a request without a response.

@@ -20,9 +20,9 @@ pub(crate) fn chain_to(files: &[ArchivedName], last: ArchivedName) -> Option<Vec
     Some(chain)
 }
 
-/// Returns the last file at or before an instant, unless the instant lies in a gap.
+/// Returns the last file at or before an instant, unless the instant lies in a gap of a stream.
 pub(crate) fn file_at(files: &[ArchivedName], at_ms: u64) -> Option<ArchivedName> {
-    files.iter().rfind(|it| it.at_ms <= at_ms).filter(|it| at_ms - it.at_ms <= GAP_MS).copied()
+    files.iter().rfind(|it| it.at_ms <= at_ms).filter(|it| it.mark.is_none() || at_ms - it.at_ms <= GAP_MS).copied()
 }
 
 /// Returns the first and last instants of the stretches that can be restored.

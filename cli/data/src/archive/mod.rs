@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use steadfast_backup::format::BackupSummary;
+use steadfast_backup::reader::BackupReader;
+use steadfast_cli::command::CliError;
 use steadfast_cli::command::tool::find_tool_executable;
 use steadfast_client::api::units::parse_ms;
 use tempfile::TempDir;
@@ -19,6 +21,7 @@ use super::pending::{PendingFile, is_pending};
 
 pub(super) mod chain;
 pub(super) mod name;
+pub(super) mod upkeep;
 
 const PROGRAM: &str = "steadfast-storage";
 const S3_SCHEME: &str = "s3://";
@@ -63,6 +66,17 @@ impl FetchedFiles {
 
 pub(super) fn is_in_s3(place: &Path) -> bool {
     place.to_string_lossy().starts_with(S3_SCHEME)
+}
+
+/// Refuses an address with a login, before any message can show it.
+pub(super) fn check_place(place: &Path) -> Result<(), CliError> {
+    let text = place.to_string_lossy();
+    let login = text.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
+    if login.is_some_and(|(login, _)| login.split('/').next().is_some_and(|user| user.contains(':'))) {
+        let advice = "name a directory or s3://BUCKET/FOLDER; the login to S3 goes into AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+        return Err(CliError::usage("a place has no user or password in its address", advice));
+    }
+    Ok(())
 }
 
 /// Reads how long an archive is kept, in milliseconds.
@@ -161,6 +175,28 @@ impl Archive {
         words.extend(self.key.as_deref().map(Path::as_os_str));
         run(&words, lines_as_input(names)?, None)?;
         Ok(FetchedFiles { directory: copies.path().to_owned(), _copies: Some(copies) })
+    }
+
+    /// Checks the files that make a mark, given the sizes of all. Of those in S3, it reads only the last.
+    pub(super) fn check_chain(&self, chain: &[ArchivedName], sizes: &[(ArchivedName, u64)]) -> io::Result<()> {
+        if let Some((name, _)) = sizes.iter().find(|(name, bytes)| *bytes == 0 && chain.contains(name)) {
+            return Err(io::Error::other(format!("{name} is empty")));
+        }
+        let count = if is_in_s3(&self.place) { 1 } else { chain.len() };
+        for name in chain.iter().rev().take(count) {
+            let check = || {
+                let fetched = self.fetch(&[name.to_string()])?;
+                let mut reader = BackupReader::for_storing();
+                reader.read_content(&mut File::open(fetched.path_of(&name.to_string()))?)?;
+                if reader.finish()?.summary.mark == name.mark {
+                    Ok(())
+                } else {
+                    Err(io::Error::other("it has another mark"))
+                }
+            };
+            check().map_err(|error| io::Error::other(format!("{name}: {error}")))?;
+        }
+        Ok(())
     }
 
     /// Removes the files that no instant of the `keep_ms` before the file `last` needs. Those of other clusters stay: a

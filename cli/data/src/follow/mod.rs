@@ -6,10 +6,10 @@
 //!   a cluster  --marks-->   standby  --+
 //! ```
 //!
-//! They share one way of replaying: each batch of calls is a transaction that also advances the [`checkpoint`], on
+//! They share one way of replaying: each batch of calls is a transaction that also advances the checkpoint, on
 //! condition of the one before. So a change counts once whoever is killed, and a replicator keeps nothing on its own disk.
 
-mod checkpoint;
+mod file_batches;
 pub(crate) mod promote;
 pub(crate) mod redis;
 mod replayer;

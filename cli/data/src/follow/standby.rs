@@ -4,32 +4,31 @@
 //! this process: a small file is one batch, and a larger one is first *staged* in the standby, where a promotion finds
 //! it. Only the first copy, and a file beyond [`STAGED_BYTES_MAX`], leave the standby without a whole mark for a while.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 
 use bytes::Bytes;
-use steadfast_backup::reader::{BackupContent, BackupReader, CheckedBackup};
-use steadfast_cli::command::stderr::print_stderr;
+use steadfast_backup::checkpoint::{Checkpoint, Position, StagedFile, StandbyPosition};
+use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_client::Client;
 use steadfast_client::api::backup::NextMarkRequest;
+use steadfast_client::api::problem::code;
 use steadfast_client::api::units::{format_size, format_utc};
-use steadfast_codec::types::Database;
-use steadfast_service::admin::follow::FollowRequest;
 use steadfast_service::admin::restore::ClusterSettings;
-use steadfast_state::commands::following::patch::calls_that_store;
-use steadfast_state::commands::key::keyspace::flush_call;
 use steadfast_state::entry::call::RedisCall;
 use tokio::time::{Instant, sleep_until};
 
-use super::checkpoint::{Checkpoint, Position, StagedFile, StandbyPosition};
-use super::replayer::{BATCH_BYTES, BATCH_CALLS, FollowingCluster, ReplayError, Replayer};
-use crate::stream::{DownloadError, Outage, StreamFlags, download};
+use super::file_batches::{FileBatch, FileBatches};
+use super::replayer::Replayer;
+use crate::environment::{build_client, say};
+use crate::load::cluster::{LoadError, TargetCluster};
+use crate::outage::Outage;
+use crate::stream::{DownloadError, StreamFlags, download};
 
 const PIECE_BYTES: u64 = 512 << 10;
 const PIECES_MAX: u16 = 128;
@@ -39,7 +38,7 @@ const STAGED_BYTES_MAX: u64 = PIECE_BYTES * PIECES_MAX as u64;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StandbyError {
     #[error(transparent)]
-    Replay(#[from] ReplayError),
+    Replay(#[from] LoadError),
     #[error(transparent)]
     File(#[from] io::Error),
     #[error(transparent)]
@@ -49,7 +48,7 @@ pub(super) enum StandbyError {
 impl From<StandbyError> for CliError {
     fn from(error: StandbyError) -> Self {
         let (what, advice) = match error {
-            StandbyError::Replay(ReplayError::Refused(why)) => (
+            StandbyError::Replay(LoadError::Refused(why)) => (
                 format!("the standby refuses a change: {why}"),
                 "give its nodes the limits and the release of the other cluster",
             ),
@@ -62,11 +61,11 @@ impl From<StandbyError> for CliError {
     }
 }
 
-/// The calls that apply a file, a batch at a time.
-struct FileCalls {
-    file: File,
-    reader: BackupReader,
-    due: VecDeque<RedisCall>,
+impl StandbyError {
+    /// Whether the same step would fail again.
+    pub(super) fn is_lasting(&self) -> bool {
+        !matches!(self, Self::Replay(error) if error.exit() == Exit::Unavailable || matches!(error, LoadError::Superseded | LoadError::Ended))
+    }
 }
 
 pub(crate) async fn stream_to_standby(
@@ -76,10 +75,10 @@ pub(crate) async fn stream_to_standby(
     if globals.db.is_some() || flags.key.is_some() || flags.keep.is_some() {
         return Err(CliError::usage("a standby has all databases, and no files", "leave out --db, --key and --keep"));
     }
-    let endpoints = flags.to.to_string_lossy().split(',').map(str::to_owned).collect();
+    let endpoints = vec![flags.to.to_string_lossy().into_owned()];
     let token_file = flags.standby_token_file.clone().or_else(|| globals.token_file.clone());
-    let source = globals.build_client()?;
-    let standby = GlobalCliOptions { endpoints, token_file, ..globals.clone() }.build_client()?;
+    let source = build_client(globals)?;
+    let standby = build_client(&GlobalCliOptions { endpoints, token_file, ..globals.clone() })?;
     let cluster = source.cluster_id().await?.unwrap_or_default();
     if standby.cluster_id().await?.as_ref() == Some(&cluster) {
         return Err(CliError::usage(
@@ -87,7 +86,7 @@ pub(crate) async fn stream_to_standby(
             "name the standby with --to, and the cluster with --endpoint",
         ));
     }
-    let standby = FollowingCluster::new(standby);
+    let standby = TargetCluster::new(standby);
     let seen = standby.checkpoint().await.map_err(name_standby_login)?;
     let position = match seen.as_ref().map(|it| (&it.position, &it.source)) {
         None => StandbyPosition { cluster: cluster.clone(), ..StandbyPosition::default() },
@@ -97,17 +96,26 @@ pub(crate) async fn stream_to_standby(
             return Err(CliError::Refused { what: format!("the standby follows {other}"), advice: advice.to_owned() });
         }
     };
-    let replayer =
-        Replayer::attach(standby, seen.as_ref(), &format!("cluster {cluster}"), Position::Standby(position)).await?;
+    if flags.from_start && seen.is_none() {
+        standby.forget_promotion().await?;
+    }
+    let replayer = Replayer::attach(
+        standby,
+        seen.as_ref(),
+        &format!("cluster {cluster}"),
+        Position::Standby(position),
+        flags.from_start,
+    )
+    .await?;
     match Box::pin(replay_marks(&source, replayer, flags, globals.quiet)).await {
         Ok(never) => match never {},
-        Err(StandbyError::Replay(ReplayError::Ended)) => Ok(CliCommandResult::Backup(BackupOutput::Relieved)),
+        Err(StandbyError::Replay(LoadError::Ended)) => Ok(CliCommandResult::Backup(BackupOutput::Relieved)),
         Err(error) => Err(error.into()),
     }
 }
 
-fn name_standby_login(error: ReplayError) -> CliError {
-    if !matches!(&error, ReplayError::Cluster(error) if error.exit() == Exit::NotAuthorised) {
+fn name_standby_login(error: LoadError) -> CliError {
+    if !matches!(&error, LoadError::Cluster(error) if error.exit() == Exit::NotAuthorised) {
         return error.into();
     }
     CliError::Failed {
@@ -146,7 +154,8 @@ async fn replay_marks(
         if header.cluster.to_string() != position_of(&replayer.checkpoint).cluster {
             return Err(CliError::Failed {
                 what: format!("another cluster, {}, now answers at the source's address", header.cluster),
-                state: "the standby keeps its last mark".to_owned(),
+                state: "the standby keeps its last mark, and takes no writes; the new cluster has none of its data"
+                    .to_owned(),
                 advice: "`steadfast cluster promote` opens the standby; the new cluster needs another".to_owned(),
                 exit: Exit::Refused,
             }
@@ -157,7 +166,7 @@ async fn replay_marks(
         if std::mem::take(&mut is_first) && !quiet {
             let time = format_utc(header.taken_at.0);
             let size = format_size(checked.summary.file_bytes);
-            print_stderr(&format!("the standby has the mark of {time} UTC ({size}), and follows from there"));
+            say(&format!("the standby has the mark of {time} UTC ({size}), and follows from there"));
         }
         replayer.beat_during(sleep_until(started + flags.every)).await?;
     }
@@ -173,7 +182,7 @@ fn set_staged(checkpoint: &mut Checkpoint, staged: StagedFile) {
 
 async fn apply_file(replayer: &mut Replayer, mut file: File, checked: &CheckedBackup) -> Result<(), StandbyError> {
     let has_mark_to_keep = checked.summary.is_increment() && checked.summary.file_bytes <= STAGED_BYTES_MAX;
-    if has_mark_to_keep && !FileCalls::new(file.try_clone()?, checked)?.next_batch()?.1 {
+    if has_mark_to_keep && !batches_of(replayer, file.try_clone()?, checked).await?.next_batch()?.is_last {
         file.rewind()?;
         let pieces = u16::try_from(checked.summary.file_bytes.div_ceil(PIECE_BYTES)).expect("the file is bounded");
         for number in 1..=pieces {
@@ -192,78 +201,63 @@ pub(super) async fn apply_staged(replayer: &mut Replayer) -> Result<(), StandbyE
     let Some(staged) = position_of(&replayer.checkpoint).staged else { return Ok(()) };
     let (mut file, mut reader) = (tempfile::tempfile()?, BackupReader::new(false));
     for number in 1..=staged.pieces {
-        let piece = replayer.cluster.read_stored(number).await?;
+        let piece = replayer.cluster.read_checkpoint(number).await?.stored;
         reader.feed(&piece).and_then(|()| file.write_all(&piece))?;
     }
     replay_file(replayer, file, &reader.finish()?).await
 }
 
+async fn batches_of<'a>(
+    replayer: &Replayer,
+    file: File,
+    checked: &'a CheckedBackup,
+) -> Result<FileBatches<'a>, StandbyError> {
+    let cluster = &replayer.cluster;
+    let is_empty = !checked.summary.is_increment() && cluster.count_keys().await?.iter().all(|count| *count == 0);
+    Ok(FileBatches::new(file, checked, cluster.has_patch_loads().await?, is_empty)?)
+}
+
 async fn replay_file(replayer: &mut Replayer, file: File, checked: &CheckedBackup) -> Result<(), StandbyError> {
     if checked.has_settings {
-        replayer.cluster.ask(&FollowRequest::Settings(ClusterSettings::of(checked.meta.cluster_map()))).await?;
+        replayer.replace_settings(ClusterSettings::of(checked.meta.cluster_map())).await?;
     }
-    let mut calls = FileCalls::new(file, checked)?;
+    let mut batches = batches_of(replayer, file, checked).await?;
     let staged = position_of(&replayer.checkpoint).staged;
-    let mut applied_calls = staged.map_or(0, |it| it.applied_calls);
-    (0..applied_calls).try_for_each(|_| calls.next_call().map(drop))?;
+    batches.skip(staged.map_or(0, |it| it.applied_calls))?;
     loop {
-        let (mut batch, is_last) = calls.next_batch()?;
-        applied_calls += batch.len() as u64;
+        let FileBatch { mut calls, making_room, applied_calls, is_last } = batches.next_batch()?;
         if is_last && staged.is_some() {
-            batch.extend((1..=PIECES_MAX).map(|number| RedisCall::set_checkpoint(number, Bytes::new(), None)));
+            calls.extend((1..=PIECES_MAX).map(|number| RedisCall::set_checkpoint(number, Bytes::new(), None)));
         }
         let advance = |checkpoint: &mut Checkpoint| match staged {
             Some(staged) if !is_last => set_staged(checkpoint, StagedFile { applied_calls, ..staged }),
-            Some(_) | None => {
-                let mark = checked.summary.mark.filter(|_| is_last).map(|it| it.id);
-                let revision = checked.highest_revision().0;
-                checkpoint.position =
-                    Position::Standby(StandbyPosition { mark, revision, staged: None, ..position_of(checkpoint) });
-                checkpoint.as_of_ms = is_last.then_some(checked.summary.header.taken_at.0);
-            }
+            Some(_) | None => set_mark(checkpoint, checked, is_last),
         };
-        replayer.commit(batch, advance).await?;
+        match replayer.commit(calls.clone(), advance).await {
+            Err(LoadError::Cluster(error)) if error.has_code(code::MEMORY_FULL) && !making_room.is_empty() => {
+                say(
+                    "warning: the standby has no room for both versions of its keys, so readers miss some until they have arrived",
+                );
+                let forget = |checkpoint: &mut Checkpoint| match staged {
+                    Some(_) => checkpoint.as_of_ms = None,
+                    None => set_mark(checkpoint, checked, false),
+                };
+                replayer.commit(making_room, forget).await?;
+                replayer.commit(calls, advance).await?;
+            }
+            committed => committed?,
+        }
         if is_last {
             return Ok(());
         }
     }
 }
 
-impl FileCalls {
-    fn new(mut file: File, checked: &CheckedBackup) -> io::Result<Self> {
-        let flushes = Database::all().filter(|_| !checked.summary.is_increment()).map(flush_call);
-        file.rewind().map(|()| Self { file, reader: BackupReader::new(true), due: flushes.collect() })
-    }
-
-    /// Whether a call is left. If so, it is the first that is due.
-    fn has_more(&mut self) -> io::Result<bool> {
-        while self.due.is_empty() {
-            match self.reader.read_content(&mut self.file)? {
-                None => return Ok(false),
-                Some(BackupContent::Changes(calls)) => self.due.extend(calls),
-                Some(BackupContent::Keys(next)) => {
-                    let emit = &mut |call| self.due.push_back(call);
-                    next.keys.iter().for_each(|it| calls_that_store(&it.to_key(), &it.content(), it.deadline(), emit));
-                }
-            }
-        }
-        Ok(true)
-    }
-
-    fn next_call(&mut self) -> io::Result<Option<RedisCall>> {
-        self.has_more().map(|_| self.due.pop_front())
-    }
-
-    /// Returns the next calls, and whether they are the last.
-    fn next_batch(&mut self) -> io::Result<(Vec<RedisCall>, bool)> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < BATCH_CALLS
-            && bytes < BATCH_BYTES
-            && let Some(call) = self.next_call()?
-        {
-            bytes += call.encoded_bytes();
-            batch.push(call);
-        }
-        Ok((batch, !self.has_more()?))
-    }
+/// Records that the standby is at the mark of a file, or else on its way there.
+fn set_mark(checkpoint: &mut Checkpoint, checked: &CheckedBackup, is_reached: bool) {
+    let mark = checked.summary.mark.filter(|_| is_reached).map(|it| it.id);
+    let revision = checked.highest_revision().0;
+    checkpoint.position =
+        Position::Standby(StandbyPosition { mark, revision, staged: None, ..position_of(checkpoint) });
+    checkpoint.as_of_ms = is_reached.then_some(checked.summary.header.taken_at.0);
 }

@@ -1,15 +1,19 @@
 //! Finds an instant in an archive, and makes a backup of it.
 
+use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::{self, Seek};
 use std::path::Path;
 
-use steadfast_cli::command::CliError;
+use steadfast_backup::reader::BackupReader;
+use steadfast_cli::command::{CliError, decompress_if_gzip};
 use steadfast_client::api::units::parse_ms;
-use steadfast_sys::clock::{Clock, SystemClock};
+use steadfast_sys::mutant::Mutant;
 
 use super::compose::compose;
 use crate::archive::name::{ArchivedName, format_instant, parse_instant};
-use crate::archive::{Archive, chain, is_in_s3};
+use crate::archive::{Archive, chain, check_place, is_in_s3};
+use crate::environment::wall_ms;
 
 /// How many stretches of restorable times an error lists: those nearest to what was asked for.
 const STRETCHES_SHOWN: usize = 6;
@@ -22,18 +26,32 @@ pub(super) fn parse_time(text: &str) -> Result<u64, &'static str> {
         .or_else(|| text.strip_prefix('-'))
         .and_then(|it| parse_ms(it.trim_matches([' ', '-'])).ok());
     let instant = || parse_instant(text).map(|at_ms| if text.contains(['.', ',']) { at_ms } else { at_ms + 999 });
-    let at_ms = ago_ms.map(|ms| SystemClock.wall_ms().saturating_sub(ms)).or_else(instant);
+    let at_ms = ago_ms.map(|ms| wall_ms().saturating_sub(ms)).or_else(instant);
     at_ms.ok_or("write a time with its zone, such as 2026-12-31T14:05:00Z or 2026-12-31T15:05:00+01:00, or '10m ago'")
 }
 
+/// Reads the argument of `--cluster`: an id, or the beginning of it that the names of files have.
+pub(super) fn parse_cluster(text: &str) -> Result<u32, &'static str> {
+    let id = text.get(..8).and_then(|it| u32::from_str_radix(it, 16).ok());
+    id.ok_or("write the cluster's id, or its first 8 digits")
+}
+
+/// Which of an archive's backups is meant.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ArchiveChoice {
+    pub(super) at_ms: Option<u64>,
+    pub(super) cluster: Option<u32>,
+}
+
 /// Returns the backup that `place` has of an instant, or its latest. `None`: `place` is an ordinary file.
-pub(super) fn open(place: &Path, at_ms: Option<u64>, key: Option<&Path>) -> Result<Option<File>, CliError> {
+pub(super) fn open(place: &Path, choice: ArchiveChoice, key: Option<&Path>) -> Result<Option<File>, CliError> {
+    check_place(place)?;
     let name = place.file_name().unwrap_or_default().to_string_lossy();
     let is_file = if is_in_s3(place) { name.ends_with(".backup") || name.ends_with(".age") } else { !place.is_dir() };
-    if is_file && at_ms.is_some() {
+    if is_file && (choice.at_ms.is_some() || choice.cluster.is_some()) {
         return Err(CliError::usage(
-            "--at chooses among the files of a directory",
-            "name the directory, or leave out --at",
+            "--at chooses among the files of a directory, and so does --cluster",
+            "name the directory, or leave them out",
         ));
     }
     if is_file && !is_in_s3(place) && !name.ends_with(".age") {
@@ -44,17 +62,81 @@ pub(super) fn open(place: &Path, at_ms: Option<u64>, key: Option<&Path>) -> Resu
         CliError::usage(format!("{} cannot be restored: {error}", place.display()), advice)
     };
     let archive = Archive::new(if is_file { place.parent().unwrap_or(place) } else { place }, key);
+    let files = if is_file { Vec::new() } else { archive.names().map_err(unusable)? };
+    let own = files_of_one_cluster(place, &files, choice)?;
     let names = if is_file {
         vec![name.into_owned()]
     } else {
-        choose(place, &archive.names().map_err(unusable)?, at_ms)?.iter().map(ToString::to_string).collect()
+        choose(place, &files, &own, choice.at_ms)?.iter().map(ToString::to_string).collect()
     };
     let fetched = archive.fetch(&names).map_err(unusable)?;
     let paths: Vec<_> = names.iter().map(|name| fetched.path_of(name)).collect();
-    Ok(Some(if let [only] = &paths[..] { File::open(only) } else { compose(&paths) }.map_err(unusable)?))
+    let mut backup = if let [only] = &paths[..] { File::open(only) } else { compose(&paths) }.map_err(unusable)?;
+    if let ([first, .., last], None) = (&own[..], choice.at_ms)
+        && !has_keys(&mut backup).map_err(unusable)?
+    {
+        let [first, last] = [first, last].map(|it| format_instant(it.at_ms));
+        return Err(CliError::usage(
+            format!("the latest instant in {} has no keys, and there are earlier ones", place.display()),
+            format!(
+                "choose one from {first} on with --at, which --check describes; `--at {last}` restores the empty one"
+            ),
+        ));
+    }
+    Ok(Some(backup))
 }
 
-fn choose(place: &Path, files: &[ArchivedName], at_ms: Option<u64>) -> Result<Vec<ArchivedName>, CliError> {
+fn has_keys(backup: &mut File) -> io::Result<bool> {
+    let mut reader = BackupReader::new(true);
+    let mut bytes = decompress_if_gzip(backup.try_clone()?)?;
+    while let Some(next) = reader.read_keys(&mut bytes)? {
+        if !next.keys.is_empty() {
+            return backup.rewind().map(|()| true);
+        }
+    }
+    reader.finish().map(|_| false)
+}
+
+/// Returns the files of the cluster that was named, or else of the only one that had stored any by that time.
+fn files_of_one_cluster(
+    place: &Path,
+    files: &[ArchivedName],
+    choice: ArchiveChoice,
+) -> Result<Vec<ArchivedName>, CliError> {
+    let mut times = BTreeMap::new();
+    for (cluster, at_ms) in files.iter().filter_map(|it| Some((it.cluster?, it.at_ms))) {
+        times.entry(cluster).or_insert((at_ms, at_ms)).1 = at_ms;
+    }
+    let mut clusters = Vec::from_iter(times);
+    clusters.sort_by_key(|(_, times)| *times);
+    let is_meant =
+        |id, first_ms| choice.cluster.map_or(choice.at_ms.is_none_or(|at_ms| first_ms <= at_ms), |it| it == id);
+    let meant = clusters.iter().filter(|(id, (first_ms, _))| is_meant(*id, *first_ms));
+    let why = match (&Vec::from_iter(meant)[..], choice.cluster) {
+        _ if Mutant::ArchiveMixesClusters.is_enabled() => return Ok(files.to_vec()),
+        ([], None) => return Ok(files.to_vec()),
+        ([(only, _)], _) => {
+            return Ok(files.iter().filter(|it| it.cluster.is_none_or(|id| id == *only)).copied().collect());
+        }
+        ([], Some(id)) => format!("no file of cluster {id:08x}"),
+        (several, _) => format!("the files of {} clusters", several.len()),
+    };
+    let line = |(id, (first_ms, last_ms)): &(u32, (u64, u64))| {
+        format!("\n           --cluster {id:08x}    {} to {}", format_instant(*first_ms), format_instant(*last_ms))
+    };
+    Err(CliError::usage(
+        format!("{} has {why}", place.display()),
+        format!("choose one, which --check describes:{}", clusters.iter().map(line).collect::<String>()),
+    ))
+}
+
+/// Chooses among a cluster's `files`. A stream of release 0.4 may have continued those of another among `all`.
+fn choose(
+    place: &Path,
+    all: &[ArchivedName],
+    files: &[ArchivedName],
+    at_ms: Option<u64>,
+) -> Result<Vec<ArchivedName>, CliError> {
     let Some(latest) = files.last() else {
         let what = format!("{} has no backup or stream", place.display());
         return Err(CliError::usage(
@@ -63,7 +145,7 @@ fn choose(place: &Path, files: &[ArchivedName], at_ms: Option<u64>) -> Result<Ve
         ));
     };
     let at_ms = at_ms.unwrap_or(latest.at_ms);
-    let why = match chain::file_at(files, at_ms).map(|last| chain::chain_to(files, last)) {
+    let why = match chain::file_at(files, at_ms).map(|last| chain::chain_to(all, last)) {
         Some(Some(chain)) => return Ok(chain),
         Some(None) => "a file before it is missing",
         None if at_ms < files[0].at_ms => "it is before the first backup",

@@ -1,15 +1,13 @@
-//! `steadfast restore`: reads a backup twice. The first pass makes every key's lines and checks them as an import does;
-//! the second sends them. `--check` is the same without the second.
+//! `steadfast restore`: reads a backup twice. The first pass checks it and measures its keys, and the second sends
+//! them. `--check` is the same without the second.
 
 use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use steadfast_backup::format::BackupFileError;
-use steadfast_backup::lines::export::key_lines;
-use steadfast_backup::lines::import::check_import_line;
 use steadfast_backup::reader::{BackupReader, CheckedBackup};
-use steadfast_cli::command::stderr::{print_stderr, progress_bar};
+use steadfast_cli::command::stderr::progress_bar;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
@@ -19,18 +17,23 @@ use steadfast_client::api::backup::{CheckRestoreRequest, RestoreTarget};
 use steadfast_client::api::problem::code;
 use steadfast_codec::types::LogTime;
 use steadfast_service::admin::restore::ClusterSettings;
-use steadfast_sys::clock::{Clock, SystemClock};
 
+use self::archived::ArchiveChoice;
 use self::input::BackupInput;
-use self::partial::PartialRestore;
+use self::partial::{KeySelection, PartialRestore, PartialRestoreError};
 use self::room::Footprint;
 use self::transfer::Transfer;
 use super::description::describe;
 use super::namespaces::namespace_warnings;
+use crate::environment::{build_client, say, wall_ms};
+use crate::load::cluster::LoadError;
 
 mod archived;
 pub(crate) mod compose;
 mod input;
+pub(super) mod lines;
+pub(super) mod loader;
+mod needs;
 mod partial;
 pub(super) mod room;
 mod shards;
@@ -71,6 +74,10 @@ pub struct RestoreFlags {
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = archived::parse_time)]
     at: Option<u64>,
 
+    /// Restore this cluster, if the place has the files of several
+    #[arg(long, value_name = "ID", value_parser = archived::parse_cluster)]
+    cluster: Option<u32>,
+
     /// Decrypt with the secret key of age in this file
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
@@ -95,12 +102,12 @@ pub struct RestoreFlags {
     #[arg(long)]
     check: bool,
 
-    /// Go on although the quota of a namespace will evict restored keys
+    /// Go on although keys will be evicted: restored ones by a quota, or others by a restored part
     #[arg(long)]
     allow_eviction: bool,
 
     /// Give up an unfinished restore: the cluster serves, with the keys that have arrived
-    #[arg(long, conflicts_with_all = ["file", "check", "allow_eviction", "at", "key", "part"])]
+    #[arg(long, conflicts_with_all = ["file", "check", "allow_eviction", "at", "cluster", "key", "part"])]
     abandon: bool,
 }
 
@@ -126,39 +133,46 @@ impl RestoreFlags {
             }
             Some(file) if self.check => self.check(file, globals).await?,
             Some(file) => self.restore(file, globals).await?,
-            None => BackupOutput::Abandoned { had_restore: globals.build_client()?.abandon_restore().await?.abandoned },
+            None => BackupOutput::Abandoned { had_restore: build_client(globals)?.abandon_restore().await?.abandoned },
         };
         Ok(CliCommandResult::Backup(output))
     }
 
     fn open(&self, place: &Path) -> Result<BackupInput, CliError> {
-        let archived = archived::open(place, self.at, self.key.as_deref())?.map(BackupInput);
+        let archived =
+            archived::open(place, ArchiveChoice { at_ms: self.at, cluster: self.cluster }, self.key.as_deref())?
+                .map(BackupInput);
         archived.map_or_else(|| BackupInput::open(place), Ok).map_err(|error| unreadable(place, &error))
     }
 
     async fn restore_partially(&self, file: &Path, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let prefix = self.prefix.clone().unwrap_or_default().into_encoded_bytes();
-        let client = globals.build_client()?;
-        let partial = PartialRestore { db: self.database, prefix, if_absent: self.if_absent };
+        let client = build_client(globals)?;
+        let selection = KeySelection { db: self.database, prefix, if_absent: self.if_absent };
         let input = self.open(file)?.make_repeatable().map_err(|error| unreadable(file, &error))?;
-        let plan = partial
-            .plan(&input, partial.list_cluster(&client).await?, wall_time())
-            .map_err(|error| unreadable(file, &error))?;
-        if plan.is_empty() {
+        let partial = PartialRestore::plan(&client, &selection, &input).await.map_err(|error| match error {
+            PartialRestoreError::File(error) => unreadable(file, &error),
+            PartialRestoreError::Load(LoadError::Cluster(error)) => error.into(),
+            PartialRestoreError::Load(error) => {
+                CliError::Refused { what: error.to_string(), advice: "repeat the command".to_owned() }
+            }
+        })?;
+        if partial.is_empty() {
             let advice = "check --database and --at; --prefix takes the beginning of names, without *";
             return Err(CliError::usage("neither the backup nor the cluster has a key in this part", advice));
         }
         if !(self.yes && globals.quiet) {
-            partial.show(&plan);
+            say(&partial.describe());
         }
-        namespace_warnings(&client, &partial.prefix, true).await?.iter().for_each(|warning| print_stderr(warning));
+        namespace_warnings(&client, &selection.prefix, true).await?.iter().for_each(|warning| say(warning));
+        partial.check(self.allow_eviction)?.inspect(|warning| say(warning));
         if self.check {
             return Ok(CliCommandResult::Streamed);
         }
         if !self.yes {
             partial::ask_to_go_on()?;
         }
-        partial.restore(&client, &input, plan).await.map(CliCommandResult::Backup)
+        partial.run().await.map(CliCommandResult::Backup)
     }
 
     /// Checks a backup file without restoring it. The cluster at hand may be the one that was backed up, or none, so
@@ -167,7 +181,7 @@ impl RestoreFlags {
         let analysed = self.open(file)?.read_once().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
         let analysed = analysed.map_err(|error| unreadable(file, &error))?;
         let ask = async || {
-            let client = globals.build_client()?;
+            let client = build_client(globals)?;
             let target = client.check_restore(&analysed.request).await?;
             Ok::<_, CliError>((shards::need_splits(&client, &analysed, &target).await?, target))
         };
@@ -186,20 +200,20 @@ impl RestoreFlags {
     }
 
     async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
-        let client = globals.build_client()?;
+        let client = build_client(globals)?;
         let input = self.open(file)?.make_repeatable().map_err(|it| unreadable(file, &it))?;
         let analysed = input.read_from_start().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
         let analysed = analysed.map_err(|error| unreadable(file, &error))?;
         let mut target = client.check_restore(&analysed.request).await.map_err(not_started)?;
         let splits = shards::need_splits(&client, &analysed, &target).await?;
         if splits {
-            print_stderr(&format!("{}; {}", shards::NOTE, shards::ADVICE));
+            say(&format!("{}; {}", shards::NOTE, shards::ADVICE));
             target = shards::split_and_spread(&client, &analysed, target).await?;
         }
         let notes = self.check_room(&analysed, &target)?;
         let client = client.bypassing_balancers(&target.routing).await;
         let mut transfer = Transfer::start(&client, &analysed.checked).await?;
-        notes.iter().for_each(|note| print_stderr(&format!("warning: {note}")));
+        notes.iter().for_each(|note| say(&format!("warning: {note}")));
         let backup = describe(&analysed.checked, Some(file));
         let bar = progress_bar(PROGRESS_TEMPLATE, globals.quiet);
         bar.set_length(backup.keys);
@@ -224,17 +238,9 @@ pub(super) fn analyse(input: &mut impl Read, now: LogTime) -> io::Result<Analyse
     let mut reader = BackupReader::new(true);
     let mut footprint = Footprint::default();
     let mut needs = Default::default();
-    let mut text = Vec::new();
     while let Some(next) = reader.read_keys(input)? {
         for stored in &next.keys {
-            for line in key_lines(stored, next.now) {
-                text.clear();
-                line.push_to(&mut text);
-                check_import_line(&text, &mut needs).map_err(|why| {
-                    let key = stored.key().escape_ascii();
-                    io::Error::new(io::ErrorKind::Unsupported, format!("the key \"{key}\" cannot be stored: {why}"))
-                })?;
-            }
+            needs::raise_needs(&mut needs, stored)?;
             if stored.deadline().is_none_or(|deadline| now < deadline) {
                 footprint.add(stored, reader.meta().cluster_map().namespaces());
             }
@@ -248,7 +254,7 @@ pub(super) fn analyse(input: &mut impl Read, now: LogTime) -> io::Result<Analyse
 }
 
 fn wall_time() -> LogTime {
-    LogTime(SystemClock.wall_ms())
+    LogTime(wall_ms())
 }
 
 fn unreadable(file: &Path, error: &io::Error) -> CliError {

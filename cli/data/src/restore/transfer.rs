@@ -1,16 +1,16 @@
 //! Sends a backup to a cluster, under the fence that keeps all other writes out.
 //!
-//! A request that fails may still be running, and would mix its items with those of its repeat. So the transfer first
-//! takes a new attempt, which makes the shards refuse the old one, and then sends those keys again from their beginning.
+//! Whole keys go in concurrent batches, which may be repeated: under the fence, a key only ever gets one value. A larger
+//! key goes under the checkpoint of its slot. If the attempt is lost, the transfer takes a new one, which makes the shards
+//! refuse the old one, and sends those keys again from their beginning.
 
 use std::io::{self, Read};
 use std::num::NonZeroU64;
+use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use steadfast_backup::lines::export::key_lines;
 use steadfast_backup::reader::{BackedUpKeys, BackupReader, CheckedBackup};
 use steadfast_cli::command::CliError;
 use steadfast_cli::exit::Exit;
@@ -19,11 +19,18 @@ use steadfast_client::api::key::to_key64;
 use steadfast_client::api::problem::code;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::Encode;
+use steadfast_codec::types::{LogTime, Slot};
 use steadfast_service::admin::restore::ClusterSettings;
+use steadfast_state::keyspace::checkpoints::checkpoint_of_slot;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-const REQUEST_LINES_MAX: usize = 8_192;
-const REQUEST_BYTES_MAX: usize = 2 << 20;
+use super::lines::import_bodies;
+use super::loader::KeyLoader;
+use crate::environment::{random_number, wall_ms};
+use crate::load::BATCH_BYTES;
+use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
+
 const CONCURRENT_REQUESTS: usize = 4;
 /// How long a restore repeats a request after its first failure: longer than a failover.
 const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -34,9 +41,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct Transfer<'a> {
     client: &'a Client,
+    sender: Rc<KeySender<'a>>,
     backup: &'a CheckedBackup,
     start: StartRestoreRequest,
     attempt: u64,
+}
+
+#[derive(Debug)]
+struct KeySender<'a> {
+    client: &'a Client,
+    /// `None`: the keys go as [lines](super::lines).
+    cluster: Option<TargetCluster>,
+    /// Two large keys may have the same slot, and so the same checkpoint.
+    large_key_turn: Mutex<()>,
 }
 
 /// The consecutive failures of a restore's request.
@@ -57,11 +74,13 @@ impl Retries {
 
 impl<'a> Transfer<'a> {
     pub(super) async fn start(client: &'a Client, backup: &'a CheckedBackup) -> Result<Self, CliError> {
-        let holder = getrandom::u64()
-            .map_err(|error| CliError::usage(format!("the system gives no randomness: {error}"), ""))?;
-        let start = start_request(backup, NonZeroU64::MIN | holder);
+        let cluster = TargetCluster::new(client.clone()).with_patience(Some(RETRY_TIME / TRIES_MIN));
+        let has_patch_loads = cluster.has_patch_loads().await.map_err(|error| load_interrupted(&error))?;
+        let sender =
+            KeySender { client, cluster: has_patch_loads.then_some(cluster), large_key_turn: Mutex::default() }.into();
+        let start = start_request(backup, NonZeroU64::MIN | random_number());
         match repeat_through_failovers(|| client.start_restore(&start)).await {
-            Ok(started) => Ok(Self { client, backup, start, attempt: started.attempt }),
+            Ok(started) => Ok(Self { client, sender, backup, start, attempt: started.attempt }),
             Err(error) if error.is_transient() || error.has_code(code::RESTORE_SUPERSEDED) => Err(interrupted(&error)),
             Err(error) => Err(error.into()),
         }
@@ -86,7 +105,7 @@ impl<'a> Transfer<'a> {
                 && let Some(keys) =
                     failed.pop().map_or_else(|| reader.read_keys(&mut input), |it| Ok(Some(it))).map_err(unreadable)?
             {
-                in_flight.push(import(self.client, keys, self.attempt));
+                in_flight.push(Rc::clone(&self.sender).send(keys, self.attempt));
             }
             match in_flight.next().await {
                 Some(Ok(count)) => {
@@ -97,10 +116,10 @@ impl<'a> Transfer<'a> {
                     failed.push(keys);
                     last_error = Some(error);
                 }
-                Some(Err((_, error))) => return Err(interrupted(&error)),
+                Some(Err((_, error))) => return Err(load_interrupted(&error)),
                 None => match last_error.take() {
                     Some(_) if retries.allows_another().await => self.renew().await?,
-                    Some(error) => return Err(interrupted(&error)),
+                    Some(error) => return Err(load_interrupted(&error)),
                     None => break,
                 },
             }
@@ -134,40 +153,61 @@ pub(crate) fn finish_request(backup: &CheckedBackup, attempt: u64) -> FinishRest
     FinishRestoreRequest { backup: backup.summary.checksum, settings64, attempt: Some(attempt) }
 }
 
-/// Returns the bodies of the imports that store these keys, which must be sent one after the other.
-pub(crate) fn import_bodies(keys: &BackedUpKeys) -> impl Iterator<Item = Bytes> {
-    let mut lines = keys.keys.iter().flat_map(|stored| key_lines(stored, keys.now));
-    std::iter::from_fn(move || {
-        let mut body = Vec::new();
-        for line in lines.by_ref().take(REQUEST_LINES_MAX) {
-            line.push_to(&mut body);
-            if REQUEST_BYTES_MAX <= body.len() {
-                break;
-            }
-        }
-        (!body.is_empty()).then(|| body.into())
-    })
-}
+impl KeySender<'_> {
+    /// Returns how many keys were stored, or else the keys with the error.
+    async fn send(self: Rc<Self>, keys: BackedUpKeys, attempt: u64) -> Result<u64, (BackedUpKeys, LoadError)> {
+        let stored = match &self.cluster {
+            Some(cluster) => self.send_patches(cluster, &keys, BatchSender::WholeRestore { attempt }).await,
+            None => self.send_lines(&keys, attempt).await,
+        };
+        stored.map_err(|error| (keys, error))
+    }
 
-/// Imports `keys` into the cluster. Returns how many were stored, or else the keys with the error.
-async fn import(client: &Client, keys: BackedUpKeys, attempt: u64) -> Result<u64, (BackedUpKeys, ClientError)> {
-    let send = async {
-        let mut stored = 0;
-        for body in import_bodies(&keys) {
-            stored += client.import_for_restore(body, attempt).await?.stored;
+    async fn send_patches(
+        &self,
+        cluster: &TargetCluster,
+        keys: &BackedUpKeys,
+        sender: BatchSender,
+    ) -> Result<u64, LoadError> {
+        let mut loader = KeyLoader::of_whole_keys(cluster, sender);
+        let mut count = 0;
+        let now = LogTime(wall_ms());
+        for stored in keys.keys.iter().filter(|it| it.exists_at(now)) {
+            if stored.as_unpacked().is_none_or(|it| it.accounted_bytes() < BATCH_BYTES as u64) {
+                count += u64::from(loader.store(stored, now).await?);
+                continue;
+            }
+            let _turn = self.large_key_turn.lock().await;
+            let number = checkpoint_of_slot(Slot::for_key_bytes(stored.key()));
+            let mut large = KeyLoader::under_checkpoint(cluster, sender, number, false).await?;
+            count += u64::from(large.store(stored, now).await?);
+            large.flush().await?;
         }
-        Ok(stored)
-    };
-    send.await.map_err(|error| (keys, error))
+        loader.flush().await.map(|()| count)
+    }
+
+    async fn send_lines(&self, keys: &BackedUpKeys, attempt: u64) -> Result<u64, LoadError> {
+        let mut count = 0;
+        for body in import_bodies(&keys.keys, keys.now) {
+            count += self.client.import_for_restore(body, attempt).await?.stored;
+        }
+        Ok(count)
+    }
 }
 
 /// Whether a new attempt of the restore may get past `error`. The restore's own late renewal can supersede an attempt;
 /// if another restore did, the next attempt is refused.
-fn may_succeed_in_new_attempt(error: &ClientError) -> bool {
-    error.is_transient() || error.has_code(code::IMPORT_STOPPED) || error.has_code(code::RESTORE_SUPERSEDED)
+fn may_succeed_in_new_attempt(error: &LoadError) -> bool {
+    match error {
+        LoadError::Cluster(error) => {
+            error.is_transient() || error.has_code(code::IMPORT_STOPPED) || error.has_code(code::RESTORE_SUPERSEDED)
+        }
+        LoadError::Ended | LoadError::Superseded | LoadError::TooSlow { .. } => true,
+        LoadError::Refused(_) | LoadError::Unreadable(_) => false,
+    }
 }
 
-pub(super) async fn repeat_through_failovers<T, F: Future<Output = Result<T, ClientError>>>(
+async fn repeat_through_failovers<T, F: Future<Output = Result<T, ClientError>>>(
     request: impl Fn() -> F,
 ) -> Result<T, ClientError> {
     let mut retries = Retries::default();
@@ -177,6 +217,10 @@ pub(super) async fn repeat_through_failovers<T, F: Future<Output = Result<T, Cli
             result => return result,
         }
     }
+}
+
+fn load_interrupted(error: &LoadError) -> CliError {
+    if let LoadError::Cluster(error) = error { interrupted(error) } else { partly_restored(error, error.exit()) }
 }
 
 fn interrupted(error: &ClientError) -> CliError {

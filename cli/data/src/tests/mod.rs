@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,25 +10,37 @@ use http_body_util::BodyExt;
 use serde::Serialize;
 use serde_json::{Value, json};
 use steadfast_backup::reader::BackupReader;
+use steadfast_client::Client;
 use steadfast_client::api::backup::{RestoreTarget, StartedRestore};
 use steadfast_client::api::routing::{Routing, Shard};
-use steadfast_codec::Feature;
+use steadfast_client::transport::{Request, Response, Transport};
 use steadfast_codec::types::{Database, LogTime, NodeId, Slot, ValueMetadata};
+use steadfast_codec::{Encode, Feature};
 use steadfast_raft::node::api::{BootstrapRequest, KeyContent};
 use steadfast_server::simulated::HttpTestConnection;
 use steadfast_service::Node;
+use steadfast_service::admin::follow::FollowRequest;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::machine::{SimMachine, peer_address};
 use steadfast_sim::net::SimNetwork;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::namespace::NamespaceConfig;
+use steadfast_state::machine::StoredKeyValue;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::description::describe;
+use super::load::cluster::{BatchSender, TargetCluster};
 use super::restore::analyse;
-use super::restore::transfer::{finish_request, import_bodies, start_request};
+use super::restore::lines::import_bodies;
+use super::restore::loader::KeyLoader;
+use super::restore::transfer::{finish_request, start_request};
 
+mod marks;
 mod workload;
+
+type KeyContents = BTreeMap<KeyName, (KeyContent, Option<LogTime>)>;
+type KeyName = (Database, Bytes);
 
 fn deadline() -> Instant {
     Instant::now() + Duration::from_secs(30)
@@ -60,7 +73,24 @@ async fn post(connection: &HttpTestConnection, path: &str, body: impl Serialize)
     request(connection, &format!("POST {path}"), &serde_json::to_string(&body).unwrap()).await
 }
 
-async fn restore(connection: &HttpTestConnection, file: &[u8]) {
+/// Hands the batches of a restore to a node.
+#[derive(Debug)]
+struct ToNode(Node);
+
+impl Transport for ToNode {
+    fn send(&self, request: Request) -> oneshot::Receiver<Response> {
+        let step = FollowRequest::from_message(request.body().unwrap().as_bytes().unwrap().to_vec().into()).unwrap();
+        let (node, (sender, response)) = (self.0.clone(), oneshot::channel());
+        drop(steadfast_sys::runtime::spawn(async move {
+            let reply = node.admin().follow(step, deadline()).await.unwrap();
+            sender.send(http::Response::new(reply.to_bytes()).into()).unwrap();
+        }));
+        response
+    }
+}
+
+/// Sends the keys as patches to `node`, or else as the lines that release 0.4 sent.
+async fn restore(connection: &HttpTestConnection, node: Option<&Node>, file: &[u8]) {
     let analysed = analyse(&mut &file[..], LogTime(0)).unwrap();
     let target = serde_json::from_slice(&post(connection, "/v1/restore/check", analysed.request).await).unwrap();
     assert_eq!(analysed.footprint.check_room(&analysed.checked, &target, false).unwrap(), [""; 0]);
@@ -68,7 +98,17 @@ async fn restore(connection: &HttpTestConnection, file: &[u8]) {
     let StartedRestore { attempt } = serde_json::from_slice(&started).unwrap();
     let (mut reader, mut input) = (BackupReader::new(true), file);
     while let Some(keys) = reader.read_keys(&mut input).unwrap() {
-        for body in import_bodies(&keys) {
+        if let Some(node) = node {
+            let client = Client::new(&["http://node".to_owned()], None).unwrap();
+            let cluster = TargetCluster::new(client.with_transport(Arc::new(ToNode(node.clone()))));
+            let mut loader = KeyLoader::of_whole_keys(&cluster, BatchSender::WholeRestore { attempt });
+            for stored in &keys.keys {
+                loader.store(stored, LogTime(node.wall_ms())).await.unwrap();
+            }
+            loader.flush().await.unwrap();
+            continue;
+        }
+        for body in import_bodies(&keys.keys, keys.now) {
             let line = format!("POST /v1/import?first_line=2&restore={attempt}");
             request(connection, &line, str::from_utf8(&body).unwrap()).await;
         }
@@ -77,24 +117,29 @@ async fn restore(connection: &HttpTestConnection, file: &[u8]) {
 }
 
 /// Returns the content and deadline of each key that lives at `now`.
-fn keys_of(mut file: &[u8], now: LogTime) -> BTreeMap<(Database, Bytes), (KeyContent, Option<LogTime>)> {
+fn keys_of(mut file: &[u8], now: LogTime) -> KeyContents {
     let (mut reader, mut keys) = (BackupReader::new(true), BTreeMap::new());
     while let Some(next) = reader.read_keys(&mut file).unwrap() {
-        for stored in next.keys.iter().filter(|it| it.exists_at(now)) {
-            let mut content = stored.content().without_expired(now);
-            // A claim is a client's, whose CAS value means nothing elsewhere. It must end, or nobody would replace the item.
-            if let KeyContent::Value(value) = &mut content {
-                *value = value.clone().with_metadata(ValueMetadata { is_claimed: false, ..value.metadata() });
-            }
-            keys.insert((stored.db(), Bytes::copy_from_slice(stored.key())), (content, stored.deadline()));
-        }
+        keys.extend(next.keys.iter().filter_map(|it| live_key(it, now)));
     }
     keys
 }
 
+fn live_key(stored: &StoredKeyValue, now: LogTime) -> Option<(KeyName, (KeyContent, Option<LogTime>))> {
+    let mut content = stored.content().without_expired(now);
+    // A claim is a client's, whose CAS value means nothing elsewhere. It must end, or nobody would replace the item.
+    if let KeyContent::Value(value) = &mut content {
+        *value = value.clone().with_metadata(ValueMetadata { is_claimed: false, ..value.metadata() });
+    }
+    stored.exists_at(now).then(|| ((stored.db(), Bytes::copy_from_slice(stored.key())), (content, stored.deadline())))
+}
+
 async fn assert_has_keys_of(connection: &HttpTestConnection, node: &Node, file: &[u8]) {
     let (own, now) = (request(connection, "GET /v1/backup", "").await, LogTime(node.wall_ms()));
-    let (expected, found) = (keys_of(file, now), keys_of(&own, now));
+    assert_same_keys(&keys_of(file, now), &keys_of(&own, now));
+}
+
+fn assert_same_keys(expected: &KeyContents, found: &KeyContents) {
     for key in expected.keys().chain(found.keys()) {
         let (expected, found) = (expected.get(key), found.get(key));
         assert!(
@@ -128,12 +173,14 @@ fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_im
             serde_json::from_slice(export.trim_ascii_end().rsplit(|it| *it == b'\n').next().unwrap()).unwrap();
         assert_eq!(end["end"]["keys"], keys_of(&backup, LogTime(taken_at_ms)).len());
     });
-    run_test_without_token(3, async |connection, node| {
-        wait_until(&node, taken_at_ms).await;
-        restore(connection, &backup).await;
-        assert_has_keys_of(connection, &node, &backup).await;
-        assert_eq!(node.settings().libraries().by_name.len(), 1);
-    });
+    for is_as_patches in [true, false] {
+        run_test_without_token(3, async |connection, node| {
+            wait_until(&node, taken_at_ms).await;
+            restore(connection, is_as_patches.then_some(&node), &backup).await;
+            assert_has_keys_of(connection, &node, &backup).await;
+            assert_eq!(node.settings().libraries().by_name.len(), 1);
+        });
+    }
     run_test_without_token(2, async |connection, node| {
         wait_until(&node, taken_at_ms).await;
         request(connection, "POST /v1/import", str::from_utf8(&export).unwrap()).await;
@@ -162,7 +209,7 @@ fn ephemeral_key_is_left_out_although_a_field_has_expired_since_its_last_write()
 fn backup_of_release_0_3_with_producers_restores() {
     let file = include_bytes!("0.3.0-producers.backup");
     run_test_without_token(2, async |connection, node| {
-        restore(connection, file).await;
+        restore(connection, Some(&node), file).await;
         assert_has_keys_of(connection, &node, file).await;
         let info = post(connection, "/v1/command", ["XINFO", "STREAM", "orders"]).await;
         let info = str::from_utf8(&info).unwrap();

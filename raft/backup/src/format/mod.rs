@@ -25,6 +25,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::types::{ClusterId, LogTime, NodeId, ReleaseVersion, Revision, ShardId};
 use steadfast_codec::{ByteSink, Decode, Encode, Feature, layout, limits};
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::ShardStateMachine;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -120,10 +121,10 @@ pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
     })
 }
 
-/// Passes on the bytes of the [`BackupBlock::Changes`] by which a shard's state differs from the `earlier` ones.
-pub fn compress_changes(state: &ShardStateMachine, earlier: &[ShardStateMachine], mut emit: impl FnMut(Bytes)) {
+/// Passes on the bytes of the [`BackupBlock::Changes`] with the calls that `produce` passes on.
+pub fn compress_changes(produce: impl FnOnce(&mut dyn FnMut(RedisCall)), mut emit: impl FnMut(Bytes)) {
     let mut content = BytesMut::new();
-    state.changes_since(earlier, &mut |call| {
+    produce(&mut |call| {
         content.put_len32(call.encoded_len());
         call.put(&mut content);
         while CONTENT_BYTES_MAX <= content.len() {

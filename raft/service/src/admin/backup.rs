@@ -5,20 +5,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
+use steadfast_backup::checkpoint::is_whole_copy;
 use steadfast_backup::format::{BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, FileMark};
 use steadfast_codec::Feature;
 use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::replica::workspaces::HoldGrant;
+use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_raft::routing::cross_shard::cut::BackupCutRequest;
 use steadfast_state::entry::meta::MetaCommand;
-use tokio::time::Instant;
+use steadfast_state::keyspace::checkpoints::MAIN_CHECKPOINT;
+use tokio::time::{Instant, sleep};
 
 use super::AdminHandle;
 use crate::keys::views::{BackupView, PagedReadError};
 
 /// How often a backup's copies of the shards that it is not reading yet are kept alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The bytes of a backup file, produced on demand from copies of all shards as of one instant.
 #[derive(Debug)]
@@ -43,25 +47,32 @@ pub enum BackupKind {
     },
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BackupError {
+    #[error("the cluster has only a part of what a restore or a replicator is copying into it, which is no backup")]
+    PartialCopy,
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
+
 impl<'a> AdminHandle<'a> {
     /// Fixes the instant of a backup. The caller must be an administrator.
-    pub fn begin_backup(
-        self,
-        kind: BackupKind,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<BackupStream, RequestError>> {
+    pub fn begin_backup(self, kind: BackupKind, deadline: Instant) -> BoxFuture<'a, Result<BackupStream, BackupError>> {
         Box::pin(async move {
             self.node.require(Feature::Backups, deadline).await?;
             let (request, base) = match kind {
                 BackupKind::Plain => (BackupCutRequest::Backup, None),
                 BackupKind::Marked { .. } if !self.node.cluster_has(Feature::ChangeStreams) => {
-                    return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+                    return Err(RequestError::NotApplied(RequestRefusal::OldRelease).into());
                 }
                 BackupKind::Marked { previous, is_whole } => {
-                    (BackupCutRequest::Mark { previous }, previous.filter(|_| !is_whole))
+                    let base = previous.filter(|_| !is_whole);
+                    let is_incremental = base.is_some() && self.node.cluster_has(Feature::IncrementalMarks);
+                    (BackupCutRequest::Mark { previous, is_incremental }, base)
                 }
             };
             loop {
+                self.wait_for_whole_copy(deadline).await?;
                 let cut = self.inner.router.cut_all_shards(request, deadline).await?;
                 let mark = (kind != BackupKind::Plain).then(|| FileMark { id: cut[0].1.token, base });
                 // Until an upgrade ends, the former release can restore the file.
@@ -104,6 +115,29 @@ impl<'a> AdminHandle<'a> {
                 }
             }
         })
+    }
+
+    /// Waits until a standby is between two marks. The shards check again at the backup's instant.
+    async fn wait_for_whole_copy(self, deadline: Instant) -> Result<(), BackupError> {
+        // The caller should hear the reason rather than of a timeout.
+        let gives_up_at = deadline - (deadline - Instant::now()) / 4;
+        loop {
+            let fence = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence();
+            if !fence.is_up()
+                || fence.is_following() && is_whole_copy(&self.checkpoint(MAIN_CHECKPOINT, deadline).await?)
+            {
+                return Ok(());
+            }
+            if fence.is_restoring() || gives_up_at <= Instant::now() {
+                return Err(BackupError::PartialCopy);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether the process is so far below its memory limit that it can take `bytes` more.
+    pub fn has_room_for(self, bytes: u64) -> bool {
+        MemoryHeadroom(self.inner.ctx.io.memory).unless_overcommitted(self.node.memory_bytes_max()).has_room_for(bytes)
     }
 
     /// Records that a backup is safely stored, which only the client that took it knows.

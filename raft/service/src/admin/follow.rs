@@ -6,29 +6,27 @@
 //!   End      raise the revisions, and lower the fence
 //! ```
 //!
-//! Each request may be repeated. The checkpoint alone keeps a second replicator out, and only the replicator knows what is in
-//! it.
+//! Each request may be repeated. The checkpoint alone keeps a second replicator out. A restore sends its
+//! [batches](super::load) the same way.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
+use steadfast_backup::checkpoint::Checkpoint;
+use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, Feature, LIST32, layout};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_state::commands::validate_call_within;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::library::FunctionLibraries;
 use steadfast_state::entry::meta::{FenceHolder, FollowProgress, MetaCommand, RestoreRefusal};
-use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::failure::Failure;
+use steadfast_state::keyspace::checkpoints::{MAIN_CHECKPOINT, PROMOTION_CHECKPOINT};
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::recovery::revision_floor;
 use tokio::time::Instant;
 
 use super::AdminHandle;
 use super::restore::{ClusterSettings, RestoreError, check_has_fences};
-
-/// The checkpoint that every replicator writes before its first key.
-pub const MAIN_CHECKPOINT: u16 = 0;
 
 const ENDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
 
@@ -49,6 +47,17 @@ pub enum FollowRequest {
     CountKeys,
     /// Opens the cluster to clients, with revisions above any that a source can have that has reached this one.
     End(Revision),
+    /// A batch of a restore: of the `attempt` that holds the fence, or else into a cluster that serves. If it begins with a
+    /// checkpoint, it is applied as a `Replay` is. Otherwise each shard applies its calls, perhaps repeatedly. Since 0.5.
+    Load {
+        attempt: Option<u64>,
+        calls: Vec<RedisCall>,
+    },
+    /// `Settings`, unless the request is late: the main checkpoint is no longer this one. Since 0.5.
+    SettingsAt {
+        checkpoint: Bytes,
+        settings: ClusterSettings,
+    },
 }
 
 layout!(enum FollowRequest, "request of a replicator" {
@@ -60,6 +69,8 @@ layout!(enum FollowRequest, "request of a replicator" {
     6 => Libraries(codes),
     7 => CountKeys,
     8 => End(revision),
+    9 => Load { attempt, calls: LIST32 },
+    10 => SettingsAt { checkpoint, settings },
 });
 
 impl FollowRequest {
@@ -75,7 +86,8 @@ impl FollowRequest {
             return Err(DecodeError::invalid("its format is unknown"));
         }
         let request = Self::from_bytes(message)?;
-        if matches!(&request, Self::Settings(settings) if !settings.fits_into_entries()) {
+        if matches!(&request, Self::Settings(settings) | Self::SettingsAt { settings, .. } if !settings.fits_into_entries())
+        {
             return Err(DecodeError::OutOfBounds { what: "settings" });
         }
         Ok(request)
@@ -96,7 +108,16 @@ impl<'a> AdminHandle<'a> {
                 FollowRequest::Report(progress) => {
                     self.inner.router.change_map(MetaCommand::Followed(progress), deadline).await?;
                 }
-                FollowRequest::Settings(new) => {
+                FollowRequest::Load { attempt, calls } => {
+                    self.node.require(Feature::PatchLoads, deadline).await?;
+                    return Ok(match calls.iter().try_for_each(|call| self.check_replicator_call(call)) {
+                        Ok(()) => Box::pin(self.load(attempt, calls, deadline)).await?,
+                        Err(why) => why.into(),
+                    });
+                }
+                FollowRequest::SettingsAt { checkpoint, .. }
+                    if checkpoint != self.checkpoint(MAIN_CHECKPOINT, deadline).await? => {}
+                FollowRequest::Settings(new) | FollowRequest::SettingsAt { settings: new, .. } => {
                     let table = settings.routing_table_linearizable(deadline).await?;
                     let node = self.node.for_restore(Some(following_number(table.cluster_map())?));
                     Box::pin(node.admin().replace_settings(&new, table.cluster_map(), deadline)).await?;
@@ -125,6 +146,9 @@ impl<'a> AdminHandle<'a> {
             // A mistake must not close a cluster that serves, even for a moment.
             if !before.is_following() {
                 self.check_no_keys_of_clients(deadline).await?;
+                if !self.checkpoint(PROMOTION_CHECKPOINT, deadline).await?.is_empty() {
+                    return Err(RestoreError::Promoted);
+                }
             }
             self.replace_fence(fence, deadline).await?;
             if self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence() == fence {
@@ -137,6 +161,7 @@ impl<'a> AdminHandle<'a> {
             self.replace_fence(fence.next(None), deadline).await?;
         }
         checked?;
+        self.forget_clients(fence.number, deadline).await?;
         self.raise_revisions(Revision(0), deadline).await?;
         self.node.settings().wait_for_map_propagation(deadline).await;
         Ok(())
@@ -145,11 +170,33 @@ impl<'a> AdminHandle<'a> {
     async fn check_no_keys_of_clients(self, deadline: Instant) -> Result<(), RestoreError> {
         // In this order, since another replicator may be beginning.
         let keys: u64 = self.count_keys_by_database(deadline).await?.iter().sum();
-        let checkpoint = self.read_for_replicator(vec![RedisCall::get_checkpoint(MAIN_CHECKPOINT)], deadline).await?;
-        if keys == 0 || checkpoint != RedisReply::List(vec![RedisReply::Bytes(Bytes::new())]) {
+        if keys == 0 || !self.checkpoint(MAIN_CHECKPOINT, deadline).await?.is_empty() {
             return Ok(());
         }
         Err(RestoreError::NotEmpty(format!("{keys} key{}", if keys == 1 { "" } else { "s" })))
+    }
+
+    pub(super) async fn checkpoint(self, number: u16, deadline: Instant) -> Result<Bytes, RequestError> {
+        let mut calls = vec![RedisCall::get_checkpoint(number)];
+        let read = self.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
+        Ok(if let [RedisReply::Bytes(stored)] = &read.body[..] { stored.clone() } else { Bytes::new() })
+    }
+
+    /// Ends what the cluster's own clients have left: their locks and results say nothing of the source's keys.
+    async fn forget_clients(self, attempt: u64, deadline: Instant) -> Result<(), RequestError> {
+        if !self.node.cluster_has(Feature::PatchLoads) {
+            return Ok(());
+        }
+        let node = self.node.for_restore(Some(attempt));
+        loop {
+            let table = self.inner.ctx.routing_table();
+            let slots = table.cluster_map().shards().values().filter_map(|shard| shard.slots.first());
+            let calls = slots.map(|range| RedisCall::forget_clients(*range.start())).collect();
+            node.admin().apply_by_shard(calls, deadline).await?;
+            if !self.inner.ctx.has_resharded_since(table.slot_map_epoch()) {
+                return Ok(());
+            }
+        }
     }
 
     async fn raise_revisions(self, reached: Revision, deadline: Instant) -> Result<(), RequestError> {
@@ -160,6 +207,16 @@ impl<'a> AdminHandle<'a> {
     async fn end_following(self, reached: Revision, deadline: Instant) -> Result<(), RequestError> {
         let mut fence = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence();
         if fence.is_following() {
+            // This request may be late, and the replicator have gone on since.
+            let checkpoint = Checkpoint::decode(&self.checkpoint(MAIN_CHECKPOINT, deadline).await?);
+            if matches!(checkpoint, Ok(Some(Checkpoint { is_ending: false, .. }))) {
+                return Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Following)));
+            }
+            // The following may have begun under release 0.4. A repeat of this request may have ended it meanwhile.
+            match self.forget_clients(fence.number, deadline).await {
+                Err(error) if error != ENDED => return Err(error),
+                Ok(()) | Err(_) => {}
+            }
             self.raise_revisions(reached, deadline).await?;
             fence = fence.next(None);
         }
@@ -207,18 +264,13 @@ impl<'a> AdminHandle<'a> {
         if calls.first().is_none_or(|call| call.slot().is_none()) {
             return Ok(Failure::from("a replicator's changes begin with their checkpoint").into());
         }
-        let node = self.node.for_restore(Some(number));
-        Ok(match node.keys().exec_transaction(Vec::new(), calls, deadline).await? {
-            WriteResult::Undone(why) => why.into(),
-            WriteResult::Executed { .. } => RedisReply::Done,
-            WriteResult::ConditionFailed { .. } | WriteResult::Aborted { .. } => unreachable!("it has only calls"),
-        })
+        self.node.for_restore(Some(number)).admin().apply_all_or_none(calls, deadline).await
     }
 
     fn check_replicator_call(self, call: &RedisCall) -> Result<(), Failure> {
         let commands = self.node.commands();
         call.keys().try_for_each(|key| commands.check_key_size(key))?;
-        validate_call_within(call, ReleaseVersion::LATEST, commands.request_limits()).map(drop)
+        validate_call_within(call, self.node.cluster_release(), commands.request_limits()).map(drop)
     }
 
     async fn replace_libraries(self, codes: Vec<Bytes>, deadline: Instant) -> Result<RedisReply, RequestError> {

@@ -22,6 +22,7 @@ pub mod backup;
 pub mod follow;
 mod formation;
 mod joins;
+mod load;
 pub mod restore;
 
 /// How often a membership change is planned, at most, while the cluster map keeps changing under it.

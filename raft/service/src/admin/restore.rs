@@ -1,4 +1,4 @@
-//! The first and last steps of a restore. Between them, its client imports the keys (decision 40).
+//! The first and last steps of a restore. Between them, its client [loads](super::load) the keys (decision 40).
 //!
 //! ```text
 //!   start    raise the fence in shard 0, then in the others | check that they are empty | record the backup
@@ -87,6 +87,8 @@ pub enum RestoreError {
     NotBegun,
     #[error("the cluster follows another store")]
     Following,
+    #[error("the cluster has been promoted, and serves")]
+    Promoted,
     #[error(transparent)]
     Request(#[from] RequestError),
 }

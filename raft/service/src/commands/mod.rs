@@ -11,7 +11,6 @@ use steadfast_state::commands::key::sort;
 use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::{Failure, FailureKind};
-use steadfast_sys::mutant::Mutant;
 
 use super::{Node, NodeInner};
 
@@ -62,13 +61,6 @@ impl CommandsHandle<'_> {
             if why.kind() == FailureKind::Limit { why.with_suffix(self.request_limits_hint()) } else { why }
         };
         let spec = commands::validate_call_within(&call, release, request_limits).map_err(explain)?;
-        if Mutant::RestoreRefusesProducers.is_enabled()
-            && spec.name == "XLOAD"
-            && self.node.modifiers.as_ref().is_some_and(|it| it.restore_attempt.is_some())
-            && commands::validate_call_within(&call, Feature::Backups.release(), request_limits).is_err()
-        {
-            return Err("an item is no part of a stream, as ITEMS returns them".into());
-        }
         call.keys().try_for_each(|name| self.check_key_size(name))?;
         if let Some(args) = call.geosearchstore_args() {
             return self.parse_call(db, b"GEOSEARCHSTORE", args);

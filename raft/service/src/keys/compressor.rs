@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_backup::format::{compress, compress_changes};
+use steadfast_raft::replica::marks::ShardChanges;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::disk::DiskIoThreadMode;
 use steadfast_sys::job::{Job, JobEvent};
@@ -10,8 +11,8 @@ use steadfast_sys::job::{Job, JobEvent};
 #[derive(Debug)]
 pub(crate) enum ShardPages {
     Whole(ShardStateMachine),
-    /// The changes since the states of an earlier mark.
-    Since(ShardStateMachine, Vec<ShardStateMachine>),
+    /// The changes since an earlier mark.
+    Changes(ShardChanges),
     Unchanged,
 }
 
@@ -33,7 +34,9 @@ impl ShardCompressor {
         if let Some((pages, mode)) = self.unread.take() {
             self.job = Some(Job::start(mode, move |caller| match pages {
                 ShardPages::Whole(state) => _ = compress(&state).try_for_each(|it| caller.ask(it)),
-                ShardPages::Since(state, earlier) => compress_changes(&state, &earlier, |it| _ = caller.ask(it)),
+                ShardPages::Changes(changes) => {
+                    compress_changes(|emit| changes.for_each_call(emit), |it| _ = caller.ask(it))
+                }
                 ShardPages::Unchanged => {}
             }));
         }

@@ -20,7 +20,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, try_join_all};
 use steadfast_codec::types::{Revision, ShardId};
 use steadfast_codec::{Encode, Feature, limits};
-use steadfast_raft::node::api::{ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, ShardResponse};
+use steadfast_raft::node::api::{
+    ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
+};
 use steadfast_raft::replica::lookup::ReadQuery;
 use steadfast_raft::replica::read::together;
 use steadfast_raft::routing::read::ReadRequest;
@@ -63,6 +65,13 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
         self.node.require(Feature::CrossShardRequests, deadline).await?;
+        if request.modifiers().restore_attempt.is_some()
+            && self.inner.ctx.with_cluster_map(|map| map.restore_fence().is_restoring())
+            && let Some(shard) = request.slot().and_then(self.node.commands().slot_to_shard_fn())
+        {
+            // No shard would prepare it. A restore groups its keys by shard, so theirs has been split since.
+            return Err(RequestError::NotApplied(RequestRefusal::Misplaced { shard }));
+        }
         if let Some(outcome) = self.inner.router.commit_directly(request, deadline).await {
             return outcome;
         }

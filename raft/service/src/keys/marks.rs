@@ -1,10 +1,12 @@
-//! What a node can contribute to a file of a change stream, from the states that its replicas have kept at marks.
+//! What a node can contribute to a file of a change stream, from what its replicas have kept at marks.
 
 use std::time::Duration;
 
+use steadfast_backup::checkpoint::shows_partial_copy;
 use steadfast_backup::format::{BackedUpShard, FileMark};
 use steadfast_codec::types::ShardId;
 use steadfast_raft::node::replicas::LocalReplicas;
+use steadfast_raft::replica::marks::ShardChanges;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::time::timeout;
 
@@ -21,21 +23,21 @@ pub(super) async fn find_pages(
     mark: FileMark,
     may_be_whole: bool,
 ) -> Option<(BackedUpShard, ShardPages)> {
-    let at = |mark| replicas.marks.at(mark).into_iter();
-    let find = || at(mark.id).find_map(|(its, state)| (its == shard).then_some(state));
+    let find = || replicas.marks.content_at(shard, mark.id);
     if let Some(replica) = replicas.get(shard) {
         let mut progress = replica.watch_progress();
         drop(timeout(CATCH_UP_TIMEOUT, progress.wait_for(|_| find().is_some())).await);
     }
-    let state = find()?;
-    let summary = BackedUpShard::of(shard, &state);
-    let Some(base) = mark.base else { return Some((summary, ShardPages::Whole(state))) };
+    let content = find().filter(|it| !shows_partial_copy(&it.state))?;
+    let summary = BackedUpShard { keys: content.key_count, ..BackedUpShard::of(shard, &content.state) };
+    let Some(base) = mark.base else { return content.has_keys.then_some((summary, ShardPages::Whole(content.state))) };
     if shard == ShardId::META {
-        let is_unchanged = at(base).any(|(its, earlier)| its == shard && have_same_settings(&earlier, &state));
-        return Some((summary, if is_unchanged { ShardPages::Unchanged } else { ShardPages::Whole(state) }));
+        let is_unchanged = replicas.marks.meta_at(base).is_some_and(|it| have_same_settings(&it, &content.state));
+        return Some((summary, if is_unchanged { ShardPages::Unchanged } else { ShardPages::Whole(content.state) }));
     }
-    let earlier: Vec<_> = at(base).map(|(_, earlier)| earlier).collect();
-    (may_be_whole || state.is_covered_by(&earlier)).then_some((summary, ShardPages::Since(state, earlier)))
+    let known = replicas.marks.changes_since(base, &content);
+    let changes = known.or_else(|| may_be_whole.then(|| ShardChanges::replacing_all(content.state)))?;
+    Some((summary, ShardPages::Changes(changes)))
 }
 
 fn have_same_settings(one: &ShardStateMachine, other: &ShardStateMachine) -> bool {

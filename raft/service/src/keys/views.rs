@@ -29,6 +29,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::RngExt as _;
+use steadfast_backup::checkpoint::shows_partial_copy;
 use steadfast_backup::format::{BackedUpShard, FileMark};
 use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, Revision, ShardId, Slot, TtlMs};
 use steadfast_codec::{Decode, Encode, Feature, LIST32, layout, limits};
@@ -569,7 +570,7 @@ impl ViewStore {
             }
             ViewRequest::OpenShard { token } => {
                 let state = self.replicas.get_by_group(group).and_then(|shard| shard.take_kept_state(token));
-                let state = state.ok_or_else(|| self.gone_refusal())?;
+                let state = state.filter(|it| !shows_partial_copy(it)).ok_or_else(|| self.gone_refusal())?;
                 Ok(self.open_shard(BackedUpShard::of(group.shard, &state), ShardPages::Whole(state))?.to_bytes())
             }
             ViewRequest::OpenMark { mark, may_be_whole } => {

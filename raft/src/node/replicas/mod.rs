@@ -34,7 +34,7 @@ use super::context::NodeContext;
 use super::is_age_within;
 use crate::replica::load::ReplicaLoad;
 use crate::replica::log_time::PeerClockSamples;
-use crate::replica::marks::MarkedStates;
+use crate::replica::marks::KeptMarks;
 use crate::replica::network::ReplicaNetwork;
 use crate::replica::read::linearizable::ReadBatch;
 use crate::replica::snapshots::compaction::SnapshotQueue;
@@ -126,7 +126,7 @@ pub struct LocalReplicas {
     pub script_runner: ScriptRunner,
     snapshot_queue: SnapshotQueue,
     pub waits: KeyWaitQueues,
-    pub marks: MarkedStates,
+    pub marks: KeptMarks,
     pub threads: ReplicaThreads,
     lineage: Lineage,
     opened: Notify,
@@ -148,7 +148,7 @@ impl LocalReplicas {
             capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max, headroom),
             snapshot_queue: SnapshotQueue::default(),
             waits: KeyWaitQueues::default(),
-            marks: MarkedStates::default(),
+            marks: KeptMarks::default(),
             threads: ReplicaThreads::new(ctx.io.threads.clone()),
             lineage: Lineage::default(),
             opened: Notify::new(),

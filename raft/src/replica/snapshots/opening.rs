@@ -113,7 +113,7 @@ impl AppliedReplicaState {
                 break;
             }
             let entry = to_raft_entry(entry)?;
-            self.apply_committed_entry(&CommittedEntry::decode(entry.log_id, entry.payload, None)?);
+            self.apply_committed_entry(&CommittedEntry::decode(entry.log_id, entry.payload, None)?, None);
             next += 1;
         }
         if next == from {

@@ -1,6 +1,6 @@
 //! A *cut* is the state of all shards at one instant, for a backup. Between two batches the coordinator holds every
 //! shard, and each leader keeps its state and confirms that it still leads. For a change stream, each logs a mark
-//! instead, at which all its replicas keep their states.
+//! instead, from which all its replicas note what they write.
 
 use std::time::Duration;
 
@@ -34,20 +34,28 @@ pub enum BackupCutRequest {
     /// The cut is a mark, whose id is the token of shard 0's grant. Since 0.4.
     Mark {
         previous: Option<u64>,
+        /// Whether only the changes since `previous` are wanted. Since 0.5.
+        is_incremental: bool,
     },
 }
 
 impl Encode for BackupCutRequest {
     fn put(&self, out: &mut impl ByteSink) {
-        if let Self::Mark { previous } = self {
+        if let Self::Mark { previous, is_incremental } = self {
             previous.put(out);
+            if *is_incremental {
+                true.put(out);
+            }
         }
     }
 }
 
 impl Decode for BackupCutRequest {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
-        Ok(if input.remaining_bytes().is_empty() { Self::Backup } else { Self::Mark { previous: input.read()? } })
+        if input.remaining_bytes().is_empty() {
+            return Ok(Self::Backup);
+        }
+        Ok(Self::Mark { previous: input.read()?, is_incremental: !input.remaining_bytes().is_empty() && input.read()? })
     }
 }
 
@@ -79,8 +87,13 @@ impl RequestRouter {
             let step = match request {
                 _ if !is_whole => ParticipantStep::Release { token, validates: false },
                 BackupCutRequest::Backup => ParticipantStep::KeepForBackup { token },
-                BackupCutRequest::Mark { previous } => {
-                    ParticipantStep::Mark { token, mark: Mark { id: cut[0].1.token, previous } }
+                BackupCutRequest::Mark { previous, is_incremental } => {
+                    let mark = Mark { id: cut[0].1.token, previous };
+                    if is_incremental {
+                        ParticipantStep::IncrementalMark { token, mark }
+                    } else {
+                        ParticipantStep::Mark { token, mark }
+                    }
                 }
             };
             self.ask_participant(shard, step, deadline)

@@ -61,6 +61,8 @@ pub(super) enum ParticipantStep {
     KeepForReads { token: u64 },
     /// Ends a hold by logging the mark of a change stream. Since 0.4.
     Mark { token: u64, mark: Mark },
+    /// Like `Mark`, for a reader that wants only the changes since its previous one. Since 0.5.
+    IncrementalMark { token: u64, mark: Mark },
 }
 
 /// A shard leader's answer to the coordinator's [`ParticipantStep`].
@@ -85,6 +87,7 @@ layout!(enum ParticipantStep, "step of a participant" {
     7 => KeepForBackup { token },
     8 => KeepForReads { token },
     9 => Mark { token, mark },
+    10 => IncrementalMark { token, mark },
 });
 layout!(enum ParticipantReply, "reply of a participant" {
     1 => Held(grant),
@@ -206,9 +209,14 @@ impl ParticipantRequest {
                 let term = shard.keep_state_and_close_workspace(*token).map(|hold| hold.position.term);
                 still_leads_in(shard, term, deadline).await
             }
-            ParticipantStep::Mark { token, mark } => {
+            step @ (ParticipantStep::Mark { token, mark } | ParticipantStep::IncrementalMark { token, mark }) => {
                 let Some(hold) = shard.close_workspace(*token) else { return Ok(ParticipantReply::Refused) };
-                let command = LogCommand::Meta(MetaCommand::Mark(*mark));
+                let kind = if matches!(step, ParticipantStep::Mark { .. }) {
+                    MetaCommand::Mark
+                } else {
+                    MetaCommand::IncrementalMark
+                };
+                let command = LogCommand::Meta(kind(*mark));
                 let room = router.reserve_log(command.encoded_len(), false)?;
                 shard.propose_held(hold, HeldEntry { commands: vec![command], tags: Vec::new() }, room, deadline).await
                     == Ok(true)

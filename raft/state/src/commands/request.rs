@@ -173,6 +173,11 @@ impl Condition {
     }
 }
 
+/// Whether commands are a batch of a tool, which any failure undoes.
+pub(crate) fn begins_with_checkpoint(commands: &[KeyCommand]) -> bool {
+    commands.first().and_then(KeyCommand::as_call).is_some_and(RedisCall::sets_checkpoint)
+}
+
 /// Runs a request whose keys the shard owns. Its idempotency key is the caller's concern.
 pub(crate) fn execute(
     request: &WriteRequest,
@@ -236,6 +241,7 @@ fn run_commands(
                 if let Atomicity::Batch(options) = mode
                     && let Some(why) = output.failure()
                     && (keyspace.is_replaying_source()
+                        || begins_with_checkpoint(commands)
                         || options.undoing_failure(output, commands.len()).is_some()) =>
             {
                 options.result(Err(why.clone()))

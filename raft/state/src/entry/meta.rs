@@ -96,6 +96,8 @@ pub enum MetaCommand {
     Mark(Mark),
     /// Records how far the cluster has followed its source. Ignored unless it follows. Since 0.4.
     Followed(FollowProgress),
+    /// A `Mark` whose reader wants only the changes since its previous one, so that no state need be kept. Since 0.5.
+    IncrementalMark(Mark),
 }
 
 /// Names the state of all shards at one instant of a change stream.

@@ -50,9 +50,14 @@ impl Keyspace {
         self.stored.for_each_difference(&earlier.stored, see);
     }
 
-    /// Returns what is stored under the key of `other`, even if it has expired.
-    pub(crate) fn counterpart_of(&self, other: &StoredKeyValue) -> Option<&StoredKeyValue> {
-        self.stored.get(other.sort_key())
+    /// Returns what is stored under a sort key, even if it has expired.
+    pub(crate) fn stored(&self, sort_key: &[u8]) -> Option<&StoredKeyValue> {
+        self.stored.get(sort_key)
+    }
+
+    /// Returns a keyspace that has only this one's time, revision, totals and checkpoints.
+    pub(crate) fn without_keys(&self) -> Self {
+        Self { totals: self.totals, checkpoints: self.checkpoints.clone(), ..Self::new(self.now, self.applied) }
     }
 }
 

@@ -30,10 +30,11 @@ impl Keyspace {
     /// Advances the time, never backwards, and removes up to `count_max` expired keys, ordered by deadline and then by
     /// key, and as many expired fields. It stops at a locked key.
     pub fn advance_time_and_expire_keys(&mut self, now: LogTime, count_max: u32, changes: &mut AppliedKeyChanges) {
-        self.now = self.now.max(now);
+        let before = self.now;
+        self.now = before.max(now);
         self.idempotency.remove_expired(self.now);
         if self.is_following() {
-            return;
+            return self.report_overdue(before, changes);
         }
         for _ in 0..count_max {
             match self.deadlines.first() {
@@ -59,6 +60,7 @@ impl Keyspace {
         {
             let (key, now) = (due.to_key(), self.now);
             let stored = self.stored.get(key.sort_key()).expect("the index holds what is stored");
+            changes.keep_earlier_version(|| Some(stored));
             let (mut revision, owner) = (stored.revision(), stored.owner());
             if ReleaseVersion::V0_3 <= self.release {
                 // The key stays and its content changes: `WATCH` and ETags must tell.

@@ -2,50 +2,40 @@
 //!
 //! The source's changes arrive late. A key may have passed its deadline here and yet be given a later one by the next
 //! change. So changes are *replayed* at time 0, when nothing has expired, and only they remove keys. Reads hide overdue
-//! keys as ever.
-//!
-//! Each replay also advances a *checkpoint*, on condition of the one before, so that it counts once. Checkpoints are kept
-//! beside the keys, in the shard of the sessions, and end with the following.
+//! keys as ever, and watchers hear of that.
 
-use steadfast_codec::DecodeError;
-use steadfast_codec::types::LogTime;
+use steadfast_codec::limits;
+use steadfast_codec::types::{LogTime, ReleaseVersion};
 
-use super::{Keyspace, KeyspaceWriteView};
-use crate::values::sequence::{ItemSequence, SequenceItemRef, SequenceIter};
-
-const NUMBER_BYTES: usize = size_of::<u16>();
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Following {
-    mode: Mode,
-    /// Each record is a number, then a value.
-    pub(super) checkpoints: ItemSequence,
-}
+use super::event::{FIELD_EXPIRY, KeyEffect, KeyEvent};
+use super::stored::StoredKeyValue;
+use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
+use crate::idempotency::IdempotencyTable;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Mode {
+pub(super) enum Following {
     #[default]
     Off,
     Idle,
-    Replaying,
+    /// A change of the source runs. The shard's own time is put aside here.
+    Replaying(LogTime),
 }
 
 impl Keyspace {
     pub(crate) fn is_following(&self) -> bool {
-        self.following.mode != Mode::Off
+        self.following != Following::Off
     }
 
     /// Whether the running write is one of the source's.
     pub(crate) fn is_replaying_source(&self) -> bool {
-        self.following.mode == Mode::Replaying
+        matches!(self.following, Following::Replaying(_))
     }
 
     pub(crate) fn set_following(&mut self, is_following: bool) {
-        if is_following {
-            self.following.mode = Mode::Idle;
-        } else {
-            self.following = Following::default();
+        if self.is_following() && !is_following {
+            self.remove_fenced_checkpoints();
         }
+        self.following = if is_following { Following::Idle } else { Following::Off };
     }
 
     /// Runs `write` as a change of the source, if the shard follows one, and else as any other.
@@ -58,31 +48,40 @@ impl Keyspace {
 
     /// The first half of [`Self::as_source`]. Returns what the second takes.
     pub(crate) fn begin_source_changes(&mut self) -> Option<LogTime> {
-        (self.following.mode == Mode::Idle).then(|| {
-            self.following.mode = Mode::Replaying;
+        (self.following == Following::Idle).then(|| {
+            self.following = Following::Replaying(self.now);
             std::mem::replace(&mut self.now, LogTime(0))
         })
     }
 
     pub(crate) fn end_source_changes(&mut self, now: Option<LogTime>) {
         if let Some(now) = now {
-            (self.now, self.following.mode) = (now, Mode::Idle);
+            (self.now, self.following) = (now, Following::Idle);
         }
     }
 
-    pub(crate) fn checkpoint(&self, number: u16) -> Option<SequenceItemRef<'_>> {
-        let record = self.following.checkpoints.find(&number.to_be_bytes())?;
-        Some(record.slice(NUMBER_BYTES..record.len()))
-    }
-
-    pub(crate) fn checkpoint_records(&self) -> SequenceIter<'_> {
-        self.following.checkpoints.iter()
-    }
-
-    /// Adds a record of a snapshot.
-    pub(crate) fn load_checkpoint(&mut self, record: &[u8]) -> Result<(), DecodeError> {
-        let is_new = NUMBER_BYTES < record.len() && self.following.checkpoints.upsert_sorted(record, NUMBER_BYTES);
-        if is_new { Ok(()) } else { Err(DecodeError::OutOfBounds { what: "checkpoint" }) }
+    /// Records events for the keys and fields that have become overdue after `since`. If they are too many to visit, the
+    /// changes are incomplete instead.
+    pub(super) fn report_overdue(&self, since: LogTime, changes: &mut AppliedKeyChanges) {
+        if self.release < ReleaseVersion::V0_5 || self.now <= since {
+            return;
+        }
+        let is_due = |due: &&StoredKeyValue| due.deadline() <= Some(self.now);
+        let mut keys = self.deadlines.iter_from(&(since.0 + 1).to_be_bytes()).take_while(is_due);
+        for due in keys.by_ref().take(limits::SCAN_VISITS_MAX) {
+            changes.record_removal(due, KeyEffect::Expired, self.applied);
+        }
+        // The index has only the first deadline of each hash, which stays there once it has passed.
+        let mut hashes = self.field_deadlines.iter().take_while(is_due);
+        for due in hashes.by_ref().take(limits::SCAN_VISITS_MAX) {
+            let hash = self.stored.get(due.sort_key()).expect("the index holds what is stored");
+            if Some(since) < hash.as_unpacked().and_then(|it| it.last_passed_deadline(self.now)) {
+                let effect = if hash.exists_at(self.now) { KeyEffect::UPDATED } else { KeyEffect::Expired };
+                let operation = FIELD_EXPIRY.into();
+                changes.events.push(KeyEvent { key: hash.to_key(), effect, operation, revision: self.applied });
+            }
+        }
+        changes.is_incomplete |= keys.chain(hashes).next().is_some();
     }
 }
 
@@ -91,15 +90,18 @@ impl KeyspaceWriteView<'_> {
         self.keyspace.is_replaying_source()
     }
 
-    /// Stores a checkpoint, or removes it if `value` is empty. That counts as a mutation, so that a commit across shards
-    /// logs it.
-    pub(crate) fn set_checkpoint(&mut self, number: u16, value: &[u8]) {
-        let (checkpoints, number) = (&mut self.keyspace.following.checkpoints, number.to_be_bytes());
-        match checkpoints.search(&number) {
-            _ if !value.is_empty() => drop(checkpoints.upsert_sorted(&[&number, value].concat(), NUMBER_BYTES)),
-            (at, Some(_)) => checkpoints.remove(at..at + 1),
-            (_, None) => {}
+    /// Returns the time that a write records as its own. In a replay, that is when it has arrived.
+    pub(crate) fn time_of_arrival(&self) -> LogTime {
+        match self.keyspace.following {
+            Following::Replaying(now) if ReleaseVersion::V0_5 <= self.release() => now,
+            Following::Replaying(_) | Following::Idle | Following::Off => self.now(),
         }
-        (self.keyspace.applied, self.changed) = (self.revision_for_this_write(), true);
+    }
+
+    /// Drops the sessions, locks and idempotency records of the cluster's own clients, and wakes whoever waits for them.
+    pub(crate) fn forget_clients(&mut self) {
+        self.changes.is_incomplete |= 0 < self.keyspace.sessions.session_count();
+        self.keyspace.sessions.clear();
+        self.keyspace.idempotency = IdempotencyTable::default();
     }
 }

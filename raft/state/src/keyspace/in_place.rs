@@ -58,6 +58,7 @@ impl KeyspaceWriteView<'_> {
 
     fn change_deadline(&mut self, key: &Key, deadline: Option<LogTime>, keeps_revision: bool) {
         if let Some(before) = self.get(key).map(StoredKeyValue::revision) {
+            self.changes.keep_earlier_version(|| self.keyspace.stored.get(key.sort_key()));
             let next = self.mark_changed(key);
             let replaced = self.keyspace.replace_deadline(key, deadline, if keeps_revision { before } else { next });
             self.record_event(

@@ -46,6 +46,7 @@ impl Keyspace {
             self.applied = self.applied.max(parent.applied);
             self.release = self.release.max(parent.release);
             self.probe_counter = self.probe_counter.max(parent.probe_counter);
+            self.inherit_checkpoints(parent, slots);
         }
         self.removals = match parents {
             [only] => only.keyspace.removals.clone(),
@@ -57,7 +58,7 @@ impl Keyspace {
         if let Some(parent) = parents.iter().find(|it| it.slots.contains(&home) && slots.contains(&home)) {
             self.sessions = parent.keyspace.sessions.clone();
             self.sessions.forget_checked_term();
-            self.following = parent.keyspace.following.clone();
+            self.following = parent.keyspace.following;
         }
         self.inherit_namespaces(parents, slots);
     }

@@ -37,8 +37,10 @@ use crate::sessions::SessionTable;
 use crate::values::collection::{Collection, KeyContent};
 use crate::values::map::ORDERED_NAMES_MAX;
 use crate::values::range::{ItemForm, ItemRange};
+use crate::values::sequence::ItemSequence;
 
 pub mod access_stats;
+pub mod checkpoints;
 pub(crate) mod difference;
 pub mod event;
 mod eviction;
@@ -64,7 +66,6 @@ pub mod usage;
 mod tests;
 
 use access_stats::EvictionAccessStats;
-
 use event::{KeyEffect, KeyEvent};
 use removals::RemovedKeyTable;
 
@@ -91,11 +92,25 @@ pub struct AppliedKeyChanges {
     pub is_incomplete: bool,
     /// Keys that hold nothing, and whose waiters are to be woken: those of sessions and locks.
     pub wakeups: Vec<Key>,
+    /// Keys that a session has taken over, which has no event.
+    pub handed_over: Vec<Key>,
+    /// The shard's revision at the last mark of a change stream, if the caller notes what is written.
+    pub marked_revision: Option<Revision>,
+    /// Large collections as they were at that mark, if the entry is the first to change them.
+    pub earlier_versions: Vec<StoredKeyValue>,
 }
 
 impl AppliedKeyChanges {
     pub(crate) fn with_capacity(keys: usize) -> Self {
         Self { keys: Vec::with_capacity(keys), events: Vec::with_capacity(keys), ..Self::default() }
+    }
+
+    /// Call it before a key changes, with a way to find what the key holds.
+    fn keep_earlier_version<'a>(&mut self, find: impl FnOnce() -> Option<&'a StoredKeyValue>) {
+        if let Some(marked) = self.marked_revision {
+            self.earlier_versions
+                .extend(find().filter(|it| it.as_unpacked().is_some() && it.revision() <= marked).cloned());
+        }
     }
 
     fn defer_free_if_large(&mut self, gone: Option<StoredKeyValue>) {
@@ -140,6 +155,8 @@ pub struct Keyspace {
     pub(crate) idempotency: IdempotencyTable,
     pub(crate) probe_counter: u64,
     following: following::Following,
+    /// Each record is a number, then a value.
+    checkpoints: ItemSequence,
 }
 
 impl Keyspace {
@@ -584,6 +601,7 @@ impl KeyspaceWriteView<'_> {
             }
             return Ok(reply);
         }
+        self.changes.keep_earlier_version(|| self.keyspace.stored.get(key.sort_key()));
         let revision = self.revision_for_this_write();
         let (reply, outcome) = self.keyspace.update_collection_in_place(key, revision, None, update)?;
         match outcome {
@@ -619,6 +637,7 @@ impl KeyspaceWriteView<'_> {
         let (is_lease, deadline) = (stored.is_miss_lease(), stored.deadline());
         let replaced = self.keyspace.store(stored);
         let existed = replaced.as_ref().is_some_and(|it| it.exists_at(self.now()));
+        self.changes.keep_earlier_version(|| replaced.as_ref());
         // It may have expired and not been removed yet.
         if let Some(expired) = replaced.as_ref().filter(|_| !existed) {
             self.changes.record_removal(expired, KeyEffect::Expired, self.keyspace.applied);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::types::{Database, Key, ReleaseVersion, Slot};
+use steadfast_codec::types::{Database, Key, ReleaseVersion};
 
 use super::removals::RemovedKeyTable;
 use super::usage::KeyTotals;
@@ -87,10 +87,16 @@ impl KeyspaceWriteView<'_> {
         self.keyspace.remove_prefix(db, prefix)
     }
 
-    /// Removes the keys of the slots that `is_meant` accepts, in all databases, without events.
-    pub(crate) fn remove_slots(&mut self, is_meant: impl Fn(Slot) -> bool) {
+    /// Removes the keys that `is_meant` accepts, from the sort key `from` up to but without `to`, without events.
+    pub(crate) fn remove_between(
+        &mut self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        is_meant: impl Fn(&StoredKeyValue) -> bool,
+    ) {
         let before = self.keyspace.stored.clone();
-        let mut meant = before.iter().filter(|stored| is_meant(Slot::for_key_bytes(stored.key()))).peekable();
+        let between = before.iter_from(from).take_while(|stored| to.is_none_or(|to| stored.sort_key() < to));
+        let mut meant = between.filter(|stored| is_meant(stored)).peekable();
         if meant.peek().is_some() {
             self.mark_any_key_changed();
         }
@@ -107,7 +113,8 @@ impl KeyspaceWriteView<'_> {
         if 0 < totals.ephemeral_keys {
             return Err("these databases have ephemeral keys, which cannot change their database".into());
         }
-        if !before.namespaces.is_empty() && [one, other].contains(&Database::ZERO) {
+        let has_limits = !before.is_following() || before.release < ReleaseVersion::V0_5;
+        if has_limits && !before.namespaces.is_empty() && [one, other].contains(&Database::ZERO) {
             return Err("database 0 has namespaces, whose limits the other's keys have not passed".into());
         }
         self.remove_prefix(one, b"");

@@ -23,7 +23,7 @@ pub struct UndoLog {
     tables: Option<Box<(SessionTable, IdempotencyTable)>>,
     applied: Revision,
     removals: RemovedKeyTable,
-    /// Set in a shard that follows another store.
+    /// `None`: the shard had none.
     checkpoints: Option<Box<ItemSequence>>,
 }
 
@@ -77,16 +77,27 @@ impl Keyspace {
             tables: None,
             applied: self.applied,
             removals: self.removals.clone(),
-            checkpoints: self.is_following().then(|| self.following.checkpoints.clone().into()),
+            checkpoints: (!self.checkpoints.is_empty()).then(|| self.checkpoints.clone().into()),
         }
     }
 
     /// Begins a savepoint within a log entry that has made `changes` so far.
     pub fn savepoint(&self, changes: &AppliedKeyChanges) -> Savepoint {
         // All fields are named: whatever a write records there must be undone with it. Only a deletion by prefix leaves
-        // them incomplete, and only a session command has wake-ups: neither is ever undone.
-        let AppliedKeyChanges { keys, events, to_free: _, expired: _, evicted: _, is_incomplete: _, wakeups: _ } =
-            changes;
+        // them incomplete, and only a session command has wake-ups: neither is ever undone. A change stream may hear of
+        // more keys than have changed.
+        let AppliedKeyChanges {
+            keys,
+            events,
+            to_free: _,
+            expired: _,
+            evicted: _,
+            is_incomplete: _,
+            wakeups: _,
+            handed_over: _,
+            marked_revision: _,
+            earlier_versions: _,
+        } = changes;
         Savepoint { undo: self.begin_undo_log(), changed_keys: keys.len(), events: events.len() }
     }
 
@@ -106,7 +117,9 @@ impl Keyspace {
             (self.sessions, self.idempotency) = *tables;
         }
         if let Some(checkpoints) = undo.checkpoints {
-            self.following.checkpoints = *checkpoints;
+            self.checkpoints = *checkpoints;
+        } else if !self.checkpoints.is_empty() {
+            self.checkpoints = ItemSequence::default();
         }
         for (key, before) in undo.stored {
             changes.defer_free_if_large(match before {

@@ -152,12 +152,22 @@ impl ShardStateMachine {
 
     /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
     pub fn apply(&mut self, entry: &TimestampedLogCommands) -> ApplyOutcome {
+        self.apply_after_mark(entry, None)
+    }
+
+    /// Applies an entry, and also returns [earlier versions](AppliedKeyChanges::earlier_versions) for a change stream.
+    pub fn apply_after_mark(
+        &mut self,
+        entry: &TimestampedLogCommands,
+        marked_revision: Option<Revision>,
+    ) -> ApplyOutcome {
         if self.seal.is_some() {
             let replies = entry.commands.iter().map(|command| self.reply_with(self.refusal_of_sealed(command)));
             return ApplyOutcome { replies: replies.collect(), ..ApplyOutcome::default() };
         }
         let requests = entry.commands.iter().filter_map(LogCommand::as_write_request);
         let mut changes = AppliedKeyChanges::with_capacity(requests.map(|it| it.commands.len()).sum());
+        changes.marked_revision = marked_revision;
         self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
         self.uploads.remove_expired(self.now());
         // Eviction spares what this entry writes, which since 0.4 includes a part with its reserved revisions.
@@ -514,6 +524,9 @@ impl ShardStateMachine {
             let now = self.now();
             Arc::make_mut(&mut self.meta).apply(command, now);
             self.heed_fence();
+            if matches!(command, MetaCommand::RestoreFence(fence) if !fence.is_following()) {
+                self.keyspace.remove_fenced_checkpoints();
+            }
             if let MetaCommand::Namespaces(namespaces) = command {
                 self.keyspace.set_namespaces(Arc::clone(namespaces));
             }

@@ -276,6 +276,7 @@ impl ReferenceStateModel {
             | MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates
             | MetaCommand::Mark(_)
+            | MetaCommand::IncrementalMark(_)
             | MetaCommand::Followed(_)
             | MetaCommand::RestoreFence(_)
             | MetaCommand::ByRestore { .. }

@@ -1,15 +1,21 @@
 //! What backups, restores and recoveries log and store.
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision};
+use steadfast_codec::limits::RequestLimits;
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, Slot};
 use steadfast_codec::{Decode, Encode};
-use steadfast_state::entry::meta::{FenceHolder, MetaCommand, RestoreFence, RestoreRecord};
+use steadfast_state::commands::following::SortKeyRange;
+use steadfast_state::commands::following::patch::calls_that_store;
+use steadfast_state::commands::validate_call_within;
+use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::meta::{FenceHolder, Mark, MetaCommand, RestoreFence, RestoreRecord};
 use steadfast_state::entry::modifiers::RequestModifiers;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::recovery::revision_floor;
+use steadfast_state::values::collection::KeyContent;
 
 use super::codec::unhex;
 
@@ -26,6 +32,7 @@ fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
         (MetaCommand::RaiseRevision(Revision(5)), "0f 0000000000000005"),
         (MetaCommand::RaiseRevision(Revision(4)), "0f 0000000000000004"),
         (MetaCommand::CompareStates, "10"),
+        (MetaCommand::IncrementalMark(Mark { id: 2, previous: Some(1) }), "19 0000000000000002 01 0000000000000001"),
         (MetaCommand::RestoreFence(fence), "14 0000000000000002 01 0000000000000003"),
         (held_by(FenceHolder::UnnamedRestore), "14 0000000000000002 01 0000000000000000"),
         (held_by(FenceHolder::Replicator), "14 0000000000000002 01 0000000000000002"),
@@ -54,6 +61,27 @@ fn write_of_a_restore_matches_golden_bytes() {
         "14 0000000000000002 0000000000 02 00 0001 6b",
     );
     assert_eq!((write.to_bytes(), LogCommand::from_bytes(unhex(hex))), (unhex(hex), Ok(write)));
+}
+
+#[test]
+fn calls_that_load_keys_keep_their_numbers_and_arguments() {
+    let [key, staging] = ["k", "s"].map(|name| Key::try_from(Bytes::from(name)).expect("it is short"));
+    let mut patches = Vec::new();
+    let value = KeyContent::Value(Bytes::from("v").try_into().expect("it is short"));
+    calls_that_store(&key, &value, None, &mut |patch| patches.push(patch));
+    let slot = Slot::new(0).expect("it is the first");
+    let range = SortKeyRange { from: "a".into(), to: Some("b".into()), spared: None };
+    for (call, operation, args) in [
+        (patches[0].clone().if_absent(), 0xfe5, "6b 00 01 00000001 76"),
+        (patches[0].clone().staged_under(&staging), 0xfe6, "73 00 01 00000001 76"),
+        (RedisCall::name_staged(&staging, &key, Some(LogTime(9)), true), 0xfe7, "6b 73 01 0000000000000009 01"),
+        (RedisCall::clear_range(&[slot..=slot], &range), 0xfe8, "0001 0000 0000 00000001 61 01 00000001 62 00"),
+        (RedisCall::forget_clients(slot), 0xfe9, "33353630"),
+    ] {
+        assert_eq!((call.operation, Bytes::from(call.args.concat())), (operation, unhex(args)));
+        assert!(validate_call_within(&call, ReleaseVersion::V0_4, RequestLimits::V0_2).is_err());
+        assert!(validate_call_within(&call, ReleaseVersion::V0_5, RequestLimits::V0_2).is_ok());
+    }
 }
 
 #[test]

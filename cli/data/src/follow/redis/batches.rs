@@ -6,7 +6,6 @@ use std::io::{self, BufReader};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_codec::limits::LARGE_VALUE_BYTES_MAX;
 use steadfast_codec::types::{Key, LogTime, Value};
@@ -14,14 +13,16 @@ use steadfast_rdb::{RdbCollectionItem, RdbFileReader, RdbKeyValueEntry, RdbRecor
 use steadfast_state::commands::following::patch::calls_that_store;
 use steadfast_state::commands::key::dump::deserialize::CollectionBuilder;
 use steadfast_state::entry::call::RedisCall;
+use steadfast_state::keyspace::checkpoints::MAIN_CHECKPOINT;
 use steadfast_state::values::collection::KeyContent;
-use steadfast_sys::clock::{Clock, SystemClock};
 use tokio::sync::mpsc;
 
 use super::command::{SourceCommand, check_slot, database, flush_calls, read_command, translate};
 use super::error::FollowError;
 use super::spool::Spool;
-use crate::follow::replayer::{BATCH_BYTES, BATCH_CALLS};
+use crate::environment::{say, wall_ms};
+use crate::load::staging::Stager;
+use crate::load::{BATCH_BYTES, BATCH_CALLS, CallBatch};
 
 const LIMITS: RdbStringLimits =
     RdbStringLimits { string_bytes_max: LARGE_VALUE_BYTES_MAX, compact_bytes_max: 2 * LARGE_VALUE_BYTES_MAX };
@@ -43,6 +44,7 @@ pub(super) struct Batch {
 pub(super) struct Batcher {
     slots: Vec<RangeInclusive<u16>>,
     batch: Batch,
+    stager: Stager,
     sender: mpsc::Sender<Result<Batch, FollowError>>,
 }
 
@@ -51,14 +53,16 @@ impl Batcher {
         master: usize,
         slots: Vec<RangeInclusive<u16>>,
         sender: mpsc::Sender<Result<Batch, FollowError>>,
+        has_patch_loads: bool,
     ) -> Self {
-        Self { slots, batch: Batch { master, ..Batch::default() }, sender }
+        let stager = Stager::new(has_patch_loads.then_some(MAIN_CHECKPOINT), false);
+        Self { slots, batch: Batch { master, ..Batch::default() }, stager, sender }
     }
 
     /// Replaces the master's keys by those of `rdb`, if there is one, and goes on with the stream from `place`.
     pub(super) fn run(mut self, rdb: Option<File>, place: StreamPlace, spool: &Spool) {
-        let loaded = rdb.map_or(Ok(()), |file| self.load(file, place));
-        if let Err(error) = loaded.and_then(|()| self.translate_stream(place, spool)) {
+        let loaded = rdb.map_or(Ok(place), |file| self.load(file, place.0));
+        if let Err(error) = loaded.and_then(|place| self.translate_stream(place, spool)) {
             // The changes before it are right.
             self.send();
             drop(self.sender.blocking_send(Err(error)));
@@ -89,7 +93,8 @@ impl Batcher {
         }
     }
 
-    fn load(&mut self, file: File, place: StreamPlace) -> Result<(), FollowError> {
+    /// Returns where the stream begins. A replica passes its master's on as it is, without a first `SELECT`.
+    fn load(&mut self, file: File, offset: u64) -> Result<StreamPlace, FollowError> {
         let mut rdb = RdbFileReader::open(BufReader::with_capacity(1 << 16, file), LIMITS).map_err(unreadable)?;
         self.add(flush_calls(&self.slots, None));
         self.end_change(None);
@@ -99,7 +104,7 @@ impl Batcher {
                 RdbRecord::Key(entry) => self.load_key(entry, &mut rdb)?,
                 RdbRecord::Library(_) => {}
                 RdbRecord::ModuleData(name) => {
-                    print_stderr(&format!(
+                    say(&format!(
                         "warning: left out what the module {} stores outside keys",
                         escape_line(name.as_bytes())
                     ));
@@ -108,8 +113,9 @@ impl Batcher {
             }
         }
         self.batch.changes_functions = true;
+        let place = (offset, rdb.stream_database());
         self.end_change(Some(place));
-        Ok(())
+        Ok(place)
     }
 
     fn load_key(
@@ -135,7 +141,7 @@ impl Batcher {
                 let mut is_valid = true;
                 let add = |item| {
                     if matches!(item, RdbCollectionItem::ProducerIds) {
-                        print_stderr(&format!(
+                        say(&format!(
                             "warning: left out the ids by which XADD IDMP detects repeats in {}",
                             escape_line(&name)
                         ));
@@ -153,10 +159,19 @@ impl Batcher {
         };
         let content = content.ok_or_else(|| foreign("with too large a value"))?;
         calls_that_store(&key, &content, entry.expires_at_ms.map(|ms| LogTime(ms.max(1))), &mut |call| {
+            self.add_staged(|stager, staged| stager.add(call, staged));
+        });
+        self.add_staged(Stager::finish_key);
+        Ok(())
+    }
+
+    fn add_staged(&mut self, stage: impl FnOnce(&mut Stager, &mut CallBatch)) {
+        let mut staged = CallBatch::default();
+        stage(&mut self.stager, &mut staged);
+        for call in staged.calls {
             self.add([call]);
             self.end_change(None);
-        });
-        Ok(())
+        }
     }
 
     fn translate_stream(&mut self, (mut offset, mut db): StreamPlace, spool: &Spool) -> Result<(), FollowError> {
@@ -167,7 +182,7 @@ impl Batcher {
                 self.send();
             }
             let Some(words) = read_command(&mut input, &mut offset)? else { break };
-            match translate(words, db, &self.slots, SystemClock.wall_ms())? {
+            match translate(words, db, &self.slots, wall_ms())? {
                 SourceCommand::Calls(calls) => self.add(calls),
                 SourceCommand::Select(number) => db = number,
                 SourceCommand::Multi => is_in_transaction = true,

@@ -7,15 +7,16 @@ use std::ops::RangeInclusive;
 use std::sync::Once;
 
 use bytes::Bytes;
-use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_codec::types::{Database, Slot};
 use steadfast_state::commands::args::parse_integer;
+use steadfast_state::commands::following::SortKeyRange;
 use steadfast_state::commands::key::keyspace::flush_call;
 use steadfast_state::commands::{CommandHandler, CommandSpec};
 use steadfast_state::entry::call::RedisCall;
 
 use super::error::FollowError;
+use crate::environment::say;
 
 /// Longest line that gives a count or a length.
 const HEAD_BYTES_MAX: u64 = 32;
@@ -66,7 +67,12 @@ pub(super) fn flush_calls(slots: &[RangeInclusive<u16>], db: Option<Database>) -
         return Database::all().filter(|it| db.is_none_or(|db| db == *it)).map(flush_call).collect();
     }
     let ranges = slots.iter().filter_map(|it| Some(Slot::new(*it.start())?..=Slot::new(*it.end())?));
-    vec![RedisCall::clear_slots(&Vec::from_iter(ranges))]
+    let slots = Vec::from_iter(ranges);
+    let Some(keys) = db.map(|db| db.sort_key_range(b"")) else { return vec![RedisCall::clear_slots(&slots)] };
+    vec![RedisCall::clear_range(
+        &slots,
+        &SortKeyRange { from: keys.start.into(), to: Some(keys.end.into()), spared: None },
+    )]
 }
 
 pub(super) fn database(number: u64) -> Result<Database, FollowError> {
@@ -177,7 +183,7 @@ fn remove_spent_stream_options(words: &mut Vec<Bytes>) -> Option<&Bytes> {
             _ if is(option, &["MAXLEN", "MINID"]) => (2 + usize::from(is(next, &["=", "~"])), false),
             _ if is(option, &["LIMIT"]) => (2, true),
             _ if is(option, &["IDMP", "IDMPAUTO"]) => {
-                WARNING.call_once(|| print_stderr("warning: left out the ids by which XADD IDMP detects repeats"));
+                WARNING.call_once(|| say("warning: left out the ids by which XADD IDMP detects repeats"));
                 (2 + usize::from(is(option, &["IDMP"])), true)
             }
             _ => break,

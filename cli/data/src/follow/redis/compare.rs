@@ -1,5 +1,10 @@
 //! Compares keys of the source with their copies, by their [digests](KeyDigest).
+//!
+//! Redis counts unread replies against `maxmemory`, and serves nobody while it dumps a key. So only as many bytes are
+//! asked for as it has room for, and a key that exceeds that is compared by its type, length and deadline. The source's
+//! clock decides on both sides what has expired.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
@@ -10,113 +15,202 @@ use steadfast_codec::types::{Database, Key, LogTime, Slot};
 use steadfast_state::commands::following::digest::KeyDigest;
 use steadfast_state::commands::key::dump::deserialize::decode_dump_payload;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::values::collection::KeyContent;
 use tokio::runtime::Handle;
 
-use super::source::{ask, items_of, text_of, unexpected};
-use crate::follow::replayer::FollowingCluster;
+use super::control::SourceServer;
+use super::source::{Info, ask, items_of, text_of, unexpected};
+use crate::environment::wall_ms;
+use crate::load::cluster::TargetCluster;
 
-/// How many keys are asked for at once. The source holds all their values until they are read.
 const PAGE_KEYS: usize = 256;
+/// Replies of this size fit into the buffer that Redis has for each client anyway.
+const PAGE_BYTES_MIN: u64 = 16 << 10;
+const PAGE_BYTES_MAX: u64 = 16 << 20;
+/// Redis has two copies of a dump for a moment, and its own clients need room too.
+const ROOM_DIVISOR: u64 = 8;
+/// By how much a deadline that was made of a TTL here may lie behind the source's.
+const TTL_DELAY_MS_MAX: u64 = 60_000;
 
-/// Compares with one master. Its calls block.
-pub(super) struct Comparison<'a> {
-    pub(super) master: &'a mut RedisSourceConnection,
-    pub(super) cluster: &'a FollowingCluster,
-    pub(super) runtime: &'a Handle,
+/// Its calls block.
+pub(super) struct Comparison {
+    pub(super) cluster: TargetCluster,
+    pub(super) runtime: Handle,
+    /// Whether the cluster can make digests by the source's clock, and of lengths.
+    pub(super) has_patch_loads: bool,
+    /// The keys that were compared by their lengths.
+    pub(super) large_keys: BTreeSet<Key>,
 }
 
-impl Comparison<'_> {
-    /// Compares all keys of a database, and passes on those that differ, until `see` returns false. Returns their number.
-    pub(super) fn scan(&mut self, db: Database, mut see: impl FnMut(Vec<Key>) -> bool) -> io::Result<u64> {
-        let (mut cursor, mut count) = ("0".to_owned(), 0);
-        loop {
-            self.select(db)?;
-            let reply = ask(self.master, &["SCAN", &cursor, "COUNT", &PAGE_KEYS.to_string()])?;
-            let [next, names] = items_of(&reply) else { return Err(unexpected("SCAN")) };
-            let key = |name: &SourceReply| {
-                if let SourceReply::String(name) = name { Key::new(db, Bytes::from(name.clone())).ok() } else { None }
-            };
-            let keys: Vec<_> = items_of(names).iter().filter_map(key).collect();
-            (cursor, count) = (text_of(next).ok_or_else(|| unexpected("SCAN"))?, count + keys.len() as u64);
-            if !see(self.differing(keys)?) || cursor == "0" {
-                return Ok(count);
-            }
-        }
-    }
+/// A key as the source has it.
+struct SourceKey {
+    /// `None`: the key is missing. The error: its value has no form here.
+    digest: Result<Option<KeyDigest>, ()>,
+    is_large: bool,
+    /// Before 7.0, Redis does not tell a deadline exactly, but only that there is one.
+    is_exact: bool,
+    /// The source's time after it has answered.
+    now: LogTime,
+}
 
+/// Returns the keys of a database from a cursor on, and the next cursor, which is `None` at the end.
+pub(super) fn scan(master: &mut SourceServer, db: Database, cursor: &str) -> io::Result<(Vec<Key>, Option<String>)> {
+    let reply = master.exchange(|connection| {
+        ask(connection, &["SELECT", &db.to_string()])?;
+        ask(connection, &["SCAN", cursor, "COUNT", &PAGE_KEYS.to_string()])
+    })?;
+    let [next, names] = items_of(&reply) else { return Err(unexpected("SCAN")) };
+    let key = |name: &SourceReply| {
+        if let SourceReply::String(name) = name { Key::new(db, Bytes::from(name.clone())).ok() } else { None }
+    };
+    let next = text_of(next).ok_or_else(|| unexpected("SCAN"))?;
+    Ok((items_of(names).iter().filter_map(key).collect(), (next != "0").then_some(next)))
+}
+
+impl Comparison {
     /// Returns those of `keys` that differ.
-    pub(super) fn differing(&mut self, mut keys: Vec<Key>) -> io::Result<Vec<Key>> {
+    pub(super) fn differing(&mut self, master: &mut SourceServer, mut keys: Vec<Key>) -> io::Result<Vec<Key>> {
         // The cluster answers a run of one shard's keys at once.
         keys.sort_by_cached_key(|key| (key.db(), Slot::for_key(key)));
         let mut differing = Vec::new();
         for page in keys.chunk_by(|one, other| one.db() == other.db()).flat_map(|it| it.chunks(PAGE_KEYS)) {
-            let theirs = self.source_digests(page)?;
-            let ours = self
-                .runtime
-                .block_on(self.cluster.read(page.iter().map(RedisCall::digest).collect()))
-                .map_err(io::Error::other)?;
-            let pairs = page.iter().zip(theirs.into_iter().zip(ours));
-            differing.extend(pairs.filter(|(_, (theirs, ours))| !theirs.matches(ours)).map(|(key, _)| key.clone()));
+            let theirs = master.exchange(|connection| read_keys(connection, page))?;
+            let calls: Vec<_> = page.iter().zip(&theirs).map(|(key, theirs)| self.digest_call(key, theirs)).collect();
+            let ours = self.runtime.block_on(self.cluster.read(&calls)).map_err(io::Error::other)?;
+            for ((key, theirs), ours) in page.iter().zip(&theirs).zip(ours) {
+                self.large_keys.extend(theirs.is_large.then(|| key.clone()));
+                differing.extend((!self.matches(theirs, ours)).then(|| key.clone()));
+            }
         }
         Ok(differing)
     }
 
-    fn select(&mut self, db: Database) -> io::Result<()> {
-        ask(self.master, &["SELECT", &db.to_string()]).map(drop)
-    }
-
-    fn source_digests(&mut self, keys: &[Key]) -> io::Result<Vec<SourceDigest>> {
-        self.select(keys[0].db())?;
-        let mut questions = Vec::new();
-        for (key, command) in keys.iter().flat_map(|key| ["DUMP", "PEXPIRETIME", "PTTL"].map(|command| (key, command)))
-        {
-            encode_command(&mut questions, &[command.as_bytes(), key.as_bytes()]);
-        }
-        self.master.send(&questions)?;
-        let read = |_| {
-            let replies = [self.master.read_reply()?, self.master.read_reply()?, self.master.read_reply()?];
-            let (payload, ms, is_exact) = match replies {
-                [SourceReply::Nil, ..] => return Ok(SourceDigest::Missing),
-                [SourceReply::String(payload), SourceReply::Integer(ms), _] => (payload, ms, true),
-                [SourceReply::String(payload), _, SourceReply::Integer(ms)] => (payload, ms, false),
-                [SourceReply::Error(said), ..] => {
-                    return Err(io::Error::other(format!("it refuses DUMP: {}", said.escape_debug())));
-                }
-                _ => return Err(unexpected("DUMP")),
-            };
-            let content = decode_dump_payload(&payload, 2 * LARGE_VALUE_BYTES_MAX);
-            let digest = |content| SourceDigest::Found {
-                digest: KeyDigest::of(&content, u64::try_from(ms).ok().map(LogTime)),
-                is_exact,
-            };
-            Ok(content.map_or(SourceDigest::Foreign, digest))
+    fn digest_call(&self, key: &Key, theirs: &SourceKey) -> RedisCall {
+        let now = match theirs.digest {
+            _ if !self.has_patch_loads => return RedisCall::digest(key),
+            _ if theirs.is_exact => theirs.now,
+            Ok(None) => LogTime(theirs.now.0.max(wall_ms()) + TTL_DELAY_MS_MAX),
+            Ok(Some(_)) | Err(()) => LogTime(0),
         };
-        keys.iter().map(read).collect()
+        RedisCall::digest_as_of(key, now, theirs.is_large)
+    }
+
+    fn matches(&self, theirs: &SourceKey, ours: RedisReply) -> bool {
+        let ours = if let RedisReply::Bytes(encoded) = ours { KeyDigest::from_bytes(encoded).ok() } else { None };
+        let (Ok(Some(digest)), Some(ours)) = (theirs.digest, ours) else { return theirs.digest == Ok(ours) };
+        let has_same_deadline = if theirs.is_exact {
+            digest.deadline == ours.deadline
+        } else {
+            digest.deadline.is_some() == ours.deadline.is_some()
+        };
+        has_same_deadline && (digest.content == ours.content || theirs.is_large && !self.has_patch_loads)
     }
 }
 
-enum SourceDigest {
-    Missing,
-    /// Before 7.0, Redis does not tell a deadline exactly, but only that there is one.
-    Found {
-        digest: KeyDigest,
-        is_exact: bool,
-    },
-    /// The value has no form here.
-    Foreign,
-}
-
-impl SourceDigest {
-    fn matches(&self, ours: &RedisReply) -> bool {
-        let ours =
-            if let RedisReply::Bytes(encoded) = ours { KeyDigest::from_bytes(encoded.clone()).ok() } else { None };
-        match (self, ours) {
-            (Self::Missing, None) => true,
-            (Self::Found { digest, is_exact: true }, Some(ours)) => *digest == ours,
-            (Self::Found { digest, is_exact: false }, Some(ours)) => {
-                digest.content == ours.content && digest.deadline.is_some() == ours.deadline.is_some()
-            }
-            (Self::Missing | Self::Found { .. } | Self::Foreign, _) => false,
+/// Reads keys of one database, as many at a time as the source has room for.
+fn read_keys(connection: &mut RedisSourceConnection, keys: &[Key]) -> io::Result<Vec<SourceKey>> {
+    ask(connection, &["SELECT", &keys[0].db().to_string()])?;
+    let free_bytes = Info::ask(connection, "memory")?.free_bytes().unwrap_or(u64::MAX);
+    let bytes_max = (free_bytes / ROOM_DIVISOR).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
+    let usages = pipeline(
+        connection,
+        keys.iter().map(|key| vec![b"MEMORY", &b"USAGE"[..], key.as_bytes(), b"SAMPLES", b"1000"]),
+    )?;
+    let size_in = |usage: &SourceReply| match usage {
+        SourceReply::Integer(bytes) => Ok(bytes.unsigned_abs()),
+        SourceReply::Nil => Ok(0),
+        SourceReply::Error(_) | SourceReply::String(_) | SourceReply::Array(_) => {
+            Err(wrong_reply("MEMORY USAGE", usage))
+        }
+    };
+    let sizes: Vec<u64> = usages.iter().map(size_in).collect::<io::Result<_>>()?;
+    let mut found = Vec::with_capacity(keys.len());
+    while let rest @ [next, ..] = &keys[found.len()..] {
+        let mut bytes = 0;
+        let fits = |size: &&u64| {
+            bytes += **size;
+            bytes <= bytes_max
+        };
+        match sizes[found.len()..].iter().take_while(fits).count() {
+            0 => found.push(read_length(connection, next)?),
+            count => found.extend(read_dumps(connection, &rest[..count])?),
         }
     }
+    Ok(found)
+}
+
+fn read_dumps(connection: &mut RedisSourceConnection, keys: &[Key]) -> io::Result<Vec<SourceKey>> {
+    read_with(connection, keys, "DUMP", |dump, deadline, now| {
+        let SourceReply::String(payload) = dump else { return Ok(None) };
+        match decode_dump_payload(payload, 2 * LARGE_VALUE_BYTES_MAX).map_err(drop)?.without_expired(now) {
+            KeyContent::Collection(all_expired) if all_expired.is_empty() => Ok(None),
+            content @ (KeyContent::Collection(_) | KeyContent::Value(_)) => Ok(Some(KeyDigest::of(&content, deadline))),
+        }
+    })
+}
+
+fn read_length(connection: &mut RedisSourceConnection, key: &Key) -> io::Result<SourceKey> {
+    let reply = connection.ask(&[b"TYPE", key.as_bytes()])?;
+    let kind = text_of(&reply).ok_or_else(|| wrong_reply("TYPE", &reply))?;
+    let command = match kind.as_str() {
+        "string" => "STRLEN",
+        "list" => "LLEN",
+        "hash" => "HLEN",
+        "set" => "SCARD",
+        "zset" => "ZCARD",
+        "stream" => "XLEN",
+        _ => "EXISTS",
+    };
+    let mut found = read_with(connection, std::slice::from_ref(key), command, |length, deadline, _| {
+        let SourceReply::Integer(length) = length else { return Err(()) };
+        Ok(Some(KeyDigest::of_length(&kind, length.unsigned_abs(), deadline)))
+    })?;
+    Ok(SourceKey { is_large: true, ..found.remove(0) })
+}
+
+/// Sends `command` for each key. `digest` gets the reply, the deadline and the time of each that has not expired.
+fn read_with(
+    connection: &mut RedisSourceConnection,
+    keys: &[Key],
+    command: &str,
+    digest: impl Fn(&SourceReply, Option<LogTime>, LogTime) -> Result<Option<KeyDigest>, ()>,
+) -> io::Result<Vec<SourceKey>> {
+    const MISSING: i64 = -2;
+    let questions =
+        keys.iter().flat_map(|key| [command, "PEXPIRETIME", "PTTL"].map(|it| vec![it.as_bytes(), key.as_bytes()]));
+    let replies = pipeline(connection, questions.chain([vec![&b"TIME"[..]]]))?;
+    let (answers, [time]) = replies.as_chunks() else { unreachable!("each question has a reply") };
+    let now = time_in(time).ok_or_else(|| wrong_reply("TIME", time))?;
+    let read = |answer: &[SourceReply; 3]| {
+        let (ms, is_exact) = match answer {
+            [refusal @ SourceReply::Error(_), ..] => return Err(wrong_reply(command, refusal)),
+            [_, SourceReply::Integer(ms), _] => (*ms, true),
+            [_, _, SourceReply::Integer(ms)] => (*ms, false),
+            [.., other] => return Err(wrong_reply("PTTL", other)),
+        };
+        let deadline = u64::try_from(ms).ok().map(LogTime);
+        let is_gone = ms == MISSING || is_exact && deadline.is_some_and(|it| it <= now);
+        let digest = if is_gone { Ok(None) } else { digest(&answer[0], deadline, now) };
+        Ok(SourceKey { digest, is_large: false, is_exact, now })
+    };
+    answers.iter().map(read).collect()
+}
+
+fn time_in(reply: &SourceReply) -> Option<LogTime> {
+    let number = |at: usize| text_of(items_of(reply).get(at)?)?.parse::<u64>().ok();
+    Some(LogTime(number(0)?.checked_mul(1_000)?.checked_add(number(1)? / 1_000)?))
+}
+
+fn pipeline<'a>(
+    connection: &mut RedisSourceConnection,
+    commands: impl Iterator<Item = Vec<&'a [u8]>>,
+) -> io::Result<Vec<SourceReply>> {
+    let mut encoded = Vec::new();
+    let count = commands.inspect(|words| encode_command(&mut encoded, words)).count();
+    connection.send(&encoded)?;
+    (0..count).map(|_| connection.read_reply()).collect()
+}
+
+fn wrong_reply(command: &str, reply: &SourceReply) -> io::Error {
+    if let SourceReply::Error(said) = reply { super::source::refusal(command, said) } else { unexpected(command) }
 }

@@ -4,45 +4,47 @@
 //!   compare all keys, and again those that differed      writers go on
 //!   disconnect the consumers of queues                   writers wait for a moment
 //!   pause | catch up | compare the rest, and the counts  writers wait; a failure only ends the pause
-//!   pause for good | catch up | open the cluster | switch | disconnect the clients | refuse writes
+//!   fence the source | catch up | take the checkpoint    neither side takes writes
+//!   open the cluster | switch | disconnect the clients | end the pause
 //! ```
 //!
-//! The source refuses writes by wanting more replicas than it has. That comes last, since some clients die of the error.
+//! Only the [fence](super::control) keeps writes from being lost, and nothing here lifts it. So both sides never take writes
+//! at once, wherever the process is killed. A repeat goes on from the last line if it finds the checkpoint taken.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and this thread may block")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use steadfast_backup::checkpoint::{Checkpoint, MasterPosition, Position};
 use steadfast_cli::command::CliError;
-use steadfast_cli::command::redis_source::RedisSourceConnection;
-use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::duration_to_ms;
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, Key};
-use steadfast_service::admin::follow::FollowRequest;
-use steadfast_state::entry::call::RedisReply;
+use steadfast_state::keyspace::checkpoints::CUT_OVER_CHECKPOINT;
 use tokio::runtime::Handle;
 
-use super::compare::Comparison;
+use super::compare::{Comparison, scan};
+use super::control::{FENCE_SETTING, Pause, SourceServer};
 use super::session::replace_libraries;
-use super::source::{Info, Master, RedisSource, ask, connect, field_of, text_of};
-use crate::follow::checkpoint::{MasterPosition, Position};
-use crate::follow::replayer::FollowingCluster;
+use super::source::{Info, Master, RedisSource};
+use crate::environment::say;
+use crate::load::cluster::TargetCluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a master may take to answer, for instance with a large value.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Writers are paused only once the replicator has caught up this quickly.
 const QUICK_CATCH_UP: Duration = Duration::from_millis(300);
 /// For how long the cut-over waits for that.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(120);
-/// The longest that writers wait.
+/// The longest that writers wait until the cluster is open.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How often keys that differ are compared again, before the pause and in it. A key may be changing, or expiring.
 const ROUNDS: usize = 3;
@@ -50,106 +52,90 @@ const ROUNDS: usize = 3;
 const DIFFERING_KEYS_MAX: usize = 500_000;
 /// How long a consumer gets to record the job that it has just taken.
 const CONSUMER_TIME: Duration = Duration::from_millis(200);
-/// The commands, as `CLIENT LIST` shows them, by which a consumer takes a job that is then stored nowhere.
-const POPS: [&str; 6] = ["cmd=blpop", "cmd=brpop", "cmd=blmpop", "cmd=bzpopmin", "cmd=bzpopmax", "cmd=bzmpop"];
-const FENCE_SETTING: &str = "min-replicas-to-write";
-/// Ten years.
-const ENDLESS_PAUSE_MS: &str = "315360000000";
-const FENCE_VALUE: &str = "1000000";
+/// What is assumed of Sentinels that the URL does not name.
+const UNKNOWN_DOWN_AFTER: Duration = Duration::from_secs(2);
 /// A replicator that writes no checkpoint for so long has ended.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) struct CutOver {
+    /// The source, as the operator has named it.
+    pub(super) name: String,
     pub(super) source: RedisSource,
-    pub(super) cluster: FollowingCluster,
+    pub(super) cluster: TargetCluster,
     pub(super) runtime: Handle,
     /// A shell command that points clients at the cluster.
     pub(super) switch: Option<String>,
     pub(super) quiet: bool,
+    /// Whether an earlier cut-over has fenced a master.
+    pub(super) was_fenced: bool,
+    /// Set once this process's replicator has failed.
+    pub(super) is_cancelled: Arc<AtomicBool>,
 }
 
 struct ConnectedMaster {
     master: Master,
-    connection: RedisSourceConnection,
+    server: SourceServer,
+    replicas: Vec<SourceServer>,
     /// The keys that have not yet been found equal.
     differing: Vec<Key>,
     /// The value that the source had for [`FENCE_SETTING`].
     replicas_wanted: String,
 }
 
-impl ConnectedMaster {
-    fn ask(&mut self, words: &[&str]) -> io::Result<()> {
-        ask(&mut self.connection, words)
-            .map(drop)
-            .map_err(|error| io::Error::other(format!("{}: {error}", self.master.url.name)))
-    }
-
-    fn pause(&mut self) -> io::Result<()> {
-        self.ask(&["CLIENT", "PAUSE", &duration_to_ms(PAUSE_MAX).to_string(), "WRITE"]).map_err(|error| {
-            io::Error::other(format!(
-                "{error}; before Redis 6.2, stop the writers yourself and run `steadfast cluster promote`"
-            ))
-        })
-    }
-
-    fn fence_and_unpause(&mut self) -> io::Result<()> {
-        // With a lag of 0, Redis does not heed the number of replicas.
-        self.ask(&["CONFIG", "SET", "min-replicas-max-lag", "10"])?;
-        self.ask(&["CONFIG", "SET", FENCE_SETTING, FENCE_VALUE])?;
-        self.ask(&["CLIENT", "UNPAUSE"])
-    }
-
-    /// Returns how many there were.
-    fn kill_consumers(&mut self) -> io::Result<usize> {
-        let clients = text_of(&ask(&mut self.connection, &["CLIENT", "LIST"])?).unwrap_or_default();
-        let consumers = clients.lines().filter(|client| client.split(' ').any(|field| POPS.contains(&field)));
-        let ids: Vec<_> = consumers.filter_map(|client| client.split(' ').next()?.strip_prefix("id=")).collect();
-        ids.iter().try_for_each(|id| self.ask(&["CLIENT", "KILL", "ID", id])).map(|()| ids.len())
-    }
-}
-
 impl CutOver {
     pub(super) fn run(mut self) -> Result<BackupOutput, CliError> {
-        let failed = |error: io::Error| {
-            CliError::Failed {
-            what: format!("the cut-over has failed: {error}"),
-            state: "the source takes writes as before, and the cluster takes none".to_owned(),
-            advice: "fix the cause, then repeat the command; keys that stay different take `steadfast follow URL --from-start`".to_owned(),
-            exit: Exit::Refused,
-        }
-        };
+        let was_fenced = self.was_fenced;
+        let failed = |error: io::Error| if was_fenced { interrupted(&error, "0") } else { refused(&error) };
         self.wait_for_whole_copy().map_err(failed)?;
         let mut masters = self.connect().map_err(failed)?;
-        self.compare_while_written(&mut masters).map_err(failed)?;
-        disconnect_consumers(&mut masters).map_err(failed)?;
+        let mut comparison = self.compare_while_written(&mut masters).map_err(failed)?;
+        let sentinels_limit = self.pause_limit_of_sentinels(&mut masters).map_err(failed)?;
+        let limit = sentinels_limit.unwrap_or(PAUSE_MAX).min(PAUSE_MAX);
+        self.check_masters_are(&masters).map_err(failed)?;
+        disconnect_consumers(&mut masters, limit).map_err(failed)?;
+
         let paused_at = Instant::now();
-        if let Err(error) = self.compare_while_paused(&mut masters, paused_at) {
-            // The pause also ends by itself.
-            masters.iter_mut().for_each(|it| drop(it.ask(&["CLIENT", "UNPAUSE"])));
-            return Err(failed(error));
+        let pause = Pause::begin(masters.iter().map(|it| it.master.url.clone()), paused_at + limit).map_err(failed)?;
+        let compared = self.compare_while_paused(&mut comparison, &mut masters, paused_at + PAUSE_MAX);
+        compared.map_err(|error| failed(if limit < paused_at.elapsed() { pause_too_short(limit) } else { error }))?;
+        self.hand_over(&mut masters).map_err(|error| interrupted(&error, &masters[0].replicas_wanted))?;
+        if sentinels_limit.is_none() {
+            pause.keep_until_dropped();
         }
-        let opened = self.hand_over(&mut masters);
-        let switched = opened.as_ref().map_or(Ok(()), |_| self.move_clients(&mut masters));
-        // A master that cannot be fenced stays paused.
-        let switched = switched.and(masters.iter_mut().try_for_each(ConnectedMaster::fence_and_unpause));
-        let (source, paused_ms) = (opened?, duration_to_ms(paused_at.elapsed()));
-        switched.map_err(|error| CliError::Failed {
-            what: format!("the clients may not have moved: {error}"),
-            state: "the cluster has all data and takes writes, and the source refuses them".to_owned(),
-            advice: "point the clients at the cluster by hand".to_owned(),
-            exit: Exit::Unexpected,
-        })?;
-        Ok(BackupOutput::Opened { source, as_of_ms: None, paused_ms: Some(paused_ms) })
+        self.move_clients(&mut masters)?;
+        drop(pause);
+        Ok(self.opened(paused_at.elapsed().min(sentinels_limit.map_or(Duration::MAX, |_| limit))))
+    }
+
+    /// Ends a cut-over that has fenced the source and taken the checkpoint.
+    pub(super) fn finish_interrupted(mut self) -> Result<BackupOutput, CliError> {
+        let mut masters = self.connect().map_err(|error| interrupted(&error, "0"))?;
+        self.runtime.block_on(self.cluster.end(0)).map_err(|error| interrupted(&error, "0"))?;
+        self.move_clients(&mut masters)?;
+        Ok(self.opened(Duration::ZERO))
+    }
+
+    fn opened(self, paused: Duration) -> BackupOutput {
+        BackupOutput::Opened { source: self.name, as_of_ms: None, paused_ms: Some(duration_to_ms(paused)) }
+    }
+
+    fn check_not_cancelled(&self) -> io::Result<()> {
+        if self.is_cancelled.load(Relaxed) { Err(io::Error::other("the replicator has stopped")) } else { Ok(()) }
+    }
+
+    fn checkpoint(&self) -> io::Result<Option<Checkpoint>> {
+        self.check_not_cancelled()?;
+        self.runtime.block_on(self.cluster.checkpoint()).map_err(io::Error::other)
     }
 
     fn say(&self, text: &str) {
         if !self.quiet {
-            print_stderr(text);
+            say(text);
         }
     }
 
     fn positions(&self) -> io::Result<Vec<MasterPosition>> {
-        let checkpoint = self.runtime.block_on(self.cluster.checkpoint()).map_err(io::Error::other)?;
+        let checkpoint = self.checkpoint()?;
         Ok(if let Some(Position::Redis(masters)) = checkpoint.map(|it| it.position) { masters } else { Vec::new() })
     }
 
@@ -157,7 +143,7 @@ impl CutOver {
         let (mut sequence, mut heard_at) = (None, Instant::now());
         self.say("waiting for the replicator to catch up");
         loop {
-            let checkpoint = self.runtime.block_on(self.cluster.checkpoint()).map_err(io::Error::other)?;
+            let checkpoint = self.checkpoint()?;
             match checkpoint.as_ref().map(|it| &it.position) {
                 Some(Position::Redis(masters)) if masters.iter().all(|it| it.stream.is_some()) => return Ok(()),
                 _ if sequence != checkpoint.as_ref().map(|it| it.sequence) => {
@@ -171,38 +157,44 @@ impl CutOver {
 
     fn connect(&mut self) -> io::Result<Vec<ConnectedMaster>> {
         let connect_to = |master: Master| {
-            let mut connection = connect(&master.url)?;
-            connection.set_timeout(REPLY_TIMEOUT)?;
-            if Info::ask(&mut connection, "replication")?.get("role") != Some("master") {
+            let mut server = SourceServer::new(master.url.clone());
+            let info = server.info("replication")?;
+            if let Some((host, port)) =
+                info.get("master_host").zip(info.get("master_port").and_then(|it| it.parse().ok()))
+            {
+                let (name, own) = (&master.url.name, master.url.at(host, port).name);
                 return Err(io::Error::other(format!(
-                    "{} is a replica, and only its master can stop the writers",
-                    master.url.name
+                    "{name} is a replica, and cannot stop the writers: name its master, {own}"
                 )));
             }
-            let replicas_wanted =
-                field_of(&ask(&mut connection, &["CONFIG", "GET", FENCE_SETTING])?, FENCE_SETTING).unwrap_or_default();
-            let mut connected =
-                ConnectedMaster { master, connection, differing: Vec::new(), replicas_wanted: replicas_wanted.clone() };
-            // It changes nothing, and shows in time whether the user may.
-            connected.ask(&["CONFIG", "SET", FENCE_SETTING, &replicas_wanted]).map(|()| connected)
+            let replicas_wanted = server.check_can_be_fenced()?;
+            let mut replicas = server.replicas()?;
+            replicas.retain_mut(|replica| replica.check_can_be_fenced().inspect_err(warn_of_open_replica).is_ok());
+            Ok(ConnectedMaster { master, server, replicas, differing: Vec::new(), replicas_wanted })
         };
         self.source.masters()?.into_iter().map(connect_to).collect()
     }
 
+    fn check_masters_are(&mut self, masters: &[ConnectedMaster]) -> io::Result<()> {
+        if !self.source.masters()?.iter().eq(masters.iter().map(|it| &it.master)) {
+            return Err(io::Error::other("the source's masters have changed"));
+        }
+        Ok(())
+    }
+
+    /// A paused master holds back the Sentinels' messages, and their pings behind those.
+    fn pause_limit_of_sentinels(&self, masters: &mut [ConnectedMaster]) -> io::Result<Option<Duration>> {
+        let down_after = self.source.down_after().or(masters[0].server.has_sentinels()?.then_some(UNKNOWN_DOWN_AFTER));
+        Ok(down_after.map(|it| it / 2))
+    }
+
     /// Waits until the cluster has all that the masters have done so far.
     fn catch_up(&self, masters: &mut [ConnectedMaster], deadline: Instant) -> io::Result<()> {
-        let infos: Vec<_> =
-            masters.iter_mut().map(|it| Info::ask(&mut it.connection, "replication")).collect::<io::Result<_>>()?;
+        let infos: Vec<_> = masters.iter_mut().map(|it| it.server.info("replication")).collect::<io::Result<_>>()?;
         let has_reached = |positions: &[MasterPosition], (master, info): (&ConnectedMaster, &Info)| {
             let stream = positions.iter().find(|it| it.slots == master.master.slots).and_then(|it| it.stream.as_ref());
             stream.is_some_and(|it| {
-                // After a failover, the checkpoint gets the new id only with the next change.
-                let is_same_history =
-                    ["master_replid", "master_replid2"].iter().any(|name| info.get(name) == Some(&it.replication_id));
-                let is_before_fork = info.get("master_replid") == Some(&it.replication_id)
-                    || Some(it.offset) < info.number("second_repl_offset");
-                is_same_history
-                    && is_before_fork
+                info.has_history(&it.replication_id, it.offset)
                     && info.number("master_repl_offset").is_some_and(|offset| offset <= it.offset)
             })
         };
@@ -220,28 +212,25 @@ impl CutOver {
         }
     }
 
-    fn compare_while_written(&self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
+    fn compare_while_written(&self, masters: &mut [ConnectedMaster]) -> io::Result<Comparison> {
+        let mut comparison = Comparison {
+            cluster: self.cluster.clone(),
+            runtime: self.runtime.clone(),
+            has_patch_loads: self.runtime.block_on(self.cluster.has_patch_loads()).map_err(io::Error::other)?,
+            large_keys: BTreeSet::new(),
+        };
         self.catch_up(masters, Instant::now() + CATCH_UP_TIME_MAX)?;
         self.say("comparing all keys");
-        let mut count = 0;
-        for ConnectedMaster { connection, differing, .. } in masters.iter_mut() {
-            let counts: Vec<_> = Info::ask(connection, "keyspace")?.key_counts().collect();
-            for db in counts.into_iter().filter_map(|(db, _)| Database::new(db.try_into().ok()?)) {
-                count += Comparison { master: connection, cluster: &self.cluster, runtime: &self.runtime }.scan(
-                    db,
-                    |found| {
-                        differing.extend(found);
-                        differing.len() <= DIFFERING_KEYS_MAX
-                    },
-                )?;
-                if DIFFERING_KEYS_MAX < differing.len() {
-                    return Err(differences_error(differing.iter()));
-                }
-            }
-        }
+        let count =
+            masters.iter_mut().map(|master| self.compare_all(&mut comparison, master)).sum::<io::Result<usize>>()?;
         for _ in 0..ROUNDS {
             self.catch_up(masters, Instant::now() + CATCH_UP_TIME_MAX)?;
-            self.compare_again(masters)?;
+            compare_again(&mut comparison, masters)?;
+        }
+        if let large @ 1.. = comparison.large_keys.len() {
+            self.say(&format!(
+                "to spare the source, its {large} largest keys were compared only by type, length and expiry time"
+            ));
         }
         let left: usize = masters.iter().map(|it| it.differing.len()).sum();
         self.say(&format!("compared {count} keys, of which {left} keep changing; pausing the writers"));
@@ -250,32 +239,45 @@ impl CutOver {
             let started = Instant::now();
             self.catch_up(masters, deadline)?;
             if started.elapsed() <= QUICK_CATCH_UP {
-                return Ok(());
+                return Ok(comparison);
             }
         }
     }
 
-    fn compare_again(&self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
-        for ConnectedMaster { connection, differing, .. } in masters {
-            let mut comparison = Comparison { master: connection, cluster: &self.cluster, runtime: &self.runtime };
-            *differing = comparison.differing(std::mem::take(differing))?;
+    /// Returns how many keys the master has.
+    fn compare_all(&self, comparison: &mut Comparison, master: &mut ConnectedMaster) -> io::Result<usize> {
+        let mut count = 0;
+        let keyspace = master.server.info("keyspace")?;
+        for db in keyspace.key_counts().filter_map(|(db, _)| Database::new(db.try_into().ok()?)) {
+            let mut cursor = Some("0".to_owned());
+            while let Some(from) = cursor {
+                self.check_not_cancelled()?;
+                let keys;
+                (keys, cursor) = scan(&mut master.server, db, &from)?;
+                count += keys.len();
+                master.differing.extend(comparison.differing(&mut master.server, keys)?);
+                if DIFFERING_KEYS_MAX < master.differing.len() {
+                    return Err(differences_error(master.differing.iter()));
+                }
+            }
         }
-        Ok(())
+        Ok(count)
     }
 
-    fn compare_while_paused(&mut self, masters: &mut [ConnectedMaster], paused_at: Instant) -> io::Result<()> {
-        if !self.source.masters()?.iter().eq(masters.iter().map(|it| &it.master)) {
-            return Err(io::Error::other("the source's masters have changed"));
-        }
-        masters.iter_mut().try_for_each(ConnectedMaster::pause)?;
-        self.catch_up(masters, paused_at + PAUSE_MAX / 2)?;
-        (0..ROUNDS).try_for_each(|_| self.compare_again(masters))?;
+    fn compare_while_paused(
+        &self,
+        comparison: &mut Comparison,
+        masters: &mut [ConnectedMaster],
+        deadline: Instant,
+    ) -> io::Result<()> {
+        self.catch_up(masters, deadline)?;
+        (0..ROUNDS).try_for_each(|_| compare_again(comparison, masters))?;
         if masters.iter().any(|it| !it.differing.is_empty()) {
             return Err(differences_error(masters.iter().flat_map(|it| &it.differing)));
         }
         self.compare_counts(masters)?;
         // An administrator may have changed the cluster's.
-        let dump = masters[0].connection.ask(&[b"FUNCTION", b"DUMP"])?;
+        let dump = masters[0].server.exchange(|connection| connection.ask(&[b"FUNCTION", b"DUMP"]))?;
         self.runtime
             .block_on(replace_libraries(&self.cluster, dump))
             .map_err(|error| io::Error::other(error.to_string()))
@@ -285,14 +287,10 @@ impl CutOver {
     fn compare_counts(&self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
         let mut theirs = BTreeMap::<_, u64>::new();
         for master in masters {
-            Info::ask(&mut master.connection, "keyspace")?
-                .key_counts()
-                .for_each(|(db, keys)| *theirs.entry(db).or_default() += keys);
+            master.server.info("keyspace")?.key_counts().for_each(|(db, keys)| *theirs.entry(db).or_default() += keys);
         }
-        let reply = self.runtime.block_on(self.cluster.ask(&FollowRequest::CountKeys)).map_err(io::Error::other)?;
-        let counts = if let RedisReply::List(counts) = reply { counts } else { Vec::new() };
-        let count = |reply: &RedisReply| if let RedisReply::Integer(keys) = reply { keys.unsigned_abs() } else { 0 };
-        let ours: BTreeMap<_, _> = (0..).zip(counts.iter().map(count)).filter(|(_, keys)| 0 < *keys).collect_map();
+        let counts = self.runtime.block_on(self.cluster.count_keys()).map_err(io::Error::other)?;
+        let ours: BTreeMap<_, _> = (0..).zip(counts).filter(|(_, keys)| 0 < *keys).collect_map();
         theirs.retain(|_, keys| 0 < *keys);
         if ours != theirs {
             return Err(io::Error::other(format!(
@@ -302,61 +300,104 @@ impl CutOver {
         Ok(())
     }
 
-    /// Closes the source to writes, and opens the cluster. Returns the source's name.
-    fn hand_over(&self, masters: &mut [ConnectedMaster]) -> Result<String, CliError> {
-        let undo = format!(
-            "`CONFIG SET {FENCE_SETTING} {}` and `CLIENT UNPAUSE` on each master opens the source again",
-            masters[0].replicas_wanted
-        );
-        let failed = |why: &dyn std::fmt::Display| CliError::Failed {
-            what: format!("the cut-over was interrupted: {why}"),
-            state: "the source may refuse writes, and the cluster may take none yet; no write is lost".to_owned(),
-            advice: format!(
-                "repeat the command; or, if `steadfast cluster status` says that the cluster still follows, {undo}"
-            ),
-            exit: Exit::OutcomeUnknown,
-        };
-        let pause = |master: &mut ConnectedMaster| master.ask(&["CLIENT", "PAUSE", ENDLESS_PAUSE_MS, "WRITE"]);
-        masters.iter_mut().try_for_each(pause).map_err(|error| failed(&error))?;
-        // The pause may have ended before that.
-        self.catch_up(masters, Instant::now() + PAUSE_MAX).map_err(|error| failed(&error))?;
-        let open = async {
-            let source = self.cluster.take_to_end().await?.map(|it| it.checkpoint.source);
-            self.cluster.end(0).await.map(|()| source.unwrap_or_default())
-        };
-        self.runtime.block_on(open).map_err(|error| failed(&error))
+    /// Closes the source to writes, and opens the cluster.
+    fn hand_over(&mut self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
+        masters.iter_mut().try_for_each(|master| master.server.fence())?;
+        for replica in masters.iter_mut().flat_map(|master| &mut master.replicas) {
+            drop(replica.fence().inspect_err(warn_of_open_replica));
+        }
+        // The pause may have ended before that, or another server have become a master.
+        self.check_masters_are(masters)?;
+        self.catch_up(masters, Instant::now() + PAUSE_MAX)?;
+        let take = self.cluster.take_to_end(CUT_OVER_CHECKPOINT, Some(&self.name), check_is_whole);
+        self.runtime.block_on(take).map_err(|error| io::Error::other(error.to_string()))?;
+        self.runtime.block_on(self.cluster.end(0)).map_err(io::Error::other)
     }
 
     /// Runs the operator's command, and closes the source's connections, so that clients look up the address again.
-    fn move_clients(&self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
-        if let Some(command) = &self.switch {
+    fn move_clients(&self, masters: &mut [ConnectedMaster]) -> Result<(), CliError> {
+        let switch = |command: &String| {
             let status = Command::new("sh").args(["-c", command]).stdout(io::stderr()).status()?;
-            if !status.success() {
-                return Err(io::Error::other(format!("the command of --switch has ended with {status}")));
+            if status.success() {
+                Ok(())
+            } else {
+                Err(io::Error::other(format!("the command of --switch has ended with {status}")))
             }
-        }
-        masters.iter_mut().try_for_each(|master| {
-            ["normal", "pubsub"].iter().try_for_each(|kind| master.ask(&["CLIENT", "KILL", "TYPE", kind]))
+        };
+        let switched = self.switch.iter().try_for_each(switch);
+        let moved =
+            switched.and_then(|()| masters.iter_mut().try_for_each(|master| master.server.disconnect_clients()));
+        moved.map_err(|error| CliError::Failed {
+            what: format!("the clients may not have moved: {error}"),
+            state: "the cluster has all data and takes writes, and the source refuses them".to_owned(),
+            advice: "fix the cause and repeat the command, or point the clients at the cluster by hand".to_owned(),
+            exit: Exit::Unexpected,
         })
     }
 }
 
-/// Whether a cut-over has closed a master to writes. A user who may not ask cannot have cut over.
-pub(super) fn is_fenced(master: &Master) -> bool {
-    let setting = connect(&master.url).and_then(|mut it| ask(&mut it, &["CONFIG", "GET", FENCE_SETTING]));
-    setting.is_ok_and(|it| field_of(&it, FENCE_SETTING).as_deref() == Some(FENCE_VALUE))
+/// A replicator with `--resync` may have begun a new copy since the cluster had caught up.
+fn check_is_whole(checkpoint: Option<&Checkpoint>) -> Result<(), CliError> {
+    if let Some(Position::Redis(masters)) = checkpoint.map(|it| &it.position)
+        && masters.iter().any(|it| it.stream.is_none())
+    {
+        return Err(CliError::usage("the replicator has begun a new copy", ""));
+    }
+    Ok(())
+}
+
+fn compare_again(comparison: &mut Comparison, masters: &mut [ConnectedMaster]) -> io::Result<()> {
+    for ConnectedMaster { server, differing, .. } in masters {
+        *differing = comparison.differing(server, std::mem::take(differing))?;
+    }
+    Ok(())
+}
+
+fn warn_of_open_replica(error: &io::Error) {
+    say(&format!("warning: a replica would take writes if it became a master, so stop it after the cut-over: {error}"));
+}
+
+fn pause_too_short(limit: Duration) -> io::Error {
+    io::Error::other(format!(
+        "the last comparison has not ended within a pause of {} ms; choose a quieter time. Under Sentinel, a pause may \
+         take half of down-after-milliseconds if the URL is a Sentinel's",
+        limit.as_millis()
+    ))
+}
+
+fn refused(why: &io::Error) -> CliError {
+    CliError::Failed {
+        what: format!("the cut-over has failed: {why}"),
+        state: "the source has all data and takes writes as before; the cluster keeps its copy, and takes none"
+            .to_owned(),
+        advice:
+            "fix the cause, then repeat the command; keys that stay different take `steadfast follow URL --from-start`"
+                .to_owned(),
+        exit: Exit::Refused,
+    }
+}
+
+fn interrupted(why: &dyn std::fmt::Display, replicas_wanted: &str) -> CliError {
+    CliError::Failed {
+        what: format!("the cut-over was interrupted: {why}"),
+        state: "the source keeps its data and may refuse writes, and the cluster may take none yet; no write is lost"
+            .to_owned(),
+        advice: format!(
+            "repeat the command; or, if `steadfast cluster status` says that the cluster still follows, \
+             `CONFIG SET {FENCE_SETTING} {replicas_wanted}` on each master and replica opens the source again"
+        ),
+        exit: Exit::OutcomeUnknown,
+    }
 }
 
 /// Celery pops a job, and records it by another write, which it does not repeat. A pause between the two would lose the
 /// job. So consumers are kept busy with connecting again, while those that have a job record it.
-fn disconnect_consumers(masters: &mut [ConnectedMaster]) -> io::Result<()> {
+fn disconnect_consumers(masters: &mut [ConnectedMaster], pause_limit: Duration) -> io::Result<()> {
     let mut count = 0;
     for master in masters {
         // In a pause, no job is on its way to a connection that is closed.
-        master.pause()?;
-        let killed = master.kill_consumers();
-        master.ask(&["CLIENT", "UNPAUSE"])?;
-        count += killed?;
+        let _pause = Pause::begin(std::iter::once(master.master.url.clone()), Instant::now() + pause_limit)?;
+        count += master.server.disconnect_consumers()?;
     }
     if 0 < count {
         std::thread::sleep(CONSUMER_TIME);

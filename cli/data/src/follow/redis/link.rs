@@ -1,7 +1,9 @@
 //! The connection to one master, on a thread of its own: `PSYNC`, the RDB file, and then the stream into a spool.
 //!
-//! It outlasts the master's restarts and failovers, by asking for the stream again from the last byte that it has. The
-//! master is told only of offsets that the cluster has committed, so that its `WAIT` means what it says.
+//! It outlasts the master's restarts and failovers, by asking for the stream again from the last byte that it has.
+//!
+//! The master is told of one byte less than the cluster has committed: `FAILOVER` hands over to any replica that has all.
+//! Only a master that shuts down hears the truth, since it waits for that.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and this thread may block")]
 
@@ -15,14 +17,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use steadfast_backup::checkpoint::StreamPosition;
 use steadfast_cli::command::redis_source::{RedisSourceConnection, RedisUrl, encode_command};
-use steadfast_cli::command::stderr::print_stderr;
-use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::error::FollowError;
-use super::source::{Info, RedisSource, ask, connect, unexpected};
+use super::source::{Info, RedisSource, connect, unexpected};
 use super::spool::Spool;
-use crate::follow::checkpoint::StreamPosition;
+use crate::environment::{say, wall_ms};
 
 const READ_TIMEOUT: Duration = Duration::from_millis(20);
 /// A master sends a ping every ten seconds, and a line end every second while it writes its RDB file.
@@ -33,6 +34,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const LOCATE_INTERVAL: Duration = Duration::from_secs(1);
 /// Enough for a replay that is an hour behind.
 const SAMPLES_MAX: usize = 1 << 14;
+/// The master forks for each copy.
+const FAILED_COPIES_MAX: u32 = 3;
 const END_MARK_BYTES: usize = 40;
 /// How a server's refusal begins if it will soon take replicas.
 const BUSY_CODES: [&str; 4] = ["-LOADING", "-NOMASTERLINK", "-BUSY", "-MASTERDOWN"];
@@ -58,6 +61,9 @@ pub(super) struct Link {
     /// The offset of the last byte that has come. `None`: the link has yet to get the master's keys.
     received: Option<u64>,
     is_down: bool,
+    /// How often the master has been asked for its keys in vain.
+    failed_copies: u32,
+    is_shutting_down: bool,
 }
 
 /// A master's keys, and the offset that they are as of.
@@ -90,7 +96,7 @@ impl SharedLink {
         samples.front().filter(|(its, _)| *its <= offset).map(|(_, at_ms)| *at_ms)
     }
 
-    fn add_sample(&self, offset: u64, at_ms: u64) {
+    pub(super) fn add_sample(&self, offset: u64, at_ms: u64) {
         let mut samples = self.samples.lock();
         let is_full = SAMPLES_MAX <= samples.len();
         samples.pop_back_if(|(its, _)| is_full || *its == offset);
@@ -108,7 +114,18 @@ impl Link {
         let replication_id = id.unwrap_or_default().into();
         let committed_offset = received.unwrap_or(0).into();
         let shared = Arc::new(SharedLink { replication_id, committed_offset, ..SharedLink::default() });
-        (Self { shared: Arc::clone(&shared), source, master, received, is_down: false }, shared)
+        (
+            Self {
+                shared: Arc::clone(&shared),
+                source,
+                master,
+                received,
+                is_down: false,
+                failed_copies: 0,
+                is_shutting_down: false,
+            },
+            shared,
+        )
     }
 
     /// Runs until it is stopped or has failed. `on_full_sync` gets the master's keys, if the link has begun without any.
@@ -118,7 +135,7 @@ impl Link {
                 Ok(()) => {}
                 Err(LinkError::Lost(error)) => {
                     if !std::mem::replace(&mut self.is_down, true) {
-                        print_stderr(&format!("warning: the connection to a master has failed: {error}; trying again"));
+                        say(&format!("warning: the connection to a master has failed: {error}; trying again"));
                     }
                     std::thread::sleep(RECONNECT_PAUSE);
                 }
@@ -140,7 +157,11 @@ impl Link {
         let url = self.locate()?;
         let mut connection = connect(&url)?;
         connection.set_timeout(SILENCE_MAX)?;
-        let asked_ms = SystemClock.wall_ms();
+        let asked_ms = wall_ms();
+        if self.has_lost_its_place(&Info::ask(&mut connection, "default")?) {
+            return Err(LinkError::Fatal(FollowError::NeedsFullSync { master: url.name, index: self.master.0 }));
+        }
+        self.is_shutting_down = false;
         let reply = self.ask_for_stream(&mut connection)?;
         match (&Vec::from_iter(reply.split_whitespace())[..], self.received) {
             (["+CONTINUE", new_id @ ..], Some(_)) => {
@@ -151,7 +172,7 @@ impl Link {
             }
             (["+FULLRESYNC", id, offset], None) => {
                 let offset = offset.parse().map_err(|_no_number| unexpected("PSYNC"))?;
-                let file = self.receive_rdb(&mut connection)?;
+                let file = self.receive_rdb(&mut connection).map_err(|error| self.count_failed_copy(error))?;
                 (*self.shared.replication_id.lock(), self.received) = ((*id).to_owned(), Some(offset));
                 self.shared.add_sample(offset, asked_ms);
                 on_full_sync((file, offset));
@@ -165,9 +186,28 @@ impl Link {
             }
         }
         if std::mem::take(&mut self.is_down) {
-            print_stderr(&format!("going on with {}", url.name));
+            say(&format!("going on with {}", url.name));
         }
         self.read_stream(&mut connection, &url)
+    }
+
+    /// Whether a master would answer `PSYNC` with a fork, for a copy that nobody has asked for.
+    fn has_lost_its_place(&self, info: &Info) -> bool {
+        let is_starting = info.number("loading") == Some(1) || info.get("master_link_status") == Some("down");
+        let first_kept = info.number("repl_backlog_first_byte_offset").filter(|_| !is_starting);
+        let Some((offset, first_kept)) = self.received.zip(first_kept) else { return false };
+        let has_backlog = info.number("repl_backlog_active") == Some(1) && first_kept <= offset + 1;
+        !has_backlog || !info.has_history(&self.shared.replication_id.lock(), offset)
+    }
+
+    fn count_failed_copy(&mut self, error: LinkError) -> LinkError {
+        self.failed_copies += 1;
+        match error {
+            LinkError::Lost(last) if FAILED_COPIES_MAX <= self.failed_copies => {
+                LinkError::Fatal(FollowError::CopiesKeepFailing { copies: self.failed_copies, last: last.to_string() })
+            }
+            LinkError::Lost(_) | LinkError::Fatal(_) => error,
+        }
     }
 
     fn ask_for_stream(&self, connection: &mut RedisSourceConnection) -> io::Result<String> {
@@ -215,10 +255,12 @@ impl Link {
         let [mut heard_at, mut acknowledged_at, mut sampled_at, mut located_at] = [Instant::now(); 4];
         while !self.shared.is_stopped.load(Relaxed) {
             let committed = self.shared.committed_offset.load(Relaxed);
+            // A master that has sent nothing is at 0, and no command ends at 1.
+            let told = if self.is_shutting_down { committed } else { committed.max(2) - 1 };
             // A master that has just sent its RDB file may miss the first, and sends nothing until it has had one.
             let interval = if committed == 0 { SAMPLE_INTERVAL } else { ACKNOWLEDGE_INTERVAL };
-            if acknowledged.replace(committed) != Some(committed) || interval <= acknowledged_at.elapsed() {
-                send(connection, &["REPLCONF", "ACK", &committed.to_string()])?;
+            if acknowledged.replace(told) != Some(told) || interval <= acknowledged_at.elapsed() {
+                send(connection, &["REPLCONF", "ACK", &told.to_string()])?;
                 acknowledged_at = Instant::now();
             }
             let count = connection.read_some(&mut buffer)?;
@@ -246,32 +288,15 @@ impl Link {
         Ok(())
     }
 
-    fn sample(&self, mut questions: RedisSourceConnection) -> io::Result<RedisSourceConnection> {
-        let (asked_ms, info) = (SystemClock.wall_ms(), Info::ask(&mut questions, "replication")?);
+    fn sample(&mut self, mut questions: RedisSourceConnection) -> io::Result<RedisSourceConnection> {
+        let (asked_ms, info) = (wall_ms(), Info::ask(&mut questions, "replication")?);
+        self.is_shutting_down = Info::ask(&mut questions, "server")?.get("shutdown_in_milliseconds").is_some();
         let is_same_history = info.get("master_replid") == Some(&self.shared.replication_id.lock());
         info.number("master_repl_offset")
             .filter(|_| is_same_history)
             .inspect(|offset| self.shared.add_sample(*offset, asked_ms));
         Ok(questions)
     }
-}
-
-/// Checks that a server would take a replica of this user, without having it write an RDB file.
-pub(super) fn check_allows_replicas(url: &RedisUrl) -> Result<(), FollowError> {
-    let probe = |mut connection| {
-        ask(&mut connection, &["REPLCONF", "capa", "psync2"])?;
-        // The offset is no number, which a server that would answer objects to.
-        send(&mut connection, &["PSYNC", "?", "none"])?;
-        connection.read_line().map(|line| String::from_utf8_lossy(&line).trim().to_owned())
-    };
-    let said = match connect(url).and_then(probe) {
-        Ok(reply) if reply.starts_with("-NOPERM") || reply.starts_with("-ERR unknown") => {
-            format!("it refuses PSYNC: {}", reply[1..].escape_debug())
-        }
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => error.to_string(),
-        Ok(_) | Err(_) => return Ok(()),
-    };
-    Err(FollowError::Forbidden { master: url.name.clone(), said })
 }
 
 fn send(connection: &mut RedisSourceConnection, words: &[&str]) -> io::Result<()> {

@@ -2,36 +2,46 @@
 //!
 //! ```text
 //!   source --> link --> spool --> batches, command --> session --> the replayer
-//!      `-----> cut_over, compare
+//!      `-----> preflight; cut_over, compare, control
 //! ```
 
 use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use steadfast_backup::checkpoint::{Checkpoint, MasterPosition, Position};
 use steadfast_cli::command::redis_source::RedisUrl;
-use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
+use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
-use steadfast_client::api::units::format_size;
+use steadfast_state::keyspace::checkpoints::CUT_OVER_CHECKPOINT;
+use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use self::control::SourceServer;
 use self::cut_over::CutOver;
-use self::error::FollowError;
+use self::error::{FollowError, RIGHTS};
 use self::session::FollowSession;
-use self::source::{Info, Master, RedisSource, connect};
-use super::checkpoint::{Checkpoint, MasterPosition, Position};
-use super::replayer::{FollowingCluster, ReplayError, Replayer};
+use self::source::{Master, RedisSource};
+use super::replayer::Replayer;
+use crate::environment::{build_client, say};
+use crate::load::cluster::{LoadError, TargetCluster};
 use crate::namespaces::namespace_warnings;
-use crate::stream::Outage;
+use crate::outage::Outage;
 
 mod batches;
 mod command;
 mod compare;
+mod control;
 mod cut_over;
 mod error;
 mod link;
+mod preflight;
+pub(crate) mod recorded;
 mod session;
 mod source;
 mod spool;
@@ -46,13 +56,16 @@ Examples:
 
 You must be an administrator. The cluster serves reads meanwhile, and refuses writes. Each change counts
 once, whichever of the replicator, the source and the nodes is killed: start it again, anywhere. The
-password may be in REDISCLI_AUTH. The source's RDB file, and changes that wait, are kept in TMPDIR.
+password may be in REDISCLI_AUTH; if the Sentinels have their own, put that into the URL. The source's
+RDB file, and changes that wait, are kept in TMPDIR.
 
 A cut-over compares all keys, pauses the source's writers, catches up, makes the source refuse writes,
-opens the cluster, and disconnects the source's clients. If keys differ, it only ends the pause.";
+opens the cluster, and disconnects the source's clients. If keys differ, it only ends the pause. If it
+is interrupted, repeat it.";
 
-/// With less than this, a busy source forgets its changes while a replicator restarts.
-const BACKLOG_BYTES_MIN: u64 = 16 << 20;
+/// With `--resync`, so many copies in a row may be lost again within [`LASTING_COPY_TIME`].
+const BRIEF_COPIES_MAX: u32 = 5;
+const LASTING_COPY_TIME: Duration = Duration::from_secs(600);
 /// For how long no slot must have moved before a Redis Cluster is copied anew, for which each master forks.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
 
@@ -69,7 +82,7 @@ pub struct FollowFlags {
     #[arg(long)]
     resync: bool,
 
-    /// Disregard the checkpoint, and copy all keys anew
+    /// Disregard the checkpoint or an earlier promotion, and copy all keys anew
     #[arg(long, conflicts_with = "cut_over")]
     from_start: bool,
 
@@ -91,16 +104,16 @@ impl FollowFlags {
                 "leave out the database, or use `steadfast import`",
             ));
         }
-        let unreachable = |error| {
+        let unreachable = |error: std::io::Error| {
             CliError::usage(
                 format!("{}: {error}", url.name),
-                "check that redis-cli can reach it from here, with this login",
+                format!("check that redis-cli can reach it from here with this login, whose user needs {RIGHTS}"),
             )
         };
         let mut source = RedisSource::discover(&url, self.master.as_deref()).map_err(unreachable)?;
         let masters = source.masters().map_err(unreachable)?;
-        let client = globals.build_client()?;
-        let cluster = FollowingCluster::new(client.clone());
+        let client = build_client(globals)?;
+        let cluster = TargetCluster::new(client.clone());
         let seen = cluster.checkpoint().await?;
         if let Some(Checkpoint { position: Position::Standby(_), source, .. }) = &seen {
             return Err(CliError::Refused {
@@ -108,26 +121,51 @@ impl FollowFlags {
                 advice: "follow into a new cluster".to_owned(),
             });
         }
+        let fenced: Result<Vec<_>, _> =
+            masters.iter().map(|it| SourceServer::new(it.url.clone()).is_fenced()).collect();
+        // A replicator that resumes waits for a master that is away.
+        let fenced = if seen.is_some() && !self.cut_over { Vec::new() } else { fenced.map_err(unreachable)? };
+        let cut_over = CutOver {
+            name: url.name.clone(),
+            source: source.clone(),
+            cluster: cluster.clone(),
+            runtime: tokio::runtime::Handle::current(),
+            switch: self.switch.clone(),
+            quiet: globals.quiet,
+            was_fenced: fenced.contains(&true),
+            is_cancelled: Arc::default(),
+        };
+        let has_taken_last_change = self.cut_over
+            && !fenced.contains(&false)
+            && seen.as_ref().is_none_or(|it| it.is_ending)
+            && cluster.read_checkpoint(CUT_OVER_CHECKPOINT).await?.stored == url.name;
+        if has_taken_last_change {
+            return on_thread(move || cut_over.finish_interrupted()).await;
+        }
         // Else a restarted service would fill a cluster that serves, and happens to be empty, with old keys.
-        if seen.is_none() && masters.iter().any(cut_over::is_fenced) {
+        if seen.is_none() && cut_over.was_fenced {
             let advice = "disable this command's service, and point any remaining clients at the cluster. To move that \
                           Redis again, run `CONFIG SET min-replicas-to-write 0` there";
             return Err(CliError::Refused {
-                what: format!("{} has been cut over from", url.name),
+                what: format!("{} has been cut over from, and refuses writes", url.name),
                 advice: advice.to_owned(),
             });
         }
+        for master in &masters {
+            preflight::check_master(&master.url, !globals.quiet && !self.cut_over)?
+                .iter()
+                .for_each(|warning| say(warning));
+        }
         if self.cut_over {
-            namespace_warnings(&client, b"", false).await?.iter().for_each(|warning| print_stderr(warning));
+            namespace_warnings(&client, b"", false).await?.iter().for_each(|warning| say(warning));
         }
         let (on_attached, attached) = oneshot::channel();
-        let follow =
-            self.follow((&url, source.clone(), masters), (cluster.clone(), seen.as_ref()), on_attached, globals.quiet);
+        let follow = self.follow((&url, source, masters), (cluster.clone(), seen.as_ref()), on_attached, globals.quiet);
         if !self.cut_over {
             return Box::pin(follow).await.map(CliCommandResult::Backup);
         }
         let is_followed = match &seen {
-            Some(seen) => seen.is_ending || cluster.has_live_replicator(seen).await?,
+            Some(seen) => !seen.is_ending && cluster.has_live_replicator(seen).await?,
             None => false,
         };
         let mut follow = Box::pin(follow);
@@ -139,25 +177,32 @@ impl FollowFlags {
                 _ = attached => {}
             }
         }
-        let runtime = tokio::runtime::Handle::current();
-        let (sender, done) = oneshot::channel();
-        let cut_over = CutOver { source, cluster, runtime, switch: self.switch.clone(), quiet: globals.quiet };
-        std::thread::spawn(move || drop(sender.send(cut_over.run())));
-        tokio::select! {
+        let is_cancelled = Arc::clone(&cut_over.is_cancelled);
+        let mut done = pin!(on_thread(move || cut_over.run()));
+        let cause = tokio::select! {
             biased;
-            done = done => done.expect("the cut-over has not panicked").map(CliCommandResult::Backup),
-            Err(error) = follow, if !is_followed => Err(error),
+            done = &mut done => return done,
+            Err(cause) = follow, if !is_followed => cause,
+        };
+        // The cut-over knows in which state it leaves the source.
+        is_cancelled.store(true, Relaxed);
+        match done.await {
+            Err(error) if error.exit_code() == Exit::Refused => Err(cause),
+            done => done.inspect_err(|_| say(&cause.to_text())),
         }
     }
 
     async fn follow(
         &self,
         (url, mut source, masters): (&RedisUrl, RedisSource, Vec<Master>),
-        (cluster, seen): (FollowingCluster, Option<&Checkpoint>),
+        (cluster, seen): (TargetCluster, Option<&Checkpoint>),
         on_attached: oneshot::Sender<()>,
         quiet: bool,
     ) -> Result<BackupOutput, CliError> {
-        masters.iter().try_for_each(|master| link::check_allows_replicas(&master.url))?;
+        let has_patch_loads = cluster.has_patch_loads().await?;
+        if self.from_start && seen.is_none() {
+            cluster.forget_promotion().await?;
+        }
         let positions = match seen.map(|it| &it.position).filter(|_| !self.from_start) {
             Some(Position::Redis(known)) if known.iter().map(|it| &it.slots).eq(masters.iter().map(|it| &it.slots)) => {
                 known.clone()
@@ -168,13 +213,21 @@ impl FollowFlags {
             Some(_) | None => from_start(&masters),
         };
         // The source forgets its changes while this waits for a former replicator to stay silent.
-        let early = positions.iter().all(|it| it.stream.is_some()).then(|| FollowSession::start(&source, &positions));
-        let mut replayer = Replayer::attach(cluster, seen, &url.name, Position::Redis(positions.clone())).await?;
+        let early = positions
+            .iter()
+            .all(|it| it.stream.is_some())
+            .then(|| FollowSession::start(&source, &positions, has_patch_loads));
+        let mut replayer = Replayer::attach(
+            cluster,
+            seen,
+            &url.name,
+            Position::Redis(positions.clone()),
+            self.cut_over || self.from_start,
+        )
+        .await?;
         on_attached.send(()).expect("the caller keeps the receiver");
-        if !quiet && !self.cut_over {
-            masters.iter().for_each(warn_of_small_backlog);
-        }
-        let mut session = early.unwrap_or_else(|| FollowSession::start(&source, &positions));
+        let mut copies = 0;
+        let mut session = early.unwrap_or_else(|| FollowSession::start(&source, &positions, has_patch_loads));
         loop {
             let Err(error): Result<Infallible, _> = session.replay(&mut replayer, quiet).await;
             if matches!(error, FollowError::SlotsMoved) {
@@ -182,7 +235,7 @@ impl FollowFlags {
                 replayer.commit(Vec::new(), |it| it.as_of_ms = None).await?;
             }
             let positions = match (&error, &replayer.checkpoint.position) {
-                (FollowError::Replay(ReplayError::Ended), _) => return Ok(BackupOutput::Relieved),
+                (FollowError::Replay(LoadError::Ended), _) => return Ok(BackupOutput::Relieved),
                 (FollowError::NeedsFullSync { index, .. }, Position::Redis(known)) if self.resync => {
                     let keep = |(its, master): (usize, &MasterPosition)| MasterPosition {
                         stream: master.stream.clone().filter(|_| its != *index),
@@ -198,10 +251,23 @@ impl FollowFlags {
                 }
                 _ => return Err(error.into()),
             };
-            print_stderr(&format!("warning: {error}; copying anew"));
-            session = FollowSession::start(&source, &positions);
+            if session.whole_since.is_some_and(|since| LASTING_COPY_TIME < since.elapsed()) {
+                copies = 0;
+            }
+            copies += 1;
+            if BRIEF_COPIES_MAX < copies {
+                return Err(FollowError::CopiesKeepFailing { copies, last: error.to_string() }.into());
+            }
+            say(&format!("warning: {error}; copying anew"));
+            session = FollowSession::start(&source, &positions, has_patch_loads);
         }
     }
+}
+
+async fn on_thread(
+    work: impl FnOnce() -> Result<BackupOutput, CliError> + Send + 'static,
+) -> Result<CliCommandResult, CliError> {
+    spawn_blocking(work).await.expect("the cut-over has not panicked").map(CliCommandResult::Backup)
 }
 
 fn from_start(masters: &[Master]) -> Vec<MasterPosition> {
@@ -222,18 +288,5 @@ async fn wait_for_masters(source: &mut RedisSource) -> Vec<Master> {
                 outage.pause(&error).await;
             }
         }
-    }
-}
-
-fn warn_of_small_backlog(master: &Master) {
-    let info = connect(&master.url).and_then(|mut it| Info::ask(&mut it, "replication"));
-    if let Some(bytes) =
-        info.ok().and_then(|it| it.number("repl_backlog_size")).filter(|bytes| *bytes < BACKLOG_BYTES_MIN)
-    {
-        print_stderr(&format!(
-            "warning: {} keeps only {} of changes for a replicator that restarts; `CONFIG SET repl-backlog-size 256mb` there keeps more",
-            master.url.name,
-            format_size(bytes)
-        ));
     }
 }

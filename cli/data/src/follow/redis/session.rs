@@ -7,14 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_backup::checkpoint::{Checkpoint, MasterPosition, Position, StreamPosition};
 use steadfast_cli::command::redis_source::SourceReply;
-use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::format_size;
 use steadfast_service::admin::follow::FollowRequest;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::library::FunctionLibraries;
-use steadfast_sys::clock::{Clock, SystemClock};
 use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -23,22 +22,28 @@ use super::batches::{Batch, Batcher, StreamPlace};
 use super::error::FollowError;
 use super::link::{Link, SharedLink};
 use super::source::{RedisSource, connect};
-use crate::follow::checkpoint::{Checkpoint, MasterPosition, Position, StreamPosition};
-use crate::follow::replayer::{BEAT_INTERVAL, FollowingCluster, ReplayError, Replayer};
-use crate::stream::Outage;
+use crate::environment::{say, wall_ms};
+use crate::follow::replayer::{BEAT_INTERVAL, Replayer};
+use crate::load::cluster::{LoadError, TargetCluster};
+use crate::outage::Outage;
 
 /// How often the lag is printed: at first, and once the cluster is current.
 const PROGRESS_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(30)];
 const CURRENT_LAG_MS_MAX: u64 = 1_000;
 
+type BatchChannel = (mpsc::Sender<Result<Batch, FollowError>>, mpsc::Receiver<Result<Batch, FollowError>>);
+
 /// The threads that read the masters. Dropping it ends them.
 pub(super) struct FollowSession {
-    source: RedisSource,
+    /// `None`: the source is a recording, which has no functions.
+    source: Option<RedisSource>,
     links: Vec<Arc<SharedLink>>,
     batches: mpsc::Receiver<Result<Batch, FollowError>>,
     /// Keeps the channel open after all batchers have ended.
     _sender: mpsc::Sender<Result<Batch, FollowError>>,
     replayed_bytes: u64,
+    /// Since when the cluster has had a whole copy.
+    pub(super) whole_since: Option<Instant>,
 }
 
 impl Drop for FollowSession {
@@ -48,11 +53,11 @@ impl Drop for FollowSession {
 }
 
 impl FollowSession {
-    pub(super) fn start(source: &RedisSource, masters: &[MasterPosition]) -> Self {
+    pub(super) fn start(source: &RedisSource, masters: &[MasterPosition], has_patch_loads: bool) -> Self {
         let (sender, batches) = mpsc::channel(1);
         let start = |(index, master): (usize, &MasterPosition)| {
             let (link, shared) = Link::new(source.clone(), (index, master.slots.clone()), master.stream.as_ref());
-            let mut batcher = Some(Batcher::new(index, master.slots.clone(), sender.clone()));
+            let mut batcher = Some(Batcher::new(index, master.slots.clone(), sender.clone(), has_patch_loads));
             let spooled = Arc::clone(&shared);
             let mut start_batcher = move |rdb, place| {
                 let spooled = Arc::clone(&spooled);
@@ -63,7 +68,15 @@ impl FollowSession {
             shared
         };
         let links = masters.iter().enumerate().map(start).collect();
-        Self { source: source.clone(), links, batches, _sender: sender, replayed_bytes: 0 }
+        Self::of_links(Some(source.clone()), links, (sender, batches))
+    }
+
+    pub(super) fn of_links(
+        source: Option<RedisSource>,
+        links: Vec<Arc<SharedLink>>,
+        (sender, batches): BatchChannel,
+    ) -> Self {
+        Self { source, links, batches, _sender: sender, replayed_bytes: 0, whole_since: None }
     }
 
     pub(super) async fn replay(&mut self, replayer: &mut Replayer, quiet: bool) -> Result<Infallible, FollowError> {
@@ -79,13 +92,14 @@ impl FollowSession {
             if let Some(error) = self.links.iter().filter(has_failed).find_map(|link| link.failure.lock().take()) {
                 return Err(error);
             }
-            let lag_ms = replayer.checkpoint.as_of_ms.map(|at_ms| SystemClock.wall_ms().saturating_sub(at_ms));
+            let lag_ms = replayer.checkpoint.as_of_ms.map(|at_ms| wall_ms().saturating_sub(at_ms));
+            self.whole_since = lag_ms.map(|_| self.whole_since.unwrap_or_else(Instant::now));
             let is_current = lag_ms.is_some_and(|ms| ms <= CURRENT_LAG_MS_MAX);
             if !quiet
                 && (PROGRESS_INTERVALS[usize::from(is_current)] <= shown_at.elapsed() || is_current && !was_current)
             {
                 let size = format_size(self.replayed_bytes);
-                print_stderr(&lag_ms.map_or_else(
+                say(&lag_ms.map_or_else(
                     || format!("copying the keys: {size} so far"),
                     |ms| format!("following: {ms} ms behind; {size} copied"),
                 ));
@@ -101,7 +115,7 @@ impl FollowSession {
         self.replayed_bytes += batch.calls.iter().map(|call| call.encoded_bytes() as u64).sum::<u64>();
         let place = batch.ends.last().and_then(|(_, place)| *place);
         match self.commit(replayer, batch.master, batch.calls.clone(), place).await {
-            Err(ReplayError::Refused(_)) => {}
+            Err(LoadError::Refused(_)) => {}
             committed => return Ok(committed?),
         }
         // One change after the other, to find the one that is refused.
@@ -109,7 +123,7 @@ impl FollowSession {
         for (end, place) in batch.ends {
             let calls = &batch.calls[std::mem::replace(&mut start, end)..end];
             match self.commit(replayer, batch.master, calls.to_vec(), place).await {
-                Err(ReplayError::Refused(why)) => {
+                Err(LoadError::Refused(why)) => {
                     return Err(FollowError::Refused { what: describe(calls), why: why.to_string() });
                 }
                 committed => committed?,
@@ -124,7 +138,7 @@ impl FollowSession {
         master: usize,
         calls: Vec<RedisCall>,
         place: Option<StreamPlace>,
-    ) -> Result<(), ReplayError> {
+    ) -> Result<(), LoadError> {
         let link = &self.links[master];
         let advance = |checkpoint: &mut Checkpoint| {
             if let Position::Redis(masters) = &mut checkpoint.position {
@@ -152,7 +166,7 @@ impl FollowSession {
     async fn copy_functions(&self, replayer: &mut Replayer) -> Result<(), FollowError> {
         let mut outage = Outage::default();
         let reply = loop {
-            let mut source = self.source.clone();
+            let Some(mut source) = self.source.clone() else { return Ok(()) };
             let dump = spawn_blocking(move || connect(&source.masters()?[0].url)?.ask(&[b"FUNCTION", b"DUMP"]));
             match replayer.beat_during(dump).await?.map_err(io::Error::from).flatten() {
                 Ok(reply) => break reply,
@@ -165,7 +179,7 @@ impl FollowSession {
 }
 
 /// Gives the cluster the libraries of a reply to `FUNCTION DUMP`.
-pub(super) async fn replace_libraries(cluster: &FollowingCluster, reply: SourceReply) -> Result<(), FollowError> {
+pub(super) async fn replace_libraries(cluster: &TargetCluster, reply: SourceReply) -> Result<(), FollowError> {
     let refused = |why: String| FollowError::Refused { what: "the source's function libraries".to_owned(), why };
     let codes = match reply {
         SourceReply::String(dump) => FunctionLibraries::codes_in_dump(&dump).map_err(|why| refused(why.to_string()))?,
@@ -177,7 +191,7 @@ pub(super) async fn replace_libraries(cluster: &FollowingCluster, reply: SourceR
         }
     };
     match cluster.ask(&FollowRequest::Libraries(codes.into_iter().map(Bytes::from).collect())).await {
-        Err(ReplayError::Refused(why)) => Err(refused(why.to_string())),
+        Err(LoadError::Refused(why)) => Err(refused(why.to_string())),
         copied => Ok(copied.map(drop)?),
     }
 }

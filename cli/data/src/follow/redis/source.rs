@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use steadfast_cli::command::redis_source::{RedisSourceConnection, RedisUrl, SourceReply};
+use steadfast_cli::output::escape::escape_line;
 use steadfast_codec::types::Slot;
 
 /// How long a server may take to say who is master, or how far it is.
@@ -53,6 +54,19 @@ impl Info {
         self.get(name)?.parse().ok()
     }
 
+    /// Returns how far the server is below its `maxmemory`, if it has one.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        let counted = self.number("used_memory")?.saturating_sub(self.number("mem_not_counted_for_evict").unwrap_or(0));
+        Some(self.number("maxmemory").filter(|max| 0 < *max)?.saturating_sub(counted))
+    }
+
+    /// Whether a stream with this id is the beginning of the server's own, up to `offset`.
+    pub(super) fn has_history(&self, replication_id: &str, offset: u64) -> bool {
+        let is_before_fork = Some(offset) < self.number("second_repl_offset");
+        self.get("master_replid") == Some(replication_id)
+            || self.get("master_replid2") == Some(replication_id) && is_before_fork
+    }
+
     /// Returns the number of keys in each database that has some.
     pub(super) fn key_counts(&self) -> impl Iterator<Item = (u64, u64)> {
         self.0.lines().filter_map(|line| {
@@ -62,11 +76,12 @@ impl Info {
     }
 }
 
-/// Connects and logs in. A Sentinel may refuse the masters' password, and need none.
+/// Connects and logs in. Sentinels and masters may have different passwords, or the Sentinels none.
 pub(super) fn connect(url: &RedisUrl) -> io::Result<RedisSourceConnection> {
     let mut connection = RedisSourceConnection::open(url)?;
     connection.set_timeout(QUESTION_TIMEOUT)?;
     if let Some(said) = connection.log_in(url)?
+        && !url.with_other_password().is_some_and(|other| matches!(connection.log_in(&other), Ok(None)))
         && !Info::ask(&mut connection, "server").is_ok_and(|info| info.mode() == Some("sentinel"))
     {
         return Err(refusal("AUTH", &said));
@@ -84,8 +99,8 @@ pub(super) fn ask(connection: &mut RedisSourceConnection, words: &[&str]) -> io:
     }
 }
 
-fn refusal(command: &str, said: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, format!("it refuses {command}: {}", said.escape_debug()))
+pub(super) fn refusal(command: &str, said: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, format!("it refuses {command}: {}", escape_line(said.as_bytes())))
 }
 
 pub(super) fn unexpected(command: &str) -> io::Error {
@@ -130,6 +145,16 @@ impl RedisSource {
     /// Whether another server can become a master.
     pub(super) fn can_fail_over(&self) -> bool {
         self.kind != SourceKind::Standalone
+    }
+
+    /// Returns after how long a silence the quickest of the Sentinels that answer takes the master for dead.
+    pub(super) fn down_after(&self) -> Option<Duration> {
+        let SourceKind::Sentinel { master } = &self.kind else { return None };
+        let ask_one = |seed| {
+            let reply = ask(&mut connect(seed).ok()?, &["SENTINEL", "MASTER", master]).ok()?;
+            field_of(&reply, "down-after-milliseconds")?.parse().ok()
+        };
+        self.seeds.iter().filter_map(ask_one).min().map(Duration::from_millis)
     }
 
     /// Returns the masters as they are now, ordered by their slots.

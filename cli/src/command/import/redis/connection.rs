@@ -67,6 +67,13 @@ impl RedisUrl {
         Self { name: self.name_of(&at), socket: SourceSocketAddress::Tcp(at), ..self.clone() }
     }
 
+    /// Returns the URL with the password of the environment, if that has one besides the URL's own.
+    pub fn with_other_password(&self) -> Option<Self> {
+        let other =
+            std::env::var(PASSWORD_ENV).ok().filter(|it| self.password.as_ref().is_some_and(|own| own != it))?;
+        Some(Self { password: Some(other), ..self.clone() })
+    }
+
     /// Returns the server's host, unless it is reached through a file.
     pub fn host(&self) -> Option<&str> {
         let SourceSocketAddress::Tcp(at) = &self.socket else { return None };

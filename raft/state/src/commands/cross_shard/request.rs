@@ -8,6 +8,7 @@ use steadfast_codec::types::Slot;
 use super::keyspace::{CrossShardError, CrossShardKeyspace, CrossShardStepError, Interruption, TrafficBudget};
 use super::workspace::PartWrite;
 use crate::commands::check_reply_size;
+use crate::commands::request::begins_with_checkpoint;
 use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
 use crate::context::CommandContext;
 use crate::entry::call::{RedisReply, ScriptTimeLimit};
@@ -102,7 +103,9 @@ impl CrossShardKeyspace {
                 let commands = if succeeded { &request.commands[..] } else { otherwise };
                 self.run_transaction(commands, succeeded, *read_bytes_max)
             }
-            Atomicity::Batch(options) if self.is_replay => Ok(options.result(self.replay_calls(request, options, run))),
+            Atomicity::Batch(options) if self.is_replay || begins_with_checkpoint(&request.commands) => {
+                Ok(options.result(self.replay_calls(request, options, run)))
+            }
             Atomicity::Batch(options) => Ok(if self.conditions_hold(request)? {
                 options.result(self.run_calls_or_undo(request, options, run))
             } else {
@@ -184,7 +187,7 @@ impl CrossShardKeyspace {
         }
     }
 
-    /// Runs the calls of a followed source: all of them, or none if one fails.
+    /// Runs the calls of a replicator or a restore: all of them, or none if one fails.
     fn replay_calls(
         &mut self,
         request: &WriteRequest,

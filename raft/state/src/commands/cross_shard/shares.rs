@@ -11,6 +11,7 @@ use steadfast_codec::{CollectMap, Encode, limits};
 
 use super::split::ReplyMerge;
 use crate::commands::KeySplit;
+use crate::commands::request::begins_with_checkpoint;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::reply::{KeyCommandResult, WriteResult};
 use crate::entry::request::{Atomicity, KeyCommand, WriteRequest};
@@ -34,7 +35,8 @@ impl<'a> Shares<'a> {
     pub fn of(request: &'a WriteRequest, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<Self> {
         let is_small =
             request.encoded_len() <= limits::DIRECT_BYTES_MAX && request.keys().nth(limits::DIRECT_KEYS_MAX).is_none();
-        if !is_small || request.modifiers.is_some() || !request.commands.iter().any(KeyCommand::is_write) {
+        let is_plain = request.modifiers.is_none() && !begins_with_checkpoint(&request.commands);
+        if !is_small || !is_plain || !request.commands.iter().any(KeyCommand::is_write) {
             return None;
         }
         let home = owner_of(request.keys().next()?);

@@ -346,7 +346,7 @@ impl PartWrite {
             }
             Self::Owned { session, write } => return write.apply_for(*session, keyspace, changes),
             Self::HandOver { key, session } => {
-                keyspace.hand_over(key, *session);
+                keyspace.hand_over(key, *session, changes);
                 return Ok(WriteResult::executed([]));
             }
         };
@@ -368,7 +368,7 @@ impl PartWrite {
     ) -> Result<WriteResult, NamespaceViolation> {
         let result = keyspace.write_for(session, changes, |keyspace, changes| self.apply(keyspace, changes))?;
         if let Self::Request(request) = self {
-            keys_stored_again(request, &result).for_each(|key| keyspace.hand_over(&key, session));
+            keys_stored_again(request, &result).for_each(|key| keyspace.hand_over(&key, session, changes));
         }
         Ok(result)
     }

@@ -8,6 +8,7 @@ use steadfast_codec::types::LogTime;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::commands::string::hyperloglog::registers_of;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::values::collection::{Collection, KeyContent};
 use crate::values::stream::Stream;
 use crate::values::stream::id::StreamEntryId;
@@ -21,6 +22,20 @@ pub struct KeyDigest {
 layout!(struct KeyDigest { content, deadline });
 
 impl KeyDigest {
+    /// Returns the digest of a key that is too large to be read from Redis: it has only the type and the length.
+    pub fn of_length(type_name: &str, length: u64, deadline: Option<LogTime>) -> Self {
+        Self { content: xxhash_rust::xxh3::xxh3_64_with_seed(type_name.as_bytes(), length), deadline }
+    }
+
+    pub(super) fn of_stored_length(stored: &StoredKeyValue) -> Self {
+        let length = match stored.content() {
+            KeyContent::Value(value) => value.as_bytes().len(),
+            KeyContent::Collection(Collection::Stream(stream)) => stream.all_entry_positions().len(),
+            KeyContent::Collection(collection) => collection.len(),
+        };
+        Self::of_length(stored.kind().name(), length as u64, stored.deadline())
+    }
+
     pub fn of(content: &KeyContent, deadline: Option<LogTime>) -> Self {
         let mut hash = Xxh3::new();
         let mut add = |bytes: &[u8]| {

@@ -7,11 +7,9 @@
 //!
 //! A large collection takes several patches, of which only the first may be *new*.
 
-use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, Value};
-use steadfast_codec::{Encode, LIST32, layout};
+use steadfast_codec::{ByteSource, Encode, LIST32, layout};
 
-use crate::commands::key::delete::DEL;
 use crate::entry::call::RedisCall;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -38,7 +36,33 @@ pub(super) enum ContentChange {
 layout!(struct KeyPatch { deadline, change });
 layout!(enum ContentChange, "patch" { 1 => Value(value), 2 => Items { form, is_new, edits: LIST32 } });
 
+/// What a patch says before its value or its edits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PatchHead {
+    pub deadline: Option<LogTime>,
+    /// Whether the patch disregards what the key holds.
+    pub is_new: bool,
+    /// Whether further patches may be needed to make the key whole.
+    pub may_continue: bool,
+}
+
+impl PatchHead {
+    pub(super) fn of(mut patch: &[u8]) -> Option<Self> {
+        let is_full = PATCH_BYTES <= patch.len();
+        let (deadline, tag): (_, u8) = patch.read().ok()?;
+        if tag == 1 {
+            return Some(Self { deadline, is_new: true, may_continue: false });
+        }
+        let (_, is_new): (StoredType, _) = patch.read().ok()?;
+        Some(Self { deadline, is_new, may_continue: is_full })
+    }
+}
+
 impl KeyPatch {
+    pub(super) fn is_new(&self) -> bool {
+        !matches!(self.change, ContentChange::Items { is_new: false, .. })
+    }
+
     pub(super) fn apply(self, key: &Key, edit: &mut KeyspaceWriteView<'_>) -> Result<(), Failure> {
         let content = match self.change {
             ContentChange::Value(value) => KeyContent::Value(value),
@@ -58,6 +82,11 @@ impl KeyPatch {
     }
 }
 
+/// Whether a key is about so large that it is staged.
+pub fn may_take_several_patches(stored: &StoredKeyValue) -> bool {
+    stored.as_unpacked().is_some_and(|it| PATCH_BYTES as u64 <= it.accounted_bytes())
+}
+
 /// Returns the calls that store a key whole.
 pub fn calls_that_store(key: &Key, content: &KeyContent, deadline: Option<LogTime>, emit: &mut impl FnMut(RedisCall)) {
     match content {
@@ -71,7 +100,7 @@ pub fn calls_that_store(key: &Key, content: &KeyContent, deadline: Option<LogTim
 }
 
 /// Returns the calls that make `new` of `old`, which is what the receiver has under that key.
-pub(crate) fn calls_that_change(old: Option<&StoredKeyValue>, new: &StoredKeyValue, emit: &mut impl FnMut(RedisCall)) {
+pub fn calls_that_change(old: Option<&StoredKeyValue>, new: &StoredKeyValue, emit: &mut impl FnMut(RedisCall)) {
     let (key, deadline) = (new.to_key(), new.deadline());
     // No edit moves a field, so a hash that has an order is sent whole.
     let is_editable = |(old, new): &(&Collection, &Collection)| old.kind() == new.kind() && !new.encoding().is_ordered;
@@ -81,10 +110,6 @@ pub(crate) fn calls_that_change(old: Option<&StoredKeyValue>, new: &StoredKeyVal
     let mut patches = PatchWriter::new(&key, new, deadline, false);
     new.edits_since(old, &mut |edit| patches.add(edit, emit));
     patches.flush(emit);
-}
-
-pub(crate) fn call_that_deletes(stored: &StoredKeyValue) -> RedisCall {
-    RedisCall::of(&DEL, stored.db(), vec![Bytes::copy_from_slice(stored.key())])
 }
 
 /// Cuts the edits of one collection into patches.

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LogTime};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
 use super::add::parse_ids;
 use super::delete::parse_counted_ids;
@@ -270,6 +270,8 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     }
     args.write(|edit| {
         let (now, mut room) = (claim.time_in(edit), edit.reply_budget());
+        // Redis 7.0 sends a delivery as a claim alone, and leaves its replicas' count of read entries behind.
+        let is_delivery = edit.is_replaying_source() && ReleaseVersion::V0_5 <= edit.release();
         require_group(edit.get_typed::<Stream>(&key)?, &key, &name)?;
         edit.update_collection(&key, |stream: &mut Stream| {
             let (_, mut group) = require_group(Some(stream), &key, &name)?;
@@ -287,8 +289,12 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
             }
             // From here on nothing fails.
             if let Some(last) = last.filter(|last| group.last_delivered < *last) {
-                group.last_delivered = last;
-                stream.set_group(&name, group);
+                if is_delivery && ids == [last] {
+                    group = stream.advance_group(&name, group, &ids);
+                } else {
+                    group.last_delivered = last;
+                    stream.set_group(&name, group);
+                }
             }
             for id in gone {
                 stream.acknowledge(group, id);

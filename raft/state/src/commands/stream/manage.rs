@@ -38,7 +38,7 @@ pub(crate) const XGROUP: CommandSpec = CommandSpec {
             "CREATECONSUMER" => {
                 let consumer = parse_group_or_consumer_name(args)?;
                 args.write(|edit| {
-                    let now = edit.now();
+                    let now = edit.time_of_arrival();
                     require_stream(edit.get_typed::<Stream>(&key)?)?;
                     edit.set_event_name("XGROUP-CREATECONSUMER").update_collection(&key, |stream: &mut Stream| {
                         let group = require_group(stream, &key, &group)?;

@@ -450,7 +450,12 @@ impl Stream {
     }
 
     /// Records the delivery of these entries to a group.
-    fn advance_group(&mut self, name: &[u8], mut group: ConsumerGroup, ids: &[StreamEntryId]) -> ConsumerGroup {
+    pub(super) fn advance_group(
+        &mut self,
+        name: &[u8],
+        mut group: ConsumerGroup,
+        ids: &[StreamEntryId],
+    ) -> ConsumerGroup {
         for id in ids {
             group.entries_read = match group.entries_read {
                 Some(read) if !self.has_tombstones_after(*id) => Some(read.saturating_add(1)),

@@ -189,6 +189,7 @@ layout!(enum MetaCommand, "meta command" {
     22 => Seal(seal),
     23 => Mark(mark),
     24 => Followed(progress),
+    25 => IncrementalMark(mark),
 });
 layout!(struct Mark { id, previous });
 layout!(struct FollowProgress { source, as_of });

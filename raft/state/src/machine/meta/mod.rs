@@ -311,6 +311,7 @@ impl ClusterMap {
             MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates
             | MetaCommand::Mark(_)
+            | MetaCommand::IncrementalMark(_)
             | MetaCommand::ByRestore { .. }
             | MetaCommand::Seal(_) => false,
         }
@@ -365,6 +366,7 @@ impl ClusterMap {
             MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates
             | MetaCommand::Mark(_)
+            | MetaCommand::IncrementalMark(_)
             | MetaCommand::ByRestore { .. }
             | MetaCommand::Seal(_) => {}
         }

@@ -16,7 +16,7 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_raft::node::NodeTuning;
-use steadfast_service::admin::backup::{BackupKind, BackupStream};
+use steadfast_service::admin::backup::{BackupError, BackupKind, BackupStream};
 use steadfast_service::admin::follow::FollowRequest;
 use steadfast_service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
 use steadfast_state::entry::meta::FenceHolder;
@@ -30,6 +30,8 @@ use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
 
 const EXAMPLE: &str = "use `steadfast backup` and `steadfast restore`";
+const PARTIAL_COPY_HINT: &str =
+    "let the copy finish, and try again; if its restore, stream or follow has stopped, start that again first";
 /// Longest body that carries a backup's settings: users and libraries in base64, with room for namespaces.
 const SETTINGS_BYTES_MAX: usize = 2 * (limits::USERS_BYTES_MAX + limits::LIBRARIES_BYTES_MAX);
 /// Revisions must stay exact in JavaScript and Lua.
@@ -68,7 +70,10 @@ pub(in crate::http) async fn serve_replicator(
         let hint = "use `steadfast follow` or `steadfast stream`, of the cluster's release";
         ErrorCode::BadParameter.with_hint(format!("the body is no step of a replicator: {error}"), hint)
     })?;
-    let routine = matches!(step, FollowRequest::Read(_) | FollowRequest::Replay(_) | FollowRequest::Report(_));
+    let routine = matches!(
+        step,
+        FollowRequest::Read(_) | FollowRequest::Replay(_) | FollowRequest::Report(_) | FollowRequest::Load { .. }
+    );
     let routine = routine.then_some(Extension(RoutineStep));
     let reply = app.node.admin().follow(step, deadline).await.map_err(|error| to_problem(app, &error))?;
     Ok((routine, [(CONTENT_TYPE, "application/octet-stream")], reply.to_bytes()).into_response())
@@ -76,8 +81,12 @@ pub(in crate::http) async fn serve_replicator(
 
 async fn respond_with_backup(app: &HttpSharedState, kind: BackupKind, deadline: Instant) -> HttpHandlerResult {
     let backup = app.node.admin().begin_backup(kind, deadline).await;
-    let backup =
-        backup.map_err(|error| request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster()))?;
+    let backup = backup.map_err(|error| match error {
+        BackupError::Request(error) => {
+            request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster())
+        }
+        BackupError::PartialCopy => ErrorCode::Restoring.with_hint(error.to_string(), PARTIAL_COPY_HINT),
+    })?;
     let chunks = stream::try_unfold(backup, async |mut backup: BackupStream| {
         let chunk = backup.next_chunk().await.inspect_err(|error| tracing::warn!(%error, "a backup was interrupted"));
         chunk.map(|chunk| chunk.map(|chunk| (chunk, backup)))

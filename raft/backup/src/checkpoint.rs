@@ -3,31 +3,36 @@
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
+use steadfast_codec::types::Slot;
+use steadfast_state::entry::session::routing_key;
+use steadfast_state::keyspace::checkpoints::MAIN_CHECKPOINT;
+use steadfast_state::machine::ShardStateMachine;
+use steadfast_sys::mutant::Mutant;
 
-pub(super) const VERSION: u32 = 1;
+pub const VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Checkpoint {
-    pub(super) version: u32,
+pub struct Checkpoint {
+    pub version: u32,
     /// A number that the following process has drawn.
-    pub(super) holder: u64,
+    pub holder: u64,
     /// Counts the checkpoints, so that no two are equal.
-    pub(super) sequence: u64,
+    pub sequence: u64,
     /// The holder's wall clock. A replicator that runs writes a checkpoint several times a second.
-    pub(super) written_at_ms: u64,
+    pub written_at_ms: u64,
     /// The source, as the operator has named it.
-    pub(super) source: String,
+    pub source: String,
     /// Whether a cut-over or a promotion has taken the checkpoint, so that no replicator may go on.
-    pub(super) is_ending: bool,
+    pub is_ending: bool,
     /// The source's time up to which the cluster has all changes. `None`: it has no whole copy.
-    pub(super) as_of_ms: Option<u64>,
-    pub(super) position: Position,
+    pub as_of_ms: Option<u64>,
+    pub position: Position,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Position {
+pub enum Position {
     Redis(Vec<MasterPosition>),
     Standby(StandbyPosition),
 }
@@ -35,42 +40,75 @@ pub(super) enum Position {
 /// How far one master of a Redis has been followed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct MasterPosition {
+pub struct MasterPosition {
     /// The master's slots in a Redis Cluster. Empty: it is the only master.
-    pub(super) slots: Vec<RangeInclusive<u16>>,
+    pub slots: Vec<RangeInclusive<u16>>,
     /// `None`: the master's keys have not all been copied.
-    pub(super) stream: Option<StreamPosition>,
+    pub stream: Option<StreamPosition>,
 }
 
 /// A place between two commands of a master's replication stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct StreamPosition {
-    pub(super) replication_id: String,
-    pub(super) offset: u64,
+pub struct StreamPosition {
+    pub replication_id: String,
+    pub offset: u64,
     /// The selected database, which a resumed stream does not repeat.
-    pub(super) database: u64,
+    pub database: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct StandbyPosition {
+pub struct StandbyPosition {
     /// The id of the cluster that is followed.
-    pub(super) cluster: String,
+    pub cluster: String,
     /// The last mark that was applied whole. `None`: the keys are at no mark, and no staged file leads to one.
-    pub(super) mark: Option<u64>,
+    pub mark: Option<u64>,
     /// The highest revision of the source's shards at that mark.
-    pub(super) revision: u64,
-    pub(super) staged: Option<StagedFile>,
+    pub revision: u64,
+    pub staged: Option<StagedFile>,
 }
 
 /// The file of the next mark, which the standby holds in the checkpoints after the main one while it is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct StagedFile {
-    pub(super) pieces: u16,
+pub struct StagedFile {
+    pub pieces: u16,
     /// How many of its calls have been applied.
-    pub(super) applied_calls: u64,
+    pub applied_calls: u64,
+}
+
+impl Checkpoint {
+    pub fn encode(&self) -> bytes::Bytes {
+        serde_json::to_vec(self).expect("strings and numbers become JSON").into()
+    }
+
+    /// Reads what a cluster has stored, which is empty if it has no checkpoint.
+    pub fn decode(stored: &[u8]) -> Result<Option<Self>, String> {
+        if stored.is_empty() {
+            return Ok(None);
+        }
+        let checkpoint: Self = serde_json::from_slice(stored).map_err(|error| error.to_string())?;
+        if checkpoint.version != VERSION {
+            return Err(format!("its checkpoint has version {}", checkpoint.version));
+        }
+        Ok(Some(checkpoint))
+    }
+}
+
+/// Whether a following cluster with this checkpoint has the keys that its source had at some instant.
+pub fn is_whole_copy(stored: &[u8]) -> bool {
+    let Ok(Some(checkpoint)) = Checkpoint::decode(stored) else { return false };
+    let staged = if let Position::Standby(position) = checkpoint.position { position.staged } else { None };
+    let is_between_marks = staged.is_some_and(|it| 0 < it.applied_calls) && !Mutant::BackupOfHalfAMark.is_enabled();
+    checkpoint.as_of_ms.is_some() && !is_between_marks
+}
+
+/// Whether the state of a shard shows that a restore or a replicator has filled its cluster only in part.
+pub fn shows_partial_copy(state: &ShardStateMachine) -> bool {
+    let has_checkpoint = state.restore_fence().is_following() && state.owns_slot(Slot::for_key(routing_key()));
+    let is_whole = || state.keyspace().checkpoint(MAIN_CHECKPOINT).is_some_and(|it| is_whole_copy(it.bytes()));
+    state.restore_fence().is_restoring() || has_checkpoint && !is_whole()
 }
 
 #[cfg(test)]

@@ -1,0 +1,190 @@
+//! What a cut-over does to the servers of its source.
+//!
+//! A server is *fenced* by wanting more replicas than it has, which lasts. A *pause* only spares clients that error
+//! while they are being moved. It is a short lease, so it ends by itself if this process does.
+
+#![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and these threads may block")]
+
+use std::io;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use steadfast_cli::command::redis_source::{RedisSourceConnection, RedisUrl, SourceReply};
+use steadfast_client::api::units::duration_to_ms;
+
+use super::source::{Info, ask, connect, field_of, text_of};
+
+pub(super) const FENCE_SETTING: &str = "min-replicas-to-write";
+const FENCE_VALUE: &str = "1000000";
+const LAG_SETTING: &str = "min-replicas-max-lag";
+/// How long a server may take to answer, for instance with a large value.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE_LEASE: Duration = Duration::from_secs(2);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
+/// The commands, as `CLIENT LIST` shows them, by which a consumer takes a job that is then stored nowhere.
+const POPS: [&str; 6] = ["cmd=blpop", "cmd=brpop", "cmd=blmpop", "cmd=bzpopmin", "cmd=bzpopmax", "cmd=bzmpop"];
+
+/// A server that is connected to again whenever it has closed the connection, as it does with an idle one.
+pub(super) struct SourceServer {
+    pub(super) url: RedisUrl,
+    connection: Option<RedisSourceConnection>,
+}
+
+/// Keeps the writers of some masters waiting, until it is dropped or its time is up.
+pub(super) struct Pause {
+    /// Takes a new end. `None`: there is none.
+    ends: Option<mpsc::Sender<Option<Instant>>>,
+    keeper: Option<JoinHandle<()>>,
+}
+
+impl SourceServer {
+    pub(super) fn new(url: RedisUrl) -> Self {
+        Self { url, connection: None }
+    }
+
+    /// Runs an exchange that may be repeated.
+    pub(super) fn exchange<T>(&mut self, run: impl Fn(&mut RedisSourceConnection) -> io::Result<T>) -> io::Result<T> {
+        if let Some(Ok(done)) = self.connection.as_mut().map(&run) {
+            return Ok(done);
+        }
+        self.connection = None;
+        let done = connect(&self.url).and_then(|mut connection| {
+            connection.set_timeout(REPLY_TIMEOUT)?;
+            let done = run(&mut connection)?;
+            self.connection = Some(connection);
+            Ok(done)
+        });
+        done.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", self.url.name)))
+    }
+
+    pub(super) fn ask(&mut self, words: &[&str]) -> io::Result<SourceReply> {
+        self.exchange(|connection| ask(connection, words))
+    }
+
+    pub(super) fn info(&mut self, section: &str) -> io::Result<Info> {
+        self.exchange(|connection| Info::ask(connection, section))
+    }
+
+    fn setting(&mut self, name: &str) -> io::Result<String> {
+        Ok(field_of(&self.ask(&["CONFIG", "GET", name])?, name).unwrap_or_default())
+    }
+
+    /// A user who may not ask cannot have cut over.
+    pub(super) fn is_fenced(&mut self) -> io::Result<bool> {
+        match self.setting(FENCE_SETTING) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
+            setting => Ok(setting? == FENCE_VALUE && self.setting(LAG_SETTING)? != "0"),
+        }
+    }
+
+    /// Checks that the user may fence the server. Returns the value of [`FENCE_SETTING`] that would undo that.
+    pub(super) fn check_can_be_fenced(&mut self) -> io::Result<String> {
+        // Writing the fence's own setting back could undo what another cut-over has just set.
+        let lag = self.setting(LAG_SETTING)?;
+        self.ask(&["CONFIG", "SET", LAG_SETTING, &lag])?;
+        self.setting(FENCE_SETTING).map(|it| if it == FENCE_VALUE { "0".to_owned() } else { it })
+    }
+
+    pub(super) fn fence(&mut self) -> io::Result<()> {
+        self.ask(&["CONFIG", "SET", FENCE_SETTING, FENCE_VALUE])?;
+        // With a lag of 0, Redis does not heed the number of replicas.
+        if self.setting(LAG_SETTING)? == "0" {
+            self.ask(&["CONFIG", "SET", LAG_SETTING, "10"])?;
+        }
+        Ok(())
+    }
+
+    /// Returns the replicas that a failover could make masters. A replicator has no port.
+    pub(super) fn replicas(&mut self) -> io::Result<Vec<Self>> {
+        let info = self.info("replication")?;
+        let address = |text: &str| {
+            let field = |name| text.split(',').find_map(|field| field.strip_prefix(name));
+            Some(self.url.at(field("ip=")?, field("port=")?.parse().ok().filter(|port| *port != 0)?))
+        };
+        Ok((0..).map_while(|number| info.get(&format!("slave{number}"))).filter_map(address).map(Self::new).collect())
+    }
+
+    fn client_ids(&mut self, kind: &str, is_meant: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
+        let clients = text_of(&self.ask(&["CLIENT", "LIST", "TYPE", kind])?).unwrap_or_default();
+        let meant = clients.lines().filter(|client| is_meant(client));
+        Ok(meant.filter_map(|client| Some(client.split(' ').next()?.strip_prefix("id=")?.to_owned())).collect())
+    }
+
+    pub(super) fn has_sentinels(&mut self) -> io::Result<bool> {
+        Ok(!self.client_ids("pubsub", is_sentinel)?.is_empty())
+    }
+
+    /// Returns how many there were.
+    fn disconnect(&mut self, kind: &str, is_meant: impl Fn(&str) -> bool) -> io::Result<usize> {
+        let ids = self.client_ids(kind, is_meant)?;
+        ids.iter().try_for_each(|id| self.ask(&["CLIENT", "KILL", "ID", id]).map(drop)).map(|()| ids.len())
+    }
+
+    pub(super) fn disconnect_consumers(&mut self) -> io::Result<usize> {
+        self.disconnect("normal", |client| client.split(' ').any(|field| POPS.contains(&field)))
+    }
+
+    /// Sentinels keep their connections, or they would count the time without one against the master.
+    pub(super) fn disconnect_clients(&mut self) -> io::Result<()> {
+        let has_sentinels = self.has_sentinels()?;
+        for kind in ["normal", "pubsub"] {
+            if has_sentinels {
+                self.disconnect(kind, |client| !is_sentinel(client))?;
+            } else {
+                self.ask(&["CLIENT", "KILL", "TYPE", kind])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn pause_until(&mut self, end: Option<Instant>) -> io::Result<()> {
+        let lease = end.map_or(PAUSE_LEASE, |end| PAUSE_LEASE.min(end - Instant::now()));
+        if lease.is_zero() {
+            return Ok(());
+        }
+        self.ask(&["CLIENT", "PAUSE", &duration_to_ms(lease).to_string(), "WRITE"]).map(drop)
+    }
+}
+
+fn is_sentinel(client: &str) -> bool {
+    client.contains(" name=sentinel-")
+}
+
+impl Pause {
+    pub(super) fn begin(masters: impl Iterator<Item = RedisUrl>, end: Instant) -> io::Result<Self> {
+        let mut masters: Vec<_> = masters.map(SourceServer::new).collect();
+        let mut end = Some(end);
+        masters.iter_mut().try_for_each(|master| master.pause_until(end)).map_err(|error| {
+            io::Error::other(format!(
+                "{error}; before Redis 6.2, stop the writers yourself and run `steadfast cluster promote --force`"
+            ))
+        })?;
+        let (ends, later_ends) = mpsc::channel();
+        // A pause that ends early or late loses nothing, and the cut-over's own questions show why.
+        let keeper = std::thread::spawn(move || {
+            loop {
+                match later_ends.recv_timeout(RENEWAL_INTERVAL) {
+                    Ok(later) => end = later,
+                    Err(RecvTimeoutError::Timeout) => masters.iter_mut().for_each(|it| drop(it.pause_until(end))),
+                    Err(RecvTimeoutError::Disconnected) => break,
+                }
+            }
+            masters.iter_mut().for_each(|it| drop(it.ask(&["CLIENT", "UNPAUSE"])));
+        });
+        Ok(Self { ends: Some(ends), keeper: Some(keeper) })
+    }
+
+    pub(super) fn keep_until_dropped(&self) {
+        self.ends.iter().for_each(|ends| ends.send(None).expect("the keeper waits for the drop"));
+    }
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.ends = None;
+        if let Some(keeper) = self.keeper.take() {
+            keeper.join().expect("the keeper has not panicked");
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Restores a database or a prefix into a cluster that serves.
+//!
+//! The keys that the backup lacks are deleted first, to make room. Each of the others is then replaced at one instant.
+//! Clients can write meanwhile, and readers may see keys of both states until the end.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use steadfast_backup::reader::BackupReader;
+use steadfast_cli::command::CliError;
+use steadfast_cli::command::change::prompt_yes_no;
+use steadfast_cli::exit::Exit;
+use steadfast_cli::output::backup::BackupOutput;
+use steadfast_cli::output::escape::escape_line;
+use steadfast_client::api::backup::{CheckRestoreRequest, RestoreNeeds};
+use steadfast_client::api::key::from_key64;
+use steadfast_client::list::Listing;
+use steadfast_client::{Client, ClientError};
+use steadfast_codec::types::{Database, Key, LogTime, Slot};
+use steadfast_state::entry::call::RedisCall;
+use steadfast_state::keyspace::checkpoints::checkpoint_of_selection;
+use steadfast_state::machine::StoredKeyValue;
+
+use self::budgets::Budgets;
+pub(super) use self::plan::KeySelection;
+use self::plan::PartialRestorePlan;
+use super::input::RepeatableInput;
+use super::lines::{import_bodies, may_be_divided};
+use super::loader::KeyLoader;
+use crate::environment::wall_ms;
+use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
+
+mod budgets;
+mod plan;
+
+const CONCURRENT_DELETES: usize = 32;
+
+#[derive(Debug)]
+pub(super) struct PartialRestore<'a> {
+    client: &'a Client,
+    /// `None`: the keys go as [lines](super::lines).
+    cluster: Option<TargetCluster>,
+    selection: &'a KeySelection,
+    input: &'a RepeatableInput,
+    plan: PartialRestorePlan,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PartialRestoreError {
+    #[error(transparent)]
+    File(#[from] io::Error),
+    #[error(transparent)]
+    Load(#[from] LoadError),
+}
+
+impl From<ClientError> for PartialRestoreError {
+    fn from(error: ClientError) -> Self {
+        Self::Load(error.into())
+    }
+}
+
+impl<'a> PartialRestore<'a> {
+    pub(super) async fn plan(
+        client: &'a Client,
+        selection: &'a KeySelection,
+        input: &'a RepeatableInput,
+    ) -> Result<Self, PartialRestoreError> {
+        let mut keys = list_keys(client, selection).await?;
+        let cluster = TargetCluster::new(client.clone());
+        let cluster = match cluster.has_patch_loads().await {
+            Err(LoadError::Cluster(error)) if error.exit() == Exit::NotAuthorised => None,
+            has_patch_loads => has_patch_loads?.then_some(cluster),
+        };
+        let check = async |needs| client.check_restore(&CheckRestoreRequest { backup: 0, needs }).await;
+        let mut budgets = Budgets::default();
+        let mut sizes = vec![0; keys.len()];
+        if let Some(cluster) = &cluster {
+            budgets = Budgets::read(client, cluster, &check(RestoreNeeds::default()).await?).await?;
+            if !budgets.is_empty() {
+                // The cluster answers a run of one shard's keys at once.
+                keys.sort_by_cached_key(Slot::for_key);
+                sizes = cluster.read_numbers(&Vec::from_iter(keys.iter().map(RedisCall::bytes_of_key))).await?;
+            }
+        }
+        let present: BTreeMap<_, _> = keys.into_iter().zip(sizes).collect();
+        let plan = PartialRestorePlan::new(selection, input.read_from_start()?, present, budgets, LogTime(wall_ms()))?;
+        if cluster.is_some() {
+            check(plan.needs).await?;
+        }
+        Ok(Self { client, cluster, selection, input, plan })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.plan.is_empty()
+    }
+
+    pub(super) fn describe(&self) -> String {
+        self.plan.describe(self.selection)
+    }
+
+    /// Refuses a restore that would harm other keys, or could not be repeated. Returns a warning, if there is one.
+    pub(super) fn check(&self, allows_eviction: bool) -> Result<Option<String>, CliError> {
+        if self.cluster.is_none() {
+            return self.check_lines().map(Some);
+        }
+        let excesses = self.plan.budgets.excesses();
+        if !excesses.is_empty() && !allows_eviction {
+            return Err(CliError::Refused {
+                what: format!("the restored keys do not fit:\n    {}", excesses.join("\n    ")),
+                advice:
+                    "delete other keys, or raise that limit; where a policy evicts, --allow-eviction lets it make room"
+                        .to_owned(),
+            });
+        }
+        let count = self.deleted_for_room().len();
+        Ok((0 < count)
+            .then(|| format!("warning: room is short, so {count} of the keys to be replaced are deleted first")))
+    }
+
+    fn check_lines(&self) -> Result<String, CliError> {
+        const CONDITION: &str = "an administrator, and a cluster that has finished its upgrade to this release";
+        if self.selection.if_absent {
+            for keys in self.keys_to_store() {
+                let keys = keys.map_err(|error| self.interrupted(&error.into()))?;
+                if let Some(large) = keys.iter().find(|it| may_be_divided(it, self.plan.made_at)) {
+                    return Err(CliError::Refused {
+                        what: format!(
+                            "the key {} is so large that adding it whole takes {CONDITION}",
+                            escape_line(large.key())
+                        ),
+                        advice: "restore it without --if-absent, with its name as --prefix; then repeat the command"
+                            .to_owned(),
+                    });
+                }
+            }
+        }
+        Ok(format!(
+            "warning: the keys are imported, without a check for room or a guard against late requests: those take {CONDITION}"
+        ))
+    }
+
+    fn deleted_for_room(&self) -> &[Key] {
+        if self.plan.budgets.is_tight() && self.plan.budgets.excesses().is_empty() { &self.plan.bulky } else { &[] }
+    }
+
+    fn keys_to_delete(&self) -> impl Iterator<Item = &Key> {
+        self.plan.others.keys().filter(|_| !self.selection.if_absent)
+    }
+
+    /// Reads the backup again, and returns its keys a few at a time.
+    fn keys_to_store(&self) -> impl Iterator<Item = io::Result<Vec<StoredKeyValue>>> {
+        let is_kept = |it: &StoredKeyValue| self.selection.if_absent && self.plan.shared.contains(&it.to_key());
+        let mut reading = None;
+        let mut read_next = move || {
+            let (mut bytes, mut reader) = match reading.take() {
+                Some(reading) => reading,
+                None => (self.input.read_from_start()?, BackupReader::new(true)),
+            };
+            let Some(mut next) = reader.read_keys(&mut bytes)? else { return reader.finish().map(|_| None) };
+            reading = Some((bytes, reader));
+            next.keys.retain(|it| self.selection.has(it, self.plan.made_at) && !is_kept(it));
+            Ok(Some(next.keys))
+        };
+        std::iter::from_fn(move || read_next().transpose())
+    }
+
+    pub(super) async fn run(&self) -> Result<BackupOutput, CliError> {
+        let stored = match &self.cluster {
+            Some(cluster) => self.send_patches(cluster).await,
+            None => self.send_lines().await,
+        };
+        let stored = stored.map_err(|error| self.interrupted(&error))?;
+        let deleted = self.keys_to_delete().count() as u64;
+        Ok(BackupOutput::PartiallyRestored { taken_at_ms: self.plan.taken_at_ms, stored, deleted })
+    }
+
+    async fn send_patches(&self, cluster: &TargetCluster) -> Result<u64, PartialRestoreError> {
+        let KeySelection { db, prefix, if_absent } = self.selection;
+        let number = checkpoint_of_selection(&[&[db.unwrap_or(u8::MAX)], &prefix[..]].concat());
+        let mut loader = KeyLoader::under_checkpoint(cluster, BatchSender::Unfenced, number, *if_absent).await?;
+        for key in self.keys_to_delete().chain(self.deleted_for_room()) {
+            loader.delete(key).await?;
+        }
+        // A shard admits its share of a batch before another has made room.
+        loader.flush().await?;
+        let mut count = 0;
+        for keys in self.keys_to_store() {
+            for stored in keys? {
+                count += u64::from(loader.store(&stored, LogTime(wall_ms())).await?);
+            }
+        }
+        loader.flush().await?;
+        Ok(count)
+    }
+
+    /// No import is sent twice, since the first might still arrive.
+    async fn send_lines(&self) -> Result<u64, PartialRestoreError> {
+        // Unlike a path, a command can name any key.
+        let delete = async |key: &Key| {
+            self.client.clone().with_db(key.db().number()).command(&[b"DEL", key.as_bytes()]).await.map(drop)
+        };
+        stream::iter(self.keys_to_delete())
+            .map(delete)
+            .buffer_unordered(CONCURRENT_DELETES)
+            .try_collect::<()>()
+            .await?;
+        let mut count = 0;
+        for keys in self.keys_to_store() {
+            let keys = keys?;
+            for body in import_bodies(&keys, self.plan.made_at) {
+                // Line 1 would be taken for a manifest.
+                count += self.client.import(body, 2, self.selection.if_absent).await?.stored;
+            }
+            // An import skips a key that has expired.
+            let now = LogTime(wall_ms());
+            for expired in keys.iter().filter(|it| !it.exists_at(now) && !self.selection.if_absent) {
+                delete(&expired.to_key()).await?;
+            }
+        }
+        Ok(count)
+    }
+
+    fn interrupted(&self, error: &PartialRestoreError) -> CliError {
+        let whole = if self.cluster.is_some() { "each whole" } else { "a large one perhaps in part" };
+        CliError::Failed {
+            what: format!("the restore was interrupted: {error}"),
+            state: format!("some of the selected keys may be deleted or restored, {whole}; all others are unchanged"),
+            advice: "fix the cause, then repeat the command".to_owned(),
+            exit: if let PartialRestoreError::Load(error) = error { error.exit() } else { Exit::Unexpected },
+        }
+    }
+}
+
+async fn list_keys(client: &Client, selection: &KeySelection) -> Result<Vec<Key>, ClientError> {
+    let mut keys = Vec::new();
+    let listing = Listing { prefix: selection.prefix.clone(), ..Listing::default() };
+    for db in Database::all().filter(|it| selection.db.is_none_or(|db| db == it.number())) {
+        let client = client.clone().with_db(db.number());
+        let mut cursor = None;
+        loop {
+            let page = client.list(&listing, cursor.as_deref()).await?;
+            for item in page.items {
+                let name = item.key.map(String::into_bytes).or_else(|| from_key64(item.key64?.as_bytes()));
+                keys.extend(name.and_then(|name| Key::new(db, name.into()).ok()));
+            }
+            cursor = page.cursor;
+            if cursor.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(keys)
+}
+
+pub(super) fn ask_to_go_on() -> Result<(), CliError> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Err(CliError::usage("this changes keys, and there is no terminal to confirm it", "--yes confirms it"));
+    }
+    if !prompt_yes_no("Restore this part?", &mut io::stdin().lock()) {
+        return Err(CliError::Refused { what: "not confirmed".to_owned(), advice: String::new() });
+    }
+    Ok(())
+}
