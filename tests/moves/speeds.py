@@ -1,5 +1,6 @@
 """How fast a replicator is, and what a stream costs. Each figure is a ratio of rates from one run."""
 
+import os
 import re
 import statistics
 import subprocess
@@ -9,15 +10,23 @@ from pathlib import Path
 from testbed import Testbed, redis_port
 from from_redis import url
 from launcher import await_condition
-from resp import Client, reply_of
+from resp import Client, ask, reply_of
 from streams import await_mark
 
 REQUESTS = 300_000
+KEYS = 1_000_000
 
 
 def set_rate(port: int, pipeline: int, requests: int = REQUESTS) -> float:
-    command = f"redis-benchmark -p {port} -t set -d 100 -r 1000000 -P {pipeline} -n {requests} --csv"
+    command = f"redis-benchmark -p {port} -t set -d 100 -r {KEYS} -P {pipeline} -n {requests} --csv"
     return float(subprocess.check_output(command.split(), text=True).splitlines()[-1].split(",")[1].strip('"'))
+
+
+def fill(port: int) -> None:
+    """Stores every key that `set_rate` writes."""
+    with Client(port) as client:
+        for first in range(0, KEYS, 1_000):
+            client.ask("MSET", *(word for number in range(first, first + 1_000) for word in (f"key:{number:012}", os.urandom(50).hex())))
 
 
 def follow_rate(bed: Testbed) -> None:
@@ -31,8 +40,8 @@ def follow_rate(bed: Testbed) -> None:
         for _ in range(bed.rounds):
             began = time.monotonic()
             set_rate(redis.port, 16)
-            with Client(redis.port) as client:
-                assert client.pipeline([["SET", "last", 1], ["WAIT", 1, 0]])[1] == 1
+            ask(redis.port, "SET", "last", began)
+            await_condition("the last change", lambda: reply_of(redis_port(ours), "GET", "last") == str(began))
             followed.append(REQUESTS / (time.monotonic() - began))
         [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{replicator.process.pid}/status").read_text())
         one, other = statistics.median(direct), statistics.median(followed)
@@ -42,8 +51,8 @@ def follow_rate(bed: Testbed) -> None:
 
 def stream_cost(bed: Testbed) -> None:
     ours, archive = bed.cluster(3, "auto"), bed.folder / "archive"
-    set_rate(redis_port(ours), 16, 2 * REQUESTS)
-    for pipeline, requests in (1, REQUESTS // 2), (16, 2 * REQUESTS):
+    fill(redis_port(ours))
+    for pipeline, requests in (1, REQUESTS // 2), (16, 2 * KEYS):
         ratios = []
         for _ in range(bed.rounds):
             alone, stream = set_rate(redis_port(ours), pipeline, requests), bed.start(ours, "stream", "--to", str(archive))

@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import os
 import random
+import shutil
 import socket
 import subprocess
 import threading
@@ -12,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import references
-from launcher import HOST, Cluster, Server
+from launcher import HOST, Cluster, Server, await_condition
 
 
 class Tool:
@@ -38,6 +39,10 @@ class Tool:
     def expect_running(self) -> None:
         assert self.process.poll() is None, f"{' '.join(self.command)} has ended:\n{self.log.read_text()}"
 
+    def await_words(self, words: str) -> None:
+        await_condition(f"the words {words!r}", lambda: words in self.log.read_text() or self.process.poll() is not None)
+        self.expect_running()
+
     def expect_end(self, code: int, words: str) -> None:
         assert self.process.wait(60) == code and words in self.log.read_text(), f"{self.process.returncode}: {self.log.read_text()}"
 
@@ -59,9 +64,14 @@ class Testbed(contextlib.ExitStack):
         cluster.settings |= {f"STEADFAST_{name.upper()}": value for name, value in settings.items()}
         return self.enter_context(cluster)
 
-    def redis(self, *settings: str) -> Server:
+    def program(self, name: str) -> str:
+        found = shutil.which(name)
+        assert found, f"{name} is not on the path; `.ci/all moves` installs it"
+        return found
+
+    def redis(self, *settings: str, program: str | None = None) -> Server:
         defaults = ['save ""', "repl-diskless-sync-delay 0", "repl-backlog-size 64mb"]
-        return self.enter_context(references.redis(self.reference, self.folder, next(self.ports), *defaults, *settings))
+        return self.enter_context(references.redis(program or self.reference, self.folder, next(self.ports), *defaults, *settings))
 
     def start(self, cluster: Cluster, *words: str) -> Tool:
         return self.start_program(words[0], *cluster.command(*words))
@@ -79,12 +89,15 @@ class Testbed(contextlib.ExitStack):
         assert done.returncode == code and says in done.stdout, f"steadfast {' '.join(words)}: {done.returncode}\n{done.stdout}"
         return done.stdout
 
-    def relay(self, target: Callable[[], int], passes: Callable[[int], bool] = lambda _: True) -> int:
-        """Returns a port that leads each new connection to `target`, until `passes` refuses the count of bytes sent there."""
-        def pump(source: socket.socket, sink: socket.socket, passes: Callable[[int], bool]) -> None:
+    def relay(self, target: Callable[[], int], passes: Callable[[int], bool] = lambda _: True,
+              sees: Callable[[bytes], object] = len) -> int:
+        """Returns a port that leads each new connection to `target`, until `passes` refuses the count of bytes sent there.
+        `sees` gets those bytes first."""
+        def pump(source: socket.socket, sink: socket.socket, passes: Callable[[int], bool], sees: Callable[[bytes], object]) -> None:
             sent = 0
             with contextlib.suppress(OSError):
                 while (data := source.recv(1 << 16)) and passes(sent := sent + len(data)):
+                    sees(data)
                     sink.sendall(data)
             for end in source, sink:
                 with contextlib.suppress(OSError):
@@ -94,9 +107,9 @@ class Testbed(contextlib.ExitStack):
             with contextlib.suppress(OSError):
                 while True:
                     client, server = listener.accept()[0], socket.create_connection((HOST, target()))
-                    for source, sink, check in (client, server, passes), (server, client, bool):
+                    for source, sink, *checks in (client, server, passes, sees), (server, client, bool, len):
                         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                        threading.Thread(target=pump, args=(source, sink, check), daemon=True).start()
+                        threading.Thread(target=pump, args=(source, sink, *checks), daemon=True).start()
 
         listener = self.enter_context(socket.create_server((HOST, next(self.ports))))
         self.callback(listener.shutdown, socket.SHUT_RDWR)

@@ -1,0 +1,201 @@
+"""Restores, archives and standbys on their worst day."""
+
+import itertools
+import os
+import pty
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+from contents import await_equal, contents
+from launcher import HOST, Cluster, await_condition
+from resp import Client, ask, reply_of
+from streams import await_mark, marks
+from testbed import Testbed, Tool, redis_port
+
+
+def fill(cluster: Cluster, prefix: str, count: int, value_bytes: int = 1_000) -> None:
+    """Goes on when the node is full."""
+    with Client(redis_port(cluster)) as client:
+        client.pipeline([["SET", f"{prefix}{number}", "x" * value_bytes] for number in range(count)])
+
+
+def start_standby(bed: Testbed, first: Cluster, standby: Cluster, *flags: str) -> Tool:
+    stream = bed.start(first, "stream", "--to", standby.endpoints(), "--every", "200ms", *flags)
+    stream.await_words("follows from there")
+    return stream
+
+
+def new_cluster_at_the_address(bed: Testbed) -> None:
+    lost, new, archive = bed.cluster(1, 1), bed.cluster(1, 2), bed.folder / "archive"
+    fill(lost, "order/", 10)
+    for cluster in lost, new:
+        stream = bed.start(cluster, "stream", "--to", str(archive), "--every", "200ms")
+        for _ in range(2):
+            await_mark(archive, stream)
+        stream.kill()
+    first, second = re.findall(r"--cluster \w+", bed.expect(new, ["restore", str(archive)], 2, "2 clusters"))
+    bed.expect(new, ["restore", str(archive), *second.split()], 2, "has no keys")
+    [advice] = re.findall(r"`steadfast ([^`]*)`", stream.log.read_text())
+    assert advice.endswith(first)
+    bed.expect(new, advice.split())
+    assert contents(redis_port(new)) == contents(redis_port(lost))
+
+
+def damaged_archive(bed: Testbed) -> None:
+    ours, archive = bed.cluster(1, 1), bed.folder / "archive"
+    fill(ours, "order/", 1)
+    for damaged, kept_bytes in (-1, 0), (-2, 60), (0, 0):
+        stream = bed.start(ours, "stream", "--to", str(archive), "--every", "200ms")
+        for _ in range(2):
+            await_mark(archive, stream)
+        stream.kill()
+        bed.expect(ours, ["restore", str(archive), "--check"])
+        os.truncate(sorted(archive.glob("2*"))[damaged], kept_bytes)
+
+
+def endless_listing(bed: Testbed) -> None:
+    """Marks go on while a stand-in for S3 lists them."""
+    ours, bucket, storage = bed.cluster(1, 1), bed.folder / "bucket", bed.folder / "steadfast-storage"
+    bucket.mkdir()
+    storage.write_text(f'#!/bin/sh\ncase $1 in\nput) cat > "{bucket}/${{2##*/}}" ;;\n'
+                       f'list) [ -z "$(ls {bucket})" ] || exec tail --pid $PPID -f /dev/null ;;\nesac\n')
+    storage.chmod(0o700)
+    beside_it = shutil.copy(bed.binary, bed.folder)
+    bed.start_program("stream", str(beside_it), *ours.command("stream", "--to", "s3://bucket/cache", "--every", "100ms")[1:])
+    await_condition("marks", lambda: 5 <= len(marks(bucket)))
+
+
+def scheduled_backups(bed: Testbed) -> None:
+    ours = bed.cluster(1, 1)
+    fill(ours, "order/", 1)
+    bed.expect(ours, ["backup", "--to", "nightly"])
+    bed.expect(ours, ["restore", "nightly", "--at", "2201-01-01T00:00:00Z", "--check"])
+
+
+def backup_with_its_messages(bed: Testbed) -> None:
+    ours = bed.cluster(1, 1)
+    backup = bed.start(ours, "backup")
+    assert backup.process.wait(60) == 0
+    bed.expect(ours, ["restore", str(backup.log), "--check"])
+
+
+def passwords_in_addresses(bed: Testbed) -> None:
+    ours = bed.cluster(1, 1)
+    commands = [["stream", "--to"], ["backup", "--to"], ["restore"], ["follow"]]
+    for command, scheme in itertools.product(commands, ["http", "https", "s3", "redis"]):
+        said = bed.expect(ours, [*command, f"{scheme}://ada:hunter,sesame@{HOST}:{ours.ports(1)['http']}/x"], 2)
+        assert "hunter" not in said and "sesame" not in said, said
+
+
+def runaway_job(bed: Testbed) -> None:
+    """A partial restore needs room only for its result, and evicts no other key."""
+    for policy, junk in itertools.product(["noeviction", "allkeys-lru"], [("cart/junk", 1_000), ("cart/z", 20, 55_000)]):
+        ours, backup = bed.cluster(1, 2, memory_max="2MiB"), f"{next(bed.logs)}.backup"
+        ask(redis_port(ours), "CONFIG", "SET", "maxmemory-policy", policy)
+        for prefix, count in ("cart/a", 1_000), ("cart/z", 20), ("other/", 600):
+            fill(ours, prefix, count)
+        before, restore = contents(redis_port(ours)), ["restore", backup, "--prefix", "cart/", "--yes"]
+        bed.expect(ours, ["backup", "-f", backup])
+        delete = ["DEL", *(f"cart/a{number}" for number in range(1_000))]
+        ask(redis_port(ours), *delete)
+        fill(ours, *junk)
+        bed.expect(ours, restore)
+        assert contents(redis_port(ours)) == before
+
+        ask(redis_port(ours), *delete)
+        fill(ours, "since/", 1_000)
+        before = contents(redis_port(ours))
+        bed.expect(ours, restore, 9, "do not fit")
+        assert contents(redis_port(ours)) == before
+        if policy != "noeviction":
+            bed.expect(ours, [*restore, "--allow-eviction"])
+
+
+def expiry_at_the_prompt(bed: Testbed) -> None:
+    ours = bed.cluster(1, 1)
+    for key in "price", "timer":
+        ask(redis_port(ours), "SET", key, "right", "EX", 4)
+    bed.expect(ours, ["backup", "-f", "backup"])
+    ask(redis_port(ours), "SET", "price", "wrong")
+    keyboard, terminal = pty.openpty()
+    restore = subprocess.Popen(ours.command("restore", bed.folder / "backup", "--prefix", "price"), stdin=terminal, stdout=terminal, stderr=terminal)
+    bed.callback(restore.kill)
+    await_condition("the expiry", lambda: reply_of(redis_port(ours), "EXISTS", "timer") == 0)
+    os.write(keyboard, b"y\n")
+    assert restore.wait(60) == 0 and contents(redis_port(ours)) == {}
+    assert re.search(rb"replace +1 ", os.read(keyboard, 1 << 16))
+
+
+def rdb_for_a_cluster(bed: Testbed) -> None:
+    ours = bed.cluster(1, 1)
+    with Client(redis_port(ours)) as client:
+        client.pipeline([["SET", "a", 1], ["SELECT", 1], ["SET", "b", 2]])
+    bed.expect(ours, ["export", "--format", "rdb", "--slots", "0-16383", "-f", "dump.rdb"], 10, "database 0")
+    master = bed.redis(f"dir {bed.folder}", "cluster-enabled yes", f"cluster-port {next(bed.ports)}")
+    await_condition("Redis to load the file", lambda: reply_of(master.port, "DBSIZE") == 1)
+
+
+def rdb_of_a_large_key(bed: Testbed) -> None:
+    ours = bed.cluster(1, 1, memory_limit="512MiB")
+    for _ in range(320):
+        ask(redis_port(ours), "RPUSH", "events", *(os.urandom(500).hex() for _ in range(500)))
+    subprocess.run(["redis-cli", "-p", str(redis_port(ours)), "--rdb", bed.folder / "dump.rdb"], check=True, capture_output=True)
+    [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{ours.process(1).pid}/status").read_text())
+    assert int(peak_kib) <= 512 << 10 and 160_000_000 < (bed.folder / "dump.rdb").stat().st_size, peak_kib
+
+
+def standby_with_a_past(bed: Testbed) -> None:
+    first, standby = bed.cluster(1, 1), bed.cluster(1, 2)
+    token = ask(redis_port(standby), "LOCK", "billing", ask(redis_port(standby), "SESSION", "OPEN", 60_000))
+    start_standby(bed, first, standby)
+    bed.expect(standby, ["cluster", "promote"])
+    with Client(redis_port(standby)) as client:
+        assert "FENCED" in str(client.pipeline([["MULTI"], ["FENCE", "billing", token], ["SET", "total", 1], ["EXEC"]])[-1])
+
+
+def promotion_is_final(bed: Testbed) -> None:
+    first, standby = bed.cluster(1, 1), bed.cluster(1, 2)
+    stream = start_standby(bed, first, standby)
+    bed.expect(standby, ["cluster", "promote"])
+    stream.expect_end(0, "")
+    stream.start()
+    stream.expect_end(9, "--from-start")
+    assert reply_of(redis_port(standby), "DEL", "nothing") == 0
+    start_standby(bed, first, standby, "--from-start")
+
+
+def caches_of_a_standby(bed: Testbed) -> None:
+    """They hear of each expiry, although the first cluster is gone."""
+    first, standby = bed.cluster(1, 1), bed.cluster(1, 2)
+    with Client(redis_port(first)) as client:
+        client.pipeline([["SET", "login", 1, "EX", 5], ["HSET", "user", "a", 1, "b", 1, "c", 1],
+                         ["HEXPIRE", "user", 4, "FIELDS", 1, "a"], ["HEXPIRE", "user", 6, "FIELDS", 1, "b"]])
+    start_standby(bed, first, standby).kill()
+    with Client(redis_port(standby), timeout_s=15) as listener, Client(redis_port(standby)) as client:
+        client.ask("CLIENT", "TRACKING", "ON", "BCAST", "REDIRECT", listener.ask("CLIENT", "ID"))
+        listener.ask("SUBSCRIBE", "__redis__:invalidate")
+        assert [listener.read_frame().value()[2] for _ in range(3)] == [["user"], ["login"], ["user"]]
+
+
+def shards_that_come_whole(bed: Testbed) -> None:
+    """After the first cluster's restart, readers miss no key, unless the standby has no room for both versions."""
+    first, standby = bed.cluster(1, 1), bed.cluster(1, 2, memory_max="16MiB")
+    fill(first, "z", 10_000)
+    stream = start_standby(bed, first, standby)
+    first.kill(1)
+    first.start(1)
+    await_condition("the first cluster", lambda: reply_of(redis_port(first), "SET", "zz", 1) == "OK")
+    with Client(redis_port(standby)) as client:
+        while client.ask("EXISTS", "zz") == 0:
+            stream.expect_running()
+            assert client.ask("EXISTS", "z0", "z5000", "z9999") == 3
+    stream.kill()
+    ask(redis_port(first), "FLUSHALL")
+    fill(first, "a", 10_000)
+    first.kill(1)
+    first.start(1)
+    first.await_healthy()
+    assert "no room for both" in start_standby(bed, first, standby).log.read_text()
+    await_equal(lambda: contents(redis_port(first)), lambda: contents(redis_port(standby)))
