@@ -122,7 +122,7 @@ fn scheduled_backups_of_an_empty_new_or_half_restored_cluster_displace_no_others
     expect(&cluster, 0, &format!("steadfast del key; {back_up}"), (0, "the cluster is empty"));
     expect(&cluster, new, &back_up, (0, "the cluster is empty"));
     interrupt_restore(&cluster, new, "kept/2002Z.backup");
-    expect(&cluster, new, &back_up, (7, "only a part of what a restore"));
+    expect(&cluster, new, &back_up, (6, "only a part of what a restore"));
     expect(
         &cluster,
         new,
@@ -171,7 +171,7 @@ fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
     expect(&cluster, new, "steadfast put key value", (6, "steadfast restore --abandon"));
     expect(&cluster, new, "steadfast cluster wait --timeout 300ms", (8, "a restore has not ended"));
     expect(&cluster, new, "steadfast restore item", (9, "of another backup"));
-    expect(&cluster, new, "steadfast cluster wait --for leader; steadfast backup -f part", (0, "had not finished"));
+    expect(&cluster, new, "steadfast cluster wait --for leader; steadfast backup -f part", (6, "which is no backup"));
     assert_eq!(cluster.nodes[new].metric("steadfast_last_backup_timestamp_seconds"), 0);
     expect(&cluster, new, "gzip < all | steadfast restore -", (0, "restored 7 keys"));
     expect(&cluster, new, "steadfast restore all", (9, "already been restored"));

@@ -113,6 +113,8 @@ def maintenance(bed: Testbed) -> None:
     with Client(master.port) as client:
         client.pipeline([["SET", "a", 1], ["WAIT", 2, 2_000], ["FAILOVER"]])
     await_condition("the failover", lambda: info(replica, "role") == "master")
+    ask(replica.port, "SET", "b", 1)
+    await_copy(ours, replica)
     ask(master.port, "REPLICAOF", "NO", "ONE")
     ask(master.port, "SET", "last", 1)
     await_copy(ours, master)

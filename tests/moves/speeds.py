@@ -50,14 +50,17 @@ def follow_rate(bed: Testbed) -> None:
 
 
 def stream_cost(bed: Testbed) -> None:
-    ours, archive = bed.cluster(3, "auto"), bed.folder / "archive"
-    fill(redis_port(ours))
-    for pipeline, requests in (1, REQUESTS // 2), (16, 2 * KEYS):
-        ratios = []
-        for _ in range(bed.rounds):
-            alone, stream = set_rate(redis_port(ours), pipeline, requests), bed.start(ours, "stream", "--to", str(archive))
+    """Each round has a new cluster, since nodes go on noting keys for a stream that has been killed."""
+    ratios = []
+    for number in range(bed.rounds):
+        ours, archive = bed.cluster(3, "auto"), bed.folder / f"archive-{number}"
+        fill(redis_port(ours))
+        set_rate(redis_port(ours), 16)
+        alone, stream = set_rate(redis_port(ours), 16, 2 * KEYS), bed.start(ours, "stream", "--to", str(archive))
+        # The first file is a whole backup.
+        for _ in range(2):
             await_mark(archive, stream)
-            ratios.append(set_rate(redis_port(ours), pipeline, requests) / alone)
-            stream.kill()
-        print(f"pipelines of {pipeline}: {alone:.0f}/s alone; with a stream {statistics.median(ratios):.2f} times that "
-              f"({min(ratios):.2f} to {max(ratios):.2f})", flush=True)
+        ratios.append(set_rate(redis_port(ours), 16, 2 * KEYS) / alone)
+        bed.close()
+    print(f"pipelines of 16: {alone:.0f}/s alone; with a stream {statistics.median(ratios):.2f} times that "
+          f"({min(ratios):.2f} to {max(ratios):.2f})", flush=True)

@@ -145,10 +145,12 @@ impl TargetCluster {
     pub(crate) async fn read(&self, calls: &[RedisCall]) -> Result<Vec<RedisReply>, LoadError> {
         let mut replies = Vec::with_capacity(calls.len());
         for calls in calls.chunks(BATCH_CALLS) {
-            match self.ask(&FollowRequest::Read(calls.to_vec())).await? {
-                RedisReply::List(more) if more.len() == calls.len() => replies.extend(more),
-                _ => return Err(LoadError::Unreadable("it has no reply for each read".to_owned())),
+            if let RedisReply::List(more) = self.ask(&FollowRequest::Read(calls.to_vec())).await? {
+                replies.extend(more);
             }
+        }
+        if replies.len() != calls.len() {
+            return Err(LoadError::Unreadable("it has no reply for each read".to_owned()));
         }
         replies.iter().find_map(RedisReply::failure).cloned().map_or(Ok(replies), |why| Err(LoadError::Refused(why)))
     }

@@ -23,8 +23,14 @@ pub(crate) struct Footprint {
     namespaces: BTreeMap<usize, BytesBySlot>,
 }
 
-#[derive(Debug, Default)]
-struct BytesBySlot(BTreeMap<u16, u64>);
+#[derive(Debug)]
+struct BytesBySlot(Vec<u64>);
+
+impl Default for BytesBySlot {
+    fn default() -> Self {
+        Self(vec![0; Slot::COUNT.into()])
+    }
+}
 
 #[derive(Debug, Default)]
 struct RoomFindings {
@@ -35,17 +41,17 @@ struct RoomFindings {
 
 impl BytesBySlot {
     fn of_shard(&self, shard: &Shard) -> u64 {
-        shard.slots.iter().flat_map(|(first, last)| self.0.range(first..=last)).map(|(_, bytes)| bytes).sum()
+        shard.slots.iter().filter_map(|&(first, last)| self.0.get(usize::from(first)..=last.into())).flatten().sum()
     }
 }
 
 impl Footprint {
     pub(super) fn add(&mut self, stored: &StoredKeyValue, namespaces: &NamespaceTable) {
-        let slot = Slot::for_key_bytes(stored.key()).number();
+        let slot = usize::from(Slot::for_key_bytes(stored.key()).number());
         let bytes = accounted_bytes(stored);
-        *self.all.0.entry(slot).or_default() += bytes;
+        self.all.0[slot] += bytes;
         if let Ok(index) = namespaces.binary_search_by_key_prefix(stored.sort_key()) {
-            *self.namespaces.entry(index).or_default().0.entry(slot).or_default() += bytes;
+            self.namespaces.entry(index).or_default().0[slot] += bytes;
         }
     }
 

@@ -172,7 +172,10 @@ impl<'a> AdminHandle<'a> {
             self.check_empty(table.cluster_map(), start.backup, deadline).await?;
             self.check_fits(table.cluster_map(), bytes)?;
             if check_has_fences(table.cluster_map()).is_ok() {
-                return self.start_restore(start, deadline).await.map(drop);
+                self.start_restore(start, deadline).await?;
+                // The node that gets an import finds the attempt in its own map.
+                self.node.settings().wait_for_map_propagation(deadline).await;
+                return Ok(());
             }
             Ok(self.record_start(start, deadline).await?)
         })

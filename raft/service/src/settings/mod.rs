@@ -187,12 +187,14 @@ impl<'a> SettingsHandle<'a> {
         deadline: Instant,
     ) -> Result<bool, RequestError> {
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-        let command = match self.node.modifiers.as_ref().and_then(|it| it.restore_attempt) {
+        let restore_attempt = self.node.modifiers.as_ref().and_then(|it| it.restore_attempt);
+        let command = match restore_attempt {
             Some(attempt) => MetaCommand::ByRestore { attempt, command: command.into() },
             None => command,
         };
         let (_, changed) = self.inner.router.change_map(command, deadline).await?;
-        if changed {
+        // Nodes report once a second, so whoever holds the fence waits only once, after lowering it.
+        if changed && restore_attempt.is_none() {
             self.wait_for_map_propagation(deadline).await;
         }
         Ok(changed)

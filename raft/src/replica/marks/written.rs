@@ -87,7 +87,9 @@ impl WrittenKeys {
         self.until = state.now();
         for key in &self.keys {
             if let LastVersion::Collection(sort_key) = &key.version {
-                self.collections.push(state.stored(sort_key).expect("its removal would have been noted").clone());
+                let stored = state.stored(sort_key).expect("its removal would have been noted");
+                self.bytes += accounted_bytes(stored);
+                self.collections.push(stored.clone());
             }
         }
     }

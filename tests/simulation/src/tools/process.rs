@@ -32,13 +32,13 @@ pub(crate) struct ToolHost {
     requests_left: Mutex<Option<usize>>,
     killed: Notify,
     /// All requests that may have changed something.
-    sent: Mutex<Vec<Delivery>>,
+    sent: Mutex<Vec<AddressedRequest>>,
     deliveries: Mutex<Vec<Task<()>>>,
     said: Mutex<Vec<String>>,
 }
 
 #[derive(Clone, Debug)]
-struct Delivery {
+struct AddressedRequest {
     site: Arc<Site>,
     node: usize,
     words: Vec<Bytes>,
@@ -104,7 +104,7 @@ impl ToolHost {
         let deliveries = std::mem::take(&mut *self.deliveries.lock());
         futures_util::future::join_all(deliveries).await;
         let sent = std::mem::take(&mut *self.sent.lock());
-        for Delivery { site, node, words } in sent {
+        for AddressedRequest { site, node, words } in sent {
             site.send_http(node, words).await;
         }
     }
@@ -118,7 +118,12 @@ impl ToolHost {
         self.random.lock().random_range(range)
     }
 
-    fn deliver(&self, delivery: Delivery, delay_ms: usize, waiter: Option<(oneshot::Sender<Response>, Duration)>) {
+    fn deliver(
+        &self,
+        delivery: AddressedRequest,
+        delay_ms: usize,
+        waiter: Option<(oneshot::Sender<Response>, Duration)>,
+    ) {
         self.deliveries.lock().push(runtime::spawn(Box::pin(async move {
             sleep(Duration::from_millis(delay_ms as u64)).await;
             let patience = waiter.as_ref().map_or(RESPONSE_TIMEOUT, |(_, patience)| *patience);
@@ -138,7 +143,7 @@ impl Transport for ToolHost {
         let target = url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path()));
         let body = [b"=", request.body().and_then(|it| it.as_bytes()).unwrap_or_default()].concat();
         let words = vec![request.method().to_string().into(), target.into(), body.into()];
-        let delivery = Delivery { site, node: self.draw(0..12), words };
+        let delivery = AddressedRequest { site, node: self.draw(0..12), words };
         if request.method() == "POST" && !url.path().starts_with("/v1/backup") {
             self.sent.lock().push(delivery.clone());
         }
