@@ -113,6 +113,39 @@ def runaway_job(bed: Testbed) -> None:
             bed.expect(ours, [*restore, "--allow-eviction"])
 
 
+def limits_of_a_namespace(bed: Testbed) -> None:
+    """A partial restore changes nothing if one shard's share of a quota is too small, or a value too large."""
+    ours = bed.cluster(1, 4)
+    fill(ours, "app:{one}", 300)
+    bed.expect(ours, ["backup", "-f", "backup"])
+    ask(redis_port(ours), "FLUSHALL")
+    fill(ours, "app:{one}since", 10, 10)
+    before = contents(redis_port(ours))
+    for limit, says in (["--quota", "1MiB", "--policy", "allkeys-lru"], "do not fit"), (["--max-value", "500"], "at most"):
+        bed.expect(ours, ["namespace", "set", "app", "--prefix", "app:", *limit])
+        bed.expect(ours, ["restore", "backup", "--prefix", "app:{one}", "--yes"], 9, says)
+        assert contents(redis_port(ours)) == before
+
+
+def repeat_beside_half_a_key(bed: Testbed) -> None:
+    """The half of a key that a killed restore has left does not count against its repeat."""
+    ours = bed.cluster(1, 1, memory_max="8MiB")
+    ask(redis_port(ours), "RPUSH", "jobs", *6_000 * ["x" * 1_000])
+    bed.expect(ours, ["backup", "-f", "backup"])
+
+    def passes(sent_bytes: int) -> bool:
+        if 4 << 20 < sent_bytes:
+            first.process.kill()
+        return True
+
+    port = bed.relay(lambda: ours.ports(1)["http"], passes)
+    restore = ["restore", "backup", "--prefix", "jobs", "--yes"]
+    first = bed.start_program("restore", *ours.command(*restore, endpoint=f"http://{HOST}:{port}"))
+    first.expect_end(-9, "room is short")
+    bed.expect(ours, restore)
+    assert ask(redis_port(ours), "KEYS", "*") == ["jobs"] and ask(redis_port(ours), "LLEN", "jobs") == 6_000
+
+
 def expiry_at_the_prompt(bed: Testbed) -> None:
     ours = bed.cluster(1, 1)
     for key in "price", "timer":
@@ -177,6 +210,26 @@ def caches_of_a_standby(bed: Testbed) -> None:
         client.ask("CLIENT", "TRACKING", "ON", "BCAST", "REDIRECT", listener.ask("CLIENT", "ID"))
         listener.ask("SUBSCRIBE", "__redis__:invalidate")
         assert [listener.read_frame().value()[2] for _ in range(3)] == [["user"], ["login"], ["user"]]
+
+
+def full_standby(bed: Testbed) -> None:
+    """It takes a mark that only fits after its deletions. Within one that never fits, it can still be opened."""
+    first, standby = bed.cluster(1, 2), bed.cluster(1, 2, memory_max="8MiB")
+    fill(first, "{a}", 6_000)
+    start_standby(bed, first, standby).kill()
+    ask(redis_port(first), "DEL", *(f"{{a}}{number}" for number in range(6_000)))
+    fill(first, "{b}", 6_000)
+    start_standby(bed, first, standby).kill()
+    ask(redis_port(first), "FLUSHALL")
+    fill(first, "{a}", 6_000)
+    stream = start_standby(bed, first, standby)
+    assert contents(redis_port(first)) == contents(redis_port(standby))
+    stream.kill()
+    fill(first, "more", 6_000)
+    stream.start()
+    stream.expect_end(6, "memory_max")
+    bed.expect(standby, ["cluster", "promote"], 1, "--force")
+    bed.expect(standby, ["cluster", "promote", "--force"], says="only a part")
 
 
 def shards_that_come_whole(bed: Testbed) -> None:

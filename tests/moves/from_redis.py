@@ -166,7 +166,7 @@ def refusals(bed: Testbed) -> None:
         client.ask("FLUSHALL")
     bed.expect(ours, [*follow, "--resync", "--cut-over"])
     assert contents(redis_port(ours)) == {}
-    bed.expect(ours, follow, 9, "has been cut over from")
+    bed.expect(ours, follow, 9, "has been cut over to this cluster")
 
 
 def cut_over_after_stop(bed: Testbed) -> None:
@@ -179,7 +179,7 @@ def cut_over_after_stop(bed: Testbed) -> None:
     # Clients take a while to move.
     bed.expect(ours, ["follow", url(redis.port), "--cut-over", "--switch", "sleep 1"], 0, "paused")
     assert reply_of(redis_port(ours), "GET", "kept") == "1"
-    assert reply_of(redis.port, "CONFIG", "GET", "min-replicas-to-write") == ["min-replicas-to-write", "1000000"]
+    assert "NOREPLICAS" in reply_of(redis.port, "SET", "late", 1)
 
 
 def celery(bed: Testbed) -> None:

@@ -48,8 +48,10 @@ def type_advice(server: Server, said: str) -> None:
 def nearly_full(bed: Testbed) -> None:
     """Redis is three quarters full, and closes idle connections sooner than its clients have moved."""
     ours, redis = bed.cluster(1, 2), bed.redis("maxmemory 100mb", "maxmemory-policy allkeys-lru", "repl-backlog-size 1mb", "timeout 2")
+    # A sample of the large key finds only its small members.
+    ask(redis.port, "ZADD", "large", *range(2_400))
     for number in range(200):
-        ask(redis.port, *(["SET", number] if number < 130 else ["RPUSH", "large"]), os.urandom(350_000).decode("latin-1"))
+        ask(redis.port, *(["SET", number] if number < 130 else ["ZADD", "large", 9_999]), os.urandom(350_000).decode("latin-1"))
     before = contents(redis.port)
     said = bed.expect(ours, ["follow", url(redis.port), "--cut-over", "--switch", "sleep 4"])
     assert info(redis, "evicted_keys") == "0" and contents(redis_port(ours)) == before
@@ -87,6 +89,10 @@ def no_needless_forks(bed: Testbed) -> None:
     ask(redis.port, "SETEX", "missed", 1_000, "x" * 200_000)
     bed.expect(ours, ["follow", url(redis.port)], 9, "--resync")
     assert info(redis, "total_forks") == "1"
+    if info(redis, "redis_version") in {f"6.2.{patch}" for patch in range(7)}:
+        ask(redis.port, "SCRIPT", "LOAD", "return 1")
+        bed.expect(ours, ["follow", url(redis.port), "--resync", "--cut-over"], 9, "runs scripts")
+        ask(redis.port, "SCRIPT", "FLUSH")
     bed.expect(ours, ["follow", url(redis.port), "--resync", "--cut-over"])
     assert reply_of(redis_port(ours), "STRLEN", "missed") == 200_000
 
@@ -100,7 +106,10 @@ def replica_as_source(bed: Testbed) -> None:
         client.ask("INCR", "balance")
     await_copy(ours, master)
     bed.expect(ours, ["follow", url(replica.port), "--cut-over"], 9, url(master.port))
-    bed.expect(ours, ["follow", url(master.port), "--cut-over"])
+    with Client(replica.port) as reader:
+        reader.ask("CLIENT", "SETNAME", "reader")
+        bed.expect(ours, ["follow", url(master.port), "--cut-over"])
+        assert "reader" not in ask(replica.port, "CLIENT", "LIST")
     ask(replica.port, "REPLICAOF", "NO", "ONE")
     assert "NOREPLICAS" in reply_of(replica.port, "SET", "late", 1)
 
@@ -212,11 +221,11 @@ def large_script(bed: Testbed) -> None:
 
 def failed_cut_over(bed: Testbed) -> None:
     """A cut-over whose replicator fails ends with that error alone."""
-    ours, redis = bed.cluster(1, 1), bed.redis("databases 32")
+    ours, redis = bed.cluster(1, 1), bed.redis("databases 32", "user limited on >secret ~* +@all -psync")
     with Client(redis.port) as client:
         client.pipeline([["SELECT", 20], ["SET", "a", 1]])
-    for _ in range(8):
-        assert "panicked" not in bed.expect(ours, ["follow", url(redis.port), "--cut-over"], 9, "database 20")
+    for user, cause in 60 * [("limited:secret@", "PSYNC")] + 3 * [("", "database 20")]:
+        assert "panicked" not in bed.expect(ours, ["follow", f"redis://{user}{HOST}:{redis.port}", "--cut-over"], 9, cause)
 
 
 def promotion_without_replicator(bed: Testbed) -> None:
@@ -228,6 +237,51 @@ def promotion_without_replicator(bed: Testbed) -> None:
     [advice] = re.findall(r"`steadfast ([^`]*)`", promotion.log.read_text())
     bed.expect(ours, advice.split())
     assert contents(redis_port(ours)) == contents(redis.port)
+
+
+def replica_behind_nat(bed: Testbed) -> None:
+    ours, master, stranger = bed.cluster(1, 1), bed.redis(), bed.redis()
+    replica_of(bed, master, f"replica-announce-port {stranger.port}")
+    bed.expect(ours, ["follow", url(master.port), "--cut-over"], says="another server")
+    assert reply_of(stranger.port, "SET", "own", 1) == "OK"
+
+
+def switch_moves_the_url(bed: Testbed) -> None:
+    ours, redis, switched = bed.cluster(1, 1), bed.redis("timeout 1"), bed.folder / "switched"
+    source = url(bed.relay(lambda: redis_port(ours) if switched.exists() else redis.port))
+    with Client(redis.port) as subscriber, Client(redis_port(ours)) as moved:
+        subscriber.ask("SUBSCRIBE", "news")
+        bed.expect(ours, ["follow", source, "--cut-over", "--switch", f"touch {switched}; sleep 4"])
+        assert ask(redis.port, "PUBLISH", "news", 1) == 0 and moved.ask("PING") == "PONG"
+
+
+def wrong_side(bed: Testbed) -> None:
+    """No cut-over succeeds with a rehearsal's cluster, an emptied one, or another Redis."""
+    rehearsal, ours, redis, other = bed.cluster(1, 1), bed.cluster(1, 1), bed.redis(), bed.redis()
+    cut_over = ["follow", url(redis.port), "--cut-over"]
+    for cluster in rehearsal, ours:
+        ask(redis.port, "CONFIG", "SET", "min-replicas-to-write", 0)
+        ask(redis.port, "INCR", "orders")
+        bed.expect(cluster, cut_over)
+    bed.expect(rehearsal, cut_over, 9, "another cluster")
+    ask(redis_port(ours), "FLUSHALL")
+    type_advice(redis, bed.expect(ours, cut_over, 9))
+    follow(bed, ours, url(redis.port))
+    bed.expect(ours, ["follow", url(other.port), "--cut-over"], 9, f"name {url(redis.port)}")
+    bed.expect(ours, cut_over)
+    assert contents(redis_port(ours)) == contents(redis.port)
+
+
+def all_masters_lose_their_place(bed: Testbed) -> None:
+    ours = bed.cluster(1, 1)
+    masters = bed.enter_context(references.redis_masters(bed.reference, bed.folder, next(bed.ports)))
+    follow(bed, ours, url(masters[0].port)).kill()
+    for master in masters:
+        with Client(master.port) as client:
+            client.pipeline([["SET", number, "x" * 500_000] for number in range(20)])
+    bed.start(ours, "follow", url(masters[0].port), "--resync")
+    await_copy(ours, *masters)
+    assert [info(it, "total_forks") for it in masters] == 3 * ["2"]
 
 
 def killed_cut_over(bed: Testbed) -> None:

@@ -141,7 +141,7 @@ impl BackupOutput {
             Self::Abandoned { had_restore: false } => "the cluster has no unfinished restore".to_owned(),
             Self::Abandoned { had_restore: true } => "the restore is abandoned, and the cluster takes writes\n  \
                  state  it keeps what had arrived: keys and users may be missing\n  \
-                 next   before another restore, empty it with `redis-cli FLUSHALL`, or bootstrap a new cluster"
+                 next   before another restore, empty it with FLUSHALL at its Redis port, or bootstrap a new cluster"
                 .to_owned(),
             Self::Restored { backup, stored, left_out, nodes, notes } => {
                 let left_out =

@@ -76,6 +76,10 @@ pub struct StagedFile {
     pub pieces: u16,
     /// How many of its calls have been applied.
     pub applied_calls: u64,
+    /// Whether one of them clears slots, and has been applied only up to the last key. Release 0.4 would skip the rest,
+    /// and refuses this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_clearing: bool,
 }
 
 impl Checkpoint {
@@ -122,7 +126,8 @@ mod tests {
         let redis =
             r#"{"redis":[{"slots":[{"start":0,"end":9}],"stream":{"replication_id":"f","offset":3,"database":2}}]}"#;
         let standby = r#"{"standby":{"cluster":"c","mark":1,"revision":2,"staged":{"pieces":3,"applied_calls":4}}}"#;
-        for position in [redis, standby] {
+        let clearing = standby.replace(":4}", r#":4,"is_clearing":true}"#);
+        for position in [redis, standby, &clearing] {
             let text = format!("{head},\"position\":{position}}}");
             assert_eq!(serde_json::to_string(&serde_json::from_str::<Checkpoint>(&text).unwrap()).unwrap(), text);
         }

@@ -3,7 +3,7 @@
 //! A shard that comes whole replaces all keys of its slots. Its keys ascend, so each batch clears only the range that it
 //! fills again, and no reader misses a key that both sides have.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::io::{self, Seek};
 use std::ops::RangeInclusive;
@@ -41,6 +41,8 @@ pub(super) struct FileBatch {
     pub(super) making_room: Vec<RedisCall>,
     /// How many of the file's calls a replicator that resumes after this batch must skip.
     pub(super) applied_calls: u64,
+    /// Whether a shard that comes whole goes on in the next batch.
+    pub(super) is_clearing: bool,
     pub(super) is_last: bool,
 }
 
@@ -129,7 +131,29 @@ impl<'a> FileBatches<'a> {
         }
         let applied_calls = if unfinished.is_some() { self.calls_before_key } else { self.taken_calls };
         self.fill()?;
-        Ok(FileBatch { calls: batch.calls, making_room, applied_calls, is_last: self.due.is_empty() })
+        Ok(FileBatch {
+            calls: batch.calls,
+            making_room,
+            applied_calls,
+            is_clearing: self.replaced.is_some(),
+            is_last: self.due.is_empty(),
+        })
+    }
+
+    /// Returns the deletions among the remaining calls that can be applied before their turn: no edit needs their keys.
+    pub(super) fn into_deletions(mut self) -> io::Result<Vec<RedisCall>> {
+        let mut edited = BTreeSet::new();
+        let mut deletions = Vec::new();
+        while let Some(item) = self.next_item()? {
+            let FileItem::Call(call) = item else { continue };
+            let Some(key) = key_of(&call) else { continue };
+            if call.patch_head().is_some_and(|head| !head.is_new) {
+                edited.insert(key);
+            } else if call == RedisCall::delete(&key) && !edited.contains(&key) {
+                deletions.push(call);
+            }
+        }
+        Ok(deletions)
     }
 
     fn add(&mut self, call: RedisCall, batch: &mut CallBatch) {

@@ -5,7 +5,6 @@ use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
-use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 
 use super::replayer::Replayer;
 use super::standby::apply_staged;
@@ -15,7 +14,15 @@ use crate::load::cluster::TargetCluster;
 pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Result<CliCommandResult, CliError> {
     let client = build_client(globals)?;
     let cluster = TargetCluster::new(client.clone());
-    if cluster.checkpoint().await?.is_none() && !client.warnings().await?.iter().any(|it| it.code == "following") {
+    let warnings = client.warnings().await?;
+    if warnings.iter().any(|it| it.code == "restore-unfinished") {
+        let what = "the cluster follows nothing, but has a part of a backup, and waits for the rest".to_owned();
+        return Err(CliError::Refused {
+            what,
+            advice: "repeat that restore, or run `steadfast restore --abandon`".to_owned(),
+        });
+    }
+    if cluster.checkpoint().await?.is_none() && !warnings.iter().any(|it| it.code == "following") {
         return Err(CliError::Refused {
             what: "the cluster follows nothing, and takes writes already".to_owned(),
             advice: "if an interrupted promotion has opened it, nothing is left to do; otherwise name a node of the standby with --endpoint".to_owned(),
@@ -23,7 +30,7 @@ pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Resu
     }
     // A refusal must leave the replicator running.
     let check = |checkpoint: Option<&Checkpoint>| if is_forced { Ok(()) } else { check_nothing_is_lost(checkpoint) };
-    let last = match cluster.take_to_end(PROMOTION_CHECKPOINT, None, check).await? {
+    let last = match cluster.take_to_end(true, check).await? {
         Some(replayer) => Some(finish_mark(replayer, is_forced).await?),
         None => None,
     };

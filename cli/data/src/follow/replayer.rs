@@ -43,8 +43,10 @@ impl From<LoadError> for CliError {
                     "the cluster that is to follow cannot begin: {}",
                     said.split_once(": ").map_or(&*said, |it| it.1)
                 );
-                let advice = "if it was promoted or cut over to, it serves now: disable this command's service. \
-                              To have it follow again, empty it, and run the command once with --from-start";
+                let advice = "that cluster keeps its data and takes writes, and its source may too. Check the direction: \
+                              `stream` fills --to, and `follow` fills --endpoint. If the cluster was promoted or cut over \
+                              to, disable this command's service. Otherwise follow into a new cluster; one that was \
+                              promoted and has no keys takes --from-start once";
                 return Self::Refused { what, advice: advice.to_owned() };
             }
             LoadError::Cluster(error) if error.has_code(code::TOO_LARGE) => (
@@ -98,19 +100,19 @@ impl TargetCluster {
         }
     }
 
-    /// Takes the checkpoint from whoever has it, so that nothing more is replayed, provided that `check` accepts it. The
-    /// lasting checkpoint `record` then names the source, or `name` if that is given. `None`: there is no checkpoint.
+    /// Takes the checkpoint from whoever has it, so that nothing more is replayed, provided that `check` accepts it.
+    /// `None`: there is no checkpoint.
     pub(super) async fn take_to_end(
         &self,
-        record: u16,
-        name: Option<&str>,
+        is_promotion: bool,
         check: impl Fn(Option<&Checkpoint>) -> Result<(), CliError>,
     ) -> Result<Option<Replayer>, CliError> {
         loop {
             let seen = self.checkpoint().await?;
             check(seen.as_ref())?;
             let Some(seen) = seen else { return Ok(None) };
-            let note = RedisCall::set_checkpoint(record, name.unwrap_or(&seen.source).to_owned().into(), None);
+            let promoted_from = if is_promotion { seen.source.clone().into() } else { Bytes::new() };
+            let note = RedisCall::set_checkpoint(PROMOTION_CHECKPOINT, promoted_from, None);
             match Replayer::take(self.clone(), Some(&seen), Checkpoint { is_ending: true, ..seen.clone() }, vec![note])
                 .await
             {

@@ -6,7 +6,7 @@
 
 use std::convert::Infallible;
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bytes::Bytes;
 use steadfast_backup::checkpoint::{Checkpoint, Position, StagedFile, StandbyPosition};
@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep_until};
 use super::file_batches::{FileBatch, FileBatches};
 use super::replayer::Replayer;
 use crate::environment::{build_client, say};
+use crate::load::BATCH_CALLS;
 use crate::load::cluster::{LoadError, TargetCluster};
 use crate::outage::Outage;
 use crate::stream::{DownloadError, StreamFlags, download};
@@ -64,7 +65,8 @@ impl From<StandbyError> for CliError {
 impl StandbyError {
     /// Whether the same step would fail again.
     pub(super) fn is_lasting(&self) -> bool {
-        !matches!(self, Self::Replay(error) if error.exit() == Exit::Unavailable || matches!(error, LoadError::Superseded | LoadError::Ended))
+        let is_outage = matches!(self, Self::Replay(LoadError::Cluster(error)) if error.is_transient());
+        !is_outage && !matches!(self, Self::Replay(LoadError::Superseded | LoadError::Ended))
     }
 }
 
@@ -80,14 +82,14 @@ pub(crate) async fn stream_to_standby(
     let source = build_client(globals)?;
     let standby = build_client(&GlobalCliOptions { endpoints, token_file, ..globals.clone() })?;
     let cluster = source.cluster_id().await?.unwrap_or_default();
-    if standby.cluster_id().await?.as_ref() == Some(&cluster) {
+    if standby.cluster_id().await.map_err(|error| name_standby(error.into()))?.as_ref() == Some(&cluster) {
         return Err(CliError::usage(
             "--to names the cluster itself",
             "name the standby with --to, and the cluster with --endpoint",
         ));
     }
     let standby = TargetCluster::new(standby);
-    let seen = standby.checkpoint().await.map_err(name_standby_login)?;
+    let seen = standby.checkpoint().await.map_err(name_standby)?;
     let position = match seen.as_ref().map(|it| (&it.position, &it.source)) {
         None => StandbyPosition { cluster: cluster.clone(), ..StandbyPosition::default() },
         Some((Position::Standby(position), _)) if position.cluster == cluster => position.clone(),
@@ -114,16 +116,16 @@ pub(crate) async fn stream_to_standby(
     }
 }
 
-fn name_standby_login(error: LoadError) -> CliError {
-    if !matches!(&error, LoadError::Cluster(error) if error.exit() == Exit::NotAuthorised) {
-        return error.into();
-    }
-    CliError::Failed {
-        what: format!("the standby refuses the login: {error}"),
-        state: "nothing was started".to_owned(),
-        advice: "give its cluster token with --standby-token-file".to_owned(),
-        exit: Exit::NotAuthorised,
-    }
+/// The usual advice names the flags of the first cluster.
+fn name_standby(error: LoadError) -> CliError {
+    let exit = error.exit();
+    let (what, advice) = if exit == Exit::NotAuthorised {
+        ("refuses the login", "give its cluster token with --standby-token-file")
+    } else {
+        ("cannot be asked", "check that --to names its nodes, and that they run; then repeat the command")
+    };
+    let state = "nothing was started, and both clusters are unchanged".to_owned();
+    CliError::Failed { what: format!("the standby {what}: {error}"), state, advice: advice.to_owned(), exit }
 }
 
 async fn replay_marks(
@@ -188,7 +190,7 @@ async fn apply_file(replayer: &mut Replayer, mut file: File, checked: &CheckedBa
         for number in 1..=pieces {
             let mut piece = Vec::new();
             Read::by_ref(&mut file).take(PIECE_BYTES).read_to_end(&mut piece)?;
-            let staged = (number == pieces).then_some(StagedFile { pieces, applied_calls: 0 });
+            let staged = (number == pieces).then_some(StagedFile { pieces, applied_calls: 0, is_clearing: false });
             let note = |it: &mut Checkpoint| staged.into_iter().for_each(|staged| set_staged(it, staged));
             replayer.commit(vec![RedisCall::set_checkpoint(number, piece.into(), None)], note).await?;
         }
@@ -217,40 +219,56 @@ async fn batches_of<'a>(
     Ok(FileBatches::new(file, checked, cluster.has_patch_loads().await?, is_empty)?)
 }
 
-async fn replay_file(replayer: &mut Replayer, file: File, checked: &CheckedBackup) -> Result<(), StandbyError> {
+async fn replay_file(replayer: &mut Replayer, mut file: File, checked: &CheckedBackup) -> Result<(), StandbyError> {
     if checked.has_settings {
         replayer.replace_settings(ClusterSettings::of(checked.meta.cluster_map())).await?;
     }
-    let mut batches = batches_of(replayer, file, checked).await?;
+    let mut batches = batches_of(replayer, file.try_clone()?, checked).await?;
     let staged = position_of(&replayer.checkpoint).staged;
-    batches.skip(staged.map_or(0, |it| it.applied_calls))?;
+    let mut calls_before = staged.map_or(0, |it| it.applied_calls);
+    batches.skip(calls_before)?;
     loop {
-        let FileBatch { mut calls, making_room, applied_calls, is_last } = batches.next_batch()?;
+        let FileBatch { mut calls, making_room, applied_calls, is_clearing, is_last } = batches.next_batch()?;
         if is_last && staged.is_some() {
             calls.extend((1..=PIECES_MAX).map(|number| RedisCall::set_checkpoint(number, Bytes::new(), None)));
         }
         let advance = |checkpoint: &mut Checkpoint| match staged {
-            Some(staged) if !is_last => set_staged(checkpoint, StagedFile { applied_calls, ..staged }),
+            Some(staged) if !is_last => set_staged(checkpoint, StagedFile { applied_calls, is_clearing, ..staged }),
             Some(_) | None => set_mark(checkpoint, checked, is_last),
         };
-        match replayer.commit(calls.clone(), advance).await {
-            Err(LoadError::Cluster(error)) if error.has_code(code::MEMORY_FULL) && !making_room.is_empty() => {
-                say(
-                    "warning: the standby has no room for both versions of its keys, so readers miss some until they have arrived",
-                );
-                let forget = |checkpoint: &mut Checkpoint| match staged {
-                    Some(_) => checkpoint.as_of_ms = None,
-                    None => set_mark(checkpoint, checked, false),
-                };
-                replayer.commit(making_room, forget).await?;
-                replayer.commit(calls, advance).await?;
+        let forget = |checkpoint: &mut Checkpoint| match staged {
+            Some(_) => checkpoint.as_of_ms = None,
+            None => set_mark(checkpoint, checked, false),
+        };
+        let mut committed = replayer.commit(calls.clone(), advance).await;
+        if lacks_room(&committed) && !is_last {
+            // The source had room because it has deleted keys that come later in the file. Both readers share a position.
+            let position = file.stream_position()?;
+            let mut rest = batches_of(replayer, file.try_clone()?, checked).await?;
+            rest.skip(calls_before)?;
+            for deletions in rest.into_deletions()?.chunks(BATCH_CALLS) {
+                replayer.commit(deletions.to_vec(), forget).await?;
             }
-            committed => committed?,
+            file.seek(SeekFrom::Start(position))?;
+            committed = replayer.commit(calls.clone(), advance).await;
         }
+        if lacks_room(&committed) && !making_room.is_empty() {
+            say(
+                "warning: the standby has no room for both versions of its keys, so readers miss some until they have arrived",
+            );
+            replayer.commit(making_room, forget).await?;
+            committed = replayer.commit(calls, advance).await;
+        }
+        committed?;
         if is_last {
             return Ok(());
         }
+        calls_before = applied_calls;
     }
+}
+
+fn lacks_room(committed: &Result<(), LoadError>) -> bool {
+    matches!(committed, Err(LoadError::Cluster(error)) if error.has_code(code::MEMORY_FULL))
 }
 
 /// Records that the standby is at the mark of a file, or else on its way there.

@@ -47,7 +47,7 @@ impl<'a> KeyLoader<'a> {
         let mut loader = Self { holder: random_number(), stager, ..Self::of_whole_keys(cluster, sender) };
         loop {
             let held = cluster.read_checkpoint(number).await?;
-            if let Ok((_, _, Some(staging))) = RestorePosition::from_bytes(held.stored.clone()) {
+            if let Some(staging) = staging_key_in(&held) {
                 loader.batch.push(RedisCall::delete(&staging));
             }
             loader.checkpoint = Some(held);
@@ -102,4 +102,9 @@ impl<'a> KeyLoader<'a> {
         let next: RestorePosition = (self.holder, self.batches, self.stager.unfinished().map(|it| it.staging.clone()));
         self.cluster.commit(self.sender, held, next.to_bytes(), calls).await
     }
+}
+
+/// Returns the key that the last holder of a checkpoint was building.
+pub(super) fn staging_key_in(held: &HeldCheckpoint) -> Option<Key> {
+    RestorePosition::from_bytes(held.stored.clone()).ok()?.2
 }

@@ -148,6 +148,9 @@ impl RestoreFlags {
     async fn restore_partially(&self, file: &Path, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let prefix = self.prefix.clone().unwrap_or_default().into_encoded_bytes();
         let client = build_client(globals)?;
+        if !self.check {
+            partial::check_takes_writes(&client).await?;
+        }
         let selection = KeySelection { db: self.database, prefix, if_absent: self.if_absent };
         let input = self.open(file)?.make_repeatable().map_err(|error| unreadable(file, &error))?;
         let partial = PartialRestore::plan(&client, &selection, &input).await.map_err(|error| match error {

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use self::bootstrap::{DEFAULT_SHARDS_HINT, ShardCount, bootstrap};
 use self::survey::survey_cluster;
-use super::change::AwaitedChangeFlags;
-use super::change::wait_for_operation;
+use super::change::{AwaitedChangeFlags, wait_for_operation};
 use super::error::CliError;
 use super::stderr::print_stderr;
 use crate::api::cluster::{POLICIES, REPLICAS_DEFAULT, Warning};
@@ -102,7 +101,7 @@ pub enum ClusterSubcommand {
     /// Open a standby to writes, at the last mark that it has whole
     #[command(long_about = PROMOTE_HELP)]
     Promote {
-        /// Open it even if it has no whole copy
+        /// Open it even if it has no whole copy, or follows a Redis, whose last writes may be missing
         #[arg(long)]
         force: bool,
     },

@@ -45,22 +45,20 @@ impl AdminHandle<'_> {
     /// Applies calls that may be repeated, as one write to each shard.
     pub(super) async fn apply_by_shard(
         self,
-        mut calls: Vec<RedisCall>,
+        calls: Vec<RedisCall>,
         deadline: Instant,
     ) -> Result<RedisReply, RequestError> {
-        retry_misplaced!(self.node, self.try_by_shard(&mut calls, deadline).await)
+        retry_misplaced!(self.node, self.try_by_shard(&calls, deadline).await)
     }
 
-    /// Leaves the calls of each slot in their order.
-    async fn try_by_shard(self, calls: &mut Vec<RedisCall>, deadline: Instant) -> Result<RedisReply, RequestError> {
+    async fn try_by_shard(self, calls: &[RedisCall], deadline: Instant) -> Result<RedisReply, RequestError> {
         let table = self.inner.ctx.routing_table();
         let mut by_shard = BTreeMap::<_, Vec<_>>::new();
-        for call in calls.drain(..) {
-            by_shard.entry(call.slot().and_then(|slot| table.shard_for_slot(slot))).or_default().push(call);
+        for call in calls {
+            call.join_to(by_shard.entry(call.slot().and_then(|slot| table.shard_for_slot(slot))).or_default());
         }
         let write = |calls| self.node.keys().run_calls(calls, ReadConsistency::Linearizable, deadline);
         let responses = join_all(by_shard.values_mut().map(write)).await;
-        calls.extend(by_shard.into_values().flatten());
         for response in responses {
             if let Some(why) = response?.body.iter().find_map(RedisReply::failure) {
                 return Ok(why.clone().into());

@@ -97,8 +97,11 @@ impl WrittenKeys {
     /// Passes on the calls that make the keys at the second mark of those at the first.
     pub(super) fn for_each_call(&self, emit: &mut dyn FnMut(RedisCall)) {
         let mut keys: Vec<_> = self.keys.iter().map(|key| &key.version).collect();
-        // Keys that are nearly in order compress better, and a standby applies them faster.
-        keys.sort_by_cached_key(|version| beginning_of(version.sort_key()));
+        // Keys that are nearly in order compress better, and a standby applies them faster. Deletions make room for
+        // the others.
+        keys.sort_by_cached_key(|version| {
+            (!matches!(version, LastVersion::Removed(_)), beginning_of(version.sort_key()))
+        });
         let mut change = |sort_key: &[u8], last: Option<&StoredKeyValue>| match last {
             Some(last) if is_lasting(last, self.until) => {
                 calls_that_change(last.as_unpacked().and_then(|_| self.earlier.get(sort_key)), last, &mut &mut *emit);

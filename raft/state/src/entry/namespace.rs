@@ -117,7 +117,7 @@ impl NamespaceTable {
         table
     }
 
-    pub(crate) fn fraction_of_quota(bytes: u64, part: u64, whole: u64) -> u64 {
+    pub fn fraction_of_quota(bytes: u64, part: u64, whole: u64) -> u64 {
         u64::try_from(u128::from(bytes) * u128::from(part) / u128::from(whole)).unwrap_or(u64::MAX)
     }
 

@@ -5,12 +5,12 @@
 //! |---|---|---|---|
 //! | from 0 | a replicator | the sessions | the following ends |
 //! | from `0x4000` | a whole restore, one for each slot | that slot | the fence changes |
-//! | from `0x8000` | a promotion, a cut-over, and partial restores | the sessions | they are replaced |
+//! | from `0x8000` | a promotion, and partial restores | the sessions | they are replaced |
 
 use std::ops::RangeInclusive;
 
 use steadfast_codec::DecodeError;
-use steadfast_codec::types::Slot;
+use steadfast_codec::types::{ReleaseVersion, Slot};
 
 use super::{Keyspace, KeyspaceWriteView};
 use crate::entry::session::routing_key;
@@ -20,8 +20,6 @@ use crate::values::sequence::{SequenceItemRef, SequenceIter};
 pub const MAIN_CHECKPOINT: u16 = 0;
 /// Names the source from which the cluster was promoted. While it is set, the cluster does not follow again.
 pub const PROMOTION_CHECKPOINT: u16 = FIRST_LASTING;
-/// Names the source from which the cluster was last cut over to.
-pub const CUT_OVER_CHECKPOINT: u16 = FIRST_LASTING + 1;
 
 const FIRST_OF_SLOTS: u16 = 0x4000;
 const FIRST_LASTING: u16 = 0x8000;
@@ -61,7 +59,12 @@ impl Keyspace {
 
     /// Removes the checkpoints of whoever has held the fence, which refuses their late requests from now on.
     pub(crate) fn remove_fenced_checkpoints(&mut self) {
-        let (count, _) = self.checkpoints.search(&FIRST_LASTING.to_be_bytes());
+        // A replica of release 0.4 keeps none.
+        let count = if self.release < ReleaseVersion::V0_5 {
+            self.checkpoints.len()
+        } else {
+            self.checkpoints.search(&FIRST_LASTING.to_be_bytes()).0
+        };
         if 0 < count {
             self.checkpoints.remove(0..count);
         }
@@ -89,5 +92,25 @@ impl KeyspaceWriteView<'_> {
             (_, None) => {}
         }
         (self.keyspace.applied, self.changed) = (self.revision_for_this_write(), true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_promotion_is_remembered_only_once_no_replica_can_be_of_release_0_4() {
+        for (release, is_remembered) in [(ReleaseVersion::V0_4, false), (ReleaseVersion::V0_5, true)] {
+            let mut keyspace = Keyspace::default();
+            keyspace.upgrade_release(release);
+            keyspace.set_following(true);
+            let numbers = [MAIN_CHECKPOINT, PROMOTION_CHECKPOINT];
+            for number in numbers {
+                keyspace.load_checkpoint(&[&number.to_be_bytes()[..], b"source"].concat()).unwrap();
+            }
+            keyspace.set_following(false);
+            assert_eq!(numbers.map(|number| keyspace.checkpoint(number).is_some()), [false, is_remembered]);
+        }
     }
 }

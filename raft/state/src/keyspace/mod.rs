@@ -570,6 +570,13 @@ impl KeyspaceWriteView<'_> {
         self.store_and_emit_event(key, StoredKeyValue::new(key, value, revision, deadline))
     }
 
+    /// Stores a string that probably replaces none, and so saves the search for one to overwrite in place.
+    pub(crate) fn put_new_string(&mut self, key: &Key, value: &Value, deadline: Option<LogTime>) {
+        let deadline = self.deadline_or_default(key, deadline);
+        let revision = self.mark_changed(key);
+        self.store_and_emit_event(key, StoredKeyValue::new(key, value, revision, deadline));
+    }
+
     /// Stores a value of any type. An empty collection leaves no key.
     pub(crate) fn put_content(&mut self, key: &Key, content: KeyContent, deadline: Option<LogTime>) {
         match content {

@@ -71,7 +71,10 @@ fn calls_that_load_keys_keep_their_numbers_and_arguments() {
     calls_that_store(&key, &value, None, &mut |patch| patches.push(patch));
     let slot = Slot::new(0).expect("it is the first");
     let range = SortKeyRange { from: "a".into(), to: Some("b".into()), spared: None };
+    let mut joined = Vec::new();
+    (0..2).for_each(|_| patches[0].join_to(&mut joined));
     for (call, operation, args) in [
+        (joined.remove(0), 0xfec, "6b 00 01 00000001 76 6b 00 01 00000001 76"),
         (patches[0].clone().if_absent(), 0xfe5, "6b 00 01 00000001 76"),
         (patches[0].clone().staged_under(&staging), 0xfe6, "73 00 01 00000001 76"),
         (RedisCall::name_staged(&staging, &key, Some(LogTime(9)), true), 0xfe7, "6b 73 01 0000000000000009 01"),

@@ -112,10 +112,26 @@ fn read_keys(connection: &mut RedisSourceConnection, keys: &[Key]) -> io::Result
     ask(connection, &["SELECT", &keys[0].db().to_string()])?;
     let free_bytes = Info::ask(connection, "memory")?.free_bytes().unwrap_or(u64::MAX);
     let bytes_max = (free_bytes / ROOM_DIVISOR).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
-    let usages = pipeline(
-        connection,
-        keys.iter().map(|key| vec![b"MEMORY", &b"USAGE"[..], key.as_bytes(), b"SAMPLES", b"1000"]),
-    )?;
+    let mut found = Vec::with_capacity(keys.len());
+    // A sample sees only the first items, but keeps Redis from walking through a huge key.
+    for (keys, seem_to_fit) in runs_that_fit(connection, keys, "5", bytes_max)? {
+        let runs = if seem_to_fit { runs_that_fit(connection, keys, "0", bytes_max)? } else { vec![(keys, false)] };
+        for (keys, fit) in runs {
+            found.extend(if fit { read_dumps(connection, keys)? } else { vec![read_length(connection, &keys[0])?] });
+        }
+    }
+    Ok(found)
+}
+
+/// Divides keys into runs that fit into `bytes_max`, and single keys that do not. With 0 `samples`, all items count.
+fn runs_that_fit<'a>(
+    connection: &mut RedisSourceConnection,
+    mut keys: &'a [Key],
+    samples: &str,
+    bytes_max: u64,
+) -> io::Result<Vec<(&'a [Key], bool)>> {
+    let questions =
+        keys.iter().map(|key| vec![b"MEMORY", &b"USAGE"[..], key.as_bytes(), b"SAMPLES", samples.as_bytes()]);
     let size_in = |usage: &SourceReply| match usage {
         SourceReply::Integer(bytes) => Ok(bytes.unsigned_abs()),
         SourceReply::Nil => Ok(0),
@@ -123,20 +139,18 @@ fn read_keys(connection: &mut RedisSourceConnection, keys: &[Key]) -> io::Result
             Err(wrong_reply("MEMORY USAGE", usage))
         }
     };
-    let sizes: Vec<u64> = usages.iter().map(size_in).collect::<io::Result<_>>()?;
-    let mut found = Vec::with_capacity(keys.len());
-    while let rest @ [next, ..] = &keys[found.len()..] {
+    let sizes: Vec<u64> = pipeline(connection, questions)?.iter().map(size_in).collect::<io::Result<_>>()?;
+    let mut runs = Vec::new();
+    while !keys.is_empty() {
         let mut bytes = 0;
         let fits = |size: &&u64| {
             bytes += **size;
             bytes <= bytes_max
         };
-        match sizes[found.len()..].iter().take_while(fits).count() {
-            0 => found.push(read_length(connection, next)?),
-            count => found.extend(read_dumps(connection, &rest[..count])?),
-        }
+        let count = sizes[sizes.len() - keys.len()..].iter().take_while(fits).count();
+        runs.push((keys.split_off(..count.max(1)).expect("there are so many"), 0 < count));
     }
-    Ok(found)
+    Ok(runs)
 }
 
 fn read_dumps(connection: &mut RedisSourceConnection, keys: &[Key]) -> io::Result<Vec<SourceKey>> {

@@ -1,7 +1,8 @@
 //! What a cut-over does to the servers of its source.
 //!
-//! A server is *fenced* by wanting more replicas than it has, which lasts. A *pause* only spares clients that error
-//! while they are being moved. It is a short lease, so it ends by itself if this process does.
+//! A server is *fenced* by wanting more replicas than it has, which lasts. The number tells for which cluster. A *pause*
+//! only spares clients that error while they are being moved. It is a short lease, so it
+//! ends by itself if this process does.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and these threads may block")]
 
@@ -16,7 +17,8 @@ use steadfast_client::api::units::duration_to_ms;
 use super::source::{Info, ask, connect, field_of, text_of};
 
 pub(super) const FENCE_SETTING: &str = "min-replicas-to-write";
-const FENCE_VALUE: &str = "1000000";
+/// The lowest fence. Release 0.4 always set this one, which so says nothing of its cluster.
+pub(super) const UNNAMED_FENCE: u32 = 1_000_000;
 const LAG_SETTING: &str = "min-replicas-max-lag";
 /// How long a server may take to answer, for instance with a large value.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,6 +31,8 @@ const POPS: [&str; 6] = ["cmd=blpop", "cmd=brpop", "cmd=blmpop", "cmd=bzpopmin",
 pub(super) struct SourceServer {
     pub(super) url: RedisUrl,
     connection: Option<RedisSourceConnection>,
+    /// The process that has first answered. Its address may lead elsewhere after the switch, and a restart ends its fence.
+    run_id: Option<String>,
 }
 
 /// Keeps the writers of some masters waiting, until it is dropped or its time is up.
@@ -40,7 +44,12 @@ pub(super) struct Pause {
 
 impl SourceServer {
     pub(super) fn new(url: RedisUrl) -> Self {
-        Self { url, connection: None }
+        Self { url, connection: None, run_id: None }
+    }
+
+    /// Returns the same server, for another thread.
+    fn unconnected(&self) -> Self {
+        Self { run_id: self.run_id.clone(), ..Self::new(self.url.clone()) }
     }
 
     /// Runs an exchange that may be repeated.
@@ -51,6 +60,10 @@ impl SourceServer {
         self.connection = None;
         let done = connect(&self.url).and_then(|mut connection| {
             connection.set_timeout(REPLY_TIMEOUT)?;
+            let run_id = Info::ask(&mut connection, "server")?.get("run_id").unwrap_or_default().to_owned();
+            if *self.run_id.get_or_insert_with(|| run_id.clone()) != run_id {
+                return Err(io::Error::other("it has restarted, or another server has its address now"));
+            }
             let done = run(&mut connection)?;
             self.connection = Some(connection);
             Ok(done)
@@ -70,11 +83,12 @@ impl SourceServer {
         Ok(field_of(&self.ask(&["CONFIG", "GET", name])?, name).unwrap_or_default())
     }
 
-    /// A user who may not ask cannot have cut over.
-    pub(super) fn is_fenced(&mut self) -> io::Result<bool> {
-        match self.setting(FENCE_SETTING) {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
-            setting => Ok(setting? == FENCE_VALUE && self.setting(LAG_SETTING)? != "0"),
+    /// Returns the server's fence, if it has one. A user who may not ask cannot have cut over.
+    pub(super) fn fence(&mut self) -> io::Result<Option<u32>> {
+        match self.setting(LAG_SETTING) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+            Ok(lag) if lag == "0" => Ok(None),
+            lag => lag.and_then(|_| self.setting(FENCE_SETTING)).map(|it| as_fence(&it)),
         }
     }
 
@@ -83,11 +97,11 @@ impl SourceServer {
         // Writing the fence's own setting back could undo what another cut-over has just set.
         let lag = self.setting(LAG_SETTING)?;
         self.ask(&["CONFIG", "SET", LAG_SETTING, &lag])?;
-        self.setting(FENCE_SETTING).map(|it| if it == FENCE_VALUE { "0".to_owned() } else { it })
+        self.setting(FENCE_SETTING).map(|it| if as_fence(&it).is_some() { "0".to_owned() } else { it })
     }
 
-    pub(super) fn fence(&mut self) -> io::Result<()> {
-        self.ask(&["CONFIG", "SET", FENCE_SETTING, FENCE_VALUE])?;
+    pub(super) fn set_fence(&mut self, fence: u32) -> io::Result<()> {
+        self.ask(&["CONFIG", "SET", FENCE_SETTING, &fence.to_string()])?;
         // With a lag of 0, Redis does not heed the number of replicas.
         if self.setting(LAG_SETTING)? == "0" {
             self.ask(&["CONFIG", "SET", LAG_SETTING, "10"])?;
@@ -103,6 +117,15 @@ impl SourceServer {
             Some(self.url.at(field("ip=")?, field("port=")?.parse().ok().filter(|port| *port != 0)?))
         };
         Ok((0..).map_while(|number| info.get(&format!("slave{number}"))).filter_map(address).map(Self::new).collect())
+    }
+
+    /// Checks that the server at the address that a master has named is its replica. Behind NAT, it may be any other.
+    pub(super) fn check_replicates(&mut self, master: &Info) -> io::Result<()> {
+        let own = self.info("replication")?;
+        if own.get("role") == Some("master") || own.get("master_replid") != master.get("master_replid") {
+            return Err(io::Error::other(format!("from here, its address {} leads to another server", self.url.name)));
+        }
+        self.check_can_be_fenced().map(drop)
     }
 
     fn client_ids(&mut self, kind: &str, is_meant: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
@@ -147,13 +170,23 @@ impl SourceServer {
     }
 }
 
+/// Returns the fence of a cut-over to the cluster with this id.
+pub(super) fn fence_for(cluster: &str) -> u32 {
+    UNNAMED_FENCE
+        + cluster.get(..7).and_then(|digits| u32::from_str_radix(digits, 16).ok()).map_or(0, |number| number + 1)
+}
+
+fn as_fence(setting: &str) -> Option<u32> {
+    setting.parse().ok().filter(|replicas| UNNAMED_FENCE <= *replicas)
+}
+
 fn is_sentinel(client: &str) -> bool {
     client.contains(" name=sentinel-")
 }
 
 impl Pause {
-    pub(super) fn begin(masters: impl Iterator<Item = RedisUrl>, end: Instant) -> io::Result<Self> {
-        let mut masters: Vec<_> = masters.map(SourceServer::new).collect();
+    pub(super) fn begin<'a>(masters: impl Iterator<Item = &'a SourceServer>, end: Instant) -> io::Result<Self> {
+        let mut masters: Vec<_> = masters.map(SourceServer::unconnected).collect();
         let mut end = Some(end);
         masters.iter_mut().try_for_each(|master| master.pause_until(end)).map_err(|error| {
             io::Error::other(format!(

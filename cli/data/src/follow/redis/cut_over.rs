@@ -29,7 +29,6 @@ use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::duration_to_ms;
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, Key};
-use steadfast_state::keyspace::checkpoints::CUT_OVER_CHECKPOINT;
 use tokio::runtime::Handle;
 
 use super::compare::{Comparison, scan};
@@ -40,6 +39,7 @@ use crate::environment::say;
 use crate::load::cluster::TargetCluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(300);
 /// Writers are paused only once the replicator has caught up this quickly.
 const QUICK_CATCH_UP: Duration = Duration::from_millis(300);
 /// For how long the cut-over waits for that.
@@ -66,6 +66,7 @@ pub(super) struct CutOver {
     /// A shell command that points clients at the cluster.
     pub(super) switch: Option<String>,
     pub(super) quiet: bool,
+    pub(super) fence: u32,
     /// Whether an earlier cut-over has fenced a master.
     pub(super) was_fenced: bool,
     /// Set once this process's replicator has failed.
@@ -95,7 +96,7 @@ impl CutOver {
         disconnect_consumers(&mut masters, limit).map_err(failed)?;
 
         let paused_at = Instant::now();
-        let pause = Pause::begin(masters.iter().map(|it| it.master.url.clone()), paused_at + limit).map_err(failed)?;
+        let pause = Pause::begin(masters.iter().map(|it| &it.server), paused_at + limit).map_err(failed)?;
         let compared = self.compare_while_paused(&mut comparison, &mut masters, paused_at + PAUSE_MAX);
         compared.map_err(|error| failed(if limit < paused_at.elapsed() { pause_too_short(limit) } else { error }))?;
         self.hand_over(&mut masters).map_err(|error| interrupted(&error, &masters[0].replicas_wanted))?;
@@ -104,6 +105,8 @@ impl CutOver {
         }
         self.move_clients(&mut masters)?;
         drop(pause);
+        // The pause's own connections are among those that were closed. If this fails too, its lease ends.
+        masters.iter_mut().for_each(|master| drop(master.server.ask(&["CLIENT", "UNPAUSE"])));
         Ok(self.opened(paused_at.elapsed().min(sentinels_limit.map_or(Duration::MAX, |_| limit))))
     }
 
@@ -158,7 +161,7 @@ impl CutOver {
     fn connect(&mut self) -> io::Result<Vec<ConnectedMaster>> {
         let connect_to = |master: Master| {
             let mut server = SourceServer::new(master.url.clone());
-            let info = server.info("replication")?;
+            let info = server.info("default")?;
             if let Some((host, port)) =
                 info.get("master_host").zip(info.get("master_port").and_then(|it| it.parse().ok()))
             {
@@ -167,9 +170,16 @@ impl CutOver {
                     "{name} is a replica, and cannot stop the writers: name its master, {own}"
                 )));
             }
+            if info.version() < [6, 2, 7] && info.number("number_of_cached_scripts") != Some(0) {
+                return Err(io::Error::other(format!(
+                    "{} runs scripts, whose writes nothing stops before Redis 6.2.7: stop the writers yourself, and run \
+                     `steadfast cluster promote --force`",
+                    master.url.name
+                )));
+            }
             let replicas_wanted = server.check_can_be_fenced()?;
             let mut replicas = server.replicas()?;
-            replicas.retain_mut(|replica| replica.check_can_be_fenced().inspect_err(warn_of_open_replica).is_ok());
+            replicas.retain_mut(|replica| replica.check_replicates(&info).inspect_err(warn_of_open_replica).is_ok());
             Ok(ConnectedMaster { master, server, replicas, differing: Vec::new(), replicas_wanted })
         };
         self.source.masters()?.into_iter().map(connect_to).collect()
@@ -302,31 +312,25 @@ impl CutOver {
 
     /// Closes the source to writes, and opens the cluster.
     fn hand_over(&mut self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
-        masters.iter_mut().try_for_each(|master| master.server.fence())?;
+        masters.iter_mut().try_for_each(|master| master.server.set_fence(self.fence))?;
         for replica in masters.iter_mut().flat_map(|master| &mut master.replicas) {
-            drop(replica.fence().inspect_err(warn_of_open_replica));
+            drop(replica.set_fence(self.fence).inspect_err(warn_of_open_replica));
         }
         // The pause may have ended before that, or another server have become a master.
         self.check_masters_are(masters)?;
         self.catch_up(masters, Instant::now() + PAUSE_MAX)?;
-        let take = self.cluster.take_to_end(CUT_OVER_CHECKPOINT, Some(&self.name), check_is_whole);
+        let take = self.cluster.take_to_end(false, check_is_whole);
         self.runtime.block_on(take).map_err(|error| io::Error::other(error.to_string()))?;
         self.runtime.block_on(self.cluster.end(0)).map_err(io::Error::other)
     }
 
     /// Runs the operator's command, and closes the source's connections, so that clients look up the address again.
     fn move_clients(&self, masters: &mut [ConnectedMaster]) -> Result<(), CliError> {
-        let switch = |command: &String| {
-            let status = Command::new("sh").args(["-c", command]).stdout(io::stderr()).status()?;
-            if status.success() {
-                Ok(())
-            } else {
-                Err(io::Error::other(format!("the command of --switch has ended with {status}")))
-            }
-        };
-        let switched = self.switch.iter().try_for_each(switch);
-        let moved =
-            switched.and_then(|()| masters.iter_mut().try_for_each(|master| master.server.disconnect_clients()));
+        let switched = self.switch.iter().try_for_each(|command| run_switch(command, masters));
+        let moved = switched.and_then(|()| {
+            masters.iter_mut().try_for_each(|master| master.server.disconnect_clients())?;
+            masters.iter_mut().flat_map(|master| &mut master.replicas).try_for_each(SourceServer::disconnect_clients)
+        });
         moved.map_err(|error| CliError::Failed {
             what: format!("the clients may not have moved: {error}"),
             state: "the cluster has all data and takes writes, and the source refuses them".to_owned(),
@@ -344,6 +348,24 @@ fn check_is_whole(checkpoint: Option<&Checkpoint>) -> Result<(), CliError> {
         return Err(CliError::usage("the replicator has begun a new copy", ""));
     }
     Ok(())
+}
+
+/// Runs a command, and keeps the connections from being closed as idle, since their addresses may lead elsewhere then.
+fn run_switch(command: &str, masters: &mut [ConnectedMaster]) -> io::Result<()> {
+    let mut child = Command::new("sh").args(["-c", command]).stdout(io::stderr()).spawn()?;
+    let mut used_at = Instant::now();
+    loop {
+        match child.try_wait()? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(io::Error::other(format!("the command of --switch has ended with {status}"))),
+            None if used_at.elapsed() < KEEP_ALIVE_INTERVAL => std::thread::sleep(POLL_INTERVAL),
+            None => {
+                // A failure shows when the clients are disconnected.
+                masters.iter_mut().for_each(|master| drop(master.server.ask(&["TIME"])));
+                used_at = Instant::now();
+            }
+        }
+    }
 }
 
 fn compare_again(comparison: &mut Comparison, masters: &mut [ConnectedMaster]) -> io::Result<()> {
@@ -396,7 +418,7 @@ fn disconnect_consumers(masters: &mut [ConnectedMaster], pause_limit: Duration) 
     let mut count = 0;
     for master in masters {
         // In a pause, no job is on its way to a connection that is closed.
-        let _pause = Pause::begin(std::iter::once(master.master.url.clone()), Instant::now() + pause_limit)?;
+        let _pause = Pause::begin(std::iter::once(&master.server), Instant::now() + pause_limit)?;
         count += master.server.disconnect_consumers()?;
     }
     if 0 < count {

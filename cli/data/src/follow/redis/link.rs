@@ -158,7 +158,8 @@ impl Link {
         let mut connection = connect(&url)?;
         connection.set_timeout(SILENCE_MAX)?;
         let asked_ms = wall_ms();
-        if self.has_lost_its_place(&Info::ask(&mut connection, "default")?) {
+        let info = Info::ask(&mut connection, "default")?;
+        if self.received.is_some_and(|offset| info.cannot_continue(&self.shared.replication_id.lock(), offset)) {
             return Err(LinkError::Fatal(FollowError::NeedsFullSync { master: url.name, index: self.master.0 }));
         }
         self.is_shutting_down = false;
@@ -189,15 +190,6 @@ impl Link {
             say(&format!("going on with {}", url.name));
         }
         self.read_stream(&mut connection, &url)
-    }
-
-    /// Whether a master would answer `PSYNC` with a fork, for a copy that nobody has asked for.
-    fn has_lost_its_place(&self, info: &Info) -> bool {
-        let is_starting = info.number("loading") == Some(1) || info.get("master_link_status") == Some("down");
-        let first_kept = info.number("repl_backlog_first_byte_offset").filter(|_| !is_starting);
-        let Some((offset, first_kept)) = self.received.zip(first_kept) else { return false };
-        let has_backlog = info.number("repl_backlog_active") == Some(1) && first_kept <= offset + 1;
-        !has_backlog || !info.has_history(&self.shared.replication_id.lock(), offset)
     }
 
     fn count_failed_copy(&mut self, error: LinkError) -> LinkError {

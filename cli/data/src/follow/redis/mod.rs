@@ -17,12 +17,12 @@ use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
-use steadfast_state::keyspace::checkpoints::CUT_OVER_CHECKPOINT;
+use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use self::control::SourceServer;
+use self::control::{FENCE_SETTING, SourceServer, UNNAMED_FENCE, fence_for};
 use self::cut_over::CutOver;
 use self::error::{FollowError, RIGHTS};
 use self::session::FollowSession;
@@ -82,7 +82,7 @@ pub struct FollowFlags {
     #[arg(long)]
     resync: bool,
 
-    /// Disregard the checkpoint or an earlier promotion, and copy all keys anew
+    /// Disregard the checkpoint, and copy all keys anew; also into a promoted cluster that has been emptied
     #[arg(long, conflicts_with = "cut_over")]
     from_start: bool,
 
@@ -105,10 +105,13 @@ impl FollowFlags {
             ));
         }
         let unreachable = |error: std::io::Error| {
-            CliError::usage(
-                format!("{}: {error}", url.name),
-                format!("check that redis-cli can reach it from here with this login, whose user needs {RIGHTS}"),
-            )
+            let advice = if error.kind() == std::io::ErrorKind::PermissionDenied {
+                format!("check the login, whose user needs {RIGHTS}")
+            } else {
+                "check that redis-cli can reach it from here. If it is gone for good, a cluster that follows it takes no \
+                 writes until `steadfast cluster promote --force`".to_owned()
+            };
+            CliError::usage(format!("{}: {error}", url.name), advice)
         };
         let mut source = RedisSource::discover(&url, self.master.as_deref()).map_err(unreachable)?;
         let masters = source.masters().map_err(unreachable)?;
@@ -121,10 +124,20 @@ impl FollowFlags {
                 advice: "follow into a new cluster".to_owned(),
             });
         }
-        let fenced: Result<Vec<_>, _> =
-            masters.iter().map(|it| SourceServer::new(it.url.clone()).is_fenced()).collect();
+        if let Some(Checkpoint { position: Position::Redis(followed), source, .. }) = &seen
+            && *source != url.name
+            && !self.from_start
+            && !self.resync
+            && masters.iter().all(|master| preflight::is_stranger(master, followed))
+        {
+            return Err(CliError::Refused {
+                what: format!("the cluster has a copy of {source}, not of {}, and takes no writes", url.name),
+                advice: format!("name {source}; or replace the copy with `steadfast follow {} --from-start`", url.name),
+            });
+        }
+        let fences: Result<Vec<_>, _> = masters.iter().map(|it| SourceServer::new(it.url.clone()).fence()).collect();
         // A replicator that resumes waits for a master that is away.
-        let fenced = if seen.is_some() && !self.cut_over { Vec::new() } else { fenced.map_err(unreachable)? };
+        let fences = if seen.is_some() && !self.cut_over { Vec::new() } else { fences.map_err(unreachable)? };
         let cut_over = CutOver {
             name: url.name.clone(),
             source: source.clone(),
@@ -132,23 +145,30 @@ impl FollowFlags {
             runtime: tokio::runtime::Handle::current(),
             switch: self.switch.clone(),
             quiet: globals.quiet,
-            was_fenced: fenced.contains(&true),
+            fence: fence_for(&client.cluster_id().await?.unwrap_or_default()),
+            was_fenced: fences.iter().any(Option::is_some),
             is_cancelled: Arc::default(),
         };
-        let has_taken_last_change = self.cut_over
-            && !fenced.contains(&false)
-            && seen.as_ref().is_none_or(|it| it.is_ending)
-            && cluster.read_checkpoint(CUT_OVER_CHECKPOINT).await?.stored == url.name;
-        if has_taken_last_change {
+        let is_fenced_for_us = fences.iter().all(|it| *it == Some(cut_over.fence));
+        if self.cut_over && is_fenced_for_us && has_last_changes(&cluster, seen.as_ref(), &masters).await? {
             return on_thread(move || cut_over.finish_interrupted()).await;
         }
         // Else a restarted service would fill a cluster that serves, and happens to be empty, with old keys.
-        if seen.is_none() && cut_over.was_fenced {
-            let advice = "disable this command's service, and point any remaining clients at the cluster. To move that \
-                          Redis again, run `CONFIG SET min-replicas-to-write 0` there";
+        let is_fenced_for_another = fences.iter().flatten().any(|it| ![cut_over.fence, UNNAMED_FENCE].contains(it));
+        if is_fenced_for_another || seen.is_none() && cut_over.was_fenced {
+            let which = if is_fenced_for_another {
+                "another"
+            } else if is_fenced_for_us {
+                "this"
+            } else {
+                "a"
+            };
             return Err(CliError::Refused {
-                what: format!("{} has been cut over from, and refuses writes", url.name),
-                advice: advice.to_owned(),
+                what: format!("{} has been cut over to {which} cluster, and refuses writes", url.name),
+                advice: format!(
+                    "disable this command's service, and point any remaining clients at the cluster that has taken over. \
+                     To move that Redis again, run `CONFIG SET {FENCE_SETTING} 0` there"
+                ),
             });
         }
         for master in &masters {
@@ -237,11 +257,7 @@ impl FollowFlags {
             let positions = match (&error, &replayer.checkpoint.position) {
                 (FollowError::Replay(LoadError::Ended), _) => return Ok(BackupOutput::Relieved),
                 (FollowError::NeedsFullSync { index, .. }, Position::Redis(known)) if self.resync => {
-                    let keep = |(its, master): (usize, &MasterPosition)| MasterPosition {
-                        stream: master.stream.clone().filter(|_| its != *index),
-                        ..master.clone()
-                    };
-                    known.iter().enumerate().map(keep).collect()
+                    positions_for_resync(&mut source, known, *index)?
                 }
                 (FollowError::SlotsMoved, _) if self.resync => {
                     let positions = from_start(&replayer.beat_during(wait_for_masters(&mut source)).await?);
@@ -268,6 +284,42 @@ async fn on_thread(
     work: impl FnOnce() -> Result<BackupOutput, CliError> + Send + 'static,
 ) -> Result<CliCommandResult, CliError> {
     spawn_blocking(work).await.expect("the cut-over has not panicked").map(CliCommandResult::Backup)
+}
+
+/// Returns the positions without those of the master at `lost_index`, and of all others that need a new copy.
+fn positions_for_resync(
+    source: &mut RedisSource,
+    known: &[MasterPosition],
+    lost_index: usize,
+) -> Result<Vec<MasterPosition>, FollowError> {
+    let mut positions = known.to_vec();
+    positions[lost_index].stream = None;
+    // If the masters are not known now, their links find out one by one.
+    for (master, position) in source.masters().iter().flatten().zip(&mut positions) {
+        if position.stream.is_none() || preflight::needs_new_copy(master, position) {
+            preflight::check_master(&master.url, false)?;
+            position.stream = None;
+        }
+    }
+    Ok(positions)
+}
+
+/// Whether a cut-over to this cluster, which has fenced all masters, has also got their last changes into it.
+async fn has_last_changes(
+    cluster: &TargetCluster,
+    seen: Option<&Checkpoint>,
+    masters: &[Master],
+) -> Result<bool, LoadError> {
+    if !cluster.read_checkpoint(PROMOTION_CHECKPOINT).await?.stored.is_empty() {
+        return Ok(false);
+    }
+    if let Some(seen) = seen {
+        return Ok(seen.is_ending);
+    }
+    // The cluster may have been emptied since, for another move.
+    let is_empty =
+        |it: &Master| SourceServer::new(it.url.clone()).info("keyspace").is_ok_and(|it| it.key_counts().count() == 0);
+    Ok(cluster.count_keys().await?.iter().any(|count| 0 < *count) || masters.iter().all(is_empty))
 }
 
 fn from_start(masters: &[Master]) -> Vec<MasterPosition> {

@@ -2,11 +2,12 @@
 
 use std::io;
 
+use steadfast_backup::checkpoint::MasterPosition;
 use steadfast_cli::command::redis_source::{RedisSourceConnection, RedisUrl, SourceReply};
 use steadfast_client::api::units::{format_ms, format_size};
 
 use super::error::FollowError;
-use super::source::{Info, ask, connect};
+use super::source::{Info, Master, ask, connect};
 use crate::environment::wall_ms;
 
 /// With less than this, a busy source forgets its changes while a replicator restarts.
@@ -60,6 +61,25 @@ pub(super) fn check_master(url: &RedisUrl, warns_of_backlog: bool) -> Result<Vec
     Ok(clock_warning.into_iter().chain(backlog_warning).collect())
 }
 
+/// Whether a master that answers could only go on from `position` with a new copy.
+pub(super) fn needs_new_copy(master: &Master, position: &MasterPosition) -> bool {
+    let info = connect(&master.url).and_then(|mut connection| Info::ask(&mut connection, "default"));
+    position
+        .stream
+        .as_ref()
+        .zip(info.ok())
+        .is_some_and(|(at, info)| info.cannot_continue(&at.replication_id, at.offset))
+}
+
+/// Whether a master that answers shares no history with those that the cluster has followed.
+pub(super) fn is_stranger(master: &Master, followed: &[MasterPosition]) -> bool {
+    let info = connect(&master.url).and_then(|mut connection| Info::ask(&mut connection, "replication"));
+    let is_other = |info: &Info, it: &MasterPosition| {
+        it.stream.as_ref().is_some_and(|at| !info.has_history(&at.replication_id, 0))
+    };
+    info.is_ok_and(|info| followed.iter().all(|it| is_other(&info, it)))
+}
+
 fn clock_warning(url: &RedisUrl, info: &Info) -> Option<String> {
     let (theirs_ms, ours_ms) = (info.number("server_time_usec")? / 1_000, wall_ms());
     let off_ms = Some(theirs_ms.abs_diff(ours_ms)).filter(|ms| SAME_CLOCK_MS_MAX < *ms)?;
@@ -74,8 +94,7 @@ fn clock_warning(url: &RedisUrl, info: &Info) -> Option<String> {
 fn probe_psync(connection: &mut RedisSourceConnection, info: &Info) -> io::Result<()> {
     ask(connection, &["REPLCONF", "capa", "psync2"])?;
     // Since 7.0, Redis objects to an offset that is no number. Before, it would fork, so the command is only queued.
-    let major: Option<u32> = info.get("redis_version").and_then(|it| it.split('.').next()?.parse().ok());
-    if major < Some(7) && ask(connection, &["MULTI"]).is_err() {
+    if info.version() < [7, 0, 0] && ask(connection, &["MULTI"]).is_err() {
         return Ok(());
     }
     if let SourceReply::Error(said) = connection.ask(&[b"PSYNC", b"?", b"none"])?

@@ -67,6 +67,22 @@ impl Info {
             || self.get("master_replid2") == Some(replication_id) && is_before_fork
     }
 
+    /// Whether the server would answer a `PSYNC` from this place with a fork, for a copy that nobody has asked for.
+    pub(super) fn cannot_continue(&self, replication_id: &str, offset: u64) -> bool {
+        let is_starting = self.number("loading") == Some(1) || self.get("master_link_status") == Some("down");
+        let Some(first_kept) = self.number("repl_backlog_first_byte_offset").filter(|_| !is_starting) else {
+            return false;
+        };
+        let has_backlog = self.number("repl_backlog_active") == Some(1) && first_kept <= offset + 1;
+        !has_backlog || !self.has_history(replication_id, offset)
+    }
+
+    /// Returns the release of Redis that the server is, or behaves as.
+    pub(super) fn version(&self) -> [u32; 3] {
+        let mut numbers = self.get("redis_version").unwrap_or_default().split('.');
+        [(); 3].map(|()| numbers.next().and_then(|it| it.parse().ok()).unwrap_or(0))
+    }
+
     /// Returns the number of keys in each database that has some.
     pub(super) fn key_counts(&self) -> impl Iterator<Item = (u64, u64)> {
         self.0.lines().filter_map(|line| {
@@ -76,12 +92,13 @@ impl Info {
     }
 }
 
-/// Connects and logs in. Sentinels and masters may have different passwords, or the Sentinels none.
+/// Connects and logs in. Sentinels and masters may have different passwords, or either of them none.
 pub(super) fn connect(url: &RedisUrl) -> io::Result<RedisSourceConnection> {
     let mut connection = RedisSourceConnection::open(url)?;
     connection.set_timeout(QUESTION_TIMEOUT)?;
     if let Some(said) = connection.log_in(url)?
-        && !url.with_other_password().is_some_and(|other| matches!(connection.log_in(&other), Ok(None)))
+        && !said.contains("without any password configured")
+        && !url.other_logins().iter().any(|other| matches!(connection.log_in(other), Ok(None)))
         && !Info::ask(&mut connection, "server").is_ok_and(|info| info.mode() == Some("sentinel"))
     {
         return Err(refusal("AUTH", &said));

@@ -8,13 +8,20 @@ use steadfast_client::api::units::format_size;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::namespace::NamespaceTable;
+use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
 
 use crate::load::cluster::{LoadError, TargetCluster};
 
 #[derive(Debug, Default)]
-pub(super) struct Budgets(Vec<Budget>);
+pub(super) struct Budgets {
+    budgets: Vec<Budget>,
+    value_limits: Vec<ValueLimit>,
+    /// Why a namespace would refuse a key, if one would.
+    pub(super) refusal: Option<String>,
+}
 
-/// The memory of a node, or the quota of a namespace.
+/// The memory of a node, or a shard's share of a namespace's quota.
 #[derive(Debug)]
 struct Budget {
     name: String,
@@ -31,10 +38,18 @@ struct Budget {
 }
 
 #[derive(Debug)]
-enum BudgetScope {
-    Slots(Vec<(u16, u16)>),
-    /// A prefix of database 0.
-    Prefix(Vec<u8>),
+struct BudgetScope {
+    slots: Vec<(u16, u16)>,
+    /// The prefix of a namespace, which is in database 0. `None`: all keys count.
+    prefix: Option<Vec<u8>>,
+}
+
+/// The most that a key of a namespace may hold.
+#[derive(Debug)]
+struct ValueLimit {
+    namespace: String,
+    prefix: Vec<u8>,
+    bytes_max: u64,
 }
 
 impl Budgets {
@@ -52,23 +67,32 @@ impl Budgets {
             let own = || shards.iter().filter(|shard| shard.replicas.contains(&node));
             let all_keys = |slot| Database::all().map(move |db| RedisCall::bytes_of_prefix(slot, db, b""));
             let used_bytes = sum(own().filter_map(slot_in).flat_map(all_keys).collect()).await?;
-            let scope = BudgetScope::Slots(own().flat_map(|shard| shard.slots.clone()).collect());
+            let scope = BudgetScope { slots: own().flat_map(|shard| shard.slots.clone()).collect(), prefix: None };
             let kept_free = if evicts { bytes_max / FREE_MEMORY_DIVISOR } else { 0 };
             budgets.push(Budget::new(format!("n{node}"), scope, bytes_max - kept_free, used_bytes));
         }
+        let mut value_limits = Vec::new();
         for (name, namespace) in client.namespaces().await?.namespaces {
-            let Some(quota_bytes) = namespace.quota_bytes else { continue };
-            let prefix = namespace.prefix.strip_suffix('*').unwrap_or_default().as_bytes();
-            let its_keys = |slot| RedisCall::bytes_of_prefix(slot, Database::ZERO, prefix);
-            let used_bytes = sum(shards.iter().filter_map(slot_in).map(its_keys).collect()).await?;
             let name = format!("the namespace {}", escape_line(name.as_bytes()));
-            budgets.push(Budget::new(name, BudgetScope::Prefix(prefix.to_vec()), quota_bytes, used_bytes));
+            let prefix = namespace.prefix.strip_suffix('*').unwrap_or_default().as_bytes();
+            if let Some(bytes_max) = namespace.max_value_bytes {
+                value_limits.push(ValueLimit { namespace: name.clone(), prefix: prefix.to_vec(), bytes_max });
+            }
+            let Some(quota_bytes) = namespace.quota_bytes else { continue };
+            let its_keys = |slot| RedisCall::bytes_of_prefix(slot, Database::ZERO, prefix);
+            let used = cluster.read_numbers(&Vec::from_iter(shards.iter().filter_map(slot_in).map(its_keys))).await?;
+            for (shard, used_bytes) in shards.iter().filter(|it| !it.slots.is_empty()).zip(used) {
+                let slot_count = shard.slots.iter().map(|(first, last)| (*first..=*last).len() as u64).sum();
+                let share = NamespaceTable::fraction_of_quota(quota_bytes, slot_count, Slot::COUNT.into());
+                let scope = BudgetScope { slots: shard.slots.clone(), prefix: Some(prefix.to_vec()) };
+                budgets.push(Budget::new(format!("{name} in s{}", shard.id), scope, share, used_bytes));
+            }
         }
-        Ok(Self(budgets))
+        Ok(Self { budgets, value_limits, refusal: None })
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.budgets.is_empty()
     }
 
     pub(super) fn count_deleted(&mut self, key: &Key, bytes: u64) {
@@ -76,10 +100,21 @@ impl Budgets {
     }
 
     pub(super) fn count_stored(&mut self, key: &Key, old_bytes: u64, new_bytes: u64, is_staged: bool) {
+        let value_bytes = new_bytes - KEY_OVERHEAD_BYTES - key.as_bytes().len() as u64;
+        if let Some(limit) =
+            self.value_limits.iter().find(|it| it.bytes_max < value_bytes && has_prefix(key, &it.prefix))
+        {
+            let [size, size_max] = [value_bytes, limit.bytes_max].map(format_size);
+            self.refusal = Some(format!(
+                "the key {} has {size}, and {} takes at most {size_max}",
+                escape_line(key.as_bytes()),
+                limit.namespace
+            ));
+        }
         for budget in self.of(key) {
             budget.grown_bytes += new_bytes.saturating_sub(old_bytes);
             budget.shrunk_bytes += old_bytes.saturating_sub(new_bytes);
-            if is_staged && matches!(budget.scope, BudgetScope::Slots(_)) {
+            if is_staged && budget.scope.prefix.is_none() {
                 budget.staged_bytes = budget.staged_bytes.max(old_bytes.min(new_bytes));
             }
         }
@@ -87,12 +122,13 @@ impl Budgets {
 
     /// Whether the restore may exceed a limit on its way, unless it begins by deleting the keys that shrink or are staged.
     pub(super) fn is_tight(&self) -> bool {
-        self.0.iter().any(|it| it.is_exceeded_by(it.grown_bytes + it.staged_bytes, it.deleted_bytes))
+        self.budgets.iter().any(|it| it.is_exceeded_by(it.grown_bytes + it.staged_bytes, it.deleted_bytes))
     }
 
     /// Returns a line for each limit that the result exceeds.
     pub(super) fn excesses(&self) -> Vec<String> {
-        let exceeded = self.0.iter().filter(|it| it.is_exceeded_by(it.grown_bytes, it.deleted_bytes + it.shrunk_bytes));
+        let exceeded =
+            self.budgets.iter().filter(|it| it.is_exceeded_by(it.grown_bytes, it.deleted_bytes + it.shrunk_bytes));
         let describe = |it: &Budget| {
             let bytes = it.used_bytes + it.grown_bytes - it.deleted_bytes - it.shrunk_bytes;
             format!("{} would hold {}, and has room for {}", it.name, format_size(bytes), format_size(it.bytes_max))
@@ -102,11 +138,15 @@ impl Budgets {
 
     fn of(&mut self, key: &Key) -> impl Iterator<Item = &mut Budget> {
         let slot = Slot::for_key(key).number();
-        self.0.iter_mut().filter(move |budget| match &budget.scope {
-            BudgetScope::Slots(ranges) => ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot)),
-            BudgetScope::Prefix(prefix) => key.db() == Database::ZERO && key.as_bytes().starts_with(prefix),
+        self.budgets.iter_mut().filter(move |Budget { scope, .. }| {
+            let has_slot = scope.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+            has_slot && scope.prefix.as_ref().is_none_or(|prefix| has_prefix(key, prefix))
         })
     }
+}
+
+fn has_prefix(key: &Key, prefix: &[u8]) -> bool {
+    key.db() == Database::ZERO && key.as_bytes().starts_with(prefix)
 }
 
 impl Budget {

@@ -18,8 +18,8 @@ use steadfast_client::api::key::from_key64;
 use steadfast_client::list::Listing;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::{Database, Key, LogTime, Slot};
+use steadfast_state::commands::following::staging::is_staging_key;
 use steadfast_state::entry::call::RedisCall;
-use steadfast_state::keyspace::checkpoints::checkpoint_of_selection;
 use steadfast_state::machine::StoredKeyValue;
 
 use self::budgets::Budgets;
@@ -27,7 +27,7 @@ pub(super) use self::plan::KeySelection;
 use self::plan::PartialRestorePlan;
 use super::input::RepeatableInput;
 use super::lines::{import_bodies, may_be_divided};
-use super::loader::KeyLoader;
+use super::loader::{KeyLoader, staging_key_in};
 use crate::environment::wall_ms;
 use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
 
@@ -78,6 +78,10 @@ impl<'a> PartialRestore<'a> {
         if let Some(cluster) = &cluster {
             budgets = Budgets::read(client, cluster, &check(RestoreNeeds::default()).await?).await?;
             if !budgets.is_empty() {
+                if let Some(staging) = staging_key_in(&cluster.read_checkpoint(selection.checkpoint()).await?) {
+                    budgets
+                        .count_deleted(&staging, cluster.read_numbers(&[RedisCall::bytes_of_key(&staging)]).await?[0]);
+                }
                 // The cluster answers a run of one shard's keys at once.
                 keys.sort_by_cached_key(Slot::for_key);
                 sizes = cluster.read_numbers(&Vec::from_iter(keys.iter().map(RedisCall::bytes_of_key))).await?;
@@ -103,6 +107,12 @@ impl<'a> PartialRestore<'a> {
     pub(super) fn check(&self, allows_eviction: bool) -> Result<Option<String>, CliError> {
         if self.cluster.is_none() {
             return self.check_lines().map(Some);
+        }
+        if let Some(what) = self.plan.budgets.refusal.clone() {
+            return Err(CliError::Refused {
+                what,
+                advice: "raise that limit with `steadfast namespace set`, then repeat the command".to_owned(),
+            });
         }
         let excesses = self.plan.budgets.excesses();
         if !excesses.is_empty() && !allows_eviction {
@@ -176,9 +186,9 @@ impl<'a> PartialRestore<'a> {
     }
 
     async fn send_patches(&self, cluster: &TargetCluster) -> Result<u64, PartialRestoreError> {
-        let KeySelection { db, prefix, if_absent } = self.selection;
-        let number = checkpoint_of_selection(&[&[db.unwrap_or(u8::MAX)], &prefix[..]].concat());
-        let mut loader = KeyLoader::under_checkpoint(cluster, BatchSender::Unfenced, number, *if_absent).await?;
+        let number = self.selection.checkpoint();
+        let mut loader =
+            KeyLoader::under_checkpoint(cluster, BatchSender::Unfenced, number, self.selection.if_absent).await?;
         for key in self.keys_to_delete().chain(self.deleted_for_room()) {
             loader.delete(key).await?;
         }
@@ -242,7 +252,7 @@ async fn list_keys(client: &Client, selection: &KeySelection) -> Result<Vec<Key>
             let page = client.list(&listing, cursor.as_deref()).await?;
             for item in page.items {
                 let name = item.key.map(String::into_bytes).or_else(|| from_key64(item.key64?.as_bytes()));
-                keys.extend(name.and_then(|name| Key::new(db, name.into()).ok()));
+                keys.extend(name.filter(|it| !is_staging_key(it)).and_then(|name| Key::new(db, name.into()).ok()));
             }
             cursor = page.cursor;
             if cursor.is_none() {
@@ -259,6 +269,17 @@ pub(super) fn ask_to_go_on() -> Result<(), CliError> {
     }
     if !prompt_yes_no("Restore this part?", &mut io::stdin().lock()) {
         return Err(CliError::Refused { what: "not confirmed".to_owned(), advice: String::new() });
+    }
+    Ok(())
+}
+
+pub(super) async fn check_takes_writes(client: &Client) -> Result<(), CliError> {
+    // A user who may not see the warnings is refused at the first write.
+    if client.warnings().await.is_ok_and(|warnings| warnings.iter().any(|it| it.code == "following")) {
+        return Err(CliError::Refused {
+            what: "the cluster is a copy that follows another store, and takes no writes".to_owned(),
+            advice: "restore into the cluster that it follows, which `steadfast cluster status` names".to_owned(),
+        });
     }
     Ok(())
 }

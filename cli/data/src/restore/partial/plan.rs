@@ -10,6 +10,7 @@ use steadfast_client::api::units::format_utc;
 use steadfast_codec::types::{Database, Key, LogTime};
 use steadfast_state::commands::following::patch::may_take_several_patches;
 use steadfast_state::keyspace::accounted_bytes;
+use steadfast_state::keyspace::checkpoints::checkpoint_of_selection;
 use steadfast_state::machine::StoredKeyValue;
 
 use super::budgets::Budgets;
@@ -49,6 +50,10 @@ struct NamedCount {
 }
 
 impl KeySelection {
+    pub(super) fn checkpoint(&self) -> u16 {
+        checkpoint_of_selection(&[&[self.db.unwrap_or(u8::MAX)], &self.prefix[..]].concat())
+    }
+
     pub(super) fn has(&self, stored: &StoredKeyValue, now: LogTime) -> bool {
         self.db.is_none_or(|db| db == stored.db().number())
             && stored.key().starts_with(&self.prefix)

@@ -67,11 +67,12 @@ impl RedisUrl {
         Self { name: self.name_of(&at), socket: SourceSocketAddress::Tcp(at), ..self.clone() }
     }
 
-    /// Returns the URL with the password of the environment, if that has one besides the URL's own.
-    pub fn with_other_password(&self) -> Option<Self> {
-        let other =
-            std::env::var(PASSWORD_ENV).ok().filter(|it| self.password.as_ref().is_some_and(|own| own != it))?;
-        Some(Self { password: Some(other), ..self.clone() })
+    /// If the environment has a password besides the URL's own, returns the URL with that, and the URL without its user.
+    pub fn other_logins(&self) -> Vec<Self> {
+        let other = std::env::var(PASSWORD_ENV).ok().filter(|it| self.password.as_ref().is_some_and(|own| own != it));
+        let logins =
+            |other| vec![Self { password: Some(other), ..self.clone() }, Self { user: String::new(), ..self.clone() }];
+        other.map(logins).unwrap_or_default()
     }
 
     /// Returns the server's host, unless it is reached through a file.

@@ -26,7 +26,7 @@ pub mod patch;
 pub mod staging;
 
 /// The operations in the order of their numbers, which logs and change streams hold.
-const OPERATIONS: [&CommandSpec; 12] = [
+const OPERATIONS: [&CommandSpec; 13] = [
     &PATCH,
     &CLEAR_SLOTS,
     &GET_CHECKPOINT,
@@ -39,6 +39,7 @@ const OPERATIONS: [&CommandSpec; 12] = [
     &FORGET_CLIENTS,
     &DIGEST_AS_OF,
     &BYTES,
+    &PATCH_ALL,
 ];
 const FIRST_NUMBER: u16 = 0xfe0;
 const STAGING_KEY_IS_GONE: &str = "a large key was deleted or evicted while it was being built";
@@ -256,6 +257,24 @@ const BYTES: CommandSpec = CommandSpec {
     ..SET_CHECKPOINT
 };
 
+const PATCH_ALL: CommandSpec = CommandSpec {
+    name: "FOLLOW.PATCHALL",
+    synopsis: "key patch [key patch ...]",
+    summary: "Applies patches for the cost of one call. If one fails, those before it stay.",
+    keys: KeySpec::PAIRS,
+    handler: CommandHandler::Write(|args| {
+        args.raise_required_release(ReleaseVersion::V0_5);
+        let mut patches = Vec::with_capacity(args.remaining() / 2);
+        while 0 < args.remaining() {
+            patches.push((args.next_key()?, decode::<KeyPatch>(args.next_bytes()?)?));
+        }
+        args.write(|edit| {
+            patches.into_iter().try_for_each(|(key, patch)| patch.apply(&key, edit)).map(|()| RedisReply::Done)
+        })
+    }),
+    ..PATCH
+};
+
 /// The sort keys from `from` up to but without `to`, except for `spared`.
 #[derive(Clone, Debug, Default)]
 pub struct SortKeyRange {
@@ -383,6 +402,16 @@ impl RedisCall {
 
     fn patch(key: &Key, deadline: Option<LogTime>, change: patch::ContentChange) -> Self {
         Self::of_following(&PATCH, key.db(), vec![name_of(key), KeyPatch { deadline, change }.to_bytes()])
+    }
+
+    /// Appends a copy of this call to `calls`, and joins it with the last if both are patches.
+    pub fn join_to(&self, calls: &mut Vec<Self>) {
+        let joined = number_of(&PATCH_ALL);
+        match calls.last_mut() {
+            _ if self.operation != number_of(&PATCH) => calls.push(self.clone()),
+            Some(last) if (last.operation, last.db) == (joined, self.db) => last.args.extend_from_slice(&self.args),
+            Some(_) | None => calls.push(Self { operation: joined, ..self.clone() }),
+        }
     }
 
     /// `None`: the call is no patch.

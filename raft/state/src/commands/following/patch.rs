@@ -64,8 +64,9 @@ impl KeyPatch {
     }
 
     pub(super) fn apply(self, key: &Key, edit: &mut KeyspaceWriteView<'_>) -> Result<(), Failure> {
-        let content = match self.change {
-            ContentChange::Value(value) => KeyContent::Value(value),
+        edit.set_event_name("RESTORE");
+        match self.change {
+            ContentChange::Value(value) => edit.put_new_string(key, &value, self.deadline),
             ContentChange::Items { form, is_new, edits } => {
                 // The patch before may have removed the last item, and the key with it.
                 let before = match edit.get(key).filter(|_| !is_new) {
@@ -74,10 +75,10 @@ impl KeyPatch {
                     }
                     None => Collection::for_form(form),
                 };
-                KeyContent::Collection(before.and_then(|it| it.edited(&edits)).ok_or(MISMATCH)?)
+                let edited = before.and_then(|it| it.edited(&edits)).ok_or(MISMATCH)?;
+                edit.put_content(key, KeyContent::Collection(edited), self.deadline);
             }
-        };
-        edit.set_event_name("RESTORE").put_content(key, content, self.deadline);
+        }
         Ok(())
     }
 }

@@ -216,7 +216,15 @@ fn to_problem(app: &HttpSharedState, error: &RestoreError) -> Box<Problem> {
         return request_error_to_problem(error, RequestKind::Write, &app.node.status().cluster());
     }
     if let RestoreError::OtherBackup(_) = error {
-        let hint = "repeat the restore of that backup; or run `steadfast restore --abandon`, and empty the cluster with `redis-cli FLUSHALL`";
+        let hint = "repeat the restore of that backup; or run `steadfast restore --abandon`, and empty the cluster with FLUSHALL at its Redis port";
+        return ErrorCode::RestoreRefused.with_hint(error.to_string(), hint);
+    }
+    if let RestoreError::AlreadyRestored = error {
+        let hint = "nothing is left to do: the cluster has the backup's keys with all writes since, and takes writes";
+        return ErrorCode::RestoreRefused.with_hint(error.to_string(), hint);
+    }
+    if let RestoreError::NotEmpty(_) = error {
+        let hint = "restore into an empty cluster; --database or --prefix restores some keys into one that serves";
         return ErrorCode::RestoreRefused.with_hint(error.to_string(), hint);
     }
     ErrorCode::RestoreRefused.with_detail(error.to_string())
