@@ -228,7 +228,8 @@ fn interrupted(error: &ClientError) -> CliError {
         return CliError::Failed {
             what: "another restore has taken this one's place, or it was abandoned".to_owned(),
             state: "this one has written nothing since".to_owned(),
-            advice: "`steadfast cluster status` shows whether the other has ended".to_owned(),
+            // The other may be only a late request of this command, or of an earlier one.
+            advice: "if no other restore runs, repeat the command".to_owned(),
             exit: Exit::Refused,
         };
     }
