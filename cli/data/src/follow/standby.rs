@@ -82,14 +82,14 @@ pub(crate) async fn stream_to_standby(
     let source = build_client(globals)?;
     let standby = build_client(&GlobalCliOptions { endpoints, token_file, ..globals.clone() })?;
     let cluster = source.cluster_id().await?.unwrap_or_default();
-    if standby.cluster_id().await.map_err(|error| name_standby(error.into()))?.as_ref() == Some(&cluster) {
+    if standby.cluster_id().await.map_err(|error| name_standby(&error.into()))?.as_ref() == Some(&cluster) {
         return Err(CliError::usage(
             "--to names the cluster itself",
             "name the standby with --to, and the cluster with --endpoint",
         ));
     }
     let standby = TargetCluster::new(standby);
-    let seen = standby.checkpoint().await.map_err(name_standby)?;
+    let seen = standby.checkpoint().await.map_err(|error| name_standby(&error))?;
     let position = match seen.as_ref().map(|it| (&it.position, &it.source)) {
         None => StandbyPosition { cluster: cluster.clone(), ..StandbyPosition::default() },
         Some((Position::Standby(position), _)) if position.cluster == cluster => position.clone(),
@@ -117,7 +117,7 @@ pub(crate) async fn stream_to_standby(
 }
 
 /// The usual advice names the flags of the first cluster.
-fn name_standby(error: LoadError) -> CliError {
+fn name_standby(error: &LoadError) -> CliError {
     let exit = error.exit();
     let (what, advice) = if exit == Exit::NotAuthorised {
         ("refuses the login", "give its cluster token with --standby-token-file")

@@ -118,23 +118,7 @@ impl FollowFlags {
         let client = build_client(globals)?;
         let cluster = TargetCluster::new(client.clone());
         let seen = cluster.checkpoint().await?;
-        if let Some(Checkpoint { position: Position::Standby(_), source, .. }) = &seen {
-            return Err(CliError::Refused {
-                what: format!("the cluster is a standby of {source}"),
-                advice: "follow into a new cluster".to_owned(),
-            });
-        }
-        if let Some(Checkpoint { position: Position::Redis(followed), source, .. }) = &seen
-            && *source != url.name
-            && !self.from_start
-            && !self.resync
-            && masters.iter().all(|master| preflight::is_stranger(master, followed))
-        {
-            return Err(CliError::Refused {
-                what: format!("the cluster has a copy of {source}, not of {}, and takes no writes", url.name),
-                advice: format!("name {source}; or replace the copy with `steadfast follow {} --from-start`", url.name),
-            });
-        }
+        self.check_same_source(&url, &masters, seen.as_ref())?;
         let fences: Result<Vec<_>, _> = masters.iter().map(|it| SourceServer::new(it.url.clone()).fence()).collect();
         // A replicator that resumes waits for a master that is away.
         let fences = if seen.is_some() && !self.cut_over { Vec::new() } else { fences.map_err(unreachable)? };
@@ -210,6 +194,27 @@ impl FollowFlags {
             Err(error) if error.exit_code() == Exit::Refused => Err(cause),
             done => done.inspect_err(|_| say(&cause.to_text())),
         }
+    }
+
+    fn check_same_source(&self, url: &RedisUrl, masters: &[Master], seen: Option<&Checkpoint>) -> Result<(), CliError> {
+        if let Some(Checkpoint { position: Position::Standby(_), source, .. }) = seen {
+            return Err(CliError::Refused {
+                what: format!("the cluster is a standby of {source}"),
+                advice: "follow into a new cluster".to_owned(),
+            });
+        }
+        if let Some(Checkpoint { position: Position::Redis(followed), source, .. }) = seen
+            && *source != url.name
+            && !self.from_start
+            && !self.resync
+            && masters.iter().all(|master| preflight::is_stranger(master, followed))
+        {
+            return Err(CliError::Refused {
+                what: format!("the cluster has a copy of {source}, not of {}, and takes no writes", url.name),
+                advice: format!("name {source}; or replace the copy with `steadfast follow {} --from-start`", url.name),
+            });
+        }
+        Ok(())
     }
 
     async fn follow(
