@@ -327,10 +327,22 @@ pub(crate) const CAUGHT_BY_TOOL_DRILLS: &[&str] = &[
     "backup-of-half-a-mark",
 ];
 
+/// The mutants that the simulation's seeds of splits and merges find.
+pub(crate) const CAUGHT_BY_CHANGE_SEEDS: &[&str] = &[
+    "merge-keeps-clocks",
+    "split-awaits-lost-shard",
+    "edit-resets-shares",
+    "split-renews-sessions",
+    "poll-outlives-replica",
+];
+
 pub fn mutant_names() -> BTreeSet<&'static str> {
     let hunted = MUTANT_SCENARIOS.iter().map(|cell| cell.mutant);
     let unit_tested = CAUGHT_BY_UNIT_TEST.iter().map(|(name, ..)| *name);
-    hunted.chain(unit_tested).chain(CAUGHT_BY_SIMULATION.iter().chain(CAUGHT_BY_TOOL_DRILLS).copied()).collect()
+    hunted
+        .chain(unit_tested)
+        .chain(CAUGHT_BY_SIMULATION.iter().chain(CAUGHT_BY_TOOL_DRILLS).chain(CAUGHT_BY_CHANGE_SEEDS).copied())
+        .collect()
 }
 
 #[cfg(test)]

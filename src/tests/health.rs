@@ -296,6 +296,15 @@ fn provoked(provoke: fn(&mut HealthFacts)) -> HealthFacts {
 }
 
 #[test]
+fn doctor_expects_more_keys_in_a_shard_with_more_slots() {
+    let facts = provoked(|facts| {
+        facts.status.shards.iter_mut().for_each(|shard| shard.slots = Some((0, 999)));
+        (facts.status.shards[2].slots, facts.status.shards[2].keys) = (Some((0, 2_999)), 15_000);
+    });
+    assert!(facts.examine().findings.is_empty());
+}
+
+#[test]
 fn doctor_finds_each_fault_and_nothing_else() {
     for (code, severity, evidence, provoke) in PROVOCATIONS {
         let findings = provoked(*provoke).examine().findings;

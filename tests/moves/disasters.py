@@ -114,17 +114,22 @@ def runaway_job(bed: Testbed) -> None:
 
 
 def limits_of_a_namespace(bed: Testbed) -> None:
-    """A partial restore changes nothing if one shard's share of a quota is too small, or a value too large."""
+    """A partial restore changes nothing if a quota is too small, or a value too large."""
     ours = bed.cluster(1, 4)
     fill(ours, "app:{one}", 300)
     bed.expect(ours, ["backup", "-f", "backup"])
     ask(redis_port(ours), "FLUSHALL")
     fill(ours, "app:{one}since", 10, 10)
     before = contents(redis_port(ours))
-    for limit, says in (["--quota", "1MiB", "--policy", "allkeys-lru"], "do not fit"), (["--max-value", "500"], "at most"):
+    for limit, says in (["--quota", "256KiB", "--policy", "allkeys-lru"], "do not fit"), (["--max-value", "500"], "at most"):
         bed.expect(ours, ["namespace", "set", "app", "--prefix", "app:", *limit])
         bed.expect(ours, ["restore", "backup", "--prefix", "app:{one}", "--yes"], 9, says)
         assert contents(redis_port(ours)) == before
+    for policy in "allkeys-lru", "noeviction":
+        ask(redis_port(ours), "FLUSHALL")
+        bed.expect(ours, ["namespace", "set", "app", "--prefix", "app:", "--quota", "512KiB", "--policy", policy])
+        bed.expect(ours, ["restore", "backup", "--prefix", "app:{one}", "--yes"])
+        assert len(contents(redis_port(ours))) == 300, "one shard may hold most of a quota"
 
 
 def repeat_beside_half_a_key(bed: Testbed) -> None:

@@ -131,7 +131,7 @@ pub enum NamespaceSubcommand {
         /// Key prefix
         #[arg(long)]
         prefix: String,
-        /// Memory quota, such as 512MiB; split equally between shards
+        /// Memory quota, such as 512MiB, for all shards together
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
         /// Eviction policy [default: no eviction at the quota; the cluster's policy on a full node]

@@ -17,8 +17,8 @@ use super::{JepsenError, check, print_stderr, print_stdout};
 use crate::checker::{CheckerResults, CheckerVerdict};
 use crate::env::JepsenEnvironmentKind;
 use crate::mutants::{
-    CAUGHT_BY_SIMULATION, CAUGHT_BY_TOOL_DRILLS, CAUGHT_BY_UNIT_TEST, MUTANT_ENV_VAR, MUTANT_SCENARIOS,
-    MutantExpectation, MutantScenario, mutant_names,
+    CAUGHT_BY_CHANGE_SEEDS, CAUGHT_BY_SIMULATION, CAUGHT_BY_TOOL_DRILLS, CAUGHT_BY_UNIT_TEST, MUTANT_ENV_VAR,
+    MUTANT_SCENARIOS, MutantExpectation, MutantScenario, mutant_names,
 };
 use crate::nemesis::FaultKind;
 use crate::probe::HarnessSetup;
@@ -219,7 +219,13 @@ impl MutantsCliArgs {
             let said = format!("not hunted: {why}; the test {test} fails for it");
             rows.push(MutantReportRow::not_run(mutant, "-".to_owned(), Some(true), &said));
         }
-        for mutant in CAUGHT_BY_SIMULATION.iter().chain(CAUGHT_BY_TOOL_DRILLS).copied().filter(|name| meant(name)) {
+        for mutant in CAUGHT_BY_SIMULATION
+            .iter()
+            .chain(CAUGHT_BY_TOOL_DRILLS)
+            .chain(CAUGHT_BY_CHANGE_SEEDS)
+            .copied()
+            .filter(|name| meant(name))
+        {
             let said = "not hunted: the simulation catches it";
             rows.push(MutantReportRow::not_run(mutant, "-".to_owned(), Some(true), said));
         }

@@ -138,6 +138,14 @@ features! {
         IncrementalMarks,
         /// Restores send patches, and large keys are staged.
         PatchLoads,
+        /// Shards' shares of a quota follow their use.
+        QuotaLoans,
+        /// A parent drains its direct commits before a split or merge is decided, and its seal may move its clock.
+        SeamlessResharding,
+        /// A check for expired sessions says when it was sent, and for how long scripts have held it up.
+        TimedSessionChecks,
+        /// An idempotency record names its slot.
+        SlottedIdempotencyRecords,
         /// Requests about locks may share an idempotency key.
         SharedLockIdempotencyKeys,
     ],

@@ -34,14 +34,13 @@ pub(crate) mod waiter;
 mod tests;
 
 use std::fmt;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use steadfast_cluster::bootstrap::ClusterBootstrapper;
 use steadfast_cluster::membership::LocalMembershipReconciler;
 use steadfast_cluster::status::StatusMonitor;
-use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ShardId};
+use steadfast_codec::types::{BootNumber, ClusterId, GroupId, NodeId, ShardId};
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::ForwardingMode;
@@ -95,7 +94,7 @@ pub(crate) struct NodeInner {
     pub(crate) idempotency_shares: idempotency_shares::IdempotencyShares,
     pub(crate) probe: Probe,
     /// The number of the term that follows the last transfer of leadership in the shard of the sessions.
-    pub(crate) sessions_transfer_term: AtomicU64,
+    pub(crate) sessions_transfer_term: Mutex<Option<(GroupId, u64)>>,
     /// What answers a peer's inspection, by topic.
     pub(crate) inspection_handlers: [OnceLock<InspectionHandler>; 2],
     /// A permit for each byte that this node may upload at once.

@@ -276,6 +276,7 @@ impl NodeInner {
         self.spawn(|inner| async move { inner.maintain_disk_reserve().await });
         self.spawn(|inner| async move { inner.leaders.run_balancer().await });
         self.spawn(settings::run_namespace_and_evict_loop);
+        self.spawn(|inner| async move { inner.router.run_quota_rounds().await });
         self.spawn(|inner| async move { inner.replicas.run_heartbeat_ticker().await });
         self.spawn(|inner| commit::run_coordinator(Arc::clone(&inner.router)));
         self.spawn(|inner| recovery::run_recovery(Arc::clone(&inner.router)));

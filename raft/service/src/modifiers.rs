@@ -97,6 +97,8 @@ impl Node {
         modifiers.idempotency = self.idempotency(|| fingerprint(request, &modifiers))?;
         if let Some(idempotency) = &modifiers.idempotency {
             self.check_key_unused_here(idempotency)?;
+            modifiers.has_slotted_record =
+                restore_attempt.is_none() && self.cluster_has(Feature::SlottedIdempotencyRecords);
         }
         request.modifiers = modifiers.boxed();
         Ok(())

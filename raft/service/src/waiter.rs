@@ -10,6 +10,7 @@ use steadfast_codec::types::{Key, ShardId, Slot};
 use steadfast_raft::node::api::{InflightLimitKind, Redirect, RequestError, RequestRefusal};
 use steadfast_raft::replica::waits::KeyWaitRegistration;
 use steadfast_raft::routing::request::ShardDestination;
+use steadfast_sys::mutant::Mutant;
 
 use crate::Node;
 
@@ -39,10 +40,13 @@ pub(super) trait KeyWaiter {
 /// Has `waiter` check its key whenever the key may have changed or the waiter's pause ends, until the waiter has an
 /// outcome.
 pub(super) async fn wait_for_key<W: KeyWaiter>(
+    node: &Node,
     mut waiter: W,
     mut registration: Option<KeyWaitRegistration>,
 ) -> Result<W::WaitOutcome, RequestError> {
     loop {
+        // A replica wakes all waiters when it opens or closes.
+        let is_registered = registration.as_ref().is_some_and(|it| node.applies_changes_of(it.key()));
         let woken = async {
             match &registration {
                 Some(registration) => registration.changed().await,
@@ -52,7 +56,7 @@ pub(super) async fn wait_for_key<W: KeyWaiter>(
         let is_woken = tokio::select! {
             biased;
             // A key that changes all the time must not hide a deadline.
-            () = waiter.wait_until_next_check(registration.is_some()) => false,
+            () = waiter.wait_until_next_check(is_registered) => false,
             () = woken => true,
         };
         waiter.renew_registration(&mut registration);
@@ -72,6 +76,12 @@ impl Node {
     /// Like [`Node::register_key_wait`], for many clients at once. The caller limits the number of keys.
     pub(super) fn register_shared_key_wait(&self, key: &Key) -> Result<KeyWaitLocation, RequestError> {
         self.enqueue_key_waiter(key, false)
+    }
+
+    fn applies_changes_of(&self, key: &Key) -> bool {
+        let target = self.inner.router.resolve_target(ShardDestination::OwnerOf(Slot::for_key(key)));
+        target.local_replica.is_some_and(|here| here.halt_reason().is_none())
+            || Mutant::PollOutlivesReplica.is_enabled()
     }
 
     fn enqueue_key_waiter(&self, key: &Key, is_requests: bool) -> Result<KeyWaitLocation, RequestError> {

@@ -64,6 +64,8 @@ pub struct SharedReplicaState {
     pub(super) capacity: NodeMemoryCapacity,
     pub(super) headroom: MemoryHeadroom,
     pub(super) script_runner: ScriptRunner,
+    /// For how long scripts have held up the writes of this replica, in all.
+    pub(super) script_time: Mutex<Duration>,
     /// For `SCAN` in scripts.
     pub(super) cursors: Arc<ShardScanCursors>,
     recency: Mutex<KeyRecencyTable>,
@@ -131,6 +133,7 @@ impl SharedReplicaState {
             capacity,
             headroom: MemoryHeadroom::default(),
             script_runner: ScriptRunner::default(),
+            script_time: Mutex::default(),
             cursors: Arc::default(),
             recency: Mutex::default(),
             idle_times: IdleTimes::default(),

@@ -31,7 +31,7 @@ impl Shard {
             if is_counted {
                 self.inner.counts.record_namespace_lookup(namespaces.settings(), index, is_hit);
             }
-            if is_hit && namespaces.needs_access_stats_now(index) && self.is_leader() {
+            if is_hit && content.state.keyspace().namespace_needs_access_stats(index) && self.is_leader() {
                 self.inner.eviction.record_namespace_hit(index, key);
             }
         };

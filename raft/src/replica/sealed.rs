@@ -22,19 +22,28 @@ const FIRST_CAMPAIGN_INTERVAL: Duration = Duration::from_millis(2);
 /// How long the node's tasks take to drop a replica that is closed.
 const LET_GO_TIME: Duration = Duration::from_millis(50);
 
+/// A replica knows another shard's time only so well, and moving a clock changes exact expiry times.
+const CLOCK_LAG_MS_MIN: u64 = 100;
+
 /// What is still asked of a sealed shard: its last events, and what became of its last writes. Both are final, so any
 /// replica that has applied the seal can answer, even after it is closed.
 #[derive(Clone, Debug)]
 pub struct SealedReplica {
     pub history: Arc<ShardEventHistory>,
-    outcomes: Arc<Mutex<WriteOutcomes>>,
+    /// `None`: no write can be waiting for its outcome any more.
+    outcomes: Option<Arc<Mutex<WriteOutcomes>>>,
     header: ResponseHeader,
 }
 
 impl SealedReplica {
+    pub(crate) fn forget_outcomes(&mut self) {
+        self.outcomes = None;
+    }
+
     /// Looks up a write that can only be in the log after `sent_after`, in the same term.
     pub(crate) fn outcome_of(&self, id: WriteId, sent_after: LogPosition) -> WriteOutcome<ShardResponse<WriteResult>> {
-        self.outcomes.lock().find(id, sent_after).map(|(result, applied, log_time)| {
+        let Some(outcomes) = &self.outcomes else { return WriteOutcome::Forgotten };
+        outcomes.lock().find(id, sent_after).map(|(result, applied, log_time)| {
             let header = ResponseHeader { applied, log_time, ..self.header.clone() };
             ShardResponse::new(header, FreshnessGuarantee::Linearizable, result)
         })
@@ -44,6 +53,14 @@ impl SealedReplica {
 impl Shard {
     pub fn is_sealed(&self) -> bool {
         self.inner.replica.progress().is_sealed
+    }
+
+    /// Returns by how much this shard's time is behind that of `other`. `None`: either is not known yet.
+    pub fn clock_lag_ms(&self, other: &Self) -> Option<u64> {
+        // Nodes announce no time of a sealed shard.
+        let sealed_at = || other.is_sealed().then(|| other.read_applied_state().state.now());
+        let lag_ms = other.time().estimate().or_else(sealed_at)?.0.saturating_sub(self.time().estimate()?.0);
+        Some(if lag_ms < CLOCK_LAG_MS_MIN { 0 } else { lag_ms })
     }
 
     pub(crate) fn as_sealed(&self) -> Option<SealedReplica> {
@@ -63,7 +80,7 @@ impl Shard {
     fn remains(&self) -> SealedReplica {
         SealedReplica {
             history: Arc::clone(&self.inner.replica.history),
-            outcomes: Arc::clone(&self.inner.replica.outcomes),
+            outcomes: Some(Arc::clone(&self.inner.replica.outcomes)),
             header: self.response_header_and_state().0,
         }
     }

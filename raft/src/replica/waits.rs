@@ -76,6 +76,10 @@ impl KeyWaitRegistration {
         Self { waits, key, woken, is_single_request }
     }
 
+    pub fn key(&self) -> &Key {
+        &self.key
+    }
+
     /// Waits until the key may have changed since the last call, or since the waiter registered.
     pub async fn changed(&self) {
         self.woken.notified().await;

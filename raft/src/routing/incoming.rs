@@ -23,6 +23,7 @@ use super::cross_shard::settling::DirectStepRequest;
 use super::forward::layouts::decode_scan_request;
 use super::forward::{self, RequestHeader, request_tag};
 use super::leader::LeaderQuery;
+use super::quotas::requests::{QuotaLoanRequest, QuotaUsageRequest};
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{ServeAttemptError, ShardRequest};
 use super::resend::{OutcomeQuery, TaggedWrite};
@@ -50,6 +51,8 @@ pub(super) enum ForwardedRequest {
     Participant(ParticipantRequest),
     Cut(BackupCutRequest),
     DirectStep(DirectStepRequest),
+    QuotaUsage(QuotaUsageRequest),
+    QuotaLoan(QuotaLoanRequest),
 }
 
 impl ForwardedRequest {
@@ -83,6 +86,8 @@ impl ForwardedRequest {
             request_tag::LEADER => Self::Leader(input.read()?),
             request_tag::PARTICIPANT => Self::Participant(input.read()?),
             request_tag::DIRECT_STEP => Self::DirectStep(input.read()?),
+            request_tag::QUOTA_USAGE => Self::QuotaUsage(input.read()?),
+            request_tag::QUOTA_LOAN => Self::QuotaLoan(input.read()?),
             request_tag::CUT => Self::Cut(input.read()?),
             request_tag::REQUEST_MAP_VERSION => Self::MapVersion,
             tag @ (request_tag::REQUEST_SCAN | request_tag::REQUEST_STALE_SCAN) => {
@@ -104,10 +109,11 @@ impl ForwardedRequest {
             | Self::Tagged(TaggedWrite { shard, .. })
             | Self::Outcome(OutcomeQuery { shard, .. })
             | Self::Leader(LeaderQuery(shard))
+            | Self::QuotaUsage(QuotaUsageRequest { shard, .. })
             | Self::Participant(ParticipantRequest { shard, .. })
             | Self::DirectStep(DirectStepRequest { shard, .. })
             | Self::Scan(ShardKeyScanRequest { shard, .. }) => Some(*shard),
-            Self::MapVersion | Self::Cut(_) => Some(ShardId::META),
+            Self::MapVersion | Self::Cut(_) | Self::QuotaLoan(_) => Some(ShardId::META),
         }
     }
 }
@@ -148,6 +154,8 @@ impl RequestRouter {
                 ForwardedRequest::Change(_)
                 | ForwardedRequest::MapVersion
                 | ForwardedRequest::Cut(_)
+                | ForwardedRequest::QuotaUsage(_)
+                | ForwardedRequest::QuotaLoan(_)
                 | ForwardedRequest::Outcome(_)
                 | ForwardedRequest::Leader(_)
                 | ForwardedRequest::Participant(_) => 0,
@@ -175,6 +183,8 @@ impl RequestRouter {
             ForwardedRequest::Participant(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
             ForwardedRequest::DirectStep(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, terms).await,
+            ForwardedRequest::QuotaUsage(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
+            ForwardedRequest::QuotaLoan(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
             ForwardedRequest::Cut(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
         }
     }

@@ -33,6 +33,7 @@ pub mod final_outcome;
 pub mod forward;
 mod incoming;
 mod leader;
+pub mod quotas;
 pub mod read;
 pub mod request;
 pub mod resend;
@@ -53,6 +54,7 @@ pub struct RequestRouter {
     pending_writes: PendingWrites,
     pub coordinator: CoordinatorQueue,
     direct: DirectCommitter,
+    quota_turn: tokio::sync::Mutex<quotas::QuotaTurn>,
     large_requests: RequestJoiner,
     /// A permit for each response to a peer that exceeds a frame.
     large_responses: Arc<Semaphore>,
@@ -63,7 +65,7 @@ impl RequestRouter {
         let large_responses = Arc::new(Semaphore::new(limits::LARGE_RESPONSES_MAX));
         let pending_writes = PendingWrites::new(ctx.directory.current_boot());
         let large_requests = RequestJoiner::new(ctx.config.settings.request_limits);
-        let (remote_leaders, coordinator, direct) = Default::default();
+        let (remote_leaders, coordinator, direct, quota_turn) = Default::default();
         Self {
             ctx,
             replicas,
@@ -72,6 +74,7 @@ impl RequestRouter {
             pending_writes,
             coordinator,
             direct,
+            quota_turn,
             large_requests,
             large_responses,
         }

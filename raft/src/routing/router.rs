@@ -185,6 +185,13 @@ impl RequestRouter {
         attempt: Attempt<'_>,
     ) -> AttemptResult<R::Response> {
         let Attempt { target, route, deadline, .. } = attempt;
+        if request.allows_any_replica()
+            && let Some(relative) = self.relative_with_slot(target, request.destination())
+            && let deadline = deadline.min(Instant::now() + RETRY_BACKOFF_MAX)
+            && let Ok(response) = Box::pin(request.serve(self, &relative, deadline)).await
+        {
+            return Ok(response);
+        }
         let destination = match (&target.local_replica, route) {
             (None, _) if self.is_about_to_open(attempt) => None,
             (Some(shard), _) if request.allows_any_replica() => return request.serve(self, shard, deadline).await,
@@ -202,6 +209,16 @@ impl RequestRouter {
         };
         let (group, node) = destination.ok_or(ServeAttemptError::Retry(None))?;
         self.forward_to_node(group, node, request, attempt).await
+    }
+
+    /// Returns the parent or child that has a request's slot on this node, while the map here is ahead of the seal or
+    /// behind it. Without a majority, that may last.
+    fn relative_with_slot(&self, target: &RequestRoute, destination: ShardDestination) -> Option<Shard> {
+        let ShardDestination::OwnerOf(slot) = destination else { return None };
+        let shard = target.shard.filter(|_| target.local_replica.as_ref().is_none_or(Shard::is_sealed))?;
+        let reshard = target.table.cluster_map().unfinished_reshard_of(shard)?;
+        let owners = reshard.parents.iter().chain(&reshard.children).filter(|record| record.owns(slot));
+        owners.filter_map(|record| self.replicas.get_by_group(record.group)).find(|replica| !replica.is_sealed())
     }
 
     /// Whether the shard is the child of a split or merge, whose replica here is worth waiting for: the other nodes are

@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::SlotMapEpoch;
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::meta::{MetaCommand, Seal};
+use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -24,11 +24,16 @@ impl RequestRouter {
         })
     }
 
+    /// Finishes the direct commits that a shard has decided, which this node leads.
+    pub fn close_all_decisions<'a>(&'a self, shard: &'a Shard) -> BoxFuture<'a, ()> {
+        Box::pin(self.close_decisions(shard, |_| true))
+    }
+
     /// Logs the seal of a shard that this node leads. Returns whether the entry was applied.
-    pub fn seal<'a>(&'a self, shard: &'a Shard, seal: Seal, deadline: Instant) -> BoxFuture<'a, bool> {
+    pub fn seal<'a>(&'a self, shard: &'a Shard, seal: MetaCommand, deadline: Instant) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            self.close_decisions(shard, |_| true).await;
-            let sealed = self.propose(shard, LogCommand::Meta(MetaCommand::Seal(seal)), None, deadline).await;
+            self.close_all_decisions(shard).await;
+            let sealed = self.propose(shard, LogCommand::Meta(seal), None, deadline).await;
             // Each follower begins the children once it knows of the commit.
             shard.announce_commit_to_all();
             sealed.is_ok() && shard.is_sealed()

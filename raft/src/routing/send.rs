@@ -9,6 +9,7 @@ use steadfast_state::entry::session::SessionQuery;
 use tokio::time::Instant;
 
 use super::RequestRouter;
+use super::quotas::requests::QuotaLoanRequest;
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::ShardCodec;
 use super::resend::OutcomeQuery;
@@ -45,6 +46,7 @@ macro_rules! routable {
 routable! {
     ClusterMapVersionRequest,
     OutcomeQuery,
+    QuotaLoanRequest,
     ReadRequest<Key>,
     ReadRequest<SessionQuery>,
     ReadRequest<Vec<RedisCall>>,

@@ -239,6 +239,9 @@ impl RequestRouter {
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let started = Instant::now();
         let is_share = request.modifiers().direct.is_some();
+        if is_share && self.ctx.routing_table().is_draining(shard.group().shard) {
+            return Err(overloaded_error(InflightLimitKind::Commits));
+        }
         let AppliedProposal { reply: LogCommandReply { result, applied, log_time }, term, proposed_at } =
             self.propose(shard, LogCommand::Write(request), tag, deadline).await?;
         let body = match result {
@@ -285,7 +288,7 @@ impl RequestRouter {
         let unblocks_keys = matches!(
             command,
             LogCommand::TwoPhase(TwoPhaseStep::Finish { .. } | TwoPhaseStep::Direct(_))
-                | LogCommand::Meta(MetaCommand::Seal(_))
+                | LogCommand::Meta(MetaCommand::Seal(_) | MetaCommand::AlignedSeal { .. })
         );
         let room = self.reserve_log(codec::command_encoded_len(&command), unblocks_keys)?;
         shard.write(command, tag, room, deadline).await.map_err(|error| match error {

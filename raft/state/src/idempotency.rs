@@ -6,8 +6,10 @@
 //!   2 | deadline | id
 //! ```
 
+use std::ops::RangeInclusive;
+
 use bytes::{Bytes, BytesMut};
-use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
+use steadfast_codec::types::{LogTime, ReleaseVersion, Revision, Slot};
 use steadfast_codec::{CustomFieldCodec, Decode, DecodeError, Encode, Feature, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -30,25 +32,39 @@ const ITEM_OVERHEAD_BYTES: u64 = 12;
 pub struct IdempotencyTable {
     items: ItemSequence,
     /// The bytes of the records that a split or merge has brought, and their last deadline. Until then they count
-    /// against no limit: records name no slot, so both children of a split get them all.
+    /// against no limit: one child of a split may get them all, and has a smaller limit than its parent.
     pub(crate) inherited: (u64, LogTime),
 }
 
 impl IdempotencyTable {
-    /// Returns the records of all `parents`. Of two with one id, the later request's stays.
-    pub(crate) fn inherited_from<'a>(parents: impl Iterator<Item = &'a Self>) -> Self {
+    /// Returns the records of `parents` that belong with `slots`. Of two with one id, the later request's stays.
+    pub(crate) fn inherited_from<'a>(parents: impl Iterator<Item = &'a Self>, slots: &RangeInclusive<Slot>) -> Self {
         let mut parents: Vec<_> = parents.collect();
         parents.sort_by_key(|it| it.bytes());
-        let mut table = parents.pop().cloned().unwrap_or_default();
-        for item in parents.into_iter().flat_map(Self::encoded_records) {
-            let (_, record): (u8, IdempotencyRecord) = decode(item.bytes());
-            if table.get(record.id).is_none_or(|it| (it.sequence, it.deadline) < (record.sequence, record.deadline)) {
-                table.put(&record);
+        let largest = parents.pop().cloned().unwrap_or_default();
+        let mut table = largest.clone();
+        for foreign in largest.records().filter(|it| it.slot.is_some_and(|slot| !slots.contains(&slot))) {
+            table.remove((RECORD, foreign.id));
+            table.remove((DEADLINE, foreign.deadline, foreign.id));
+        }
+        for record in parents.into_iter().flat_map(Self::records) {
+            match table.get(record.id) {
+                Some(later) if (record.sequence, record.deadline) <= (later.sequence, later.deadline) => {
+                    table.put(&IdempotencyRecord { slot: record.slot, ..later });
+                }
+                Some(_) | None => table.put(&record),
             }
         }
         let last = table.items.iter_rev().next().map(|(_, item)| decode::<(u8, LogTime, u128)>(item.bytes()).1);
         table.inherited = (table.bytes(), last.unwrap_or_default());
         table
+    }
+
+    pub(crate) fn shift_deadlines(&mut self, shift: impl Fn(LogTime) -> LogTime) {
+        for record in self.clone().records() {
+            self.put(&IdempotencyRecord { deadline: shift(record.deadline), ..record });
+        }
+        self.inherited.1 = shift(self.inherited.1);
     }
 
     /// Returns the bytes that count against the limit on a shard's records at `now`.
@@ -111,10 +127,13 @@ impl IdempotencyTable {
     }
 
     pub(crate) fn put(&mut self, record: &IdempotencyRecord) {
+        let mut record = record.clone();
         if let Some(replaced) = self.get(record.id) {
+            // The new record also refuses late repeats of the replaced one's request.
+            record.slot = record.slot.filter(|slot| replaced.slot == Some(*slot));
             self.remove((DEADLINE, replaced.deadline, replaced.id));
         }
-        self.items.upsert_sorted(&(RECORD, record).to_bytes(), (RECORD, record.id).encoded_len());
+        self.items.upsert_sorted(&(RECORD, &record).to_bytes(), (RECORD, record.id).encoded_len());
         self.items.insert_sorted(&(DEADLINE, record.deadline, record.id).to_bytes());
     }
 
@@ -144,8 +163,17 @@ impl IdempotencyTable {
         self.items.range(0..self.items.len() / 2)
     }
 
+    /// Returns none of them to a release that knows no slots in records. It reads only a backup, and restores none.
+    pub(crate) fn encoded_records_for(&self, reader: ReleaseVersion) -> SequenceIter<'_> {
+        if reader < ReleaseVersion::V0_5 { self.items.range(0..0) } else { self.encoded_records() }
+    }
+
     pub(crate) fn load(&mut self, item: &[u8]) -> Result<(), DecodeError> {
         <(u8, IdempotencyRecord)>::from_bytes(item).map(|(_, record)| self.put(&record))
+    }
+
+    fn records(&self) -> impl Iterator<Item = IdempotencyRecord> {
+        self.encoded_records().map(|item| decode::<(u8, _)>(item.bytes()).1)
     }
 
     fn get(&self, id: u128) -> Option<IdempotencyRecord> {
@@ -175,7 +203,10 @@ impl IdempotencyRecord {
     ) -> Option<Self> {
         (has_written || is_final(request, result)).then(|| {
             let deadline = LogTime(log_time.0.saturating_add(ttl.0));
-            Self { id, deadline, sequence, fingerprint, revision, log_time, result: encode_for_replay(result) }
+            let is_slotted = request.modifiers().has_slotted_record
+                || request.as_session_command().is_some_and(|it| Some(ReleaseVersion::V0_5) <= it.release);
+            let slot = is_slotted.then(|| Slot::for_key_bytes(request.record_key()));
+            Self { id, deadline, sequence, fingerprint, revision, log_time, result: encode_for_replay(result), slot }
         })
     }
 
@@ -216,9 +247,10 @@ pub(crate) fn rejoin_after_replay(command: &SessionCommand, recorded: &LogComman
 }
 
 fn is_final(request: &WriteRequest, result: &WriteResult) -> bool {
-    use FailureKind::{Locked, OtherShards, ReplyTooLarge, Slow};
+    use FailureKind::{Locked, OtherShards, OutOfMemory, ReplyTooLarge, Slow};
     match result {
-        // The node sends these again.
+        // The node sends these again, the first after it has borrowed quota.
+        WriteResult::Undone(why) if why.kind() == OutOfMemory => request.release() < Some(ReleaseVersion::V0_5),
         WriteResult::Undone(why) => !matches!(why.kind(), ReplyTooLarge | Slow | OtherShards | Locked),
         // A late repeat could find the lock in another state, and change it.
         WriteResult::Aborted {

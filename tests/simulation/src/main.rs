@@ -14,6 +14,7 @@
 #![expect(clippy::print_stderr, reason = "the runs are reported to whoever has started them")]
 
 mod audit;
+mod changes;
 mod clients;
 mod cluster;
 mod coverage;
@@ -26,6 +27,7 @@ mod names;
 mod registers;
 mod run;
 mod script;
+mod seeds;
 mod shrink;
 mod tools;
 mod value;

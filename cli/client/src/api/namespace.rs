@@ -15,7 +15,7 @@ const SIZE: &str = "^[0-9]+(B|KiB|MiB|GiB|TiB)?$";
 pub struct NamespaceRequest {
     /// The key prefix. It may end with `*`; `*` alone matches all keys.
     pub prefix: String,
-    /// The memory quota, such as `512MiB`, split equally between shards.
+    /// The memory quota, such as `512MiB`, for all shards together.
     #[schemars(regex(pattern = SIZE))]
     pub quota: Option<String>,
     /// The eviction policy, such as `lru` or `noeviction`. If absent, writes are refused at the

@@ -12,9 +12,9 @@ use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
-use steadfast_client::ClientError;
 use steadfast_client::api::backup::{CheckRestoreRequest, RestoreTarget};
 use steadfast_client::api::problem::code;
+use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::LogTime;
 use steadfast_service::admin::restore::ClusterSettings;
 
@@ -26,7 +26,7 @@ use self::transfer::Transfer;
 use super::description::describe;
 use super::namespaces::namespace_warnings;
 use crate::environment::{build_client, say, wall_ms};
-use crate::load::cluster::LoadError;
+use crate::load::cluster::{LoadError, TargetCluster};
 
 mod archived;
 pub(crate) mod compose;
@@ -191,7 +191,7 @@ impl RestoreFlags {
         let (fits_cluster, nodes, notes) = match ask().await {
             Ok((true, target)) => (target.routing.cluster, Vec::new(), vec![shards::NOTE.to_owned()]),
             Ok((false, target)) => {
-                let mut notes = self.check_room(&analysed, &target)?;
+                let mut notes = self.check_room(&build_client(globals)?, &analysed, &target).await?;
                 let nodes = analysed.footprint.shares(&target);
                 notes.extend(target.obstacle.map(|why| format!("a restore would be refused now, since {why}")));
                 (target.routing.cluster, nodes, notes)
@@ -213,7 +213,7 @@ impl RestoreFlags {
             say(&format!("{}; {}", shards::NOTE, shards::ADVICE));
             target = shards::split_and_spread(&client, &analysed, target).await?;
         }
-        let notes = self.check_room(&analysed, &target)?;
+        let notes = self.check_room(&client, &analysed, &target).await?;
         let client = client.bypassing_balancers(&target.routing).await;
         let mut transfer = Transfer::start(&client, &analysed.checked).await?;
         notes.iter().for_each(|note| say(&format!("warning: {note}")));
@@ -231,8 +231,15 @@ impl RestoreFlags {
         Ok(BackupOutput::Restored { left_out: backup.keys.saturating_sub(stored), stored, backup, nodes, notes })
     }
 
-    fn check_room(&self, analysed: &AnalysedBackup, target: &RestoreTarget) -> Result<Vec<String>, CliError> {
-        analysed.footprint.check_room(&analysed.checked, target, self.allow_eviction)
+    async fn check_room(
+        &self,
+        client: &Client,
+        analysed: &AnalysedBackup,
+        target: &RestoreTarget,
+    ) -> Result<Vec<String>, CliError> {
+        // Both came with the same release. If the cluster does not say, the stricter rule applies.
+        let shares_follow_use = TargetCluster::new(client.clone()).has_patch_loads().await.unwrap_or(false);
+        analysed.footprint.check_room(&analysed.checked, target, self.allow_eviction, !shares_follow_use)
     }
 }
 

@@ -77,10 +77,13 @@ impl Footprint {
         backup: &CheckedBackup,
         target: &RestoreTarget,
         allows_eviction: bool,
+        has_equal_shares: bool,
     ) -> Result<Vec<String>, CliError> {
         let mut found = RoomFindings::default();
         self.check_nodes(backup, target, &mut found);
-        self.check_namespaces(backup, target, allows_eviction, &mut found);
+        if has_equal_shares {
+            self.check_namespaces(backup, target, allows_eviction, &mut found);
+        }
         if found.refusals.is_empty() {
             return Ok(found.notes);
         }
@@ -112,8 +115,8 @@ impl Footprint {
         }
     }
 
-    /// Checks the namespaces' quotas. Each shard has an equal share of a quota, so a cluster with another number of
-    /// shards may not hold what the backup's shards did.
+    /// Checks the namespaces' quotas. Before 0.5, each shard has an equal share of a quota, so a cluster with
+    /// another number of shards may not hold what the backup's shards did.
     fn check_namespaces(
         &self,
         backup: &CheckedBackup,

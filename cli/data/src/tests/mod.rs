@@ -93,7 +93,7 @@ impl Transport for ToNode {
 async fn restore(connection: &HttpTestConnection, node: Option<&Node>, file: &[u8]) {
     let analysed = analyse(&mut &file[..], LogTime(0)).unwrap();
     let target = serde_json::from_slice(&post(connection, "/v1/restore/check", analysed.request).await).unwrap();
-    assert_eq!(analysed.footprint.check_room(&analysed.checked, &target, false).unwrap(), [""; 0]);
+    assert_eq!(analysed.footprint.check_room(&analysed.checked, &target, false, true).unwrap(), [""; 0]);
     let started = post(connection, "/v1/restore/start", start_request(&analysed.checked, NonZeroU64::MIN)).await;
     let StartedRestore { attempt } = serde_json::from_slice(&started).unwrap();
     let (mut reader, mut input) = (BackupReader::new(true), file);
@@ -273,7 +273,7 @@ fn what_does_not_fit_or_will_be_evicted_is_said_beforehand() {
             (None, target(2, 2 << 20), true, Ok("will evict about 512KiB")),
         ] {
             analysed.checked.summary.memory_limits = limit_before;
-            let found = analysed.footprint.check_room(&analysed.checked, &target, allows_eviction);
+            let found = analysed.footprint.check_room(&analysed.checked, &target, allows_eviction, true);
             let found = found.map(|notes| notes.concat()).map_err(|error| error.to_string());
             let is_right = match (&found, expected) {
                 (Ok(found), Ok(words)) | (Err(found), Err(words)) => {

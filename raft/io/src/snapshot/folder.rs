@@ -53,6 +53,10 @@ impl SnapshotDirectory {
                     self.disk.remove_dir_all(&path)?;
                 }
             }
+            // Release 0.4 has left these, and so may a crash.
+            if self.disk.list(&group)?.is_empty() {
+                self.disk.remove_dir_all(&group)?;
+            }
         }
         Ok(())
     }
@@ -125,6 +129,11 @@ impl SnapshotDirectory {
         }
         none_if_not_found(self.disk.remove_dir_all(&with_extension(&path, "tmp")))?;
         Ok(())
+    }
+
+    pub(super) fn remove_group(&self, group: GroupId) -> io::Result<()> {
+        self.list(group)?.into_iter().try_for_each(|position| self.remove(group, position))?;
+        none_if_not_found(self.disk.remove_dir_all(&self.group_dir(group))).map(drop)
     }
 
     fn group_dirs(&self) -> io::Result<Vec<PathBuf>> {

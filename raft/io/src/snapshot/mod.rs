@@ -56,6 +56,8 @@ pub trait SnapshotStore: fmt::Debug + Send + Sync + 'static {
     fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError>;
     /// Removes a snapshot, published or not. A missing one is no error.
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()>;
+    /// Removes all that a group has, which nobody may be writing.
+    fn remove_group(&self, group: GroupId) -> io::Result<()>;
     /// Returns how many bytes of disk it takes to read the largest published snapshot, if reading takes any.
     fn scratch_space_needed_to_read(&self) -> io::Result<Option<u64>> {
         Ok(None)

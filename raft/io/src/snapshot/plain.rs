@@ -66,6 +66,10 @@ impl SnapshotStore for PlainSnapshotStore {
         Ok(Box::new(PlainSnapshotReader { directory: self.directory.clone(), path, manifest }))
     }
 
+    fn remove_group(&self, group: GroupId) -> io::Result<()> {
+        self.directory.remove_group(group)
+    }
+
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
         self.directory.remove(group, position)
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use rand::RngExt as _;
+use rand::seq::IndexedRandom;
 use steadfast_codec::types::{Database, ShardId};
 use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
@@ -16,6 +17,7 @@ use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
 use steadfast_state::commands::key::rename::SWAPDB;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 use steadfast_sys::runtime;
@@ -234,11 +236,13 @@ impl<'a> KeysHandle<'a> {
 
     async fn draw_key(self, db: Database, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
         let mut shards = self.all_or_locally_led_shards().await.map_err(RequestError::NotApplied)?;
-        while !shards.is_empty() {
-            let number = runtime::task_rng().random::<u64>();
-            let at = usize::try_from(number % shards.len() as u64).expect("a few shards");
-            let args = vec![number.cast_signed().to_string().into()];
-            let shard = shards.swap_remove(at);
+        let table = self.inner.ctx.routing_table();
+        // Splits leave shards of unequal sizes.
+        let weight = |shard: &ShardId| table.shard_record(*shard).map_or(1, ShardRecord::slot_count);
+        let draw = |shards: &[ShardId]| shards.choose_weighted(&mut runtime::task_rng(), weight).ok().copied();
+        while let Some(shard) = draw(&shards) {
+            shards.retain(|other| *other != shard);
+            let args = vec![runtime::task_rng().random::<i64>().to_string().into()];
             let calls = vec![RedisCall::of(&RANDOMKEY, db, args)];
             if let Some(RedisReply::Bytes(key)) = self.run_at(Destination::Shard(shard), calls, deadline).await?.pop() {
                 return Ok(Some(key));

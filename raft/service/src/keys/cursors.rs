@@ -35,14 +35,24 @@ pub(crate) const CURSOR_LOOKUP: PeerCall<u64, ResumeKey> = PeerCall::new(PeerReq
     .request_version(1)
     .timeout(Duration::from_secs(1));
 
-/// For how many lists of shards, today's and earlier ones, the keys are hashed in search of a cursor's.
-const SEARCHED_NUMBERINGS_MAX: usize = 2;
-
 /// The key that a `SCAN` cursor stands for, if the node that was asked has the cursor in its cache.
 #[derive(Debug)]
 pub(crate) struct ResumeKey(pub(crate) Option<Bytes>);
 
 layout!(struct ResumeKey { 0: OptionalValueCodec(KeyNameCodec) });
+
+/// Where a cursor would be if its scan had begun with these shards.
+struct CursorReading {
+    numbering: ScanCursorCodec,
+    shards: Vec<ShardId>,
+    index: usize,
+}
+
+impl CursorReading {
+    fn cursor_for(&self, key: &[u8]) -> u64 {
+        self.numbering.cursor_for(self.shards[self.index], key)
+    }
+}
 
 /// Why `SCAN` cannot go on from a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -111,23 +121,49 @@ impl<'a> KeysHandle<'a> {
         if key.is_none() {
             key = self.fetch_cursor_from_peers(cursor).await;
         }
-        let attempts = if key.is_some() { usize::MAX } else { SEARCHED_NUMBERINGS_MAX };
-        for (numbering, shards) in self.numberings(&walk.shards).take(attempts) {
-            let Some(shard) = numbering.shard_of_cursor(cursor) else { continue };
-            let Some(index) = shards.iter().position(|it| *it == shard) else { continue };
-            let is_meant = |key: &Bytes| numbering.cursor_for(shard, key) == cursor;
-            let (mut search, mut found) = (walk.clone(), key.clone());
+        let reading = |(numbering, shards): (ScanCursorCodec, Vec<ShardId>)| {
+            let shard = numbering.shard_of_cursor(cursor)?;
+            let index = shards.iter().position(|it| *it == shard)?;
+            Some(CursorReading { numbering, shards, index })
+        };
+        let readings: Vec<_> = self.numberings(&walk.shards).filter_map(reading).collect();
+        if key.is_none() {
+            key = self.search_key_of_cursor(walk.clone(), cursor, &readings).await?;
+        }
+        let Some(key) = key else { return Ok(None) };
+        let Some(reading) = readings.into_iter().find(|it| it.cursor_for(&key) == cursor) else { return Ok(None) };
+        walk.shards = reading.shards;
+        walk.seek(reading.index, key);
+        Ok(Some(reading.numbering))
+    }
+
+    /// Finds the key that a cursor stands for by any of `readings`. No key is read twice.
+    async fn search_key_of_cursor(
+        self,
+        mut search: KeyWalk,
+        cursor: u64,
+        readings: &[CursorReading],
+    ) -> Result<Option<Bytes>, RequestError> {
+        let table = self.inner.ctx.routing_table();
+        let slots = |shard| table.cluster_map().present_or_past_shard(shard).map(|record| &record.slots[0]);
+        let overlaps = |reading: &CursorReading, shard: ShardId| {
+            let both = slots(reading.shards[reading.index]).zip(slots(shard));
+            both.is_some_and(|(one, other)| one.start() <= other.end() && other.start() <= one.end())
+        };
+        let mut shards = table.data_shards();
+        // Most cursors are recent.
+        shards.sort_by_cached_key(|shard| readings.iter().position(|it| overlaps(it, *shard)));
+        for shard in shards {
+            let readings: Vec<_> = readings.iter().filter(|it| overlaps(it, shard)).collect();
             search.shards = vec![shard];
-            while found.is_none() && search.position().is_some() {
-                let page = search.next_keys(limits::PAGE_KEYS_MAX).await?;
-                found = page.into_iter().map(|listed| listed.key).find(is_meant);
+            search.seek(0, Bytes::new());
+            while !readings.is_empty() && search.position().is_some() {
+                let mut keys = search.next_keys(limits::PAGE_KEYS_MAX).await?.into_iter().map(|listed| listed.key);
+                if let Some(found) = keys.find(|key| readings.iter().any(|it| it.cursor_for(key) == cursor)) {
+                    return Ok(Some(found));
+                }
                 // A page from a replica here is read without a pause.
                 tokio::task::yield_now().await;
-            }
-            if let Some(found) = found.filter(is_meant) {
-                walk.shards = shards;
-                walk.seek(index, found);
-                return Ok(Some(numbering));
             }
         }
         Ok(None)

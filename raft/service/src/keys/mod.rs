@@ -40,6 +40,7 @@ pub mod cursors;
 pub(super) mod flush;
 pub mod large_replies;
 mod marks;
+mod quota_loans;
 mod scan;
 pub(super) mod script_reads;
 pub mod sequences;
@@ -131,7 +132,11 @@ impl<'a> KeysHandle<'a> {
             self.fill_batch_options(request, script_rights.flatten());
             let (mut response, spans_shards) = retry_misplaced!(
                 self.node,
-                self.send_until_final(request, large_reply, deadline).await,
+                if self.may_borrow_quota(request) {
+                    Box::pin(self.send_borrowing_quota(request, large_reply, deadline)).await
+                } else {
+                    self.send_until_final(request, large_reply, deadline).await
+                },
                 after = RequestError::NotApplied(_)
             )?;
             if request.has_scripts() {

@@ -112,9 +112,12 @@ impl<'a> SessionsHandle<'a> {
             }
             let claim = ClaimId { lock, session, token };
             if !wait.wait_max.is_zero() {
-                state =
-                    wait_for_key(LockGrantWaiter { node: self.node, claim: &claim, timer: &mut timer }, registration)
-                        .await?;
+                state = wait_for_key(
+                    self.node,
+                    LockGrantWaiter { node: self.node, claim: &claim, timer: &mut timer },
+                    registration,
+                )
+                .await?;
             }
             if !keeps_place && timer.client_left().now_or_never().is_some() {
                 return Ok(ClaimState::Waiting { token });
@@ -178,7 +181,7 @@ impl<'a> SessionsHandle<'a> {
             let mut waiter = LockHolderWaiter { node: self.node, lock, known, timer };
             match waiter.check(false).await? {
                 Some(info) => Ok(info),
-                None => wait_for_key(waiter, registration?).await,
+                None => wait_for_key(self.node, waiter, registration?).await,
             }
         })
     }

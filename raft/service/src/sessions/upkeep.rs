@@ -1,7 +1,6 @@
 //! What the leader of the sessions' shard does by itself: it ends the sessions that have expired or lost their user,
 //! and frees the room of ephemeral keys that are gone.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -10,7 +9,9 @@ use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_raft::replica::Shard;
 use steadfast_raft::routing::request::ShardDestination;
-use steadfast_state::entry::session::{SessionId, SessionOperation};
+use steadfast_raft::routing::write::ShardWriteRequest;
+use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::session::{ExpiryCheck, SessionId, SessionOperation};
 use steadfast_state::sessions::SessionTable;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, sleep};
@@ -37,7 +38,7 @@ impl NodeInner {
     pub(crate) fn note_transfer(&self, group: GroupId, from: NodeId) {
         let leadership = self.sessions_replica().filter(|it| it.group() == group).map(|it| it.leadership());
         if let Some(leadership) = leadership.filter(|it| it.leader.is_some_and(|leader| leader.node() == from)) {
-            self.sessions_transfer_term.store(leadership.term.number + 1, Relaxed);
+            *self.sessions_transfer_term.lock() = Some((group, leadership.term.number + 1));
         }
     }
 
@@ -70,21 +71,29 @@ impl NodeInner {
 }
 
 impl SessionsHandle<'_> {
-    /// Checks for expired sessions while this node leads their shard. A check is never forwarded, because it vouches
-    /// for the leader's term.
+    /// Checks for expired sessions while this node leads their shard. A check goes to no other node or shard, because
+    /// it vouches for the leader's term.
     pub(crate) async fn run_expiry_checks(self) {
+        let mut last_script_time = None;
         loop {
-            let (_, term) = self.inner.next_check_as_leader().await;
-            let is_transferred = self.inner.sessions_transfer_term.load(Relaxed) == term.number;
-            let check = if is_transferred && self.node.cluster_has(Feature::SessionTransfers) {
-                SessionOperation::ExpireAfterTransfer(term)
-            } else {
-                SessionOperation::Expire(term)
-            };
-            let checked =
-                self.inner.router.log_session_command::<()>(check.into(), None, ForwardingMode::Local, next_deadline());
-            if let Err(error) = checked.await {
-                tracing::debug!(%error, "sessions were not checked for expiry");
+            let (shard, term) = self.inner.next_check_as_leader().await;
+            let Some(sent_at) = shard.next_stamp() else { continue };
+            let (group, script_time) = (shard.group(), shard.script_time());
+            let before = last_script_time.filter(|(of, _)| *of == group).map_or(Duration::ZERO, |(_, time)| time);
+            let script_ms = u64::try_from(script_time.saturating_sub(before).as_millis()).unwrap_or(u64::MAX);
+            let is_after_transfer = *self.inner.sessions_transfer_term.lock() == Some((group, term.number));
+            let check =
+                if self.node.cluster_has(Feature::TimedSessionChecks) && !Mutant::SplitRenewsSessions.is_enabled() {
+                    SessionOperation::ExpireAsOf(ExpiryCheck { term, is_after_transfer, sent_at, script_ms })
+                } else if is_after_transfer && self.node.cluster_has(Feature::SessionTransfers) {
+                    SessionOperation::ExpireAfterTransfer(term)
+                } else {
+                    SessionOperation::Expire(term)
+                };
+            let request = ShardWriteRequest { shard: group.shard, request: WriteRequest::session(check.into()) };
+            match self.inner.router.send(&request, ForwardingMode::Local, next_deadline()).await {
+                Ok(_) => last_script_time = Some((group, script_time)),
+                Err(error) => tracing::debug!(%error, "sessions were not checked for expiry"),
             }
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use steadfast_codec::types::{ShardId, Slot};
+use steadfast_codec::types::ShardId;
 use steadfast_codec::{Feature, limits};
 use steadfast_lua::library;
 use steadfast_raft::node::api::{ForwardingMode, NodeReport, RequestError, RequestRefusal, UnknownOutcomeCause};
@@ -296,21 +296,25 @@ async fn replicate_namespaces_to_shards(
     if shards.is_empty() {
         return Ok(());
     }
-    let (table, started) = (inner.ctx.routing_table(), Instant::now());
-    let copies = shards.into_iter().map(|shard| {
-        let share = match table.shard_record(shard).filter(|_| table.has_resharded()) {
-            Some(record) => namespaces.with_fraction_of_quotas(record.slot_count(), Slot::COUNT.into()),
-            None => namespaces.with_fraction_of_quotas(1, table.data_shards().len() as u64),
-        };
-        let change =
-            ShardAdminCommandRequest { shard, command: LogCommand::Meta(MetaCommand::Namespaces(share.into())) };
-        async move {
-            inner.router.send(&change, ForwardingMode::Proxy, deadline).await.map(drop).map_err(|error| {
-                tracing::info!(%shard, %error, "the shard lacks the latest namespaces");
-                // Whatever this shard said, the change is decided and will reach it.
-                RequestError::Unknown(UnknownOutcomeCause::Deadline { shard, waited_ms: elapsed_ms(started) })
-            })
+    let (started, epoch) = (Instant::now(), inner.ctx.slot_map_epoch());
+    let send = async |(shard, copy): (ShardId, Option<NamespaceTable>)| {
+        let command = LogCommand::Meta(MetaCommand::Namespaces(copy.ok_or(shard)?.into()));
+        let change = ShardAdminCommandRequest { shard, command };
+        inner.router.send(&change, ForwardingMode::Proxy, deadline).await.map_err(|error| {
+            tracing::info!(%shard, %error, "the shard lacks the latest namespaces");
+            shard
+        })
+    };
+    loop {
+        let copies = inner.router.divide_namespaces(namespaces, &shards, deadline).await;
+        let is_any_silent = copies.iter().any(Option::is_none);
+        let sent = join_all(shards.into_iter().zip(copies).map(send)).await;
+        shards = sent.into_iter().filter_map(Result::err).collect();
+        let Some(&shard) = shards.first() else { return Ok(()) };
+        if !is_any_silent || deadline <= Instant::now() + REPORT_POLL_INTERVAL || inner.ctx.has_resharded_since(epoch) {
+            // Whatever this shard said, the change is decided and will reach it.
+            return Err(RequestError::Unknown(UnknownOutcomeCause::Deadline { shard, waited_ms: elapsed_ms(started) }));
         }
-    });
-    join_all(copies).await.into_iter().collect()
+        sleep(REPORT_POLL_INTERVAL).await;
+    }
 }

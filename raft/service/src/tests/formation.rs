@@ -165,7 +165,9 @@ fn three_nodes_are_never_all_ready_while_the_first_has_the_only_copy() {
                 hosts.push(start_on(&fabric, 1, disk).await);
             }
             wait_until_ready(&hosts).await;
-            let table = hosts[0].node.inner.ctx.routing_table();
+            // The first node may be the last to apply the change.
+            let tables = hosts.iter().map(|host| host.node.inner.ctx.routing_table());
+            let table = tables.max_by_key(|table| table.version()).expect("there are three");
             assert!(table.cluster_map().shards().values().all(|it| it.replicas.len() == 3));
         });
     }

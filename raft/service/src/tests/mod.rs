@@ -60,10 +60,12 @@ mod namespaces;
 mod paging;
 mod peer_calls;
 mod probe;
+mod quotas;
 mod reads;
 mod replicas;
 mod reports;
 mod reshards;
+mod reshards_unnoticed;
 mod restore;
 mod scripts;
 mod scrub;
@@ -180,6 +182,11 @@ impl SnapshotStore for FaultySnapshotStore {
 
     fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
         self.plain.open_reader(group, position)
+    }
+
+    fn remove_group(&self, group: GroupId) -> io::Result<()> {
+        self.list(group)?.into_iter().try_for_each(|position| self.remove(group, position))?;
+        self.plain.remove_group(group)
     }
 
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy, memory_limited_options, put};
 use super::{PATIENCE, SimHost, get_value, start_fresh_host, with_hosts};
 
-fn test_namespace(name: &str, quota_bytes: Option<u64>, policy: EvictionPolicy) -> NamespaceConfig {
+pub(super) fn test_namespace(name: &str, quota_bytes: Option<u64>, policy: EvictionPolicy) -> NamespaceConfig {
     NamespaceConfig {
         name: name.into(),
         prefix: name.into(),
@@ -24,7 +24,7 @@ fn test_namespace(name: &str, quota_bytes: Option<u64>, policy: EvictionPolicy) 
     }
 }
 
-async fn set_namespace(host: &SimHost, namespace: NamespaceConfig) {
+pub(super) async fn set_namespace(host: &SimHost, namespace: NamespaceConfig) {
     let deadline = Instant::now() + PATIENCE;
     host.node.settings().edit_namespaces(&|all| all.set(namespace.clone()), deadline).await.unwrap().unwrap();
 }
@@ -49,9 +49,9 @@ fn quotas_hold_at_every_node_and_for_scripts() {
         set_namespace(&hosts[0], test_namespace("page", Some(4_000), EvictionPolicy::AllKeysLru)).await;
         set_namespace(&hosts[1], test_namespace("lock", Some(1_000), EvictionPolicy::NoEviction)).await;
         for host in &hosts {
-            let refused = put(host, "lock", vec![7; 600].into(), None).await;
+            let refused = put(host, "lock", vec![7; 1_100].into(), None).await;
             assert!(
-                matches!(refused, Err(RequestError::NotApplied(RequestRefusal::OverLimit(it))) if it.bytes_max == 500)
+                matches!(refused, Err(RequestError::NotApplied(RequestRefusal::OverLimit(it))) if it.namespace == "lock")
             );
             assert!(run_growing_script(host, "lock").await.contains("the namespace lock would exceed"));
             assert!(get_value(host, "lock").await.is_none());
@@ -79,7 +79,7 @@ fn a_quota_on_one_shard_undoes_a_write_on_both() {
         bootstrap_with_policy(&hosts, EvictionPolicy::NoEviction).await;
         set_namespace(&hosts[0], test_namespace("a", Some(1_000), EvictionPolicy::NoEviction)).await;
         let node = &hosts[1].node;
-        for (bytes, fits) in [(600, false), (100, true)] {
+        for (bytes, fits) in [(1_100, false), (600, true)] {
             let args = vec!["b".into(), "v".into(), "a".into(), vec![7; bytes].into()];
             let mut calls = vec![node.commands().parse_call(Database::ZERO, b"MSET", args).unwrap()];
             let reply = node.keys().run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE).await;
@@ -88,7 +88,8 @@ fn a_quota_on_one_shard_undoes_a_write_on_both() {
                 assert_eq!(get_value(&hosts[2], key).await.is_some(), fits);
             }
         }
-        assert!(node.status().render_metrics().contains("steadfast_cross_shard_request_seconds_count 2\n"));
+        // The first is refused, borrows all, and is refused again. The second finds that room.
+        assert!(node.status().render_metrics().contains("steadfast_cross_shard_request_seconds_count 3\n"));
     });
 }
 

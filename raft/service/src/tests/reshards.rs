@@ -18,14 +18,14 @@ use super::*;
 use crate::events::watch::WatchItem;
 
 /// Bootstraps the first three hosts, and waits until they may split and merge.
-async fn bootstrap_shards(hosts: &[SimHost], shards: u32) {
+pub(super) async fn bootstrap_shards(hosts: &[SimHost], shards: u32) {
     let request = BootstrapRequest { shards, ..bootstrap_request(&[0, 1, 2]) };
     hosts[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.expect("all are free");
     wait_until(|| hosts[..3].iter().all(|host| host.node.cluster_has(Feature::Resharding))).await;
     sleep(Duration::from_secs(2)).await;
 }
 
-async fn wait_until(is_so: impl Fn() -> bool) {
+pub(super) async fn wait_until(is_so: impl Fn() -> bool) {
     let waiting = async {
         while !is_so() {
             sleep(Duration::from_millis(1)).await;
@@ -35,16 +35,16 @@ async fn wait_until(is_so: impl Fn() -> bool) {
 }
 
 /// Returns the data shards in the order of their slots.
-fn shards_of(host: &SimHost) -> Vec<ShardId> {
+pub(super) fn shards_of(host: &SimHost) -> Vec<ShardId> {
     host.node.status().cluster().slots.into_iter().map(|(_, shard)| shard).collect()
 }
 
-fn phase_at(host: &SimHost) -> Option<ReshardPhase> {
+pub(super) fn phase_at(host: &SimHost) -> Option<ReshardPhase> {
     host.node.inner.ctx.with_cluster_map(|map| map.reshards().values().next_back().map(|it| it.phase))
 }
 
 /// Splits until there are four shards, and merges them into one again.
-async fn split_and_merge(host: &SimHost) {
+pub(super) async fn split_and_merge(host: &SimHost) {
     for place in [0, 1, 0] {
         host.run_change(&Split { shard: shards_of(host)[place] }).await;
     }
@@ -55,7 +55,7 @@ async fn split_and_merge(host: &SimHost) {
 }
 
 /// Returns why an operation has failed, once it has ended.
-async fn wait_for_failure(host: &SimHost, operation: MembershipOperationId) -> String {
+pub(super) async fn wait_for_failure(host: &SimHost, operation: MembershipOperationId) -> String {
     let outcome = || host.node.admin().operation_progress(operation).and_then(|it| it.record.ended);
     wait_until(|| outcome().is_some()).await;
     outcome().and_then(|(_, failed)| failed).expect("it has failed")

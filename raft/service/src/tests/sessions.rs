@@ -32,7 +32,7 @@ fn sessions_shard(hosts: &[SimHost]) -> ShardId {
     shard_of(hosts, "{steadfast}")
 }
 
-async fn open(host: &SimHost, ttl: Duration) -> SessionId {
+pub(super) async fn open(host: &SimHost, ttl: Duration) -> SessionId {
     let ttl = SessionTtl::from_ms(ttl.as_secs() * 1_000).expect("it is valid");
     host.node.sessions().open(ttl, deadline()).await.expect("the cluster serves").id
 }

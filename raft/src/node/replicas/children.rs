@@ -36,7 +36,7 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(10);
 const READY_CHANGES_MAX: usize = 4_096;
 /// The memory that the trees of all children take for each key of their parents.
 const DRAFT_BYTES_PER_KEY: u64 = 32;
-/// How long a closed replica of a sealed shard is still asked for its events and outcomes.
+/// How long a closed replica of a sealed shard is asked for outcomes, and by the watches that were open.
 const SEALED_KEPT_TIME: Duration = limits::TIMEOUT_MAX.saturating_mul(2);
 
 /// How far a node has come with the child of a split or merge.
@@ -50,9 +50,17 @@ pub enum ChildProgress {
     Drafted,
     /// The child has a verified snapshot, and so needs its parents no more.
     Saved,
+    /// A parent has a direct commit that is not finished. Since 0.5.
+    WaitsForOtherShard,
 }
 
-layout!(enum ChildProgress, "progress of a child" { 0 => NotReady, 1 => LacksMemory, 2 => Drafted, 3 => Saved });
+layout!(enum ChildProgress, "progress of a child" {
+    0 => NotReady,
+    1 => LacksMemory,
+    2 => Drafted,
+    3 => Saved,
+    4 => WaitsForOtherShard,
+});
 
 /// The children that this node is drafting, and the sealed replicas that it has lately closed.
 #[derive(Debug, Default)]
@@ -91,14 +99,27 @@ impl LocalReplicas {
         self.lineage.closed.lock().extend(kept);
     }
 
-    /// Forgets the sealed replicas that were closed long ago, or whose events take more memory than a node's history.
+    /// Drops the oldest events of sealed shards, as those of their successors need the memory.
     pub(super) fn forget_old_sealed(&self) {
         let mut closed = self.lineage.closed.lock();
-        while let Some((.., closed_at)) = closed.front() {
-            let bytes: usize = closed.iter().map(|(_, sealed, _)| sealed.history.memory_bytes()).sum();
-            if closed_at.elapsed() < SEALED_KEPT_TIME && bytes <= limits::HISTORY_BYTES_MAX {
-                return;
+        if closed.is_empty() {
+            return;
+        }
+        let serving_bytes: u64 = self.serving().iter().map(Shard::watch_history_bytes).sum();
+        let serving_bytes = usize::try_from(serving_bytes).expect("they are in memory");
+        let mut left_bytes = limits::HISTORY_BYTES_MAX;
+        for (_, sealed, closed_at) in closed.iter_mut().rev() {
+            if SEALED_KEPT_TIME <= closed_at.elapsed() {
+                sealed.forget_outcomes();
+                sealed.history.set_bytes_max(left_bytes.saturating_sub(serving_bytes));
+            } else {
+                sealed.history.set_bytes_max(left_bytes);
             }
+            left_bytes = left_bytes.saturating_sub(sealed.history.memory_bytes());
+        }
+        // No position leads on from a shard that the map has forgotten.
+        let is_forgotten = |shard| self.ctx.with_cluster_map(|map| map.present_or_past_shard(shard).is_none());
+        while closed.front().is_some_and(|(shard, ..)| is_forgotten(*shard)) {
             closed.pop_front();
         }
     }
@@ -119,6 +140,22 @@ impl LocalReplicas {
         })
     }
 
+    /// The seals of a merge compare the parents' times, which a replica learns up to a second after it has opened.
+    fn knows_clocks_of(&self, parents: &[Shard]) -> bool {
+        let [lower, upper] = parents else { return true };
+        // An idle leader that has restarted has no time to announce until it is asked for one.
+        let times = [lower, upper].map(|it| if it.is_leader() { it.next_stamp() } else { it.time().estimate() });
+        !times.contains(&None) || !self.ctx.routing_table().is_draining(lower.group().shard)
+    }
+
+    fn waits_for_other_shard(&self, parent: &Shard) -> bool {
+        let state = &parent.read_applied_state().state;
+        let has_direct_commits = state.direct_parts().next().is_some() || !state.direct_decisions().is_empty();
+        has_direct_commits
+            && !Mutant::SplitAwaitsLostShard.is_enabled()
+            && self.ctx.routing_table().is_draining(parent.group().shard)
+    }
+
     async fn follow_parents(&self, reshard: &Reshard, child: &ShardRecord) -> io::Result<Option<DerivedChild>> {
         let thread = self.ctx.io.disk.io_thread_mode();
         let mut draft = ChildDraft::new(reshard.operation, child.slots[0].clone());
@@ -130,7 +167,7 @@ impl LocalReplicas {
                 continue;
             };
             let mut states: Vec<_> = parents.iter().map(|parent| parent.read_applied_state().state.clone()).collect();
-            let draft_bytes = DRAFT_BYTES_PER_KEY * states.iter().map(|it| it.key_count()).sum::<u64>();
+            let draft_bytes = draft_bytes(&parents);
             if !has_begun && reshard.seal().is_none() && !MemoryHeadroom(self.ctx.io.memory).has_room_for(draft_bytes) {
                 self.lineage.drafts.lock().insert(child.group, ChildProgress::LacksMemory);
                 drop(states);
@@ -148,7 +185,13 @@ impl LocalReplicas {
                 return Ok(Some(DerivedChild { content: first_content_of_child(state, &child.replicas), parents }));
             }
             let is_ready = changes <= READY_CHANGES_MAX && parents.iter().all(Shard::is_leader_or_barely_stale);
-            let progress = if is_ready { ChildProgress::Drafted } else { ChildProgress::NotReady };
+            let progress = if parents.iter().any(|parent| self.waits_for_other_shard(parent)) {
+                ChildProgress::WaitsForOtherShard
+            } else if is_ready && self.knows_clocks_of(&parents) {
+                ChildProgress::Drafted
+            } else {
+                ChildProgress::NotReady
+            };
             self.lineage.drafts.lock().insert(child.group, progress);
             has_begun = true;
             if parents
@@ -164,4 +207,16 @@ impl LocalReplicas {
         thread.drop_in_background(draft);
         Ok(None)
     }
+}
+
+/// Returns the memory that a split or merge takes until its parents are erased.
+fn draft_bytes(parents: &[Shard]) -> u64 {
+    let of_parent = |parent: &Shard| {
+        let is_behind = parents.iter().any(|other| Some(0) < parent.clock_lag_ms(other));
+        let state = &parent.read_applied_state().state;
+        // A string is copied to move its deadline.
+        let copied_bytes = if is_behind { state.keyspace().expiring_bytes() } else { 0 };
+        DRAFT_BYTES_PER_KEY * state.key_count() + copied_bytes
+    };
+    parents.iter().map(of_parent).sum()
 }

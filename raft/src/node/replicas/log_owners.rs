@@ -197,8 +197,7 @@ impl LocalReplicas {
         self.ctx.directory.wal().drop_group(group).await?;
         let store = Arc::clone(&self.ctx.io.snapshots);
         let thread = store.io_thread_mode();
-        let remove = move || store.list(group)?.into_iter().try_for_each(|position| store.remove(group, position));
-        thread.run(remove).await
+        thread.run(move || store.remove_group(group)).await
     }
 }
 

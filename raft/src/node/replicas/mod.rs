@@ -345,6 +345,8 @@ impl LocalReplicas {
             self.keep_if_sealed(shard);
             self.threads.release(shard.group().shard);
             self.set_replica(shard.group().shard, None);
+            // Those who wait for its keys may have to poll from now on.
+            self.waits.wake_all();
         })
     }
 

@@ -67,7 +67,9 @@ impl ProposeLoop {
         }
         let replica = Arc::clone(&self.replica);
         let run = move || Ok::<_, io::Error>(replica.expand_scripts(state, entry, None));
+        let started = Instant::now();
         let effects = self.replica.blocking_thread().run(run).await;
+        *self.replica.script_time.lock() += started.elapsed();
         effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
     }
 
@@ -103,6 +105,11 @@ pub(crate) enum TrialError {
 }
 
 impl Shard {
+    /// Returns for how long scripts have held up the writes of this replica, in all.
+    pub fn script_time(&self) -> Duration {
+        *self.inner.replica.script_time.lock()
+    }
+
     /// Tries a batch whose brief run was too short on a copy of the state, while writes go on. That run was logged, so
     /// the copy has all that was acknowledged before the batch came.
     pub(crate) async fn try_slow_scripts(

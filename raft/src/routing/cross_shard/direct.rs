@@ -144,7 +144,8 @@ impl RequestRouter {
         }
         let mut avoided = self.direct.avoided_until.lock();
         avoided.retain(|_, until| Instant::now() < *until);
-        (!shares.by_shard.keys().any(|shard| avoided.contains_key(shard))).then_some(shares)
+        (!shares.by_shard.keys().any(|shard| avoided.contains_key(shard) || table.is_draining(*shard)))
+            .then_some(shares)
     }
 
     /// The inner error ends the request: its outcome is unknown, or its time is up.

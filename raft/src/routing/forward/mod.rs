@@ -75,6 +75,8 @@ pub(super) mod request_tag {
     pub(crate) const CUT: u8 = 20;
     pub(crate) const SESSIONS: u8 = 21;
     pub(crate) const DIRECT_STEP: u8 = 22;
+    pub(crate) const QUOTA_USAGE: u8 = 23;
+    pub(crate) const QUOTA_LOAN: u8 = 24;
 }
 
 pub(super) mod response_tag {

@@ -82,6 +82,7 @@ impl UserRights {
                 return self.check_access(&CommandPermission::LOCKINFO, [prefix.as_bytes()]);
             }
             SessionOperation::Expire(_)
+            | SessionOperation::ExpireAsOf(_)
             | SessionOperation::ExpireAfterTransfer(_)
             | SessionOperation::CloseExpired(_)
             | SessionOperation::PruneKeys(_)

@@ -98,6 +98,20 @@ pub enum MetaCommand {
     Followed(FollowProgress),
     /// A `Mark` whose reader wants only the changes since its previous one, so that no state need be kept. Since 0.5.
     IncrementalMark(Mark),
+    /// A `Seal` that first moves the shard's time, and all its deadlines, forward to the clock of the shard that it is
+    /// merged with. Since 0.5, as is `QuotaShares`.
+    AlignedSeal {
+        seal: Seal,
+        clock_lag_ms: u64,
+    },
+    /// Replaces a data shard's namespaces by a copy with other shares of the quotas. Ignored unless it has that version.
+    QuotaShares(Arc<NamespaceTable>),
+}
+
+impl MetaCommand {
+    pub fn as_seal(&self) -> Option<Seal> {
+        if let Self::Seal(seal) | Self::AlignedSeal { seal, .. } = self { Some(*seal) } else { None }
+    }
 }
 
 /// Names the state of all shards at one instant of a change stream.

@@ -1,8 +1,8 @@
 //! What a request may carry besides its conditions and commands. Since 0.3.
 
 use bytes::Bytes;
-use steadfast_codec::types::{LogTime, Revision, TtlMs};
-use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, layout};
+use steadfast_codec::types::{LogTime, Revision, Slot, TtlMs};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, layout};
 
 use super::direct::DirectRole;
 use super::session::{Fence, SessionId};
@@ -24,6 +24,8 @@ pub struct RequestModifiers {
     pub restore_attempt: Option<u64>,
     /// Set in a share of a direct commit, which has no other modifiers. Since 0.4.
     pub direct: Option<DirectRole>,
+    /// Whether the request's idempotency record names its slot. Since 0.5.
+    pub has_slotted_record: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +62,8 @@ pub struct IdempotencyRecord {
     pub(crate) log_time: LogTime,
     /// The request's encoded result. Empty: the result was too large.
     pub(crate) result: Bytes,
+    /// The slot in whose shard a repeat looks for the record. `None`: it may look in any.
+    pub(crate) slot: Option<Slot>,
 }
 
 /// Why a request with an idempotency key was not run.
@@ -82,6 +86,7 @@ impl RequestModifiers {
         record: None,
         restore_attempt: None,
         direct: None,
+        has_slotted_record: false,
     };
 
     /// Returns the modifiers boxed, as a request holds them, or `None` if none is set.
@@ -110,9 +115,32 @@ impl<T: Default> CustomFieldCodec<T> for InFront {
 }
 
 layout!(struct RequestModifiers {
-    idempotency, fence, owner, is_sequential, record, restore_attempt: InFront, direct: InFront
+    idempotency, fence, owner, is_sequential, record, restore_attempt: InFront, direct: InFront,
+    has_slotted_record: InFront
 });
 layout!(struct KeyOwner { session, restricted_to });
 layout!(struct Idempotency { id, sequence, fingerprint, ttl, table_bytes_max });
-layout!(struct IdempotencyRecord { id, deadline, sequence, fingerprint, revision, log_time, result });
 layout!(enum IdempotencyError, "idempotency error" { 1 => KeyReused, 2 => TableFull, 3 => ReplyNotKept });
+
+/// Set in the log time of a record that ends with a slot. Since 0.5.
+const HAS_SLOT: u64 = 1 << 63;
+
+impl Encode for IdempotencyRecord {
+    fn put(&self, out: &mut impl ByteSink) {
+        let Self { id, deadline, sequence, fingerprint, revision, log_time, result, slot } = self;
+        (id, deadline, sequence, fingerprint, revision).put(out);
+        match slot {
+            Some(slot) => (log_time.0 | HAS_SLOT, result, slot).put(out),
+            None => (log_time, result).put(out),
+        }
+    }
+}
+
+impl Decode for IdempotencyRecord {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let (id, deadline, sequence, fingerprint, revision) = input.read()?;
+        let (time, result): (u64, _) = input.read()?;
+        let slot = (time & HAS_SLOT != 0).then(|| input.read()).transpose()?;
+        Ok(Self { id, deadline, sequence, fingerprint, revision, log_time: LogTime(time & !HAS_SLOT), result, slot })
+    }
+}

@@ -54,6 +54,21 @@ impl NamespaceConfig {
         self.quota_bytes.and(self.policy).unwrap_or(EvictionPolicy::NoEviction)
     }
 
+    /// Returns the quota, if shards divide it.
+    pub fn divided_quota_bytes(&self) -> Option<u64> {
+        self.quota_bytes.filter(|_| !self.has_hash_tag())
+    }
+
+    /// Whether a shard may borrow room for a write that its share has refused. An eviction cannot be taken back.
+    pub fn lends(&self) -> bool {
+        self.divided_quota_bytes().is_some() && self.eviction_policy_at_quota() == EvictionPolicy::NoEviction
+    }
+
+    /// Whether several shards may be offered the same free bytes, because eviction can undo an excess.
+    pub fn has_overlapping_shares(&self) -> bool {
+        self.eviction_policy_at_quota().evicts_all_keys()
+    }
+
     fn overlaps(&self, other: &Self) -> bool {
         self.prefix.starts_with(&other.prefix) || other.prefix.starts_with(&self.prefix)
     }
@@ -109,7 +124,7 @@ impl NamespaceTable {
     }
 
     /// Returns the table with other shares of the quotas that shards divide. `share` gets a namespace's index and quota.
-    pub(crate) fn with_quotas(&self, share: impl Fn(usize, u64) -> u64) -> Self {
+    pub fn with_quotas(&self, share: impl Fn(usize, u64) -> u64) -> Self {
         let mut table = self.clone();
         for (index, namespace) in table.list.iter_mut().enumerate().filter(|(_, it)| !it.has_hash_tag()) {
             namespace.quota_bytes = namespace.quota_bytes.map(|quota| share(index, quota));

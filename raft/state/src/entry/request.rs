@@ -212,7 +212,8 @@ impl WriteRequest {
 
     /// Returns the release that the request names, whose rules its shard follows from then on.
     pub(crate) fn release(&self) -> Option<ReleaseVersion> {
-        self.batch_options().map(|options| options.release).or_else(|| self.as_session_command()?.release)
+        let named = self.batch_options().map(|options| options.release).or_else(|| self.as_session_command()?.release);
+        named.or_else(|| self.modifiers().has_slotted_record.then_some(ReleaseVersion::V0_5))
     }
 
     /// Returns the batch's options mutably, if the request is a batch.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LeaderTerm, ReleaseVersion, Revision, TtlMs};
+use steadfast_codec::types::{Key, LeaderTerm, LogTime, ReleaseVersion, Revision, TtlMs};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, LIST32, layout, limits};
 
 /// The hash tag of the slot whose shard keeps all sessions.
@@ -117,6 +117,8 @@ pub enum SessionOperation {
     },
     /// As `Expire`, from a leader to which the previous leader handed over, so that there was no outage.
     ExpireAfterTransfer(LeaderTerm),
+    /// Replaces `Expire` and `ExpireAfterTransfer` since 0.5.
+    ExpireAsOf(ExpiryCheck),
     /// Forgets the keys that a session has lost. Only a coordinator can run this.
     PruneKeys(SessionId),
     /// Changes the value of a grant that still holds. Since 0.4, as is `ListLocks`.
@@ -129,6 +131,25 @@ pub enum SessionOperation {
         prefix: String,
         after: String,
     },
+}
+
+/// A leader's check for expired sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExpiryCheck {
+    pub term: LeaderTerm,
+    /// Whether the previous leader has handed over, so that there was no failover.
+    pub is_after_transfer: bool,
+    /// Only the sessions end whose time was up by then. Later keep-alives may be queued behind the check.
+    pub sent_at: LogTime,
+    /// For how long scripts have held up the shard's writes since the previous check. That is no outage.
+    pub script_ms: u64,
+}
+
+impl ExpiryCheck {
+    /// Returns the check of a release before 0.5.
+    pub(crate) fn untimed(term: LeaderTerm, now: LogTime) -> Self {
+        Self { term, is_after_transfer: false, sent_at: now, script_ms: 0 }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -420,7 +441,9 @@ layout!(enum SessionOperation, "session operation" {
     18 => PruneKeys(session),
     19 => SetValue { claim, value },
     20 => ListLocks { prefix, after },
+    21 => ExpireAsOf(check),
 });
+layout!(struct ExpiryCheck { term, is_after_transfer, sent_at, script_ms });
 layout!(struct ClaimId { lock, session, token });
 layout!(enum ClaimStep, "step of a claim" { 1 => Release, 2 => StopWaiting, 3 => Rejoin, 4 => Abandon });
 layout!(struct EphemeralKey { key, revision });

@@ -74,7 +74,7 @@ impl Keyspace {
                 uses.record_accesses(order, reads.chain(written), keys, AGING_KEYS_MIN);
             }
         }
-        self.namespaces.record_accesses(&eviction.namespace_reads, changes);
+        self.namespaces.record_accesses(&eviction.namespace_reads, changes, self.release);
         let over_quota: Vec<_> = self.namespaces.evictable_over_quota_indexes().collect();
         for index in &over_quota {
             let namespace = &self.namespaces.settings().list()[*index];

@@ -1,9 +1,11 @@
 //! What the child of a split or merge takes over from the keyspaces of its parents (decision 46).
+//!
+//! The patterns here name every field, so a new one does not compile until it has a rule.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::types::Slot;
+use steadfast_codec::types::{LogTime, ReleaseVersion, Slot};
 
 use super::difference::KeyDifference;
 use super::namespaces::NamespaceEvictionState;
@@ -37,29 +39,94 @@ impl Keyspace {
         count
     }
 
+    /// Moves the shard's time forward, with every time that it holds, so that everything has as long left as before.
+    pub(crate) fn move_clock_forward(&mut self, by_ms: u64) {
+        if by_ms == 0 {
+            return;
+        }
+        let shift = |time: LogTime| LogTime(time.0.saturating_add(by_ms).min(i64::MAX.cast_unsigned()));
+        let Self {
+            stored,
+            now,
+            sessions,
+            idempotency,
+            // Storing a key updates these.
+            deadlines: _,
+            field_deadlines: _,
+            totals: _,
+            // These hold no time of this shard.
+            applied: _,
+            access_stats: _,
+            namespaces: _,
+            release: _,
+            removals: _,
+            probe_counter: _,
+            following: _,
+            checkpoints: _,
+            // These are unset at a seal.
+            prepared: _,
+            locked_slots: _,
+            is_replaying: _,
+            trial: _,
+            is_writing_for_session: _,
+        } = self;
+        *now = shift(*now);
+        sessions.shift_times(shift);
+        idempotency.shift_deadlines(shift);
+        let keys = stored.clone();
+        for shifted in keys.iter().filter_map(|stored| stored.with_shifted_times(shift)) {
+            self.store(shifted);
+        }
+    }
+
     /// Takes over all but the keys, which it has already. No time, revision or counter goes back.
     pub(crate) fn inherit(&mut self, parents: &[Parent<'_>], slots: &RangeInclusive<Slot>) {
-        let all = || parents.iter().map(|parent| parent.keyspace);
-        let largest = all().max_by_key(|it| it.len()).expect("a child has a parent");
-        for parent in all() {
-            self.now = self.now.max(parent.now);
-            self.applied = self.applied.max(parent.applied);
-            self.release = self.release.max(parent.release);
-            self.probe_counter = self.probe_counter.max(parent.probe_counter);
-            self.inherit_checkpoints(parent, slots);
+        let home = Slot::for_key(session::routing_key());
+        for parent in parents {
+            let Self {
+                now,
+                applied,
+                release,
+                probe_counter,
+                sessions,
+                following,
+                // These have their rules below.
+                checkpoints: _,
+                removals: _,
+                access_stats: _,
+                idempotency: _,
+                namespaces: _,
+                // The draft has copied the keys of its slots, from which these follow.
+                stored: _,
+                deadlines: _,
+                field_deadlines: _,
+                totals: _,
+                // These are unset at a seal.
+                prepared: _,
+                locked_slots: _,
+                is_replaying: _,
+                trial: _,
+                is_writing_for_session: _,
+            } = parent.keyspace;
+            self.now = self.now.max(*now);
+            self.applied = self.applied.max(*applied);
+            self.release = self.release.max(*release);
+            self.probe_counter = self.probe_counter.max(*probe_counter);
+            if parent.slots.contains(&home) && slots.contains(&home) {
+                self.sessions = sessions.clone();
+                self.sessions.forget_checked_term();
+                self.following = *following;
+            }
+            self.inherit_checkpoints(parent.keyspace, slots);
         }
         self.removals = match parents {
             [only] => only.keyspace.removals.clone(),
             _ => RemovedKeyTable::with_floor(self.applied),
         };
+        let all = || parents.iter().map(|parent| parent.keyspace);
+        let largest = all().max_by_key(|it| it.len()).expect("a child has a parent");
         self.access_stats = Arc::clone(&largest.access_stats);
-        self.idempotency = IdempotencyTable::inherited_from(all().map(|it| &it.idempotency));
-        let home = Slot::for_key(session::routing_key());
-        if let Some(parent) = parents.iter().find(|it| it.slots.contains(&home) && slots.contains(&home)) {
-            self.sessions = parent.keyspace.sessions.clone();
-            self.sessions.forget_checked_term();
-            self.following = parent.keyspace.following;
-        }
+        self.idempotency = IdempotencyTable::inherited_from(all().map(|it| &it.idempotency), slots);
         self.inherit_namespaces(parents, slots);
     }
 
@@ -86,13 +153,16 @@ impl Keyspace {
     }
 
     /// Returns what the child uses of a namespace, plus its slots' part of what the parents had free. Half of a quota
-    /// would refuse or evict what fitted a moment before.
+    /// would refuse or evict what fitted a moment before. Shares that may overlap are not divided.
     fn share_of_quota(&self, index: usize, parents: &[&Parent<'_>], slots: &RangeInclusive<Slot>) -> u64 {
         let sum = |of: &dyn Fn(&Parent<'_>) -> u64| parents.iter().fold(0_u64, |sum, it| sum.saturating_add(of(it)));
         let quota = sum(&|it| it.keyspace.namespaces.settings.list()[index].quota_bytes.unwrap_or_default());
         let used = sum(&|it| it.keyspace.namespaces.usage(index).bytes);
         let (own_slots, all_slots) = (Slot::count_in(slots), sum(&|it| Slot::count_in(it.slots)));
         let own = self.namespaces.usage(index).bytes;
+        if ReleaseVersion::V0_5 <= self.release && self.namespaces.settings.list()[index].has_overlapping_shares() {
+            return quota.max(own);
+        }
         match quota.checked_sub(used) {
             _ if all_slots <= own_slots => NamespaceTable::fraction_of_quota(quota, own_slots, all_slots),
             Some(free) => own + NamespaceTable::fraction_of_quota(free, own_slots, all_slots),

@@ -29,6 +29,7 @@ use self::stored::{CollectionDowncast, FromStoredValue, StoredKeyValue, StoredSt
 use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, KeyTreeNode, TreeOrder};
 use self::usage::KeyTotals;
 use crate::context::{CommandContext, ItemVisitBudget, ReplyBudget, SeededRng};
+use crate::entry::eviction::EvictableKeyClass;
 use crate::entry::session::SessionId;
 use crate::entry::two_phase::PartHeader;
 use crate::failure::{Failure, WRONG_TYPE};
@@ -222,6 +223,10 @@ impl Keyspace {
     /// Returns the number of keys, those past their deadline and not yet removed included.
     pub(crate) fn len(&self) -> usize {
         self.stored.len()
+    }
+
+    pub fn expiring_bytes(&self) -> u64 {
+        self.totals.in_scope(EvictableKeyClass::Expiring).bytes
     }
 
     pub(crate) fn expiring_len(&self) -> usize {

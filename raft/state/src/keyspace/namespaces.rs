@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::types::{Key, LogTime};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
 use super::access_stats::{EvictionAccessStats, key_hash};
 use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
@@ -88,11 +88,14 @@ impl ShardNamespaces {
         self.evictable_over_quota_indexes().map(|index| self.usage(index).bytes - quota(index)).sum()
     }
 
-    /// Whether the namespace at `index` needs access stats: its policy uses them, and it is over half full.
-    pub fn needs_access_stats_now(&self, index: usize) -> bool {
+    /// Whether the namespace at `index` needs access stats: its policy uses them, and it is over half full. Since 0.5,
+    /// a share does not tell how full a namespace is.
+    pub(crate) fn needs_access_stats_now(&self, index: usize, release: ReleaseVersion) -> bool {
         self.settings.list().get(index).is_some_and(|it| {
             it.eviction_policy_at_quota().needs_access_stats()
-                && it.quota_bytes.is_some_and(|quota| quota / 2 < self.usage(index).bytes)
+                && it
+                    .quota_bytes
+                    .is_some_and(|quota| ReleaseVersion::V0_5 <= release || quota / 2 < self.usage(index).bytes)
         })
     }
 
@@ -124,13 +127,19 @@ impl ShardNamespaces {
     }
 
     /// Counts the reads that an entry reports, and its writes.
-    pub(super) fn record_accesses(&mut self, reads: &[(u8, u32)], changes: &AppliedKeyChanges) {
+    pub(super) fn record_accesses(
+        &mut self,
+        reads: &[(u8, u32)],
+        changes: &AppliedKeyChanges,
+        release: ReleaseVersion,
+    ) {
         if self.is_empty() {
             return;
         }
         for event in &changes.events {
             let index = self.settings.binary_search_by_key_prefix(event.key.sort_key()).ok();
-            if let Some(index) = index.filter(|it| self.uses_s3_fifo(*it) && self.needs_access_stats_now(*it)) {
+            if let Some(index) = index.filter(|it| self.uses_s3_fifo(*it) && self.needs_access_stats_now(*it, release))
+            {
                 let keys = self.usage(index).keys;
                 self.eviction_states[index].access_stats.record_s3_fifo_write(event, keys);
             }
@@ -141,7 +150,8 @@ impl ShardNamespaces {
                 self.settings.binary_search_by_key_prefix(key.sort_key()).ok().filter(|it| !self.uses_s3_fifo(*it))?;
             Some((index, key_hash(key.as_bytes())))
         });
-        let mut uses: Vec<_> = reads.chain(writes).filter(|(index, _)| self.needs_access_stats_now(*index)).collect();
+        let mut uses: Vec<_> =
+            reads.chain(writes).filter(|(index, _)| self.needs_access_stats_now(*index, release)).collect();
         uses.sort_unstable();
         for group in uses.chunk_by(|a, b| a.0 == b.0) {
             let index = group[0].0;
@@ -180,6 +190,17 @@ impl ShardNamespaces {
 impl Keyspace {
     pub(crate) fn namespaces(&self) -> &ShardNamespaces {
         &self.namespaces
+    }
+
+    /// Returns the bytes that each namespace of `table` holds here, or would hold if the shard had that table.
+    pub fn quota_usage(&self, table: &Arc<NamespaceTable>) -> Vec<u64> {
+        let mut copy = Self { stored: self.stored.clone(), ..Self::default() };
+        copy.set_namespaces(Arc::clone(table));
+        (0..table.list().len()).map(|index| copy.namespaces.usage(index).bytes).collect()
+    }
+
+    pub fn namespace_needs_access_stats(&self, index: usize) -> bool {
+        self.namespaces.needs_access_stats_now(index, self.release)
     }
 
     /// Replaces the shard's namespaces. Each takes two descents of the key tree, however many keys it has.

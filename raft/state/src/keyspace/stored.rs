@@ -352,6 +352,20 @@ impl StoredKeyValue {
         }
     }
 
+    /// Returns a copy in which every log time is replaced. `None`: the key holds none.
+    pub(super) fn with_shifted_times(&self, shift: impl Fn(LogTime) -> LogTime) -> Option<Self> {
+        let deadline = self.deadline().map(&shift);
+        if self.kind() == ValueType::Stream || self.first_field_deadline().is_some() {
+            let mut collection = self.as_collection()?.into_owned();
+            collection.shift_times(shift);
+            let lifetime = Lifetime { deadline, owner: self.owner() };
+            return Some(Self::pack_if_small(self.sort_key(), collection, self.revision(), lifetime));
+        }
+        let mut copy = deadline.map(|_| self.clone())?;
+        copy.set_deadline(deadline, self.revision());
+        Some(copy)
+    }
+
     /// Returns when the key ceases to exist: its deadline, or when a hash's last field expires.
     pub fn effective_deadline(&self) -> Option<LogTime> {
         let last = self.as_unpacked().and_then(Collection::last_field_deadline);

@@ -14,6 +14,7 @@ use crate::commands::following::staging::is_staging_key;
 use crate::commands::run_call;
 use crate::context::CommandContext;
 use crate::entry::call::RedisCall;
+use crate::entry::meta::MetaCommand;
 use crate::entry::request::WriteRequest;
 use crate::entry::two_phase::SlotSet;
 use crate::entry::{LogCommand, TimestampedLogCommands};
@@ -42,7 +43,11 @@ impl ShardStateMachine {
         let flushes =
             |request: &WriteRequest| request.calls().any(|call| call.keys().next().is_none() && call.is_write());
         let mut requests = entry.commands.iter().filter_map(LogCommand::as_write_request);
-        requests.any(flushes) || self.part_applied_by(entry).is_some_and(|part| part.slots == SlotSet::ALL)
+        let moves_clock =
+            |it: &LogCommand| matches!(it, LogCommand::Meta(MetaCommand::AlignedSeal { clock_lag_ms: 1.., .. }));
+        requests.any(flushes)
+            || entry.commands.iter().any(moves_clock)
+            || self.part_applied_by(entry).is_some_and(|part| part.slots == SlotSet::ALL)
     }
 
     pub fn shares_slots_with(&self, other: &Self) -> bool {

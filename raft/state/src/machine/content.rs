@@ -98,7 +98,7 @@ impl ShardStateMachine {
         let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES);
         let (version, all_uses, pieces) = (self.content_version(), self.all_access_stats(), self.uploads.pieces());
         let (access_stats, sessions) = (self.keyspace.access_stats(), &self.keyspace.sessions);
-        let idempotency_records = self.keyspace.idempotency.encoded_records();
+        let idempotency_records = self.keyspace.idempotency.encoded_records_for(reader);
         let checkpoints = self.keyspace.checkpoint_records();
         (version, self.now(), self.revision(), self.epoch).put(&mut buffer);
         SLOTS.put(&self.slots.to_vec(), &mut buffer);

@@ -7,6 +7,7 @@ use super::{MemoryGrowth, ShardStateMachine};
 use crate::commands::string::increment::SUM_BYTES_MAX;
 use crate::context::CommandContext;
 use crate::entry::call::RedisCall;
+use crate::entry::meta::MetaCommand;
 use crate::entry::request::{Atomicity, KeyCommand, UploadStep, WriteRequest};
 use crate::entry::two_phase::TwoPhaseStep;
 use crate::entry::{LogCommand, TimestampedLogCommands};
@@ -39,6 +40,9 @@ impl ShardStateMachine {
         if let LogCommand::TwoPhase(TwoPhaseStep::Finish { is_committed: true, .. }) = command {
             let steps = self.prepared_part().map(|it| it.steps + u64::from(it.write_bytes) / PART_BYTES_PER_STEP);
             return steps.unwrap_or(ITEM_STEPS);
+        }
+        if let LogCommand::Meta(MetaCommand::AlignedSeal { clock_lag_ms: 1.., .. }) = command {
+            return ITEM_STEPS * (self.bytes() + self.idempotency().bytes()) / KEY_OVERHEAD_BYTES;
         }
         let request = match command.finished_part() {
             Some(PartId::Direct(id)) => self.direct.part(id).and_then(|part| part.writes.as_ref()),

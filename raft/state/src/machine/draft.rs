@@ -54,7 +54,12 @@ impl ChildDraft {
             slots: Arc::new([self.slots.clone()]),
             epoch: seal.epoch,
             meta: meta.into(),
-            ..ShardStateMachine::default()
+            // Whoever has staged pieces sends them again.
+            uploads: Default::default(),
+            // A shard is sealed only without parts and decisions.
+            two_phase: Default::default(),
+            direct: Default::default(),
+            seal: None,
         };
         child.heed_fence();
         Some(child)

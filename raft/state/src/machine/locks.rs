@@ -87,6 +87,7 @@ impl ShardStateMachine {
                 MetaCommand::Namespaces(_)
                 | MetaCommand::RaiseRevision(_)
                 | MetaCommand::RestoreFence(_)
+                | MetaCommand::AlignedSeal { .. }
                 | MetaCommand::Seal(_),
             ) => self.has_locks(),
             LogCommand::Meta(_) | LogCommand::TwoPhase(_) => false,

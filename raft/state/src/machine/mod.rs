@@ -372,7 +372,9 @@ impl ShardStateMachine {
             _ if self.seal.is_some() => self.refusal_of_sealed(command),
             _ if self.is_blocked(command) => LogCommandResult::Locked,
             // Participants may still ask for the decisions.
-            LogCommand::Meta(MetaCommand::Seal(_)) if !self.direct_decisions().is_empty() => LogCommandResult::Locked,
+            LogCommand::Meta(command) if command.as_seal().is_some() && !self.direct_decisions().is_empty() => {
+                LogCommandResult::Locked
+            }
             LogCommand::Write(request) => return self.apply_write(request, changes),
             LogCommand::TwoPhase(step) => {
                 LogCommandResult::TwoPhase { is_accepted: self.apply_two_phase_step(step, changes) }
@@ -514,10 +516,16 @@ impl ShardStateMachine {
         if let MetaCommand::RaiseRevision(floor) = command {
             self.keyspace.raise_revision(*floor);
         }
-        if let MetaCommand::Seal(seal) = command {
+        if let MetaCommand::AlignedSeal { .. } | MetaCommand::QuotaShares(_) = command {
+            self.keyspace.upgrade_release(ReleaseVersion::V0_5);
+        }
+        if let MetaCommand::AlignedSeal { clock_lag_ms, .. } = command {
+            self.keyspace.move_clock_forward(*clock_lag_ms);
+        }
+        if let Some(seal) = command.as_seal() {
             // No earlier snapshot format has the seal, nor what the children inherit.
             self.keyspace.upgrade_release(ReleaseVersion::V0_4);
-            self.seal = Some(*seal);
+            self.seal = Some(seal);
         }
         let changed = self.meta.is_changed_by(command);
         if changed {
@@ -527,7 +535,7 @@ impl ShardStateMachine {
             if matches!(command, MetaCommand::RestoreFence(fence) if !fence.is_following()) {
                 self.keyspace.remove_fenced_checkpoints();
             }
-            if let MetaCommand::Namespaces(namespaces) = command {
+            if let MetaCommand::Namespaces(namespaces) | MetaCommand::QuotaShares(namespaces) = command {
                 self.keyspace.set_namespaces(Arc::clone(namespaces));
             }
             self.two_phase

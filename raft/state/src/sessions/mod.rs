@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! 1. A session ends only when it is closed, or after a whole TTL in which its shard has committed entries without an
-//!    outage or a failover, and none has kept it alive. A transfer of leadership is neither.
+//!    outage or a failover, and none has kept it alive. A transfer of leadership, a split, a merge and a slow
+//!    script are neither.
 //! 2. Each claim on a lock, and each ephemeral key, is that of a live session.
 //! 3. A lock's claims are ordered by token. Those that are granted come first, and the next is granted as soon as it can
 //!    share the lock with them.
@@ -17,8 +18,8 @@ use steadfast_codec::{layout, limits};
 use self::records::{Session, SessionRecords};
 use crate::entry::access::{UserDirectory, name_of_identity};
 use crate::entry::session::{
-    ClaimId, ClaimState, ClaimStep, EphemeralKey, Fence, LockClaim, LockInfo, LockName, LockRequest, LockSummary,
-    SessionCommand, SessionError, SessionId, SessionInfo, SessionOperation, SessionQuery, SessionResult,
+    ClaimId, ClaimState, ClaimStep, EphemeralKey, ExpiryCheck, Fence, LockClaim, LockInfo, LockName, LockRequest,
+    LockSummary, SessionCommand, SessionError, SessionId, SessionInfo, SessionOperation, SessionQuery, SessionResult,
     lock_wakeup_key, session_wakeup_key,
 };
 
@@ -69,9 +70,20 @@ impl SessionTable {
         (granted as u64, (claims - granted) as u64)
     }
 
-    /// Makes the next check for expiry count as the first after a failover: another shard's terms say nothing here.
+    /// Forgets who has last checked for expiry, since another shard's terms say nothing here.
     pub(crate) fn forget_checked_term(&mut self) {
         self.header.checked_term = LeaderTerm::default();
+    }
+
+    pub(crate) fn shift_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
+        if self.is_unused() {
+            return;
+        }
+        self.header.checked_at = shift(self.header.checked_at);
+        self.header.available_since = shift(self.header.available_since);
+        for session in self.records.clone().sessions_from(SessionId(0)) {
+            self.records.put_session(&Session { renewed_at: shift(session.renewed_at), ..session });
+        }
     }
 
     /// Returns the expired sessions that have ephemeral keys, and so must be closed by a commit across shards.
@@ -150,8 +162,16 @@ impl SessionTable {
                 return Err(SessionError::NotExpired);
             }
             SessionOperation::Close(id) | SessionOperation::CloseExpired(id) => self.close(session(id)?.id, wakeups)?,
-            SessionOperation::Expire(term) => self.expire(*term, self.header.checked_term != *term, now, wakeups),
-            SessionOperation::ExpireAfterTransfer(term) => self.expire(*term, false, now, wakeups),
+            SessionOperation::Expire(term) => {
+                self.expire(ExpiryCheck::untimed(*term, now), self.header.checked_term != *term, now, wakeups)
+            }
+            SessionOperation::ExpireAfterTransfer(term) => {
+                self.expire(ExpiryCheck::untimed(*term, now), false, now, wakeups)
+            }
+            SessionOperation::ExpireAsOf(check) => {
+                let is_new_leader = ![check.term, LeaderTerm::default()].contains(&self.header.checked_term);
+                self.expire(*check, is_new_leader && !check.is_after_transfer, now, wakeups)
+            }
             SessionOperation::Inspect(id) => SessionResult::Session(self.inspect(session(id)?, now)),
             SessionOperation::List { after } => {
                 let sessions = self.records.sessions_from(SessionId(after.0.saturating_add(1))).filter(is_visible);
@@ -280,16 +300,18 @@ impl SessionTable {
 
     fn expire(
         &mut self,
-        term: LeaderTerm,
+        check: ExpiryCheck,
         has_failed_over: bool,
         now: LogTime,
         wakeups: &mut Vec<Key>,
     ) -> SessionResult {
         let header = &mut self.header;
-        if has_failed_over || OUTAGE_MS_MIN < now.0.saturating_sub(header.checked_at.0) {
+        let sent_at = check.sent_at.min(now);
+        let gap_ms = sent_at.0.saturating_sub(header.checked_at.0);
+        if has_failed_over || OUTAGE_MS_MIN < gap_ms.saturating_sub(check.script_ms) {
             header.available_since = now;
         }
-        (header.checked_term, header.checked_at) = (term, now);
+        (header.checked_term, header.checked_at) = (check.term, sent_at);
         let expired: Vec<_> = self.expired().filter(|id| !self.has_keys(*id)).take(EXPIRED_PER_CHECK_MAX).collect();
         self.end_sessions(&expired, wakeups);
         SessionResult::Done

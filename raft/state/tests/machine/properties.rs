@@ -262,6 +262,8 @@ impl ReferenceStateModel {
             MetaCommand::SetZone { .. }
             | MetaCommand::Joined { .. }
             | MetaCommand::MembershipChanged { .. }
+            | MetaCommand::QuotaShares(_)
+            | MetaCommand::AlignedSeal { .. }
             | MetaCommand::Seal(_)
             | MetaCommand::Release(_)
             | MetaCommand::SetEvictionPolicy(_)

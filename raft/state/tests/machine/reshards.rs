@@ -9,7 +9,9 @@ use steadfast_codec::types::{LogTime, MembershipOperationId, ShardId, Slot, Slot
 use steadfast_codec::{Decode, Encode};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, ReshardPhase};
 use steadfast_state::entry::meta::{MetaCommand, Seal};
-use steadfast_state::entry::modifiers::Idempotency;
+use steadfast_state::entry::modifiers::{Idempotency, IdempotencyRecord};
+use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::session::{ExpiryCheck, SessionOperation};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::draft::ChildDraft;
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
@@ -118,6 +120,54 @@ fn merged_shard_has_the_later_time_the_higher_revision_and_the_records_of_both_p
         assert!(parents[1 - ahead].revision() < parents[ahead].revision());
         assert_eq!((merged.now(), merged.revision()), (LogTime(90), parents[ahead].revision()));
     }
+}
+
+#[test]
+fn a_seal_that_moves_the_clock_leaves_sessions_and_records_the_time_that_they_had() {
+    let mut parent = shard_owning(ALL_SLOTS);
+    let session = |operation: SessionOperation| LogCommand::Write(WriteRequest::session(operation.into()));
+    let increment = || LogCommand::Write(once(commands("INCR a"), FIRST));
+    let check = |now_ms| {
+        let check =
+            ExpiryCheck { term: Default::default(), is_after_transfer: false, sent_at: LogTime(now_ms), script_ms: 0 };
+        session(SessionOperation::ExpireAsOf(check))
+    };
+    let seal = Seal { operation: OPERATION, epoch: SlotMapEpoch(2) };
+    let seal = LogCommand::Meta(MetaCommand::AlignedSeal { seal, clock_lag_ms: 50_000 });
+    for command in
+        [session(SessionOperation::Open { ttl: FIRST.ttl, user: String::new() }), check(100), increment(), seal]
+    {
+        apply(&mut parent, LogTime(100), command);
+    }
+    let mut child = derive(ALL_SLOTS, &[snapshot_round_trip(&parent)]);
+    for (now_ms, is_alive) in [(51_099, true), (51_200, false)] {
+        apply(&mut child, LogTime(now_ms), check(now_ms));
+        assert_eq!(child.sessions().session_count(), u64::from(is_alive));
+        assert_eq!(apply(&mut child, LogTime(now_ms), increment()).changes.keys.is_empty(), is_alive);
+    }
+}
+
+/// These bytes are on users' disks.
+#[test]
+fn what_release_0_5_has_added_for_splits_and_merges_matches_golden_bytes() {
+    let seal = Seal { operation: OPERATION, epoch: SlotMapEpoch(9) };
+    for (command, hex) in [
+        (MetaCommand::AlignedSeal { seal, clock_lag_ms: 5 }, "1a 0000000000000007 0000000000000009 0000000000000005"),
+        (MetaCommand::QuotaShares(Default::default()), "1b 0000000000000000 0000"),
+    ] {
+        assert_eq!((command.to_bytes(), MetaCommand::from_bytes(unhex(hex))), (unhex(hex), Ok(command)));
+    }
+    let check = ExpiryCheck { term: Default::default(), is_after_transfer: true, sent_at: LogTime(2), script_ms: 3 };
+    let hex = "15 0000000000000000 0000000000000000 01 0000000000000002 0000000000000003";
+    assert_eq!(SessionOperation::ExpireAsOf(check).to_bytes(), unhex(hex));
+
+    let record = unhex(&format!("{} 8000000000000004 00000001 aa 0005", "00".repeat(48)));
+    assert_eq!(IdempotencyRecord::from_bytes(record.clone()).map(|it| it.to_bytes()), Ok(record));
+    let mut request = once(commands("INCR a"), FIRST);
+    let slotted = [&[22], &request.to_bytes()[1..]].concat();
+    request.modifiers.get_or_insert_default().has_slotted_record = true;
+    assert_eq!(request.to_bytes(), slotted);
+    assert_eq!(LogCommand::from_bytes(&slotted[..]).map(|it| it.to_bytes()), Ok(slotted.into()));
 }
 
 /// These bytes are on users' disks.

@@ -9,7 +9,7 @@ use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::entry::modifiers::{Idempotency, RequestModifiers};
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
-use steadfast_state::entry::session::*;
+use steadfast_state::entry::session::{ExpiryCheck, *};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 
@@ -179,6 +179,29 @@ fn transfers_of_leadership_renew_no_session_unless_they_interrupt_the_checks() {
         }
         shard.lead_until(5, 18_000);
         assert_eq!(shard.is_alive(id), is_alive);
+    }
+}
+
+#[test]
+fn a_slow_script_neither_renews_a_session_nor_ends_one_whose_keep_alive_waits_behind_it() {
+    for (script_ms, is_outage) in [(3_000, false), (0, true)] {
+        let mut shard = SessionShard::new();
+        let [dead, alive] = [(); 2].map(|()| shard.open());
+        shard.lead_until(1, 16_000);
+        shard.now_ms = 19_250;
+        let check = |sent_ms, script_ms| {
+            let term = LeaderTerm { number: 1, ..LeaderTerm::default() };
+            SessionOperation::ExpireAsOf(ExpiryCheck {
+                term,
+                is_after_transfer: false,
+                sent_at: LogTime(sent_ms),
+                script_ms,
+            })
+        };
+        for operation in [check(16_250, 0), SessionOperation::KeepAlive(alive), check(19_250, script_ms)] {
+            shard.run(operation).expect("the session is alive");
+        }
+        assert_eq!([dead, alive].map(|id| shard.is_alive(id)), [is_outage, true]);
     }
 }
 

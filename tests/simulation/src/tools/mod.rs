@@ -1,15 +1,8 @@
 //! The commands that move data, run as they are between simulated clusters. A seed draws a [drill](drills), the shapes of
 //! its clusters, their faults, what happens to each request, and when a command is killed.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
-use parking_lot::Mutex;
-use steadfast_sim::paused_runtime;
-use steadfast_sys::runtime;
-
 use self::drills::Drill;
-use crate::run::catch_panics;
-use crate::{env_number, mutant_assignment};
+use crate::seeds::{run_seeds, simulate_or_explain};
 
 mod drills;
 pub(crate) mod process;
@@ -53,35 +46,16 @@ fn run_drill(kind: DrillKind, seed: u64, killed_at: Option<usize>) -> Result<boo
         }
         drill.was_killed
     };
-    let (was_killed, panics) = catch_panics(|| paused_runtime().block_on(runtime::with_seed(seed, Box::pin(run()))));
-    let Some(panic) = panics.first() else { return Ok(was_killed) };
-    let (place, message) = panic.split_once('\n').unwrap_or(("", panic));
-    Err(format!("{message}\n{place}"))
+    simulate_or_explain(seed, run)
 }
 
 #[test]
 #[ignore = "slow"]
 fn seeds_lose_no_data() {
-    let command = format!("{}tests/simulation/run tools", mutant_assignment());
-    let first = env_number("SIM_FIRST").unwrap_or(1);
-    let end = first + env_number("SIM_SEEDS").unwrap_or(FIXED_SEEDS);
-    let (next, failed) = (AtomicU64::new(first), Mutex::new(Vec::new()));
-    let run_seeds = || {
-        while (failed.lock().len() as u64) < env_number("SIM_FAILURES").unwrap_or(1)
-            && let seed = next.fetch_add(1, Ordering::Relaxed)
-            && seed < end
-        {
-            let kind = KINDS[usize::try_from(seed % KINDS.len() as u64).expect("there are few")];
-            if let Err(violation) = run_drill(kind, seed, None) {
-                eprintln!("seed {seed} fails in {kind:?}, and `{command} {seed}` repeats it: {violation}");
-                failed.lock().push(seed);
-            }
-        }
-    };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(run_seeds))));
-    assert_eq!(failed.into_inner(), [0; 0], "these seeds fail");
-    eprintln!("{} seeds of the tools have passed", end - first);
+    run_seeds("tools", FIXED_SEEDS, |seed| {
+        let kind = KINDS[usize::try_from(seed % KINDS.len() as u64).expect("there are few")];
+        run_drill(kind, seed, None).map(drop).map_err(|violation| format!("{violation}\nin the drill {kind:?}"))
+    });
 }
 
 #[test]

@@ -39,7 +39,7 @@ impl Site {
         site.into()
     }
 
-    pub(super) async fn wait_for_rest(&self) {
+    pub(crate) async fn wait_for_rest(&self) {
         let cluster = &self.clients.cluster;
         for tries in 0.. {
             let Some(why) = cluster.find_unrest().await else { break };
@@ -65,18 +65,18 @@ impl Site {
         Box::pin(self.clients.exchange(&mut connection, requests, false)).await
     }
 
-    pub(super) async fn send_http(&self, node: usize, words: Vec<Bytes>) -> Option<Value> {
+    pub(crate) async fn send_http(&self, node: usize, words: Vec<Bytes>) -> Option<Value> {
         self.exchange("http", node, vec![words]).await?.pop()
     }
 
     /// Sends commands, whose words are separated by spaces. `None`: one has failed, or has no reply.
-    pub(super) async fn try_commands(&self, commands: &[impl AsRef<str>]) -> Option<Vec<Value>> {
+    pub(crate) async fn try_commands(&self, commands: &[impl AsRef<str>]) -> Option<Vec<Value>> {
         let replies = self.exchange("redis", 0, commands.iter().map(|it| words_of(it.as_ref())).collect()).await?;
         (!replies.iter().any(Value::is_error)).then_some(replies)
     }
 
     /// Sends commands that may be repeated, until they succeed.
-    pub(super) async fn commands(&self, commands: &[impl AsRef<str>]) -> Vec<Value> {
+    pub(crate) async fn commands(&self, commands: &[impl AsRef<str>]) -> Vec<Value> {
         for _ in 0..TRIES_MAX {
             if let Some(replies) = self.try_commands(commands).await {
                 return replies;
@@ -128,7 +128,7 @@ impl Site {
     }
 }
 
-pub(super) fn words_of(text: &str) -> Vec<Bytes> {
+pub(crate) fn words_of(text: &str) -> Vec<Bytes> {
     text.split(' ').map(|word| word.to_owned().into()).collect()
 }
 

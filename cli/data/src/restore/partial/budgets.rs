@@ -81,10 +81,17 @@ impl Budgets {
             let Some(quota_bytes) = namespace.quota_bytes else { continue };
             let its_keys = |slot| RedisCall::bytes_of_prefix(slot, Database::ZERO, prefix);
             let used = cluster.read_numbers(&Vec::from_iter(shards.iter().filter_map(slot_in).map(its_keys))).await?;
+            let scope_of = |slots| BudgetScope { slots, prefix: Some(prefix.to_vec()) };
+            let all_bytes = used.iter().sum();
+            budgets.push(Budget::new(name.clone(), scope_of(vec![(0, Slot::COUNT - 1)]), quota_bytes, all_bytes));
+            let Some(policy) = namespace.policy.filter(|it| it != "noeviction" && 1 < used.len()) else { continue };
+            // A shard evicts at its share, and the room that the restore makes in other shards comes too late for that.
+            let free_bytes = quota_bytes.saturating_sub(all_bytes);
             for (shard, used_bytes) in shards.iter().filter(|it| !it.slots.is_empty()).zip(used) {
                 let slot_count = shard.slots.iter().map(|(first, last)| (*first..=*last).len() as u64).sum();
-                let share = NamespaceTable::fraction_of_quota(quota_bytes, slot_count, Slot::COUNT.into());
-                let scope = BudgetScope { slots: shard.slots.clone(), prefix: Some(prefix.to_vec()) };
+                let by_slots = NamespaceTable::fraction_of_quota(quota_bytes, slot_count, Slot::COUNT.into());
+                let share = if policy.starts_with("allkeys") { used_bytes + free_bytes } else { by_slots };
+                let scope = scope_of(shard.slots.clone());
                 budgets.push(Budget::new(format!("{name} in s{}", shard.id), scope, share, used_bytes));
             }
         }

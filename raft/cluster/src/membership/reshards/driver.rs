@@ -40,6 +40,7 @@ pub(in crate::membership) struct ReshardDriver<'a> {
 enum Obstacle {
     UnfitNode,
     Memory,
+    OtherShard,
     Drafts,
     Laggards,
 }
@@ -101,6 +102,11 @@ impl<'a> ReshardDriver<'a> {
         if self.has_lasted((operation, Obstacle::Memory), short.is_some(), UNFIT_TIME_MAX) {
             return short
                 .map(|node| cancel(format!("{node} is too near its memory_limit; raise that, or delete keys")));
+        }
+        let waits = progress.iter().any(|(_, it)| *it == Some(ChildProgress::WaitsForOtherShard));
+        if self.has_lasted((operation, Obstacle::OtherShard), waits, UNFIT_TIME_MAX) {
+            let why = "a transaction waits for another shard, which does not answer; see `steadfast cluster status`";
+            return Some(cancel(why.to_owned()));
         }
         if progress.iter().all(|(_, it)| *it == Some(ChildProgress::Drafted)) {
             return Some(enter(ReshardPhase::Decided));

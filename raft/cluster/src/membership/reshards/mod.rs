@@ -15,6 +15,8 @@
 //! 1. A child begins only from parents that have applied their seals, so no slot is ever served by two shards.
 //! 2. Parents are retired only once a majority of each child's replicas has a verified snapshot. Until then a child
 //!    that has lost its memory is derived again.
+//! 3. A change is decided only once the parents have finished their direct commits, so no seal waits for another data
+//!    shard.
 
 pub(super) mod auto;
 pub(super) mod driver;

@@ -182,6 +182,11 @@ impl SnapshotStore for SledSnapshotStore {
         }
     }
 
+    fn remove_group(&self, group: GroupId) -> io::Result<()> {
+        let _nobody_copies = self.copying.write();
+        self.directory.remove_group(group)
+    }
+
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
         let _nobody_copies = self.copying.write();
         self.directory.remove(group, position)

@@ -8,7 +8,7 @@
 
 mod call;
 mod queues;
-mod read;
+pub mod read;
 
 pub use call::{BlockingCall, WakeReason};
 pub use queues::{BlockedClientQueues, QueuePlace};

@@ -331,7 +331,7 @@ async fn wake_waiters_as_items_arrive(
     let watch = QueueWatcher { queues: &queues, awaited, check_requested, permit: None, last_check_succeeded: None };
     let mut registration = None;
     watch.renew_registration(&mut registration);
-    let Err(error) = wait_for_key(watch, registration).await;
+    let Err(error) = wait_for_key(&queues.node, watch, registration).await;
     unreachable!("a failed count is tried again: {error}");
 }
 

@@ -95,7 +95,7 @@ impl<'a> KeysHandle<'a> {
         Box::pin(async move {
             let mut reader = LongPoll::new(self.node, read, stop);
             let registration = reader.register_waiter()?;
-            Ok(wait_for_key(KeyChangeWaiter { reader, is_wanted }, registration).await?)
+            Ok(wait_for_key(self.node, KeyChangeWaiter { reader, is_wanted }, registration).await?)
         })
     }
 
@@ -115,7 +115,7 @@ impl<'a> KeysHandle<'a> {
                 return Ok(FillRead { read: response, lease, stale });
             }
             let registration = reader.register_waiter()?;
-            Ok(wait_for_key(FillWaiter { reader, times, other_lease_ends_at: None }, registration).await?)
+            Ok(wait_for_key(self.node, FillWaiter { reader, times, other_lease_ends_at: None }, registration).await?)
         })
     }
 }
@@ -201,13 +201,15 @@ impl KeyWaiter for FillWaiter<'_> {
     type WaitOutcome = FillRead;
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {
+        // One that polls hears of no write or delete.
+        self.other_lease_ends_at.take_if(|_| !is_registered);
         self.reader.wait_until_next_read(is_registered).await;
     }
 
     async fn check(&mut self, is_woken: bool) -> Result<Option<FillRead>, RequestError> {
         let (began, LongPollRead { key, timeout, .. }) = (Instant::now(), self.reader.read);
-        // After a write or a delete there may be no lease any more, and one that polls hears of neither.
-        if is_woken || self.reader.polling.is_some() {
+        // After a write or a delete there may be no lease any more.
+        if is_woken {
             self.other_lease_ends_at = None;
         }
         let (read, is_last) = self.reader.get_with_wait_expired_flag().await?;

@@ -53,6 +53,10 @@ impl SnapshotStore for NumberedChunksSnapshot {
         Ok(Box::new(self.clone()))
     }
 
+    fn remove_group(&self, _group: GroupId) -> std::io::Result<()> {
+        unreachable!("sending only reads")
+    }
+
     fn remove(&self, _group: GroupId, _position: LogPosition) -> std::io::Result<()> {
         unreachable!("sending only reads")
     }

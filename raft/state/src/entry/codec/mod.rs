@@ -190,6 +190,8 @@ layout!(enum MetaCommand, "meta command" {
     23 => Mark(mark),
     24 => Followed(progress),
     25 => IncrementalMark(mark),
+    26 => AlignedSeal { seal, clock_lag_ms },
+    27 => QuotaShares(namespaces),
 });
 layout!(struct Mark { id, previous });
 layout!(struct FollowProgress { source, as_of });

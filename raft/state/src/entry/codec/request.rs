@@ -14,6 +14,7 @@
 //!   modified     10 | modifiers | a single command, a transaction or a batch. Since 0.3
 //!   of a restore 20 | attempt u64 | then as modified, without its tag. Since 0.4
 //!   direct       21 | role | a transaction or a batch. Since 0.4
+//!   slotted      22 | then as modified, without its tag: its idempotency record names its slot. Since 0.5
 //! ```
 //!
 //! A field that a later release adds to requests goes under a new tag in front of one of these forms, as modifiers do.
@@ -41,6 +42,7 @@ const UPLOAD: u8 = 8;
 const MODIFIED: u8 = 10;
 const OF_RESTORE: u8 = 20;
 const DIRECT: u8 = 21;
+const SLOTTED: u8 = 22;
 
 /// Set in the number of watched keys of a batch that ends with rights.
 const HAS_RIGHTS: usize = 1 << 15;
@@ -90,6 +92,7 @@ impl Encode for WriteRequest {
         if let Some(modifiers) = &self.modifiers {
             match (&modifiers.direct, modifiers.restore_attempt) {
                 (Some(role), _) => (DIRECT, role).put(out),
+                (None, None) if modifiers.has_slotted_record => (SLOTTED, modifiers).put(out),
                 (None, None) => (MODIFIED, modifiers).put(out),
                 (None, Some(attempt)) => (OF_RESTORE, attempt, modifiers).put(out),
             }
@@ -119,7 +122,7 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
         BATCH => decode_batch(input),
         UPLOAD => decode_upload(input),
         MODIFIED => match input.read()? {
-            (_, tag @ (UPLOAD | MODIFIED | OF_RESTORE | DIRECT)) => {
+            (_, tag @ (UPLOAD | MODIFIED | OF_RESTORE | DIRECT | SLOTTED)) => {
                 Err(DecodeError::UnknownTag { what: "modified command", tag })
             }
             (modifiers, tag) => Ok(WriteRequest { modifiers: Some(modifiers), ..decode_write_request(tag, input)? }),
@@ -127,6 +130,11 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
         OF_RESTORE => {
             let (attempt, mut request) = (input.read()?, decode_write_request(MODIFIED, input)?);
             request.modifiers.get_or_insert_default().restore_attempt = Some(attempt);
+            Ok(request)
+        }
+        SLOTTED => {
+            let mut request = decode_write_request(MODIFIED, input)?;
+            request.modifiers.get_or_insert_default().has_slotted_record = true;
             Ok(request)
         }
         DIRECT => match input.read()? {

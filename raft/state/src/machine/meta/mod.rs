@@ -303,6 +303,7 @@ impl ClusterMap {
             MetaCommand::Users(users) => users.version == self.users.version + 1,
             MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
             MetaCommand::Namespaces(namespaces) => self.namespaces.version < namespaces.version,
+            MetaCommand::QuotaShares(shares) => self.namespaces.version == shares.version,
             MetaCommand::Decide { at, decision } => *at == self.version && self.is_valid_decision(decision),
             MetaCommand::BackupStored(taken_at) => self.last_backup_at < Some(*taken_at),
             MetaCommand::Restore(record) => self.restore != Some(*record),
@@ -313,6 +314,7 @@ impl ClusterMap {
             | MetaCommand::Mark(_)
             | MetaCommand::IncrementalMark(_)
             | MetaCommand::ByRestore { .. }
+            | MetaCommand::AlignedSeal { .. }
             | MetaCommand::Seal(_) => false,
         }
     }
@@ -352,7 +354,9 @@ impl ClusterMap {
             MetaCommand::SetSentinelMaster(master) => self.sentinel_master = Some(*master),
             MetaCommand::Users(users) => self.users = Arc::clone(users),
             MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
-            MetaCommand::Namespaces(namespaces) => self.namespaces = Arc::clone(namespaces),
+            MetaCommand::Namespaces(namespaces) | MetaCommand::QuotaShares(namespaces) => {
+                self.namespaces = Arc::clone(namespaces)
+            }
             MetaCommand::Decide { decision, .. } => self.apply_decision(decision, now),
             MetaCommand::BackupStored(taken_at) => self.last_backup_at = Some(*taken_at),
             MetaCommand::Restore(record) if record.is_complete => self.restore = Some(*record),
@@ -368,6 +372,7 @@ impl ClusterMap {
             | MetaCommand::Mark(_)
             | MetaCommand::IncrementalMark(_)
             | MetaCommand::ByRestore { .. }
+            | MetaCommand::AlignedSeal { .. }
             | MetaCommand::Seal(_) => {}
         }
     }

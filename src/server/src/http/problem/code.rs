@@ -348,7 +348,7 @@ error_codes! {
     /// the role is assigned to a user, or the token name exists
     NameInUse = "name-in-use", 409, "The name is in use",
         advice: "unassign the role first; give an overlap to rotate the token";
-    /// a namespace is at this shard's share of its [quota](operate/namespaces.md), and cannot evict enough
+    /// a namespace is at its [quota](operate/namespaces.md), and cannot evict enough
     NamespaceFull = "namespace-full", 507, "The namespace is at its quota",
         advice: "delete keys, or change its quota or policy",
         hint: "delete keys, or change --quota or --policy with `steadfast namespace set`";

@@ -400,16 +400,21 @@ pub(super) const SKEW: Check = Check {
         code: "shard-skewed",
         scope: Scope::Doctor,
         severity: Severity::Warning,
-        when: "a shard has twice the mean of the others, and 1,000 keys or 64 MiB",
+        when: "a shard has twice as much per slot as the others, and 1,000 keys or 64 MiB",
         what: "one shard has far more than its share, and its leader's one thread does all of its writes",
         fix: "use more than one {tag} in key names, and split large keys: `steadfast keys --big` lists them",
         examine: |facts| {
             let skewed = |size: fn(&ShardSummary) -> u64, size_min: u64, format: fn(u64) -> String| {
-                let top = data_shards(facts).max_by_key(|shard| size(shard))?;
-                let others = data_shards(facts).count() as u64 - 1;
-                let mean = (data_shards(facts).map(size).sum::<u64>() - size(top)).checked_div(others)?;
-                let text = format!("s{} has {}, the others {} on average", top.id, format(size(top)), format(mean));
-                (size_min <= size(top) && SKEW_FACTOR * mean < size(top)).then(|| Evidence::new(text))
+                // Nodes that name no slots have equal shards.
+                let slots =
+                    |shard: &ShardSummary| shard.slots.map_or(1, |(first, last)| (first..=last).len().max(1) as u64);
+                let large = data_shards(facts).filter(|shard| size_min <= size(shard));
+                let top = large.max_by(|one, other| (size(one) * slots(other)).cmp(&(size(other) * slots(one))))?;
+                let others = data_shards(facts).filter(|shard| shard.id != top.id);
+                let mean = (slots(top) * others.clone().map(size).sum::<u64>()).checked_div(others.map(slots).sum())?;
+                let text =
+                    format!("s{} has {}, the others {} in as many slots", top.id, format(size(top)), format(mean));
+                (SKEW_FACTOR * mean < size(top)).then(|| Evidence::new(text))
             };
             let by_keys = skewed(|shard| shard.keys, SKEW_KEYS_MIN, |keys| format!("{keys} keys"));
             by_keys.into_iter().chain(skewed(|shard| shard.bytes, SKEW_BYTES_MIN, format_size)).collect()

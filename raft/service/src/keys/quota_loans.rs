@@ -1,0 +1,119 @@
+//! A write that its shard's share of a quota refuses borrows from the other shards, and is sent again (decision 36).
+//!
+//! Only a write that has changed nothing can be sent again, so a pipeline is first tried as a transaction.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use steadfast_codec::types::{Key, Slot};
+use steadfast_codec::{Encode, Feature};
+use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal, ShardResponse};
+use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest};
+use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit};
+use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
+use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::failure::FailureKind;
+use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
+use steadfast_state::machine::meta::ClusterMap;
+use tokio::time::Instant;
+
+use super::{KeysHandle, LargeReply};
+
+/// How long a refusal may wait for a loan: enough for a survey in which a shard is silent, behind another.
+const LOAN_TIMEOUT: Duration = Duration::from_secs(3);
+/// A write that is refused again asks for so many times as much, since a short command may add a lot.
+const LOAN_GROWTH_FACTOR: u64 = 8;
+
+type Sent = Result<(ShardResponse<WriteResult>, bool), RequestError>;
+
+impl KeysHandle<'_> {
+    pub(super) fn may_borrow_quota(self, request: &WriteRequest) -> bool {
+        self.inner.ctx.with_cluster_map(|map| {
+            // One of the shards is shard 0.
+            map.namespaces().list().iter().any(NamespaceConfig::lends)
+                && 2 < map.shards().len()
+                && map.release().has(Feature::QuotaLoans)
+                && request.written_keys().any(|key| lending_namespace(map, &key).is_some())
+        })
+    }
+
+    /// Does what [`Self::send_until_final`] does, and borrows while that helps.
+    pub(super) async fn send_borrowing_quota(
+        self,
+        request: &mut WriteRequest,
+        large_reply: LargeReply,
+        deadline: Instant,
+    ) -> Sent {
+        let is_pipeline = request.batch_options().is_some_and(|options| !options.is_transaction);
+        if !is_pipeline {
+            return self.send_atomically(request, large_reply, deadline).await;
+        }
+        let mut transaction = request.clone();
+        transaction.batch_options_mut().expect("it is a batch").is_transaction = true;
+        let (mut response, spans_shards) = self.send_atomically(&mut transaction, large_reply, deadline).await?;
+        match &response.body {
+            // The calls that exceed no limit must run.
+            WriteResult::Undone(_) if 1 < request.commands.len() => {
+                return Box::pin(self.send_until_final(request, large_reply, deadline)).await;
+            }
+            WriteResult::Undone(why) if why.kind() != FailureKind::ReplyTooLarge => {
+                response.body = WriteResult::executed([KeyCommandResult::Output(why.clone().into())]);
+            }
+            WriteResult::Undone(_)
+            | WriteResult::Executed { .. }
+            | WriteResult::ConditionFailed { .. }
+            | WriteResult::Aborted { .. } => {}
+        }
+        Ok((response, spans_shards))
+    }
+
+    async fn send_atomically(self, request: &mut WriteRequest, large_reply: LargeReply, deadline: Instant) -> Sent {
+        let (mut loan, mut factor) = (QuotaLoan::Granted, 1_u64);
+        loop {
+            let sent = Box::pin(self.send_until_final(request, large_reply, deadline)).await;
+            if loan == QuotaLoan::Last || !is_refused_for_room(&sent) {
+                return sent;
+            }
+            // The write needs time too.
+            let loan_deadline = Instant::now() + LOAN_TIMEOUT.min(deadline.duration_since(Instant::now()) / 2);
+            let asked = self.loan_request(request, factor);
+            loan = self.inner.router.send(&asked, ForwardingMode::Proxy, loan_deadline).await.unwrap_or_else(|error| {
+                tracing::debug!(%error, "no quota could be borrowed, so the refusal stands");
+                QuotaLoan::Refused
+            });
+            if loan == QuotaLoan::Refused {
+                return sent;
+            }
+            factor = factor.saturating_mul(LOAN_GROWTH_FACTOR);
+        }
+    }
+
+    fn loan_request(self, request: &WriteRequest, factor: u64) -> QuotaLoanRequest {
+        let table = self.inner.ctx.routing_table();
+        let borrower = |key: Key| {
+            let namespace = lending_namespace(table.cluster_map(), &key)?;
+            Some((namespace.name.clone(), table.shard_for_slot(Slot::for_key(&key))?))
+        };
+        let borrowers: BTreeSet<_> = request.written_keys().filter_map(borrower).collect();
+        let (bytes, keys) = (request.encoded_len() as u64, request.written_keys().count() as u64);
+        QuotaLoanRequest {
+            borrowers: borrowers.into_iter().collect(),
+            wanted_bytes: factor.saturating_mul(bytes + keys * KEY_OVERHEAD_BYTES),
+            // An overwrite adds less than its size.
+            useful_bytes_min: bytes / keys / LOAN_GROWTH_FACTOR,
+        }
+    }
+}
+
+fn lending_namespace<'a>(map: &'a ClusterMap, key: &Key) -> Option<&'a NamespaceConfig> {
+    let index = map.namespaces().binary_search_by_key_prefix(key.sort_key()).ok()?;
+    Some(&map.namespaces().list()[index]).filter(|it| it.lends())
+}
+
+fn is_refused_for_room(sent: &Sent) -> bool {
+    match sent {
+        Ok((response, _)) => response.body.was_undone_by(FailureKind::OutOfMemory),
+        Err(RequestError::NotApplied(RequestRefusal::OverLimit(violation))) => violation.limit == NamespaceLimit::Quota,
+        Err(_) => false,
+    }
+}

@@ -1,0 +1,137 @@
+//! A quota is the namespace's, however its keys are spread over the shards.
+
+use futures_util::future::join_all;
+use steadfast_cluster::membership::changes::MembershipChangeRequest::Split;
+use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::eviction::EvictionPolicy::{self, AllKeysLru, NoEviction, VolatileLru};
+
+use super::cross_shard::{call, parse};
+use super::namespaces::{set_namespace, test_namespace};
+use super::reshards::{bootstrap_shards, split_and_merge};
+use super::sessions::{deadline, run};
+use super::*;
+use crate::modifiers::{IdempotencyKey, WriteModifiers};
+
+/// The quota holds so many of the keys that `fill` writes.
+const KEYS_MAX: usize = 60;
+const KEY_BYTES: usize = 1_000;
+
+async fn bootstrap_with_quota(hosts: &[SimHost], shards: u32, policy: EvictionPolicy) {
+    bootstrap_shards(hosts, shards).await;
+    set_namespace(&hosts[0], test_namespace("job", Some((KEYS_MAX * KEY_BYTES) as u64), policy)).await;
+}
+
+fn key_and_value(tag: &str, number: usize) -> (String, String) {
+    let key = format!("job{{{tag}}}{number}");
+    let value = "x".repeat(KEY_BYTES - 96 - key.len());
+    (key, value)
+}
+
+/// Writes keys of one slot, and returns how many were accepted.
+async fn fill(host: &SimHost, tag: &str, count: usize) -> usize {
+    let mut accepted = 0;
+    for (key, value) in (0..count).map(|number| key_and_value(tag, number)) {
+        accepted += usize::from(call(host, &["SET", &key, &value]).await.unwrap() == RedisReply::Done);
+    }
+    accepted
+}
+
+async fn count_keys_later(host: &SimHost) -> usize {
+    sleep(Duration::from_secs(3)).await;
+    host.node.keys().count_keys(Default::default(), deadline()).await.unwrap().try_into().unwrap()
+}
+
+#[test]
+fn one_slot_after_another_gets_the_whole_quota_and_no_more() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        for (host, tag) in hosts.iter().zip(["a", "b", "c"]) {
+            assert_eq!(fill(host, tag, KEYS_MAX + 5).await, KEYS_MAX);
+            host.node.keys().delete_prefix(None, &Bytes::new(), deadline()).await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn concurrent_writers_fill_a_quota_and_never_exceed_it() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let writers = hosts.iter().zip([("a", 50), ("b", 30), ("c", 2)]);
+        let accepted: usize = join_all(writers.map(|(host, (tag, count))| fill(host, tag, count))).await.iter().sum();
+        assert_eq!((accepted, count_keys_later(&hosts[0]).await), (KEYS_MAX, KEYS_MAX));
+    });
+}
+
+#[test]
+fn a_pipeline_that_borrows_runs_once_and_in_order_up_to_the_quota() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let mut calls = vec![parse(&hosts[1], &["INCR", "{a}"])];
+        let pairs = (0..KEYS_MAX + 5).map(|number| key_and_value("a", number));
+        calls.extend(pairs.map(|(key, value)| parse(&hosts[1], &["SET", &key, &value])));
+        let replies =
+            hosts[1].node.keys().run_calls(&mut calls, ReadConsistency::default(), deadline()).await.unwrap().body;
+        assert_eq!(replies[0], RedisReply::Integer(1));
+        assert_eq!(replies.iter().position(|it| it.failure().is_some()), Some(1 + KEYS_MAX));
+    });
+}
+
+#[test]
+fn a_short_script_with_an_idempotency_key_borrows_what_it_adds() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let idempotency_key = IdempotencyKey::new(b"once", 0).ok();
+        let once = hosts[2].node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
+        let script = ["EVAL", "return redis.call('APPEND', KEYS[1], string.rep('x', 55000))", "1", "job"];
+        for _ in 0..2 {
+            assert_eq!(run(&once, &script).await, Ok(RedisReply::Integer(55_000)));
+        }
+    });
+}
+
+#[test]
+fn a_cache_within_its_quota_outlasts_splits_merges_and_other_namespaces() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 1, AllKeysLru).await;
+        fill(&hosts[0], "a", KEYS_MAX / 2).await;
+        hosts[0].run_change(&Split { shard: SHARD }).await;
+        fill(&hosts[0], "a", KEYS_MAX).await;
+        set_namespace(&hosts[1], test_namespace("cart", None, NoEviction)).await;
+        split_and_merge(&hosts[0]).await;
+        assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX);
+    });
+}
+
+#[test]
+fn a_full_cache_makes_room_for_a_shard_that_had_none_of_it() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 2, AllKeysLru).await;
+        for tag in ["a", "b"] {
+            assert_eq!(fill(&hosts[0], tag, KEYS_MAX).await, KEYS_MAX);
+            assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX);
+        }
+    });
+}
+
+#[test]
+fn loans_are_handed_back_for_the_scripts_that_declare_no_keys() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 2, NoEviction).await;
+        fill(&hosts[0], "a", KEYS_MAX).await;
+        hosts[0].node.keys().delete_prefix(None, &Bytes::new(), deadline()).await.unwrap();
+        assert_eq!(count_keys_later(&hosts[0]).await, 0);
+        let script = ["EVAL", "return redis.call('APPEND', 'job{b}', string.rep('x', 20000))", "0"];
+        assert_eq!(run(&hosts[0].node, &script).await, Ok(RedisReply::Integer(20_000)));
+    });
+}
+
+#[test]
+fn keys_that_cannot_be_evicted_never_exceed_the_quota() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 2, VolatileLru).await;
+        call(&hosts[0], &["SET", "job", "v", "EX", "999"]).await.unwrap();
+        assert_eq!(count_keys_later(&hosts[0]).await, 1);
+        let accepted = join_all(["a", "b"].map(|tag| fill(&hosts[0], tag, KEYS_MAX))).await;
+        assert_eq!(accepted.iter().sum::<usize>(), KEYS_MAX);
+    });
+}

@@ -1,0 +1,105 @@
+//! What the shards have said of their namespaces, and which shares follow from that.
+
+use std::sync::Arc;
+
+use steadfast_codec::types::{ShardId, Slot};
+use steadfast_state::entry::namespace::NamespaceTable;
+use tokio::time::Instant;
+
+use super::division::{Holding, exclusive_shares, overlapping_shares, resting_shares, sum};
+use super::requests::{QuotaLoan, QuotaLoanRequest};
+
+/// A round that raises no share is skipped, unless it lowers some shard's room by one part in this many.
+const NOTABLE_CHANGE_DIVISOR: u64 = 8;
+
+#[derive(Debug)]
+pub(in crate::routing) struct QuotaSurvey {
+    pub(super) began_at: Instant,
+    pub(super) table: Arc<NamespaceTable>,
+    /// The shards that have answered.
+    pub(super) shards: Vec<ShardQuotas>,
+}
+
+#[derive(Debug)]
+pub(super) struct ShardQuotas {
+    pub(super) id: ShardId,
+    pub(super) slot_count: u64,
+    pub(super) usage: Vec<u64>,
+    pub(super) shares: Arc<NamespaceTable>,
+}
+
+/// For each namespace, the new shares of the surveyed shards. `None`: they stay.
+pub(super) type ShareChanges = Vec<Option<Vec<u64>>>;
+
+impl QuotaSurvey {
+    pub(super) fn is_complete(&self) -> bool {
+        self.shards.iter().map(|it| it.slot_count).sum::<u64>() == u64::from(Slot::COUNT)
+    }
+
+    /// Leaves out the shards that have another version of the namespaces.
+    pub(super) fn of_current_shards(mut self) -> Self {
+        self.shards.retain(|it| it.shares.version == self.table.version);
+        self
+    }
+
+    pub(super) fn holdings(&self, index: usize) -> Vec<Holding> {
+        let holding = |shard: &ShardQuotas| Holding {
+            slot_count: shard.slot_count,
+            used_bytes: shard.usage[index],
+            share_bytes: shard.shares.list().get(index).and_then(|it| it.quota_bytes).unwrap_or(0),
+        };
+        self.shards.iter().map(holding).collect()
+    }
+
+    pub(super) fn has_overlapping_shares(&self, index: usize) -> bool {
+        self.table.list()[index].has_overlapping_shares()
+    }
+
+    /// Returns what the surveyed shards may divide. A shard that is silent keeps its share.
+    pub(super) fn divisible_bytes(&self, index: usize) -> Option<u64> {
+        let quota_bytes = self.table.list()[index].divided_quota_bytes()?;
+        let held_bytes = if self.is_complete() { u64::MAX } else { sum(&self.holdings(index), |it| it.share_bytes) };
+        Some(quota_bytes.min(held_bytes))
+    }
+
+    pub(super) fn shares_by_use(&self, index: usize, quota_bytes: u64) -> Vec<u64> {
+        if self.has_overlapping_shares(index) {
+            overlapping_shares(quota_bytes, &self.holdings(index))
+        } else {
+            resting_shares(quota_bytes, &self.holdings(index))
+        }
+    }
+
+    pub(super) fn plan_round(&self, index: usize, has_fresh_loans: bool) -> Option<Vec<u64>> {
+        let (quota_bytes, holdings) = (self.divisible_bytes(index)?, self.holdings(index));
+        let shares = self.shares_by_use(index, quota_bytes);
+        let is_overdrawn = !self.has_overlapping_shares(index) && quota_bytes < sum(&holdings, Holding::claimed_bytes);
+        let is_notable = |(holding, share): (&Holding, &u64)| {
+            let lowest_ignored = holding.share_bytes - holding.room_bytes() / NOTABLE_CHANGE_DIVISOR;
+            !(lowest_ignored..=holding.share_bytes).contains(share)
+        };
+        let may_move = !has_fresh_loans || !self.table.list()[index].lends();
+        let is_due = is_overdrawn || holdings.len() == 1 || may_move && holdings.iter().zip(&shares).any(is_notable);
+        is_due.then_some(shares)
+    }
+
+    pub(super) fn plan_loan(&self, index: usize, request: &QuotaLoanRequest) -> (QuotaLoan, Option<Vec<u64>>) {
+        let named = request.borrowers.iter().filter(|(name, _)| *name == self.table.list()[index].name);
+        let borrowers: Vec<_> = named.filter_map(|(_, id)| self.shards.iter().position(|it| it.id == *id)).collect();
+        let Some(quota_bytes) =
+            self.divisible_bytes(index).filter(|_| !borrowers.is_empty() && self.table.list()[index].lends())
+        else {
+            return (QuotaLoan::Refused, None);
+        };
+        let holdings = self.holdings(index);
+        let free_bytes = quota_bytes.saturating_sub(sum(&holdings, |it| it.used_bytes));
+        if free_bytes < request.useful_bytes_min {
+            return (QuotaLoan::Refused, None);
+        }
+        // Another write's loan may have come first.
+        let has_room = borrowers.iter().all(|it| request.wanted_bytes <= holdings[*it].room_bytes());
+        let is_last = free_bytes / borrowers.len() as u64 <= request.wanted_bytes;
+        let shares = (!has_room).then(|| exclusive_shares(quota_bytes, &holdings, &borrowers, request.wanted_bytes));
+        (if is_last { QuotaLoan::Last } else { QuotaLoan::Granted }, shares)
+    }
+}

@@ -1,0 +1,89 @@
+"""Splits and merges that go on for long, or that the cluster begins by itself beside applications."""
+
+import itertools
+import os
+import re
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import install
+from catalog import APPS, Workspace
+from launcher import Cluster
+from queues import Queue
+from resp import Client, ask
+from testbed import Testbed, redis_port, split_a_shard
+
+CHANGES = 200
+SPLIT_WAIT_S = 200
+WAKE_UP_S_MAX = 2
+PAGES = 800
+
+
+def resources(ours: Cluster) -> dict[str, int]:
+    """The least that the first node takes within a while, since idle threads and free pages go by themselves."""
+    process, least = Path(f"/proc/{ours.process(1).pid}"), dict[str, int]()
+    for _ in range(15):
+        [resident_kib] = re.findall(r"VmRSS:\s*(\d+)", (process / "status").read_text())
+        now = {"MiB": int(resident_kib) >> 10, "threads": len(os.listdir(process / "task")),
+               "descriptors": len(os.listdir(process / "fd")), "files": sum(1 + len(it[2]) for it in os.walk(ours.folder))}
+        least = {name: min(count, least.get(name, count)) for name, count in now.items()}
+        time.sleep(1)
+    return least
+
+
+def many_changes(bed: Testbed) -> None:
+    ours, taken = bed.cluster(1, 1), []
+    ask(redis_port(ours), "MSET", *(word for number in range(2_000) for word in (number, "x" * 100)))
+    for count in 10, CHANGES - 10:
+        for _ in range(count // 2):
+            split_a_shard(ours)
+            ours.cli("shard", "merge", *(shard["id"] for shard in ours.data_shards()), "--yes", "--wait")
+        taken.append(resources(ours))
+    print(f"after 10 changes {taken[0]}, after {CHANGES} {taken[1]}")
+
+
+def split_for_room(bed: Testbed) -> None:
+    ours = bed.cluster(5, "auto", memory_max="32MiB")
+    await_split_beside_applications(bed, ours, "-c 1 -n 2300 -r 100000000 -d 10000 -t set")
+
+
+def split_for_load(bed: Testbed) -> None:
+    ours = bed.cluster(1, "auto", threads="2")
+    members = " ".join(f"__rand_int__ {number}" for number in range(40))
+    await_split_beside_applications(bed, ours, f"-l -q -c 8 -P 16 -r 1000 ZADD __rand_int__ {members}")
+
+
+def await_split_beside_applications(bed: Testbed, ours: Cluster, load: str) -> None:
+    """Celery runs, a lock passes back and forth, and two namespaces are nearly full of one hash tag's keys."""
+    install.pip(["celery", "redis", "packaging"])
+    port = redis_port(ours)
+    for name, policy in ("page", "lru"), ("order", "noeviction"):
+        ours.cli("namespace", "set", name, "--prefix", f"{name}:", "--quota", "1MiB", "--policy", policy)
+    queue = Queue(bed.enter_context(Workspace(APPS["celery"], bed.folder / "celery", PORT=str(port))))
+    queue.feed(20)
+    client, pool = bed.enter_context(Client(port)), bed.enter_context(ThreadPoolExecutor(1))
+    holder, waiter = (client.ask("SESSION", "OPEN", 1_000 * 2 * SPLIT_WAIT_S) for _ in range(2))
+    client.ask("LOCK", "turn", holder)
+    benchmark = bed.start_program("load", "redis-benchmark", "-p", str(port), *load.split())
+    began, rounds_left, slowest_s, written = time.monotonic(), 200, 0.0, set[str]()
+    for number in itertools.takewhile(lambda _: rounds_left, itertools.count()):
+        granted = pool.submit(ask, port, "LOCK", "turn", waiter, "WAIT", 20_000)
+        queue.offer(queue.offered + 1)
+        for name, page in itertools.product(["page", "order"], range(4 * number, 4 * number + 4)):
+            written.add(key := f"{name}:{{shop}}{page % PAGES}")
+            client.ask("SET", key, "x" * 1_000)
+        client.ask("UNLOCK", "turn", holder)
+        released = time.monotonic()
+        assert granted.result()
+        holder, waiter, slowest_s = waiter, holder, max(slowest_s, time.monotonic() - released)
+        rounds_left -= sum(bool(shard["slots"]) for shard in ours.shards_seen_by(1)) > 1
+        assert time.monotonic() < began + SPLIT_WAIT_S, "the shard was not split"
+        time.sleep(0.03)
+    assert not benchmark.process.poll(), benchmark.log.read_text()
+    benchmark.kill()
+    queue.wait(lambda: queue.is_drained() and not queue.unfinished(), poll_s=0.5)
+    outcome = queue.outcome()
+    print(f"{ours.cli('cluster', 'history')}{outcome}\nthe slowest of {number + 1} waiters woke after {slowest_s:.2f} s")
+    assert outcome.has_survived() and not (outcome.missing or outcome.refused or outcome.errors)
+    assert client.ask("EXISTS", *written) == 2 * PAGES and slowest_s < WAKE_UP_S_MAX
