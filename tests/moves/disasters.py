@@ -91,7 +91,7 @@ def passwords_in_addresses(bed: Testbed) -> None:
 
 def runaway_job(bed: Testbed) -> None:
     """A partial restore needs room only for its result, and evicts no other key."""
-    for policy, junk in itertools.product(["noeviction", "allkeys-lru"], [("cart/junk", 1_000), ("cart/z", 20, 55_000)]):
+    for policy, junk in itertools.product(["noeviction", "allkeys-lru"], [("cart/junk", 1_000, 1_000), ("cart/z", 20, 55_000)]):
         ours, backup = bed.cluster(1, 2, memory_max="2MiB"), f"{next(bed.logs)}.backup"
         ask(redis_port(ours), "CONFIG", "SET", "maxmemory-policy", policy)
         for prefix, count in ("cart/a", 1_000), ("cart/z", 20), ("other/", 600):

@@ -178,9 +178,9 @@ def expiring_under_other_clocks(bed: Testbed) -> None:
         ours.settings |= {"LD_PRELOAD": preload, "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
         valkey, names = bed.redis(program=bed.program("valkey-server")), itertools.count()
         with ours, Writer(bed.rng, lambda: [valkey.port], lambda rng: [
-            ["SET", next(names), 1, "PX", rng.randrange(1, 1_500)],
-            ["HSETEX", next(names), "PX", rng.randrange(1, 1_500), "FIELDS", 1, "user", 1],
-            ["HSETEX", "all", "PX", rng.randrange(1, 1_500), "FIELDS", 1, next(names), 1],
+            ["SET", str(next(names)), "1", "PX", str(rng.randrange(1, 1_500))],
+            ["HSETEX", str(next(names)), "PX", str(rng.randrange(1, 1_500)), "FIELDS", "1", "user", "1"],
+            ["HSETEX", "all", "PX", str(rng.randrange(1, 1_500)), "FIELDS", "1", str(next(names)), "1"],
         ]).running():
             follow(bed, ours, url(valkey.port))
             await_condition("expiry", lambda: 100 < int(info(valkey, "expired_keys")))
