@@ -385,6 +385,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_another_test() {
-        assert_eq!(mutant_names().len(), 56);
+        assert_eq!(mutant_names().len(), 61);
     }
 }
