@@ -250,6 +250,8 @@ fn a_seed_fixes_the_latencies_of_a_run() {
 fn write_resumes_as_soon_as_the_new_leader_accepts_it() {
     with_stable_cluster(|hosts, fabric| async move {
         fabric.set_latency(Duration::from_millis(1), Duration::from_millis(1));
+        // So each transfer goes to the next node. The other is a spare follower, whose entries come up to a period late.
+        assert_eq!(transfer_leader(&hosts[0], 3).await, Ok(()));
         let longest = max_latency_during_transfers(&hosts).await;
         assert!(longest.iter().all(|latency| *latency < Duration::from_millis(30)), "{longest:?}");
     });
