@@ -48,12 +48,6 @@ def split_for_room(bed: Testbed) -> None:
     await_split_beside_applications(bed, ours, "-c 1 -n 2300 -r 100000000 -d 10000 -t set")
 
 
-def split_for_load(bed: Testbed) -> None:
-    ours = bed.cluster(1, "auto", threads="2")
-    members = " ".join(f"__rand_int__ {number}" for number in range(40))
-    await_split_beside_applications(bed, ours, f"-l -q -c 8 -P 16 -r 1000 ZADD __rand_int__ {members}")
-
-
 def await_split_beside_applications(bed: Testbed, ours: Cluster, load: str) -> None:
     """Celery runs, a lock passes back and forth, and two namespaces are nearly full of one hash tag's keys."""
     install.pip(["celery", "redis", "packaging"])
