@@ -8,7 +8,6 @@ from pathlib import Path
 
 from launcher import Cluster
 
-PAUSE_S = 0.5
 MAY_FAIL = re.compile("|".join([
     # Spring intersects sets of several slots by asking the nodes itself, and there it does not follow MOVED.
     r"(lettuce|jedis) cluster (collections|repository queries): \S+ClusterCommandExecutionFailureException",
@@ -19,7 +18,8 @@ MAY_FAIL = re.compile("|".join([
 ]))
 
 
-def move_until_exit(cluster: Cluster, program: subprocess.Popen[bytes], folder: Path, deadline: float) -> list[str]:
+def move_until_exit(cluster: Cluster, program: subprocess.Popen[bytes], folder: Path, deadline: float,
+                    pause_s: float) -> list[str]:
     """Starts with the first result in cluster mode. Adds a line to the file `moves` for each move. Returns what failed."""
     def results() -> int:
         return len(re.findall(rb"^(?:passed|failed): [^:\n]*cluster", (folder / "check.log").read_bytes(), re.M))
@@ -36,5 +36,5 @@ def move_until_exit(cluster: Cluster, program: subprocess.Popen[bytes], folder: 
         results_at_moves.append(results())
         with open(folder / "moves", "a") as moves:
             print(f"to node {node} after {results_at_moves[-1]} results", file=moves)
-        time.sleep(PAUSE_S)
+        time.sleep(pause_s)
     return [] if any(it < results() for it in results_at_moves) else ["no check of cluster mode ended after a move"]

@@ -8,6 +8,7 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.IntStream;
 import org.redisson.api.BatchOptions;
@@ -89,12 +90,16 @@ record Maps(Clients clients) {
         expect(theirs.get("key"), "old");
         mine.put("key", "new");
         eventually(theirs::getCachedMap, Map.of());
-        eventually(() -> clients.second().getMap(name).get("key"), "new");
-        eventually(() -> theirs.get("key"), "new");
+        // Redisson reads from each replica in turn, and would keep the value of one that is behind.
+        Callable<String> reload = () -> {
+            theirs.getCachedMap().clear();
+            return theirs.get("key");
+        };
+        eventually(reload, "new");
+        expect(theirs.getCachedMap(), Map.of("key", "new"));
         mine.remove("key");
-        // In a cluster Redisson reads from replicas, and would cache the value of one that is behind.
-        eventually(() -> clients.second().getMap(name).get("key"), null);
-        eventually(() -> theirs.get("key"), null);
+        eventually(theirs::getCachedMap, Map.of());
+        eventually(reload, null);
     }
 
     void batch() throws Exception {
