@@ -68,15 +68,8 @@ const TEST_FEATURES: &[&str] = &["paused-time", "simulation", "test-hooks", "tes
 /// The crates whose public futures are boxed.
 const BOXED_CRATES: &[&str] = &["raft/io/", "raft/src/", "raft/cluster/", "raft/service/"];
 /// The exceptions: they are small, and a box would cost an allocation for each request or log entry.
-const UNBOXED_FUNCTIONS: &[&str] = &[
-    "append",
-    "changed",
-    "entries",
-    "run_calls_unboxed",
-    "save_committed",
-    "wait_for_redis_capable_release",
-    "wait_for_second_poll",
-];
+const UNBOXED_FUNCTIONS: &[&str] =
+    &["append", "changed", "entries", "save_committed", "wait_for_redis_capable_release", "wait_for_second_poll"];
 
 struct RepoFile {
     /// From the root of the repository, with `/`.

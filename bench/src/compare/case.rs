@@ -85,7 +85,7 @@ const EVAL: BenchmarkCase =
     BenchmarkCase { command: Some(&["EVAL", TOKEN_BUCKET_SCRIPT, "1", "KEY", "10", "1000"]), ..REDIS };
 
 /// All cases, in the order in which they are measured.
-pub(crate) const CASES: [BenchmarkCase; 33] = [
+pub(crate) const CASES: [BenchmarkCase; 34] = [
     BenchmarkCase { name: "http-put", description: "writes, 64 clients", ..HTTP },
     BenchmarkCase {
         name: "http-put-half",
@@ -127,6 +127,7 @@ pub(crate) const CASES: [BenchmarkCase; 33] = [
     BenchmarkCase { name: "redis-set-16", description: "SET, 64 clients, 16 at a time", pipeline_depth: 16, ..REDIS },
     BenchmarkCase { name: "redis-set-1", description: "SET, one client", connections: 1, ..REDIS },
     BenchmarkCase { name: "redis-get", description: "GET, 64 clients", read_ratio: 1.0, ..REDIS },
+    BenchmarkCase { name: "redis-get-1", description: "GET, one client", connections: 1, read_ratio: 1.0, ..REDIS },
     BenchmarkCase {
         name: "redis-get-16",
         description: "GET, 64 clients, 16 at a time",

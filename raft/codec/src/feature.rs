@@ -58,8 +58,6 @@ features! {
         LargeRequests,
         /// Scripts return all types of RESP3.
         LuaResp3,
-        /// Forwarded reads have connections of their own.
-        ReadConnections,
         /// The number of replicas can change.
         ReplicaCountChanges,
         /// Sessions and locks.

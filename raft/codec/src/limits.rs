@@ -226,7 +226,7 @@ pub const OUTCOMES_BYTES_MAX: usize = 16 << 20;
 pub const ROUND_WAIT_MAX: Duration = Duration::from_millis(2);
 /// A shard waits for clients at most 1/N of the last entry's latency, within the precision of a millisecond timer.
 pub const ROUND_WAIT_DIVISOR: u32 = 2;
-/// Reads or writes in one round from which a node counts as busy, and batches more.
+/// Reads in one round, or writes in one [`SPARE_FOLLOWER_PERIOD`], from which a node counts as busy, and batches more.
 pub const BUSY_REQUESTS_MIN: usize = 8;
 /// Most linearizable reads of a shard that wait for their confirmation.
 pub const READS_WAITING_MAX: usize = 8_192;
@@ -337,10 +337,8 @@ pub const LIBRARIES_BYTES_MAX: usize = 1 << 20;
 pub const LIBRARY_FUNCTIONS_MAX: usize = 1_000;
 /// Longest handshake message after its fixed head. It must hold [`BOOTS_KEPT_MAX`] nonces.
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
-/// Most connections for forwarded reads that a node opens to one peer.
+/// Most connections for forwarded reads that a node of release 0.3 or 0.4 opens to one peer.
 pub const READ_CONNECTIONS_PER_PEER_MAX: usize = 7;
-/// Most connections for forwarded reads that a node opens to all peers together. It therefore accepts no more either.
-pub const READ_CONNECTIONS_MAX: usize = 64;
 /// Most accepted peer connections.
 pub const CONNECTIONS_MAX: usize = 4 * NODES_MAX + HANDSHAKES_INFLIGHT_MAX;
 /// File descriptors reserved for the log, snapshots and peer connections, which clients cannot use.

@@ -373,6 +373,11 @@ fn compile_with_read_only_flag(lua: &Lua, text: &[u8]) -> Result<(Function, bool
     Ok((chunk, only_reads))
 }
 
+/// Whether a script's first line forbids it to write.
+pub fn declares_no_writes(text: &[u8]) -> bool {
+    matches!(split_body_and_no_writes_flag(text), Ok((_, true)))
+}
+
 /// Returns a script's body, and whether a first line like `#!lua flags=no-writes` forbids writes. The body keeps that
 /// line empty, to preserve the line numbers.
 fn split_body_and_no_writes_flag(text: &[u8]) -> Result<(&[u8], bool), Failure> {

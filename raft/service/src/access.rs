@@ -59,6 +59,9 @@ impl Node {
         &self,
         check: impl FnOnce(&UserRights) -> Result<T, AccessDenied>,
     ) -> Result<Option<T>, AccessDenied> {
+        if self.caller.is_none() {
+            return Ok(None);
+        }
         let checked = self.caller_rights_if_restricted().and_then(|rights| rights.as_ref().map(check).transpose());
         checked.inspect_err(|denied| self.report_denied(denied))
     }

@@ -91,6 +91,8 @@ pub(crate) struct NodeInner {
     pub(crate) crossing_scripts: CrossShardScripts,
     pub(crate) views: ViewStore,
     pub(crate) consumer_polls: keys::consumer_polls::ConsumerPolls,
+    pub(crate) bulk_writes: keys::bulk_writes::BulkWritePacer,
+    pub(crate) rounds: keys::rounds::OpenRounds,
     pub(crate) large_replies: LargeReplyLimiter,
     pub(crate) idempotency_shares: idempotency_shares::IdempotencyShares,
     pub(crate) probe: Probe,

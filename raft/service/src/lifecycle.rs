@@ -35,6 +35,7 @@ use super::events::watch::ChangeFeed;
 use super::keys::large_replies::LargeReplyLimiter;
 use super::keys::views::ViewStore;
 use super::{Node, NodeInner, dispatch, settings};
+use crate::keys::rounds::OpenRounds;
 
 /// How long a node that stops waits for its replicas and its disk at the very end.
 const HALT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -70,11 +71,10 @@ impl Node {
             let inner = Arc::new(NodeInner::new(NodeContext::new(config, seams, directory), log_owners));
             inner.spawn_wal_writer(writer);
             let net = Arc::clone(&inner.ctx.io.net);
-            let threads = inner.ctx.io.threads.clone();
             let listen = &inner.ctx.config.peer_listen;
             let token = inner.ctx.config.token.clone();
             let callbacks = dispatch::transport_callbacks(&inner);
-            let transport = PeerTransport::start(net, threads, listen, token, callbacks).await.map_err(|error| {
+            let transport = PeerTransport::start(net, listen, token, callbacks).await.map_err(|error| {
                 NodeStartError(format!(
                     "cannot listen for peers at {listen}: {error}; choose another address with \
                      --peer"
@@ -222,6 +222,8 @@ impl NodeInner {
             crossing_scripts: Default::default(),
             idempotency_shares: Default::default(),
             views: ViewStore::new(ctx(), replicas()),
+            rounds: OpenRounds::new(ctx().io.threads.count()),
+            bulk_writes: Default::default(),
             large_replies: LargeReplyLimiter::default(),
             consumer_polls: Default::default(),
             probe: Default::default(),

@@ -6,14 +6,15 @@ use std::time::Duration;
 use steadfast_io::transport::exchange::ArrivalRates;
 
 #[derive(Debug, Default)]
-pub(crate) struct ArrivalCounters {
+pub struct ArrivalCounters {
     settled: AtomicU32,
     routed: AtomicU32,
 }
 
 impl ArrivalCounters {
     /// Counts a request. It `is_routed` if its client would go to another node when told that the leader is there.
-    pub(crate) fn count(&self, is_routed: bool) {
+    #[inline]
+    pub fn count(&self, is_routed: bool) {
         if is_routed { &self.routed } else { &self.settled }.fetch_add(1, Ordering::Relaxed);
     }
 

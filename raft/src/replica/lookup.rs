@@ -274,7 +274,7 @@ impl Shard {
 
     /// Reads at the leader's time, which is `stamp` at first if `stamp` is given. What has expired by then is logged
     /// before the read returns, so that it stays expired whoever reads next.
-    async fn read_as_leader<Q: ReadQuery>(
+    pub(super) async fn read_as_leader<Q: ReadQuery>(
         &self,
         query: &Q,
         mut stamp: Option<LogTime>,

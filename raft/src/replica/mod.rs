@@ -35,7 +35,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 mod apply;
-pub(crate) mod arrivals;
+pub mod arrivals;
 pub mod content;
 pub mod counts;
 pub mod election;
@@ -367,7 +367,7 @@ impl Shard {
         &self.inner.load
     }
 
-    pub(crate) fn arrivals(&self) -> &arrivals::ArrivalCounters {
+    pub fn arrivals(&self) -> &arrivals::ArrivalCounters {
         &self.inner.arrivals
     }
 

@@ -274,7 +274,7 @@ impl RequestRouter {
         Ok(response)
     }
 
-    pub(super) fn map_read_error(&self, replica: &Shard, failure: ShardReadError) -> ServeAttemptError {
+    pub fn map_read_error(&self, replica: &Shard, failure: ShardReadError) -> ServeAttemptError {
         let (shard, node) = (replica.group().shard, self.ctx.node_id());
         match failure {
             ShardReadError::NotLeader | ShardReadError::Deadline | ShardReadError::NotOwner(_) => {

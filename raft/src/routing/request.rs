@@ -80,7 +80,7 @@ pub trait ShardRequest: ShardCodec + Send + Sync + Sized {
         false
     }
 
-    /// Whether the request is a client's read: frequent, and free to overtake other requests on its way to a peer.
+    /// Whether the request is a client's read, which takes this node's vote along to its leader.
     fn is_client_read(&self) -> bool {
         false
     }

@@ -294,12 +294,7 @@ impl RequestRouter {
             let last = Box::pin(tokio::time::timeout_at(deadline, send_all_but_last_piece(&peer, group, body))).await;
             body = last.ok().flatten().ok_or(ServeAttemptError::Retry(None))?;
         }
-        let sent = if request.is_client_read() {
-            peer.forward_read(group, body)
-        } else {
-            peer.request(PeerRequestKind::Forward, group, body)
-        };
-        let Ok(waiting) = sent else {
+        let Ok(waiting) = peer.request(PeerRequestKind::Forward, group, body) else {
             return Err(ServeAttemptError::Retry(None));
         };
         let mut waiting = std::pin::pin!(waiting);

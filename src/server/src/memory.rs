@@ -5,7 +5,8 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use steadfast_client::api::units::format_size;
@@ -49,6 +50,9 @@ const MESSAGES_DIVISOR: u64 = 8;
 const RELEASE_DIVISOR: u64 = 4;
 /// What the shards leave free for requests and replies that are on their way, which do not wait for the process to shrink.
 const ARRIVING_BYTES: u64 = 40 << 20;
+/// With less than this left of the memory limit, large values take turns on their way in and out.
+const TIGHT_BELOW_BYTES: u64 = 72 << 20;
+const TIGHT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// With less than this left of the memory limit, freed pages are released at once: large writes can free as much between
 /// two checks.
 const PROMPT_RELEASE_BYTES: u64 = 384 << 20;
@@ -88,6 +92,12 @@ pub(crate) struct ClientMemoryBudget {
     pub(crate) overflow_permits: Arc<Semaphore>,
     /// How many clients wait for the budget.
     pub(crate) waiting: AtomicUsize,
+    /// Whether the process is so near its limit that large reservations take turns.
+    pub(crate) is_tight: AtomicBool,
+    /// Has one permit.
+    pub(crate) large_turn: Arc<Semaphore>,
+    /// Held by the first of those that wait for that turn.
+    pub(crate) next_in_turn: tokio::sync::Mutex<()>,
 }
 
 impl ClientMemoryPools {
@@ -145,6 +155,26 @@ impl ClientMemoryPools {
         self.request_pools().iter().map(|pool| pool.bytes as u64).sum()
     }
 
+    /// Sets whether large values take turns on their way in and out.
+    pub(crate) fn set_tight(&self, is_tight: bool) {
+        let budgets = [&self.http_values, &self.http_imports, &self.redis, &self.redis_replies];
+        budgets.into_iter().for_each(|it| it.is_tight.store(is_tight, Relaxed));
+    }
+
+    /// Keeps the budgets tight for as long as the process is near its limit.
+    pub(crate) async fn tighten_near_limit(self, limit_bytes: u64) {
+        loop {
+            let left_bytes = limit_bytes.saturating_sub(resident_bytes());
+            self.set_tight(left_bytes < TIGHT_BELOW_BYTES);
+            tokio::time::sleep(if left_bytes < 2 * TIGHT_BELOW_BYTES {
+                TIGHT_CHECK_INTERVAL
+            } else {
+                RELEASE_INTERVAL
+            })
+            .await;
+        }
+    }
+
     fn request_pools(&self) -> [&ClientMemoryBudget; 6] {
         [&self.http, &self.http_parsed, &self.redis, &self.redis_replies, &self.redis_backlog, &self.redis_parked]
     }
@@ -160,7 +190,8 @@ impl ClientMemoryBudget {
         let bytes = budget_bytes(bytes);
         let [permits, overflow_permits] = [bytes / PERMIT_BYTES, OVERFLOWS_MAX.min(bytes / overflow_bytes)]
             .map(|count| Arc::new(Semaphore::new(count)));
-        Arc::new(Self { bytes, permits, overflow_permits, waiting: AtomicUsize::new(0) })
+        let (large_turn, (waiting, is_tight, next_in_turn)) = (Arc::new(Semaphore::new(1)), Default::default());
+        Arc::new(Self { bytes, permits, overflow_permits, waiting, is_tight, large_turn, next_in_turn })
     }
 
     /// Returns the bytes that are reserved now.

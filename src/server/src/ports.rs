@@ -34,6 +34,7 @@ pub(crate) struct PortResources {
 
 #[derive(Debug)]
 pub(crate) struct PortStates {
+    pub(crate) memory: ClientMemoryPools,
     pub(crate) http: Arc<HttpSharedState>,
     pub(crate) redis: Option<Arc<RedisPortState>>,
     pub(crate) redis_cluster: Option<Arc<RedisPortState>>,
@@ -61,7 +62,7 @@ impl PortStates {
         let redis_cluster = redis_cluster.map(|number| start(ClientProtocol::Redis, number, offset(number)));
         let memcached = memcached.map(|number| start(ClientProtocol::Memcached, number, None));
         let all = RedisPorts([&redis, &redis_cluster, &memcached].into_iter().flatten().cloned().collect());
-        let mut http = HttpSharedState::new(node.clone(), authenticator, tls, (files, memory), all);
+        let mut http = HttpSharedState::new(node.clone(), authenticator, tls, (files, memory.clone()), all);
         http.hosts = Arc::new(AllowedHosts { names: config.host_names(), console_port: dev_console_port });
         http.diagnostics = Arc::new(DiagnosticsSource::new(config, recommended_file_limit(count)));
         let http = Arc::new(if dev_console_port.is_some() { http.linked_to_dev()? } else { http });
@@ -69,7 +70,7 @@ impl PortStates {
         if config.correctness_probe {
             node.status().start_probe();
         }
-        Ok(Self { http, redis, redis_cluster, memcached: memcached.map(|port| Arc::new(MemcachedPort(port))) })
+        Ok(Self { memory, http, redis, redis_cluster, memcached: memcached.map(|port| Arc::new(MemcachedPort(port))) })
     }
 }
 

@@ -18,7 +18,7 @@ use steadfast_sys::clock::SystemClock;
 use steadfast_sys::disk::RealDisk;
 use steadfast_sys::mutant::{self, Mutant};
 use steadfast_sys::net::{PeerAddress, TcpNetwork};
-use steadfast_sys::runtime::{RuntimeHandlePool, spawn, spawn_blocking, with_seed};
+use steadfast_sys::runtime::{AbortOnDrop, RuntimeHandlePool, spawn, spawn_blocking, with_seed};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::Instant;
@@ -140,6 +140,8 @@ async fn serve_node(
     let sentinel_port = sentinel.as_ref().map(|(_, number)| *number);
     let resources = PortResources { authenticator, tls: tls.clone(), files, numbers, sentinel_port, dev_console_port };
     let ports = PortStates::start(&node, &config, resources)?;
+    let tighten = |limit_bytes| AbortOnDrop(spawn(ports.memory.clone().tighten_near_limit(limit_bytes)));
+    let _tightening = config.memory_limit.map(tighten);
     let threads = node.threads();
     let mut listeners = Vec::new();
     if let Some((socket, port)) = redis_socket.zip(ports.redis.clone()) {

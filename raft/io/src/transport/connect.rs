@@ -29,7 +29,6 @@ use super::{PeerTransportInner, handshake};
 
 pub(super) struct AuthenticatedStream {
     pub(super) stream: PeerStream,
-    pub(super) purpose: ConnectionPurpose,
     pub(super) member: Option<MemberId>,
     /// The boot of the peer's process.
     pub(super) boot: BootNumber,
@@ -118,7 +117,7 @@ pub(super) async fn connect_to_any(
     };
     let presented = theirs.info;
     let (member, boot) = (presented.member, presented.current_boot().boot);
-    Ok((AuthenticatedStream { stream, purpose: hello.purpose, member, boot, address }, presented))
+    Ok((AuthenticatedStream { stream, member, boot, address }, presented))
 }
 
 fn connect_timeout_error(address: &PeerAddress) -> DisconnectReason {

@@ -41,7 +41,7 @@ pub(crate) enum ConnectionPurpose {
     Snapshot = 2,
     /// Cluster bootstrap: the ends need not be members.
     Bootstrap = 3,
-    /// The reads that one thread forwards ([`super::reads`]). Since release 0.3.
+    /// The reads that one thread forwards. Only releases 0.3 and 0.4 open such connections.
     Reads = 4,
 }
 

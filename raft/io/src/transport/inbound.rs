@@ -97,12 +97,7 @@ async fn handle_connection(
     }
     let purpose = hello.purpose;
     let about = InboundPeerInfo { node, member, purpose, number, boot: hello.info.current_boot().boot };
-    let serving = serve_inbound(Arc::clone(&inner), known, about, stream);
-    let end = if purpose == ConnectionPurpose::Reads {
-        inner.threads.run_on(inner.next_thread_for_reads(), serving).await
-    } else {
-        serving.await
-    };
+    let end = serve_inbound(Arc::clone(&inner), known, about, stream).await;
     if matches!(purpose, ConnectionPurpose::Bootstrap | ConnectionPurpose::Reads) {
         return tracing::debug!(from, ?purpose, %end, "connection closed");
     }

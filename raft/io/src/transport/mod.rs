@@ -9,7 +9,7 @@
 //!
 //! Each node dials each other node: the dialler sends requests, the acceptor responds.
 //! All that is queued when a connection gets to write goes out in one write, so the heartbeats of many
-//! groups cost one packet. A snapshot gets a connection of its own, and so do the reads of each thread ([`reads`]).
+//! groups cost one packet. A snapshot gets a connection of its own.
 //!
 //! Nodes that change address at the same time find each other through any node that both reach: peers gossip addresses
 //! once a second ([`exchange`]).
@@ -39,7 +39,6 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -51,7 +50,7 @@ use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId};
 use steadfast_codec::{CollectMap, Decode, Encode, limits};
 use steadfast_sys::net::{PeerAddress, PeerNetwork};
-use steadfast_sys::runtime::{self, AbortOnDrop, RuntimeHandlePool, Task, watch};
+use steadfast_sys::runtime::{self, Task, watch};
 use tokio::time::{Instant, timeout_at};
 
 use self::offload::RequestOffloader;
@@ -76,7 +75,6 @@ pub mod offload;
 mod outbound;
 pub mod peer_state;
 mod pieces;
-mod reads;
 #[cfg(test)]
 mod tests;
 
@@ -150,13 +148,11 @@ impl fmt::Debug for TransportCallbacks {
 
 struct PeerTransportInner {
     net: Arc<dyn PeerNetwork>,
-    threads: RuntimeHandlePool,
     token: ClusterToken,
     callbacks: TransportCallbacks,
     peers: Mutex<BTreeMap<NodeId, DialledPeer>>,
     /// A copy of `peers` that every forwarded request reads, so without a lock.
     peer_states: ArcSwap<BTreeMap<NodeId, Arc<PeerState>>>,
-    accepted_read_connections: AtomicUsize,
     /// The task that accepts connections.
     listening: Mutex<Vec<Task<()>>>,
     /// Accepted connections. `None` after the shutdown.
@@ -172,7 +168,6 @@ struct PeerTransportInner {
 struct DialledPeer {
     state: Arc<PeerState>,
     task: Task<()>,
-    _read_tasks: Vec<AbortOnDrop<()>>,
 }
 
 impl PeerTransportInner {
@@ -184,12 +179,6 @@ impl PeerTransportInner {
     fn publish_peers(&self, peers: &BTreeMap<NodeId, DialledPeer>) {
         let states = peers.iter().map(|(node, dialled)| (*node, Arc::clone(&dialled.state)));
         self.peer_states.store(Arc::new(states.collect_map()));
-    }
-
-    /// Returns each thread in turn, but the main one only if it is alone: it has the connections for all requests.
-    fn next_thread_for_reads(&self) -> usize {
-        let number = self.accepted_read_connections.fetch_add(1, Ordering::Relaxed);
-        number.checked_rem(self.threads.count() - 1).map_or(0, |other| other + 1)
     }
 
     /// Returns a node that has just authenticated. One that is newer than the local map becomes a peer, because it may
@@ -220,9 +209,9 @@ impl PeerTransportInner {
     }
 
     fn spawn_dialler(self: &Arc<Self>, node: NodeId, address: &PeerAddress) -> DialledPeer {
-        let state = Arc::new(PeerState::new(node, address.clone(), self.threads.count()));
+        let state = Arc::new(PeerState::new(node, address.clone()));
         let keeping = outbound::maintain_connection(Arc::clone(self), Arc::clone(&state));
-        DialledPeer { _read_tasks: reads::spawn_diallers(self, &state), state, task: runtime::spawn(keeping) }
+        DialledPeer { state, task: runtime::spawn(keeping) }
     }
 
     fn take_inbound_tasks(&self) -> Vec<Task<()>> {
@@ -277,7 +266,6 @@ impl PeerTransport {
     /// Listens for peers, accepting only those that know `token`. Call it inside [`steadfast_sys::runtime::with_seed`].
     pub fn start(
         net: Arc<dyn PeerNetwork>,
-        threads: RuntimeHandlePool,
         listen: &PeerAddress,
         token: ClusterToken,
         callbacks: TransportCallbacks,
@@ -287,12 +275,10 @@ impl PeerTransport {
             let address = listener.address();
             let inner = Arc::new(PeerTransportInner {
                 net,
-                threads,
                 token,
                 callbacks,
                 peers: Mutex::default(),
                 peer_states: ArcSwap::default(),
-                accepted_read_connections: AtomicUsize::new(0),
                 listening: Mutex::default(),
                 tasks: Mutex::new(Some(Vec::new())),
                 closing: watch::LatestValueSender::default(),

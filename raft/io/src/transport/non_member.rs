@@ -53,7 +53,7 @@ impl PeerTransport {
             let (connection, theirs) = reached.map_err(|missed| not_sent_error(address, missed.cause))?;
             let node = theirs.member.map_or(NodeId::default(), |member| member.node);
             let link = PeerLink::new(node);
-            let known = PeerState::new(node, address.clone(), 1);
+            let known = PeerState::new(node, address.clone());
             let opened = link.open();
             let asked = link.enqueue_request(kind, GroupId::default(), body);
             let waiting = asked.map_err(|error: RequestNotSent| not_sent(error.to_string()))?;

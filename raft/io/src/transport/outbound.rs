@@ -108,12 +108,11 @@ pub(super) async fn serve_outbound(
     link: &PeerLink,
     connection: AuthenticatedStream,
 ) -> DisconnectReason {
-    let AuthenticatedStream { stream, purpose, member, boot, .. } = connection;
+    let AuthenticatedStream { stream, member, boot, .. } = connection;
     let mut asking = OutboundPeerConnection {
         inner,
         peer,
         link,
-        exchanges_status: purpose != ConnectionPurpose::Reads,
         member,
         boot,
         newest: peer.newest.subscribe(),
@@ -137,7 +136,6 @@ struct OutboundPeerConnection<'a> {
     inner: &'a PeerTransportInner,
     peer: &'a PeerState,
     link: &'a PeerLink,
-    exchanges_status: bool,
     member: Option<MemberId>,
     boot: BootNumber,
     newest: watch::LatestValueReceiver<SeenBoot>,
@@ -195,7 +193,7 @@ impl OutboundPeerConnection<'_> {
                 read = self.reader.fill_buffer() => self.dispatch_received_frames(read)?,
                 () = self.link.wait_for_queued(), if idle => {}
                 response = await_exchange_response(&mut self.exchange) => self.on_exchange_response(response)?,
-                () = self.peer.exchange_now.notified(), if self.exchanges_status && self.exchange.is_none() => {
+                () = self.peer.exchange_now.notified(), if self.exchange.is_none() => {
                     self.send_status_exchange();
                 }
             }
@@ -234,10 +232,7 @@ impl OutboundPeerConnection<'_> {
         if limits::PEER_SILENCE_MAX <= self.last_heard.elapsed() {
             return Err(idle_timeout_error(self.peer.node));
         }
-        if !self.exchanges_status {
-            // As a sign of life.
-            self.send_addresses(&[]);
-        } else if self.exchange.is_none() {
+        if self.exchange.is_none() {
             self.send_status_exchange();
         }
         Ok(())

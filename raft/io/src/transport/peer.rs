@@ -80,18 +80,6 @@ impl PeerHandle {
         self.state.link.enqueue_request(kind, group, body)
     }
 
-    /// Queues a forwarded read, if possible on this thread's own connection. It keeps no order with other requests.
-    pub fn forward_read(&self, group: GroupId, body: Bytes) -> Result<PendingPeerResponse, RequestNotSent> {
-        let links = &self.state.read_links;
-        let Some(own) = (runtime::current_thread() % (links.len() + 1)).checked_sub(1).map(|index| &links[index])
-        else {
-            return self.request(PeerRequestKind::Forward, group, body);
-        };
-        own.link.enqueue_request(PeerRequestKind::Forward, group, body.clone()).or_else(|_closed_or_full| {
-            self.request(PeerRequestKind::Forward, group, body).inspect(|_| own.wanted.notify_one())
-        })
-    }
-
     /// Whether requests can be sent now.
     pub fn is_connected(&self) -> bool {
         self.state.link.is_open()

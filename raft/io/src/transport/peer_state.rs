@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use steadfast_codec::Feature;
-use steadfast_codec::limits::{READ_CONNECTIONS_PER_PEER_MAX, ROUND_TRIPS_KEPT};
+use steadfast_codec::limits::ROUND_TRIPS_KEPT;
 use steadfast_codec::types::{BootNumber, NodeId, ReleaseVersion};
 use steadfast_sys::net::PeerAddress;
 use steadfast_sys::runtime::watch;
@@ -23,8 +23,6 @@ use super::link::PeerLink;
 pub(super) struct PeerState {
     pub(super) node: NodeId,
     pub(super) link: PeerLink,
-    /// The links for the reads of threads 1, 2 and so on.
-    pub(super) read_links: Box<[ReadLink]>,
     /// Which process and connection of the peer is the newest. Older ones close.
     pub(super) newest: watch::LatestValueSender<SeenBoot>,
     /// Notified when the peer has just connected to us, so that we dial back at once.
@@ -44,13 +42,6 @@ pub(super) struct PeerState {
     /// Milliseconds from `origin` to the last contact, plus 1; 0 for never.
     pub(super) heard_ms: AtomicU64,
     pub(super) counters: PeerCounters,
-}
-
-/// Carries the reads that one thread forwards ([`super::reads`]).
-pub(super) struct ReadLink {
-    pub(super) link: PeerLink,
-    /// Notified when a read had to take the peer's main link.
-    pub(super) wanted: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -102,12 +93,10 @@ pub struct PeerAnnouncement {
 }
 
 impl PeerState {
-    pub(super) fn new(node: NodeId, listed: PeerAddress, threads: usize) -> Self {
-        let read_link = |_| ReadLink { link: PeerLink::new(node), wanted: Notify::new() };
+    pub(super) fn new(node: NodeId, listed: PeerAddress) -> Self {
         Self {
             node,
             link: PeerLink::new(node),
-            read_links: (1..threads).take(READ_CONNECTIONS_PER_PEER_MAX).map(read_link).collect(),
             newest: watch::LatestValueSender::default(),
             redial: Notify::new(),
             moved: Notify::new(),

@@ -128,11 +128,6 @@ impl WalWriter {
                     None => return self.shutdown(),
                 },
             };
-            // The sender is often about to queue more, and a sync costs the same for one record as for many. If no
-            // other thread wants this CPU, this returns at once.
-
-            std::thread::yield_now();
-
             self.wakeup.is_signalled.store(false, Ordering::SeqCst);
             let drains_queue = matches!(item, WalWriterRequest::Record(..));
             self.handle_request(item);

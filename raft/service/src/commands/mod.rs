@@ -8,6 +8,7 @@ use steadfast_codec::types::{Database, ReleaseVersion, Slot};
 use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use steadfast_state::commands;
 use steadfast_state::commands::key::sort;
+use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::{Failure, FailureKind};
@@ -52,7 +53,11 @@ impl CommandsHandle<'_> {
 
     /// Validates a call from an operation's number and arguments.
     pub fn validate_call(self, db: Database, operation: u16, args: Vec<Bytes>) -> Result<RedisCall, Failure> {
-        let call = RedisCall { operation, db, args };
+        self.prepare_call(RedisCall { operation, db, args }).map(|prepared| prepared.call)
+    }
+
+    /// Validates a call, and returns it as it is to be run.
+    pub fn prepare_call(self, call: RedisCall) -> Result<PreparedCall, Failure> {
         // A new cluster has yet to record its release. The call waits for that, and is checked again.
         let release = Some(self.node.cluster_release()).filter(|release| *release != ReleaseVersion::FIRST);
         let release = release.unwrap_or(ReleaseVersion::LATEST);
@@ -63,19 +68,28 @@ impl CommandsHandle<'_> {
         let spec = commands::validate_call_within(&call, release, request_limits).map_err(explain)?;
         call.keys().try_for_each(|name| self.check_key_size(name))?;
         if let Some(args) = call.geosearchstore_args() {
-            return self.parse_call(db, b"GEOSEARCHSTORE", args);
+            let (operation, _) = commands::CommandSpec::by_name(b"GEOSEARCHSTORE").expect("it is listed");
+            return self.prepare_call(RedisCall { operation, db: call.db, args });
         }
         // Before it is measured: a script may be much longer than its name.
-        let call = self.fcall_to_script(spec, self.cache_eval_or_expand_evalsha(call))?;
-        let bytes = call.encoded_bytes();
-        let bytes_max = request_limits.request_bytes_max;
+        let call = match spec.keys {
+            commands::KeySpec::FIRST => call,
+            _ => sort::to_sort_ro_unless_store(self.fcall_to_script(spec, self.cache_eval_or_expand_evalsha(call))?),
+        };
+        let prepared = PreparedCall::new(call).ok_or_else(|| format!("'{}' names no key", spec.name))?;
+        let (bytes, bytes_max) = (prepared.summary.encoded_bytes, request_limits.request_bytes_max);
         if bytes_max < bytes {
             let why = format!("the command has {bytes} bytes, and request_bytes_max is {bytes_max}");
             return Err(explain(Failure::limit_exceeded(why)));
         }
-        let Some(first) = call.slot().filter(|_| spec.keys != commands::KeySpec::NONE) else {
-            return Err(format!("'{}' names no key", spec.name).into());
-        };
+        if !prepared.summary.is_ordinary {
+            self.check_slots(spec, &prepared.call, prepared.summary.slot)?;
+        }
+        Ok(prepared)
+    }
+
+    /// Refuses a call whose keys are not all in the slot `first`, unless that is allowed.
+    fn check_slots(self, spec: &commands::CommandSpec, call: &RedisCall, first: Slot) -> Result<(), Failure> {
         let is_apart = call.keys().skip(1).any(|key| Slot::for_key_bytes(key) != first);
         if (is_apart || spec.keys.has_sort_options) && !self.allows_cross_slot() {
             if spec.keys.has_sort_options {
@@ -85,7 +99,7 @@ impl CommandsHandle<'_> {
                 return Err(CROSSSLOT.with_suffix(self.cross_slot_hint()));
             }
         }
-        Ok(sort::to_sort_ro_unless_store(call))
+        Ok(())
     }
 
     /// Returns the call by which a transaction runs a command about all keys in its place among the others.

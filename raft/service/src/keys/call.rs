@@ -22,24 +22,16 @@ impl<'a> KeysHandle<'a> {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ShardResponse<Vec<RedisReply>>, RequestError>> {
-        Box::pin(self.run_calls_unboxed(calls, consistency, deadline))
-    }
-
-    /// Like [`Self::run_calls`], for the hottest path: a read saves an allocation, and the caller's crate compiles it again.
-    pub async fn run_calls_unboxed(
-        self,
-        calls: &mut Vec<RedisCall>,
-        consistency: ReadConsistency,
-        deadline: Instant,
-    ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
-        if calls.iter().any(RedisCall::is_write) {
-            return self.log_calls(calls, deadline).await;
-        }
-        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-        self.node.commands().check_calls_supported(calls.iter())?;
-        self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
-        self.wait_for_due_flush_to_read(consistency, deadline).await?;
-        retry_misplaced!(self.node, self.read_calls(calls, consistency, deadline).await)
+        Box::pin(async move {
+            if calls.iter().any(RedisCall::is_write) {
+                return self.log_calls(calls, deadline).await;
+            }
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.node.commands().check_calls_supported(calls.iter())?;
+            self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
+            self.wait_for_due_flush_to_read(consistency, deadline).await?;
+            retry_misplaced!(self.node, self.read_calls(calls, consistency, deadline).await)
+        })
     }
 
     async fn read_calls(

@@ -33,6 +33,7 @@ use crate::misplaced::retry_misplaced;
 
 pub mod all_keys;
 pub mod blocking;
+pub(crate) mod bulk_writes;
 mod call;
 mod compressor;
 pub mod consumer_polls;
@@ -42,6 +43,7 @@ pub(super) mod flush;
 pub mod large_replies;
 mod marks;
 mod quota_loans;
+pub mod rounds;
 mod scan;
 pub(super) mod script_reads;
 pub mod sequences;
@@ -166,6 +168,7 @@ impl<'a> KeysHandle<'a> {
         let Atomicity::Batch(options) = &mut request.mode else { return };
         *options = BatchExecutionContext {
             is_transaction: options.is_transaction,
+            other_clients: options.other_clients,
             script_rights,
             may_cross_shards,
             reports_reads,
@@ -192,13 +195,24 @@ impl<'a> KeysHandle<'a> {
     ) -> Result<(ShardResponse<WriteResult>, bool), RequestError> {
         let is_placed_across_shards =
             request.needs_coordinator() || self.node.commands().spans_shards(request.keys(), request.calls());
+        if is_placed_across_shards && request.batch_options().is_some_and(|options| 0 < options.other_clients) {
+            // A split has come between the clients of a round, none of which needs a commit across shards.
+            return Err(RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Commits }));
+        }
         let mut spans_shards = is_placed_across_shards;
+        let bytes = request.encoded_len();
+        let bulk_turn = if self.is_bulk_write(request, bytes) {
+            Some(Box::pin(self.inner.bulk_writes.wait_for_turn(deadline)).await)
+        } else {
+            self.inner.bulk_writes.count_small_write();
+            None
+        };
         let mut large_reply_turn = None;
         let mut has_longest_deadline = false;
         loop {
             let mut response = if spans_shards {
                 Box::pin(self.write_across_shards(request, deadline)).await?
-            } else if request.encoded_len() <= limits::VALUE_BYTES_MAX {
+            } else if bytes <= limits::VALUE_BYTES_MAX {
                 self.send_write(request, deadline).await?
             } else {
                 Box::pin(self.write_large(request, deadline)).await?
@@ -223,6 +237,7 @@ impl<'a> KeysHandle<'a> {
                 deadline = deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN);
                 large_reply_turn = Some(Box::pin(self.allow_large_reply(request, deadline)).await?);
             } else {
+                bulk_turn.into_iter().for_each(bulk_writes::BulkWriteTurn::finish);
                 return Ok((response, is_placed_across_shards));
             }
         }

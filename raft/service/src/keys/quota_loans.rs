@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use steadfast_codec::types::{Key, Slot};
 use steadfast_codec::{Encode, Feature};
-use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal, ShardResponse};
+use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest};
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
@@ -28,13 +28,7 @@ type Sent = Result<(ShardResponse<WriteResult>, bool), RequestError>;
 
 impl KeysHandle<'_> {
     pub(super) fn may_borrow_quota(self, request: &WriteRequest) -> bool {
-        self.inner.ctx.with_cluster_map(|map| {
-            // One of the shards is shard 0.
-            map.namespaces().list().iter().any(NamespaceConfig::lends)
-                && 2 < map.shards().len()
-                && map.release().has(Feature::QuotaLoans)
-                && request.written_keys().any(|key| lending_namespace(map, &key).is_some())
-        })
+        self.inner.ctx.with_cluster_map(|map| may_borrow_for(map, request.written_keys()))
     }
 
     /// Does what [`Self::send_until_final`] does, and borrows while that helps.
@@ -52,6 +46,12 @@ impl KeysHandle<'_> {
         transaction.batch_options_mut().expect("it is a batch").is_transaction = true;
         let (mut response, spans_shards) = self.send_atomically(&mut transaction, large_reply, deadline).await?;
         match &response.body {
+            // Each client of a round may get a loan that all together do not.
+            WriteResult::Undone(_) if request.batch_options().is_some_and(|options| 0 < options.other_clients) => {
+                return Err(RequestError::NotApplied(RequestRefusal::Overloaded {
+                    bound: InflightLimitKind::Proposals,
+                }));
+            }
             // The calls that exceed no limit must run.
             WriteResult::Undone(_) if 1 < request.commands.len() => {
                 return Box::pin(self.send_until_final(request, large_reply, deadline)).await;
@@ -103,6 +103,14 @@ impl KeysHandle<'_> {
             useful_bytes_min: bytes / keys / LOAN_GROWTH_FACTOR,
         }
     }
+}
+
+pub(super) fn may_borrow_for(map: &ClusterMap, mut written_keys: impl Iterator<Item = Key>) -> bool {
+    // One of the shards is shard 0.
+    map.namespaces().list().iter().any(NamespaceConfig::lends)
+        && 2 < map.shards().len()
+        && map.release().has(Feature::QuotaLoans)
+        && written_keys.any(|key| lending_namespace(map, &key).is_some())
 }
 
 fn lending_namespace<'a>(map: &'a ClusterMap, key: &Key) -> Option<&'a NamespaceConfig> {

@@ -55,7 +55,7 @@ impl StallDetector {
     }
 
     /// Returns the deadline of a request, extended if the process has stalled since the request `started`.
-    pub(crate) fn extend(&self, started: Instant, deadline: Instant) -> Instant {
+    pub fn extend(&self, started: Instant, deadline: Instant) -> Instant {
         match self.observe() {
             Some(resumed_at) if started < resumed_at => deadline.max(resumed_at + RECOVERY),
             Some(_) | None => deadline,

@@ -67,6 +67,10 @@ impl LocalReplicas {
                 return Ok(Some(reservation));
             }
         }
+        if 1 < command.client_count() {
+            // Each is then sent alone, and only those that need much memory wait.
+            return Err(RequestRefusal::Overloaded { bound: InflightLimitKind::ProposalBytes });
+        }
         let reserved = Box::pin(timeout_at(deadline, self.reserve_in_turn(shard, command))).await;
         reserved.unwrap_or_else(|_elapsed| Err(self.waited_in_vain())).map(Some)
     }

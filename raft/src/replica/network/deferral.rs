@@ -12,7 +12,7 @@
 //!
 //! # Invariants
 //!
-//! - A node with few clients defers nothing.
+//! - A node with few requests defers nothing.
 //! - Nobody is spare while a required follower is silent or much slower, or while the membership is joint. So a
 //!   follower that fails delays a client by at most two periods.
 //! - The [preferred candidate](crate::replica::election::campaign) is never spare, so it can win at once.

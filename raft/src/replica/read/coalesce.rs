@@ -33,6 +33,10 @@ struct Round<T> {
     answered: Notify,
 }
 
+/// A request that waits for its response.
+#[derive(Debug)]
+pub(crate) struct CoalescedRequest<T>(Arc<Round<T>>);
+
 /// Requests that share one response. If this batch is dropped without a response, they fail.
 #[derive(Debug)]
 pub(crate) struct CoalescedRequests<T>(Arc<Round<T>>);
@@ -52,28 +56,22 @@ impl<T: Clone> CoalescingQueue<T> {
 
     /// Waits for a response that is computed after the call.
     pub(crate) async fn request(&self) -> Result<T, CoalescingError> {
-        let round = self.join_next_round()?;
-        loop {
-            let answered = round.answered.notified();
-            if let Some(response) = round.response.get() {
-                return response.clone();
-            }
-            answered.await;
-        }
+        self.join()?.response().await
     }
 
-    fn join_next_round(&self) -> Result<Arc<Round<T>>, CoalescingError> {
+    /// Asks for a response that is computed after the call.
+    pub(crate) fn join(&self) -> Result<CoalescedRequest<T>, CoalescingError> {
         let mut state = self.state.lock();
         match &state.next {
             _ if state.is_closed => Err(CoalescingError::Closed),
             Some(next) if limits::READS_WAITING_MAX <= next.count() => Err(CoalescingError::Overloaded),
-            Some(next) => Ok(Arc::clone(&next.0)),
+            Some(next) => Ok(CoalescedRequest(Arc::clone(&next.0))),
             None => {
                 let round = Arc::new(Round { response: OnceLock::new(), answered: Notify::new() });
                 state.next = Some(CoalescedRequests(Arc::clone(&round)));
                 drop(state);
                 self.wake.notify_one();
-                Ok(round)
+                Ok(CoalescedRequest(round))
             }
         }
     }
@@ -102,6 +100,22 @@ impl<T: Clone> CoalescingQueue<T> {
     /// Fails the requests that wait, and all later ones.
     pub(crate) fn close(&self) {
         *self.state.lock() = QueueState { next: None, is_closed: true };
+    }
+}
+
+impl<T: Clone> CoalescedRequest<T> {
+    pub(crate) fn shares_response_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(crate) async fn response(&self) -> Result<T, CoalescingError> {
+        loop {
+            let answered = self.0.answered.notified();
+            if let Some(response) = self.0.response.get() {
+                return response.clone();
+            }
+            answered.await;
+        }
     }
 }
 

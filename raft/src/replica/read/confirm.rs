@@ -88,7 +88,7 @@ impl Shard {
     }
 
     /// Returns whether this replica is its own majority, and so needs no quorum check for reads.
-    pub(crate) fn is_sole_voter(&self) -> bool {
+    pub fn is_sole_voter(&self) -> bool {
         let metrics = self.inner.server_metrics.borrow_watched();
         let sets = metrics.membership_config.membership().get_joint_config();
         let is_alone = sets.iter().all(|set| set.len() == 1);

@@ -33,7 +33,7 @@ pub(crate) type ReadConfirmResult = Result<Option<LogTime>, ReadConfirmError>;
 
 #[derive(Debug)]
 pub struct PendingReadQueue {
-    queue: CoalescingQueue<ReadConfirmResult>,
+    pub(super) queue: CoalescingQueue<ReadConfirmResult>,
     /// Whether a round of confirmation is running. Only one runs at a time, so reads that arrive meanwhile share the
     /// next.
     in_round: AtomicBool,

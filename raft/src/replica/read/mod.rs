@@ -10,4 +10,5 @@ pub mod read_index;
 pub mod scan;
 mod sessions;
 pub mod stale;
+pub mod ticket;
 pub mod together;

@@ -67,7 +67,7 @@ pub(super) async fn start_transport(fabric: &SimNetwork, node: NodeId, handle: P
         handle,
     };
     let net = Arc::new(fabric.host_network(&format!("h{node}")));
-    PeerTransport::start(net, Default::default(), &node_address(node), Default::default(), callbacks).await.unwrap()
+    PeerTransport::start(net, &node_address(node), Default::default(), callbacks).await.unwrap()
 }
 
 pub(super) fn node_address(node: NodeId) -> PeerAddress {

@@ -2,6 +2,7 @@
 
 pub mod capacity;
 pub mod eviction;
+pub mod gather;
 pub(crate) mod growth;
 pub mod headroom;
 pub mod hold;

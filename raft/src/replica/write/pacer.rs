@@ -19,6 +19,8 @@
 //! So a round waits until the queued commands number those that were queued when the replies went out, plus
 //! those that were replied to.
 //!
+//! Writes that are [gathered](super::gather) count as queued too, and the shards wait until those are in their queues.
+//!
 //! # Invariants
 //!
 //! - A single client never waits: one command is expected, and it has arrived.
@@ -39,7 +41,7 @@ use steadfast_codec::limits;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// For how long a node counts as busy after a round of many reads or writes.
+/// For how long a node counts as busy after a round of many reads, or a period of many writes.
 const BUSY_PERIOD: Duration = Duration::from_millis(50);
 
 /// Has a node's shards propose their entries together, so that they share a disk sync. Cheap to clone; clones share
@@ -52,7 +54,7 @@ struct PacerState {
     wait_max: Duration,
     busy_requests_min: usize,
     created_at: Instant,
-    /// Commands queued at all shards. Not under the lock of `round`, which every write would then take.
+    /// The clients whose commands are queued at any shard. Not under the lock of `round`, which every write would then take.
     queued: AtomicUsize,
     /// What `queued` will be once all clients replied to since the last round have returned. Changed under `round`'s
     /// lock.
@@ -68,6 +70,26 @@ struct ProposalPacerRound {
     /// The deadline for waiting for the expected commands.
     until: Option<Instant>,
     busy_until: Option<Instant>,
+    /// How many [`GatheringTurn`]s there are.
+    gatherers: usize,
+    /// The end of the current [`limits::SPARE_FOLLOWER_PERIOD`], and the writes in it.
+    period: Option<(Instant, usize)>,
+}
+
+/// Keeps the shards from proposing, briefly, until gathered writes are in their queue.
+#[derive(Debug)]
+pub struct GatheringTurn(ProposalPacer);
+
+impl Drop for GatheringTurn {
+    fn drop(&mut self) {
+        let state = &self.0.0;
+        let mut round = state.round.lock();
+        round.gatherers -= 1;
+        if round.gatherers == 0 {
+            drop(round);
+            state.changed.notify_waiters();
+        }
+    }
 }
 
 impl Default for ProposalPacer {
@@ -83,10 +105,16 @@ impl ProposalPacer {
         Self(Arc::new(PacerState { wait_max, busy_requests_min, created_at, queued, expected, round, changed }))
     }
 
-    pub(crate) fn record_queued(&self) {
-        if self.0.queued.fetch_add(1, SeqCst) + 1 == self.0.expected.load(SeqCst) {
+    pub(crate) fn record_queued(&self, clients: usize) {
+        let before = self.0.queued.fetch_add(clients, SeqCst);
+        if (before + 1..=before + clients).contains(&self.0.expected.load(SeqCst)) {
             self.0.changed.notify_waiters();
         }
+    }
+
+    /// Stops counting gathered writes, which are about to be queued and counted again.
+    pub(super) fn forget_gathered(&self, clients: usize) {
+        self.0.queued.fetch_sub(clients, SeqCst);
     }
 
     /// Counts commands that a shard took off its queue, to propose them or to drop them.
@@ -134,17 +162,45 @@ impl ProposalPacer {
     /// when it has a command and no entry outstanding.
     pub(crate) async fn linger_for_expected_writes(&self) {
         let number = self.0.round.lock().number;
+        self.wait(|latest| self.deadline_or_release(number, latest)).await;
+        // Release the other waiters too, even before their deadlines.
+        self.0.changed.notify_waiters();
+    }
+
+    /// Waits until no further write is worth gathering.
+    pub(super) async fn linger_to_gather(&self) -> GatheringTurn {
+        let number = {
+            let mut round = self.0.round.lock();
+            round.gatherers += 1;
+            round.number
+        };
+        let turn = GatheringTurn(self.clone());
+        let deadline = |latest| {
+            let round = self.0.round.lock();
+            self.deadline_for_expected(&round, latest).filter(|_| number == round.number)
+        };
+        self.wait(deadline).await;
+        // The shards must not begin a wait of their own for the same clients.
+        self.0.round.lock().until = Some(self.0.created_at);
+        self.0.changed.notify_waiters();
+        turn
+    }
+
+    /// Waits for as long as `deadline` returns one. It is told the latest that it may return.
+    async fn wait(&self, deadline: impl Fn(Instant) -> Option<Instant>) {
         let latest = Instant::now() + self.0.wait_max;
         loop {
-            let mut news = std::pin::pin!(self.0.changed.notified());
-            news.as_mut().enable();
-            let Some(until) = self.deadline_or_release(number, latest) else {
-                // Release the other waiters too, even before their deadlines.
-                return self.0.changed.notify_waiters();
-            };
-            // Either way, the next iteration checks for release.
+            let news = self.0.changed.notified();
+            let Some(until) = deadline(latest) else { return };
+            // Either way, the next iteration checks again.
             drop(timeout_at(until, news).await);
         }
+    }
+
+    /// Returns until when to wait for the writes that are still expected, if any are.
+    fn deadline_for_expected(&self, round: &ProposalPacerRound, latest: Instant) -> Option<Instant> {
+        let until = round.until.map_or(latest, |until| until.min(latest));
+        (self.queued_count() < self.0.expected.load(SeqCst) && Instant::now() < until).then_some(until)
     }
 
     /// Returns the deadline of round `number` of the shards' joint proposals, capped at `latest`, or `None` once it is
@@ -154,14 +210,19 @@ impl ProposalPacer {
         if number != round.number {
             return None;
         }
-        let until = round.until.map_or(latest, |until| until.min(latest));
-        let queued = self.queued_count();
-        let now = Instant::now();
-        if queued < self.0.expected.load(SeqCst) && now < until {
+        if let Some(until) = self.deadline_for_expected(&round, latest) {
             return Some(until);
         }
+        let now = Instant::now();
+        if 0 < round.gatherers && now < latest {
+            return Some(latest);
+        }
         round.number += 1;
-        self.record_requests(&mut round, queued);
+        let (end, writes) =
+            round.period.filter(|(end, _)| now < *end).unwrap_or((now + limits::SPARE_FOLLOWER_PERIOD, 0));
+        let writes = writes + self.queued_count();
+        round.period = Some((end, writes));
+        self.record_requests(&mut round, writes);
         self.0.expected.store(0, SeqCst);
         None
     }
@@ -181,7 +242,7 @@ mod tests {
     const ENTRY: Duration = Duration::from_millis(8);
 
     fn queue_commands(pacer: &ProposalPacer, commands: usize) {
-        (0..commands).for_each(|_| pacer.record_queued());
+        pacer.record_queued(commands);
     }
 
     /// Runs a round of `commands` commands, and replies to them.
@@ -352,5 +413,29 @@ mod tests {
         pacer.record_dequeued(1);
         assert!(poll!(&mut turn).is_pending());
         turn.await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lone_writer_makes_the_node_busy_only_if_it_writes_often() {
+        for (pause_ms, is_busy) in [(1, true), (5, false)] {
+            let pacer = ProposalPacer::default();
+            for _ in 0..30 {
+                tokio::time::advance(Duration::from_millis(pause_ms)).await;
+                pacer.record_queued(1);
+                pacer.linger_for_expected_writes().await;
+                pacer.record_dequeued(1);
+            }
+            assert_eq!(pacer.period_end_if_busy(limits::SPARE_FOLLOWER_PERIOD).is_some(), is_busy);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shard_waits_until_gathered_writes_are_queued() {
+        let pacer = ProposalPacer::default();
+        let turn = pacer.linger_to_gather().await;
+        let mut shard = std::pin::pin!(pacer.linger_for_expected_writes());
+        assert_eq!(futures_util::future::poll_immediate(&mut shard).await, None);
+        drop(turn);
+        assert_eq!(futures_util::future::poll_immediate(&mut shard).await, Some(()));
     }
 }

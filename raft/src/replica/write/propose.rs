@@ -16,7 +16,8 @@
 //! A command whose slot is locked by a commit across shards is *parked*. It goes into the entry that unlocks the slot,
 //! ahead of the next [hold](super::hold), so neither kind of write starves the other. A share of a direct commit is
 //! refused instead, because it may have locks in other shards. It is also refused during a hold, and while a hold or a
-//! parked command needs the shard to be without parts.
+//! parked command needs the shard to be without parts. A command of several clients is refused too, rather than parked:
+//! those whose slots are free must not wait.
 //!
 //! # Errors
 //!
@@ -125,6 +126,12 @@ struct InflightProposalBytes {
     drained: Notify,
 }
 
+#[derive(Debug, Default)]
+struct EntryInFlight {
+    exists: AtomicBool,
+    ended: Notify,
+}
+
 impl InflightProposalBytes {
     /// Counts `bytes` more as in flight. Returns false instead if they would exceed the limit on bytes in flight.
     fn try_acquire(&self, bytes: usize) -> bool {
@@ -160,8 +167,9 @@ pub(crate) struct Proposer {
     queue: mpsc::Sender<Proposal>,
     pub(super) holds: mpsc::Sender<HoldRequest>,
     inflight: Arc<InflightProposalBytes>,
+    entry: Arc<EntryInFlight>,
     tick: Arc<Notify>,
-    pacer: ProposalPacer,
+    pub(super) pacer: ProposalPacer,
 }
 
 /// The proposing end of a shard's queue of proposals.
@@ -172,6 +180,7 @@ pub(crate) struct ProposeLoop {
     time: Arc<ShardClock>,
     queue: mpsc::Receiver<Proposal>,
     inflight: Arc<InflightProposalBytes>,
+    entry: Arc<EntryInFlight>,
     tick: Arc<Notify>,
     counts: Arc<ShardCounters>,
     pacer: ProposalPacer,
@@ -205,6 +214,7 @@ pub(crate) fn proposal_queue(
         queue: sender,
         holds: hold_sender,
         inflight: Arc::clone(&inflight),
+        entry: Arc::default(),
         tick: Arc::clone(&tick),
         pacer: pacer.clone(),
     };
@@ -215,6 +225,7 @@ pub(crate) fn proposal_queue(
         time,
         queue,
         inflight,
+        entry: Arc::clone(&proposer.entry),
         tick,
         counts,
         pacer,
@@ -247,10 +258,10 @@ impl Proposer {
         let claim = ProposalWithdrawalFlag::default();
         let waiting =
             ProposalWaiter { since: Instant::now(), tag, bytes, claim: claim.clone(), reservation, reply: sender };
-        let proposal = Proposal { command, waiting };
-        self.pacer.record_queued();
-        if let Err(error) = self.queue.try_send(proposal) {
-            self.pacer.record_dequeued(1);
+        let clients = command.client_count();
+        self.pacer.record_queued(clients);
+        if let Err(error) = self.queue.try_send(Proposal { command, waiting }) {
+            self.pacer.record_dequeued(clients);
             self.inflight.release(bytes);
             let TrySendError::Closed(refused) = error else {
                 return Err(ProposalError::TooManyCommands);
@@ -259,6 +270,12 @@ impl Proposer {
             drop(refused.waiting.reply.send(Err(ProposalError::NotLeader)));
         }
         Ok(ProposalHandle { claim, reply })
+    }
+
+    /// Returns what waits for the outcome of the entry in flight, if there is one.
+    pub(super) fn end_of_entry(&self) -> Option<impl Future<Output = ()>> {
+        let ended = self.entry.ended.notified();
+        self.entry.exists.load(Ordering::SeqCst).then_some(ended)
     }
 
     /// Requests an entry that advances the state's time. Repeated requests are coalesced until the entry is proposed.
@@ -276,6 +293,7 @@ impl ProposeLoop {
     /// Proposes until every [`Proposer`] is gone.
     pub(crate) async fn run(mut self) {
         while let Some(mut batch) = self.next_batch().await {
+            self.entry.exists.store(true, Ordering::SeqCst);
             loop {
                 batch = match self.next_stamp() {
                     Some(stamp) => self.propose_batch(stamp, batch).await,
@@ -285,6 +303,8 @@ impl ProposeLoop {
                     break;
                 }
             }
+            self.entry.exists.store(false, Ordering::SeqCst);
+            self.entry.ended.notify_waiters();
         }
     }
 
@@ -367,7 +387,7 @@ impl ProposeLoop {
                 next = async { if self.left_over.is_some() { self.left_over.take() } else { self.queue.recv().await } } => next,
             };
             let Some(next) = next else { break };
-            self.pacer.record_dequeued(1);
+            self.pacer.record_dequeued(next.command.client_count());
             match next.command.direct_role() {
                 Some(_) => self.refuse(next.waiting, ProposalError::Paused),
                 None => self.unparked.push_back(next),
@@ -403,12 +423,13 @@ impl ProposeLoop {
                 }
                 break;
             }
-            dequeued += usize::from(!was_parked);
+            dequeued += if was_parked { 0 } else { next.command.client_count() };
             self.has_direct_commits |= next.command.direct_role().is_some();
             if locked.as_ref().is_some_and(|state| state.is_blocked(&next.command)) {
-                match next.command.direct_role() {
-                    Some(_) => self.refuse(next.waiting, ProposalError::Locked),
-                    None => self.parked.push(next),
+                if next.command.direct_role().is_some() || 1 < next.command.client_count() {
+                    self.refuse(next.waiting, ProposalError::Locked);
+                } else {
+                    self.parked.push(next);
                 }
                 continue;
             }
@@ -490,8 +511,9 @@ impl ProposeLoop {
             self.counts.record_queue_time(first.since.elapsed());
         }
         let (mut replies, rooms): (Vec<_>, Vec<_>) = waiting.into_iter().map(|it| (it.reply, it.reservation)).unzip();
-        self.counts.record_proposal(entry.commands.len());
-        let count = entry.commands.iter().filter(|it| !matches!(it, LogCommand::TwoPhase(_))).count();
+        let requests: usize = entry.commands.iter().map(LogCommand::client_count).sum();
+        self.counts.record_proposal(requests);
+        let count = requests - entry.commands.iter().filter(|it| matches!(it, LogCommand::TwoPhase(_))).count();
         let pacer = self.pacer.clone();
         // Client commands only: without the slot map there would be no cluster to test.
         let of_client = |it: &LogCommand| it.as_write_request().is_some();
@@ -596,11 +618,8 @@ fn is_direct_part(command: &LogCommand) -> bool {
 impl Drop for ProposeLoop {
     fn drop(&mut self) {
         self.queue.close();
-        let mut dequeued = usize::from(self.left_over.is_some());
-        while self.queue.try_recv().is_ok() {
-            dequeued += 1;
-        }
-        self.pacer.record_dequeued(dequeued);
+        let left = self.left_over.take().into_iter().chain(std::iter::from_fn(|| self.queue.try_recv().ok()));
+        self.pacer.record_dequeued(left.map(|it| it.command.client_count()).sum());
     }
 }
 
@@ -658,7 +677,7 @@ pub(crate) enum ProposalError {
     TooManyCommands,
     /// The command was not queued: too many bytes are in flight.
     TooManyBytes,
-    /// The command is a share of a direct commit, and was not proposed: one of its slots is locked.
+    /// The command is a share of a direct commit or has several clients, and was not proposed: one of its slots is locked.
     Locked,
     /// The command is a share of a direct commit, and was not proposed: the shard is held, or needs to be without parts.
     Paused,

@@ -104,7 +104,7 @@ impl CoordinatorQueue {
         let has_room = waiting.len() < limits::PROPOSALS_INFLIGHT_MAX;
         if has_room {
             waiting.push_back(request);
-            self.pacer.record_queued();
+            self.pacer.record_queued(1);
             self.arrived.notify_one();
         }
         has_room
@@ -115,7 +115,7 @@ impl CoordinatorQueue {
         let mut waiting = self.waiting.lock();
         for request in requests.into_iter().rev() {
             waiting.push_front(request);
-            self.pacer.record_queued();
+            self.pacer.record_queued(1);
         }
     }
 

@@ -407,14 +407,18 @@ pub fn subcommand_arity_error(name: &str, arg: &[u8]) -> Failure {
 }
 
 /// Parses an integer in canonical form only: `+7` and `007` are rejected.
+#[inline]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let canonical = match digits {
-        [b'0'] => text.len() == 1,
-        [b'1'..=b'9', ..] => digits.iter().all(u8::is_ascii_digit),
-        _ => false,
+    let (sign, digits) = match text {
+        [b'0'] => return Some(0),
+        [b'1'..=b'9', ..] => (1, text),
+        [b'-', b'1'..=b'9', ..] => (-1, &text[1..]),
+        _ => return None,
     };
-    if canonical { str::from_utf8(text).ok()?.parse().ok() } else { None }
+    digits.iter().try_fold(0_i64, |number, digit| {
+        let digit = digit.is_ascii_digit().then(|| i64::from(digit - b'0'))?;
+        number.checked_mul(10)?.checked_add(sign * digit)
+    })
 }
 
 /// Returns the index range, within `len` items, from `first` to `last`; negative indexes count from the end.

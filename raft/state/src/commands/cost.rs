@@ -23,6 +23,8 @@ const STRING_BYTES_PER_STEP: u64 = 4 << 10;
 const STRING_STEPS_MAX: u64 = limits::VALUE_BYTES_MAX as u64 / STRING_BYTES_PER_STEP;
 /// Estimated work, in steps of about a microsecond, for decoding and merging a HyperLogLog.
 const SKETCH_STEPS: u64 = 32;
+/// More than a new collection of a few items takes besides them.
+const COLLECTION_OVERHEAD_BYTES_MAX: u64 = 2 << 10;
 /// Most arguments of a call that counts as constant in time.
 const FEW_ARGS_MAX: usize = 16;
 /// Estimated work, in steps of about a microsecond, for filling the largest table of subsequence lengths in `LCS`.
@@ -218,6 +220,22 @@ impl RedisCall {
             ReplySizeClass::Value if !has_count => limits::VALUE_BYTES_MAX,
             ReplySizeClass::Short | ReplySizeClass::ValueWithGet => 0,
             ReplySizeClass::Value | ReplySizeClass::Any => limits::REPLY_BYTES_MAX,
+        }
+    }
+
+    /// Returns an upper bound on what the call stores besides its arguments, such as the registers of a HyperLogLog or a
+    /// stream's pending entries. It is close for the commonest writes, of which a batch may have hundreds.
+    pub(crate) fn added_bytes_max(&self) -> u64 {
+        match self.name() {
+            "SET" | "SETEX" | "PSETEX" | "SETNX" | "MC.SET" | "INCR" | "INCRBY" | "DECR" | "DECRBY" | "DEL"
+            | "UNLINK" | "EXPIRE" | "PEXPIRE" | "HSET" | "HDEL" | "HINCRBY" | "LPUSH" | "RPUSH" | "SADD" | "SREM"
+            | "ZREM" | "ZADD"
+                if self.args.len() <= FEW_ARGS_MAX =>
+            {
+                // A sorted set has each member twice.
+                COLLECTION_OVERHEAD_BYTES_MAX + self.encoded_bytes() as u64
+            }
+            _ => limits::VALUE_BYTES_MAX as u64,
         }
     }
 

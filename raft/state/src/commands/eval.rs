@@ -37,6 +37,7 @@ pub const FCALL_RO: CommandSpec =
     script_command_spec("FCALL_RO", FCALL_SYNOPSIS, "Calls a function with the no-writes flag.");
 
 /// Whether a command's first argument is the hash of a script.
+#[inline]
 pub fn is_evalsha(name: &[u8]) -> bool {
     [EVALSHA.name, EVALSHA_RO.name].iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
 }

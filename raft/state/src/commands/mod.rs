@@ -44,6 +44,7 @@ pub mod nulls;
 pub mod number;
 pub mod paged;
 mod permissions;
+pub mod prepared;
 mod probe;
 pub(crate) mod request;
 pub mod scan;
@@ -470,20 +471,23 @@ impl KeySpec {
     /// Returns the keys among the arguments. Several steps of each request need them, so the usual cases build no
     /// iterator chain.
     #[inline]
-    fn select_keys(self, args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+    fn select_keys(self, args: &[Bytes]) -> KeyArgs<'_> {
+        if self == Self::FIRST {
+            return KeyArgs { run: &args[..args.len().min(1)], stride: 1, scattered: None };
+        }
+        self.select_several_keys(args)
+    }
+
+    #[inline(never)]
+    fn select_several_keys(self, args: &[Bytes]) -> KeyArgs<'_> {
         let is_one_run = !self.has_sort_options && !self.after_streams && (self.first == 0 || self.numkeys_at == 0);
-        let mut run = match self {
-            Self::FIRST => &args[..args.len().min(1)],
+        let run = match self {
             _ if !is_one_run => &[],
             Self { numkeys_at: 0, .. } => self.positional_args(args),
             _ => self.counted_args(args),
         };
-        let mut others = (!is_one_run).then(|| Box::new(self.select_scattered_keys(args)));
-        std::iter::from_fn(move || {
-            let Some(key) = run.first() else { return others.as_mut()?.next() };
-            run = &run[self.stride().min(run.len())..];
-            Some(key)
-        })
+        let scattered = (!is_one_run).then(|| Box::new(self.select_scattered_keys(args)) as _);
+        KeyArgs { run, stride: self.stride(), scattered }
     }
 
     fn stride(self) -> usize {
@@ -512,6 +516,24 @@ impl KeySpec {
         let sorted = key::sort::option_keys(if has_sort_options { args } else { &[] });
         let of_streams = if after_streams { stream::read::XreadArgPositions::locate(args).keys } else { 0..0 };
         named.chain(more).chain(sorted).chain(&args[of_streams])
+    }
+}
+
+/// The keys among a call's arguments.
+struct KeyArgs<'a> {
+    run: &'a [Bytes],
+    stride: usize,
+    scattered: Option<Box<dyn Iterator<Item = &'a Bytes> + Send + Sync + 'a>>,
+}
+
+impl<'a> Iterator for KeyArgs<'a> {
+    type Item = &'a Bytes;
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a Bytes> {
+        let Some(key) = self.run.first() else { return self.scattered.as_mut()?.next() };
+        self.run = &self.run[self.stride.min(self.run.len())..];
+        Some(key)
     }
 }
 
@@ -577,8 +599,15 @@ pub(crate) fn run_read_calls(
 ) -> ReadAttempt {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
     let (mut visited, mut built) = (0, 0);
-    for call in calls {
-        let view = keyspace.read_view(now, context);
+    let mut prefetched = Vec::new();
+    if 1 < calls.len() {
+        prefetched.reserve(calls.len());
+        let first_keys = calls.iter().map(|call| call.db.sort_key(call.keys().next().unwrap_or_default()));
+        keyspace.prefetch(first_keys, |item| prefetched.push(item));
+    }
+    for (index, call) in calls.iter().enumerate() {
+        let mut view = keyspace.read_view(now, context);
+        view.prefetched = prefetched.get(index).copied().flatten();
         let steps = usize::try_from(call.string_scan_work_estimate()).unwrap_or(usize::MAX);
         let output = view.visit_budget().charge(steps).map_or_else(RedisReply::from, |()| run_read_call(call, &view));
         let is_too_long = matches!(&output, RedisReply::Bytes(string) if context.reply_bytes_max < string.len());
@@ -690,16 +719,27 @@ impl RedisCall {
     }
 
     /// Returns the name of the call's operation, or an empty string if the operation is unknown.
+    #[inline]
     pub fn name(&self) -> &'static str {
         CommandSpec::by_number(self.operation).map_or("", |it| it.name)
     }
 
     /// Returns the arguments that are keys.
+    #[inline]
     pub fn key_args(&self) -> impl Iterator<Item = &Bytes> {
         CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys).select_keys(&self.args)
     }
 
+    /// Returns the first argument if it is the call's only key, as it is for most calls.
+    #[inline]
+    pub fn only_key(&self) -> Option<&[u8]> {
+        let keys = CommandSpec::by_number(self.operation)?.keys;
+        let is_only = keys == KeySpec::FIRST || keys.first == 1 && keys.last == -1 && self.args.len() == 1;
+        self.args.first().filter(|_| is_only).map(|key| &key[..])
+    }
+
     /// Returns the names of the call's keys.
+    #[inline]
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.key_args().map(|key| &key[..])
     }
@@ -725,6 +765,12 @@ impl RedisCall {
         };
         keyspace.has_locks()
             && (has_patterns() || self.slot().is_none() || self.keys().any(|key| keyspace.is_locked(key)))
+    }
+
+    /// Whether the call stores what it makes of other keys, and so takes longer the larger they are.
+    #[inline]
+    pub fn derives_from_keys(&self) -> bool {
+        self.only_key().is_none() && (self.copies_stored_data() || matches!(self.name(), "BITOP" | "GEOSEARCHSTORE"))
     }
 
     /// Whether the call may write more than its arguments and a value.

@@ -10,6 +10,7 @@ use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot};
 use super::run_call;
 use super::string::increment::apply_increment;
 use crate::context::CommandContext;
+use crate::entry::LogCommand;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::codec::untyped;
 use crate::entry::namespace::NamespaceViolation;
@@ -107,6 +108,14 @@ impl WriteRequest {
 
     pub(crate) fn conditions_hold(&self, keyspace: &Keyspace) -> bool {
         self.conditions.iter().all(|condition| condition.holds(keyspace))
+    }
+}
+
+impl LogCommand {
+    /// Returns how many clients wait for the command.
+    #[inline]
+    pub fn client_count(&self) -> usize {
+        1 + self.as_write_request().and_then(WriteRequest::batch_options).map_or(0, |it| usize::from(it.other_clients))
     }
 }
 

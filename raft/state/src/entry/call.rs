@@ -17,13 +17,14 @@
 
 use std::borrow::Cow;
 
-use crate::failure::{Failure, FailureKind};
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Key};
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, LengthPrefixedListCodec,
     LongListCodec, layout, limits,
 };
+
+use crate::failure::{Failure, FailureKind};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RedisCall {
@@ -163,6 +164,12 @@ impl RedisCall {
         Self { operation, db: Database::ZERO, args }
     }
 
+    /// Moves the call out, and leaves one without arguments.
+    #[inline]
+    pub fn take(&mut self) -> Self {
+        Self { args: std::mem::take(&mut self.args), ..*self }
+    }
+
     #[inline]
     pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
@@ -217,6 +224,7 @@ impl RedisReply {
         self.failure().is_some_and(|failure| failure.kind() == kind)
     }
 
+    #[inline]
     pub fn approx_bytes(&self) -> usize {
         match self {
             Self::Nil | Self::NilList | Self::Done | Self::Integer(_) | Self::Boolean(_) => 9,

@@ -84,6 +84,9 @@ pub struct BatchExecutionContext {
     pub script_time: ScriptTimeLimit,
     /// Whether a script has met a locked slot, so that the batch waits until no slot is locked. Never encoded.
     pub has_met_lock: bool,
+    /// How many clients besides the first have calls in the batch. If there are any, the leader refuses the batch where
+    /// it would otherwise wait for a lock or for memory. Never encoded.
+    pub other_clients: u16,
 }
 
 /// One command of a request.

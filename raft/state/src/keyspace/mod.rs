@@ -277,7 +277,7 @@ impl Keyspace {
     }
 
     /// Returns the accounted bytes of a key and its value; 0 if it does not exist.
-    pub(crate) fn key_and_value_size(&self, db: Database, name: &[u8]) -> u64 {
+    pub fn key_and_value_size(&self, db: Database, name: &[u8]) -> u64 {
         let stored = self.stored.get(&db.sort_key(name)).filter(|stored| stored.exists_at(self.now));
         stored.map_or(0, accounted_bytes)
     }
@@ -290,8 +290,12 @@ impl Keyspace {
     }
 
     /// Brings what is stored under these sort keys (database and name) into the processor's cache.
-    pub(crate) fn prefetch<'a>(&self, sort_keys: impl Iterator<Item = Cow<'a, [u8]>>) {
-        self.stored.prefetch(sort_keys);
+    pub(crate) fn prefetch<'a, 'k>(
+        &'k self,
+        sort_keys: impl Iterator<Item = Cow<'a, [u8]>>,
+        found: impl FnMut(Option<&'k StoredKeyValue>),
+    ) {
+        self.stored.prefetch(sort_keys, found);
     }
 
     /// Returns the accounted bytes of a collection; 0 if the key holds none.
@@ -335,6 +339,7 @@ impl Keyspace {
             latest_overdue_deadline_seen: Cell::new(None),
             visited: Cell::new(0),
             deferred: None,
+            prefetched: None,
             context,
         }
     }
@@ -702,6 +707,8 @@ pub struct KeyspaceReadView<'a> {
     context: CommandContext,
     /// Takes the items of the reply, if that is [paged](crate::commands::paged).
     deferred: Option<&'a OnceCell<ItemRange>>,
+    /// An item that the read is likely to ask for, which then needs no search.
+    pub(crate) prefetched: Option<&'a StoredKeyValue>,
 }
 
 impl<'a> KeyspaceReadView<'a> {
@@ -731,7 +738,8 @@ impl<'a> KeyspaceReadView<'a> {
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
-        let stored = self.keyspace.get(key)?;
+        let known = self.prefetched.filter(|it| it.sort_key() == key.sort_key() && it.exists_at(self.keyspace.now));
+        let stored = known.or_else(|| self.keyspace.get(key))?;
         if let Some(end) = stored.effective_deadline() {
             self.check_live_noting_if_overdue(end);
         }

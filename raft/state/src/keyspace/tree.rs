@@ -148,8 +148,13 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     /// Brings the items with the sort keys `places` into the processor's cache. Several lookups descend together, so
-    /// that their cache misses overlap instead of adding up.
-    pub(crate) fn prefetch<'a>(&self, places: impl Iterator<Item = Cow<'a, [u8]>>) {
+    /// that their cache misses overlap instead of adding up. For each place, but perhaps not the last, `found` gets
+    /// the item that is most likely there.
+    pub(crate) fn prefetch<'a, 't>(
+        &'t self,
+        places: impl Iterator<Item = Cow<'a, [u8]>>,
+        mut found: impl FnMut(Option<&'t StoredKeyValue>),
+    ) {
         let mut lookups = places.map(|place| (place, &*self.root));
         loop {
             let mut lookups: SmallVec<[_; PREFETCH_WIDTH]> = lookups.by_ref().take(PREFETCH_WIDTH).collect();
@@ -163,14 +168,14 @@ impl<O: TreeOrder> KeyTree<O> {
                 }
                 black_box(lookups.iter().map(|(_, node)| node.len()).sum::<usize>());
             }
-            let items = lookups.iter().filter_map(|(place, node)| {
+            let items = lookups.iter().map(|(place, node)| {
                 let KeyTreeNode::Leaf(leaf) = node else { unreachable!("all leaves are equally deep") };
-                let wanted = short_hash(place);
-                leaf.items.get(leaf.hashes.iter().position(|hash| *hash == wanted)?)
+                leaf.items.get(leaf.first_with_hash(short_hash(place)))
             });
             let items: SmallVec<[_; PREFETCH_WIDTH]> = items.collect();
-            black_box(items.iter().map(|item| item.revision()).max());
-            items.iter().for_each(|item| item.prefetch());
+            black_box(items.iter().flatten().map(|item| item.revision()).max());
+            items.iter().flatten().for_each(|item| item.prefetch());
+            items.into_iter().for_each(&mut found);
         }
     }
 
@@ -532,8 +537,14 @@ impl KeyTreeLeaf {
 
     pub(crate) fn index_of<O: TreeOrder>(&self, place: &[u8]) -> Option<usize> {
         let wanted = short_hash(place);
-        let mut items = self.hashes.iter().zip(&self.items);
-        items.position(|(hash, item)| *hash == wanted && O::compare(item, place).is_eq())
+        let is_it = |at: &usize| self.hashes[*at] == wanted && O::compare(&self.items[*at], place).is_eq();
+        (self.first_with_hash(wanted)..self.items.len()).find(is_it)
+    }
+
+    /// Returns the first index with this hash, or one beyond the items. It compiles to a few vector instructions.
+    fn first_with_hash(&self, wanted: u16) -> usize {
+        let indexes = self.hashes.iter().zip(0_i16..).map(|(hash, at)| if *hash == wanted { at } else { i16::MAX });
+        indexes.fold(i16::MAX, i16::min).cast_unsigned().into()
     }
 
     fn count_below<O: TreeOrder>(&self, place: &[u8]) -> usize {
@@ -590,7 +601,13 @@ fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
         Ordering::Greater => children.len() - 1,
         Ordering::Equal => {
             let head = sort_key_prefix(rest);
-            children[1..].partition_point(|child| (child.head, &*child.from) <= (head, place))
+            // Comparing the heads alone takes no branch that the processor could guess wrong.
+            let number = |(high, low): SortKeyPrefix| u128::from(high) << 64 | u128::from(low);
+            let last = children[1..].partition_point(|child| number(child.head) <= number(head));
+            if last == 0 || children[last].head != head {
+                return last;
+            }
+            children[1..=last].partition_point(|child| (child.head, &*child.from) <= (head, place))
         }
     }
 }

@@ -99,9 +99,8 @@ impl ShardStateMachine {
 
     /// Returns an upper bound on the bytes that a command adds in any state, or `u64::MAX`. Cheaper than a dry run.
     pub fn growth_max(command: &LogCommand) -> u64 {
-        // Some calls store more than their arguments say: the registers of a HyperLogLog, or a stream's pending entries.
-        let calls = command.as_write_request().map_or(0, |request| request.calls().count());
-        Self::growth_by_arguments(command).saturating_add((calls * limits::VALUE_BYTES_MAX) as u64)
+        let calls = command.as_write_request().into_iter().flat_map(WriteRequest::calls);
+        Self::growth_by_arguments(command).saturating_add(calls.map(RedisCall::added_bytes_max).sum())
     }
 
     /// Returns the bytes that a command's arguments add, with the padding that they ask for, or `u64::MAX`.

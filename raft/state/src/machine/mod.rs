@@ -147,7 +147,7 @@ impl ShardStateMachine {
     /// Brings the keys of an entry into the processor's cache.
     pub fn prefetch(&self, entry: &TimestampedLogCommands) {
         let commands = entry.commands.iter().filter_map(LogCommand::as_write_request).flat_map(|it| &it.commands);
-        self.keyspace.prefetch(commands.filter_map(KeyCommand::first_sort_key));
+        self.keyspace.prefetch(commands.filter_map(KeyCommand::first_sort_key), |_| {});
     }
 
     /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
@@ -200,9 +200,8 @@ impl ShardStateMachine {
         now: LogTime,
         context: CommandContext,
     ) -> Result<ReadAttempt, SlotUnavailable> {
-        calls.iter().try_for_each(|call| self.check_call_available(call))?;
-        if 1 < calls.len() {
-            self.keyspace.prefetch(calls.iter().filter_map(|call| Some(call.db.sort_key(call.keys().next()?))));
+        if self.seal.is_some() || !self.owns_all_slots() || self.keyspace.has_locks() {
+            calls.iter().try_for_each(|call| self.check_call_available(call))?;
         }
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
     }

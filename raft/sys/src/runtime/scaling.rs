@@ -11,6 +11,9 @@ use std::time::Duration;
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The share of a core from which a thread's requests queue noticeably.
 const SATURATED_SHARE: f64 = 0.7;
+/// A thread that sleeps more often than this has no queue, however busy it is: it waits for a few clients and their
+/// quorums, which further threads would only delay.
+const QUEUELESS_RUNS_PER_S: f64 = 10_000.0;
 /// Fewer threads will do if each would then need less than this share of a core.
 const IDLE_SHARE: f64 = 0.5;
 /// Threads that wait for a core this long, per time that they run, have no cores to themselves.
@@ -34,6 +37,8 @@ pub(super) struct ThreadStatistics(File);
 pub(super) struct ThreadTimes {
     running: Duration,
     waiting: Duration,
+    /// How often it has been given a core.
+    runs: u64,
 }
 
 /// The [`ThreadTimes`] between two samples, as shares of that interval.
@@ -41,6 +46,7 @@ pub(super) struct ThreadTimes {
 pub(super) struct ThreadShares {
     running: f64,
     waiting: f64,
+    runs_per_s: f64,
 }
 
 /// Decides on the number of active threads: a power of two, or all.
@@ -59,10 +65,10 @@ impl ThreadStatistics {
         let mut line = [0; 64];
         let len = self.0.read_at(&mut line, 0)?;
         let line = String::from_utf8_lossy(&line[..len]);
-        let mut times = line.split(' ').map_while(|ns| ns.parse().ok()).map(Duration::from_nanos);
-        match (times.next(), times.next()) {
-            // A kernel that keeps no statistics reports zeros, also for how often the thread has run.
-            (Some(running), Some(waiting)) if line.trim_end() != "0 0 0" => Ok(ThreadTimes { running, waiting }),
+        let mut numbers = line.split_whitespace().map_while(|number| number.parse().ok());
+        match (numbers.next().map(Duration::from_nanos), numbers.next().map(Duration::from_nanos), numbers.next()) {
+            // A kernel that keeps no statistics reports zeros.
+            (Some(running), Some(waiting), Some(runs @ 1..)) => Ok(ThreadTimes { running, waiting, runs }),
             _ => Err(io::Error::other(format!("the kernel reports {line:?} as a thread's times"))),
         }
     }
@@ -75,7 +81,11 @@ impl ThreadTimes {
 
     pub(super) fn shares_since(self, before: Self, interval: Duration) -> ThreadShares {
         let share = |now: Duration, before| now.saturating_sub(before).div_duration_f64(interval);
-        ThreadShares { running: share(self.running, before.running), waiting: share(self.waiting, before.waiting) }
+        ThreadShares {
+            running: share(self.running, before.running),
+            waiting: share(self.waiting, before.waiting),
+            runs_per_s: self.runs.saturating_sub(before.runs) as f64 / interval.as_secs_f64(),
+        }
     }
 }
 
@@ -84,7 +94,7 @@ impl ScalingPolicy {
     pub(super) fn next_count(&mut self, active: &[ThreadShares], count: usize) -> usize {
         let running: f64 = active.iter().map(|it| it.running).sum();
         let is_crowded = CROWDED_WAIT_RATIO * running < active.iter().map(|it| it.waiting).sum();
-        let is_saturated = active.iter().any(|it| SATURATED_SHARE < it.running);
+        let is_saturated = active.iter().any(|it| SATURATED_SHARE < it.running && it.runs_per_s < QUEUELESS_RUNS_PER_S);
         self.paused_samples = self.paused_samples.saturating_sub(1);
         if is_saturated && !is_crowded && self.paused_samples == 0 {
             self.oversized_samples = 0;
@@ -117,7 +127,8 @@ mod tests {
         let sample = |_| {
             let wanted = (demand * if active == 1 { 1.0 } else { SPREADING_COST } / active as f64).min(1.0);
             let running = wanted.min(free_cores / active as f64);
-            active = policy.next_count(&vec![ThreadShares { running, waiting: wanted - running }; active], 12);
+            active = policy
+                .next_count(&vec![ThreadShares { running, waiting: wanted - running, runs_per_s: 500.0 }; active], 12);
             active
         };
         (0..samples).map(sample).collect()
@@ -150,5 +161,11 @@ mod tests {
     #[test]
     fn a_thread_that_waits_for_cores_gets_no_company() {
         assert_eq!(counts(&mut ScalingPolicy::default(), 1, 3.0, 0.8, 20), [1; 20]);
+    }
+
+    #[test]
+    fn a_thread_that_is_busy_with_a_lone_client_gets_no_company() {
+        let sample = ThreadShares { running: 0.8, waiting: 0.0, runs_per_s: 25_000.0 };
+        assert_eq!(ScalingPolicy::default().next_count(&[sample], 12), 1);
     }
 }

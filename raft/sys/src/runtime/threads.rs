@@ -6,8 +6,7 @@
 //! ```
 //!
 //! A write reaches its shard through a queue. A read is looked up on the thread of its connection, so one hot key can
-//! be read by all cores. Reads that peers forward have connections of their own, which are spread likewise; forwarded
-//! writes go to the thread of their shard.
+//! be read by all cores. Forwarded writes go to the thread of their shard.
 //!
 //! Each client connection and each replica has a [`Lane`], and the lanes are dealt out to the *active* threads. When
 //! their number [changes](super::scaling), a lane's tasks move at their next wake-up. Any other task stays where it was
@@ -204,7 +203,25 @@ impl RuntimeHandlePool {
 
     /// Serves a connection in a lane of its own. Its socket should be a [`MovableSocket`](crate::net::MovableSocket).
     pub fn spawn_connection(&self, serve: impl Future<Output = ()> + Send + 'static) {
-        drop(self.lane(self.0.connections.fetch_add(1, Ordering::Relaxed)).spawn(serve.boxed()));
+        self.clone().spawn_sole_task(self.0.connections.fetch_add(1, Ordering::Relaxed), serve.boxed());
+    }
+
+    /// Spawns the only task of a lane. Nobody cancels it or runs beside it, so it moves without a lock.
+    fn spawn_sole_task(self, lane: usize, mut task: BoxFuture<'static, ()>) {
+        let active = self.active_count();
+        let Some(mailbox) = self.0.mailboxes.get(lane % active).cloned() else { return drop(super::spawn_boxed(task)) };
+        drop(self.clone().spawn_on(lane % active, async move {
+            let waker = poll_fn(|context| Poll::Ready(mailbox.wrap(context.waker()))).await;
+            let must_move = poll_fn(|_| {
+                if self.active_count() != active {
+                    return Poll::Ready(true);
+                }
+                task.poll_unpin(&mut Context::from_waker(&waker)).map(|()| false)
+            });
+            if must_move.await {
+                self.spawn_sole_task(lane, task);
+            }
+        }));
     }
 
     fn runtime_handle(&self, number: usize) -> Option<&Handle> {

@@ -3,6 +3,8 @@
 //! All holders of a budget may be waiting for more of it. Each therefore also waits for one of a few
 //! overflow permits, whose holders finish without waiting again. While others wait, a holder must
 //! keep sending or reading: see [`SlowClientTimeBudget`].
+//!
+//! Near the process's memory limit a budget is *tight*, and grants one large reservation at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -15,6 +17,11 @@ use crate::memory::{ClientMemoryBudget, PERMIT_BYTES};
 
 /// Bytes of each memory budget that a connection may hold without a reservation.
 pub(crate) const SMALL_BYTES: usize = 16 << 10;
+
+/// A reservation of more than this needs the turn of a tight budget.
+const LARGE_BYTES: usize = 2 << 20;
+/// How long the next in line waits for that turn, which a slow client may have, before it goes without.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long a client that holds memory may keep the node waiting, before it has transferred anything.
 const STALL_ALLOWANCE_MIN: Duration = Duration::from_secs(2);
@@ -33,6 +40,7 @@ pub(crate) struct MemoryReservation {
     budget: Arc<ClientMemoryBudget>,
     permit: Option<OwnedSemaphorePermit>,
     overflow: Option<OwnedSemaphorePermit>,
+    large_turn: Option<OwnedSemaphorePermit>,
 }
 
 /// How much longer a client that holds memory may keep the node waiting.
@@ -41,7 +49,7 @@ pub(crate) struct SlowClientTimeBudget(Duration);
 
 impl MemoryReservation {
     pub(crate) fn empty(budget: &Arc<ClientMemoryBudget>) -> Self {
-        Self { budget: Arc::clone(budget), permit: None, overflow: None }
+        Self { budget: Arc::clone(budget), permit: None, overflow: None, large_turn: None }
     }
 
     fn permits(&self) -> usize {
@@ -68,17 +76,32 @@ impl MemoryReservation {
     }
 
     /// Resizes the reservation to `bytes` if its pool allows; otherwise leaves it unchanged.
+    #[inline]
     pub(crate) fn try_resize(&mut self, bytes: usize) -> bool {
+        bytes <= SMALL_BYTES && self.is_empty() || self.try_change_permits(bytes)
+    }
+
+    fn try_change_permits(&mut self, bytes: usize) -> bool {
         let (wanted, held) = (permits_for(bytes), self.permits());
         if wanted < held {
             drop(self.permit.as_mut().and_then(|permit| permit.split(held - wanted)));
         } else if held < wanted {
+            let turn = self.becomes_large(bytes).then(|| Arc::clone(&self.budget.large_turn).try_acquire_owned());
+            if matches!(turn, Some(Err(_))) && self.budget.is_tight.load(Relaxed) {
+                return false;
+            }
             let pool = Arc::clone(&self.budget.permits);
             let Ok(more) = pool.try_acquire_many_owned(permits_to_u32(wanted - held)) else { return false };
             self.add(more);
+            self.large_turn = self.large_turn.take().or(turn.and_then(Result::ok));
         }
         self.overflow = None;
+        self.large_turn.take_if(|_| bytes <= LARGE_BYTES);
         true
+    }
+
+    fn becomes_large(&self, bytes: usize) -> bool {
+        LARGE_BYTES < bytes && self.bytes() <= LARGE_BYTES && self.overflow.is_none()
     }
 
     /// Waits until the reservation covers `bytes`, or has an overflow permit, which covers any size.
@@ -90,6 +113,8 @@ impl MemoryReservation {
         let lacking = permits_to_u32(permits_for(bytes) - self.permits());
         let from_pool = Arc::clone(&budget.permits).acquire_many_owned(lacking);
         let _waiting = WaiterCountGuard::begin(&budget.waiting);
+        let must_wait = self.becomes_large(bytes) && budget.is_tight.load(Relaxed);
+        let turn = if must_wait { Box::pin(wait_for_large_turn(&budget)).await } else { None };
         tokio::select! {
             biased;
             more = from_pool, if bytes <= budget.bytes => self.add(more.expect("it is never closed")),
@@ -97,6 +122,7 @@ impl MemoryReservation {
                 self.overflow = Some(overflow.expect("it is never closed"));
             }
         }
+        self.large_turn = self.large_turn.take().or(turn);
     }
 
     fn add(&mut self, more: OwnedSemaphorePermit) {
@@ -136,6 +162,12 @@ impl Drop for WaiterCountGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
+}
+
+async fn wait_for_large_turn(budget: &ClientMemoryBudget) -> Option<OwnedSemaphorePermit> {
+    let _next = budget.next_in_turn.lock().await;
+    let time_max = if budget.is_tight.load(Relaxed) { TURN_WAIT_MAX } else { Duration::ZERO };
+    tokio::time::timeout(time_max, Arc::clone(&budget.large_turn).acquire_owned()).await.ok()?.ok()
 }
 
 fn permits_for(bytes: usize) -> usize {

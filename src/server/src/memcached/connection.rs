@@ -9,6 +9,7 @@ use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, LogTime, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::paged::ReplyFragment;
+use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::commands::string::memcached::Item;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -87,7 +88,7 @@ impl MemcachedSession {
                 continue;
             }
             yield_if_batch_is_full(requests.len()).await;
-            port.clients.touch_last_request_time(&self.client);
+            port.clients.touch_last_request_time(&self.client, wire.stamp_input());
             if self.login_deadline.is_none() && !self.login.is_valid() {
                 self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
             }
@@ -166,11 +167,11 @@ impl MemcachedSession {
     }
 
     /// Checks each call by itself, so that a refusal does not fail others in its batch.
-    fn check_call(&self, (operation, args): OperationCall) -> Result<RedisCall, Failure> {
+    fn check_call(&self, (operation, args): OperationCall) -> Result<PreparedCall, Failure> {
         let check = || {
-            let call = self.port.node.commands().parse_call(Database::ZERO, operation.name.as_bytes(), args)?;
-            self.login.node.authorize(|rights| rights.check_call(&call))?;
-            Ok(call)
+            let prepared = self.port.node.commands().prepare_call(RedisCall::of(operation, Database::ZERO, args))?;
+            self.login.node.authorize(|rights| rights.check_call(&prepared.call))?;
+            Ok(prepared)
         };
         check().inspect_err(|why| self.port.counters.of_this_thread().count_rejection(operation.name.as_bytes(), why))
     }
@@ -235,7 +236,7 @@ impl MemcachedSession {
             .login
             .node
             .keys()
-            .run_calls(&mut vec![call], ReadConsistency::Linearizable, self.port.deadline())
+            .run_calls(&mut vec![call.call], ReadConsistency::Linearizable, self.port.deadline())
             .await;
         let won = match asked.map(|mut response| response.body.pop()) {
             Ok(Some(RedisReply::Integer(cas @ 1..))) => Some(Revision(cas.unsigned_abs())),
@@ -462,8 +463,8 @@ async fn wait_for_input(wire: &mut Wire<impl AsyncRead + Unpin>, parser: &Memcac
     if !wire.memory.input_reservation_has_room_for(parser.command_memory_needed()) {
         return wire.memory.reserve_input(parser.command_memory_needed()).await;
     }
-    let started = Instant::now();
+    let started = wire.memory.begin_wait_for_client();
     let bytes = wire.read_input(parser.missing_bytes(), pending()).await?;
-    wire.memory.update_slow_client_allowance(bytes, started.elapsed());
+    wire.memory.update_slow_client_allowance(bytes, started);
     if wire.memory.is_slow_and_blocking_others() { Err(Disconnected) } else { Ok(()) }
 }

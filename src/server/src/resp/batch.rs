@@ -4,14 +4,19 @@
 //! between its writes. Calls in the log share one reply budget, so unless all replies are known to be short, the batch
 //! runs as a transaction: if it exceeds a limit, nothing is applied, and it can be sent again in smaller pieces.
 
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
 use steadfast_codec::limits;
-use steadfast_codec::types::Slot;
 use steadfast_lua::KILLED;
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
+use steadfast_raft::replica::response::WriteTimings;
 use steadfast_service::Node;
 use steadfast_service::commands::placement::CallPlacement;
 use steadfast_service::keys::consumer_polls::concerns_polls;
+use steadfast_service::keys::rounds::ClientCalls;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
+use steadfast_state::commands::prepared::{CallSummary, PreparedCall};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::failure::Failure;
@@ -29,8 +34,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 pub(super) struct PipelinedCall {
     /// The position of its result in the pipeline.
     pub(super) position: usize,
-    pub(super) slot: Slot,
-    pub(super) writes: bool,
+    pub(super) summary: CallSummary,
     pub(super) call: RedisCall,
     /// Further calls, if the command has too many keys for one call. They are atomic with `call`.
     pub(super) overflow: Vec<RedisCall>,
@@ -68,6 +72,14 @@ pub(super) struct WriteBatchLimits {
 }
 
 #[derive(Debug)]
+pub(super) struct BatchRun {
+    /// The inner error has undone the batch.
+    pub(super) result: Result<Result<Vec<RedisReply>, Failure>, RequestError>,
+    pub(super) took: Duration,
+    pub(super) stages: Option<WriteTimings>,
+}
+
+#[derive(Debug)]
 pub(super) enum ShardBatchOutcome {
     /// The replies to the batch's commands; for reads, to as many as fitted.
     Replies(Vec<RedisReply>),
@@ -77,9 +89,8 @@ pub(super) enum ShardBatchOutcome {
 }
 
 impl PipelinedCall {
-    pub(super) fn new(position: usize, call: RedisCall) -> Self {
-        let slot = call.slot().expect("it was checked to name a key");
-        Self { position, slot, writes: call.is_write(), call, overflow: Vec::new(), split_from: None, is_killed: false }
+    pub(super) fn new(position: usize, PreparedCall { call, summary }: PreparedCall) -> Self {
+        Self { position, summary, call, overflow: Vec::new(), split_from: None, is_killed: false }
     }
 
     /// Returns `call`, with the arguments of the `overflow` calls appended.
@@ -104,7 +115,7 @@ impl ShardBatch {
     }
 
     pub(super) fn has_writes(&self) -> bool {
-        self.commands.first().is_some_and(|first| first.writes)
+        self.commands.first().is_some_and(|first| first.summary.is_write)
     }
 
     /// Adds the shard's next command, or hands it back.
@@ -113,7 +124,7 @@ impl ShardBatch {
         next: PipelinedCall,
         bounds: WriteBatchLimits,
     ) -> Option<PipelinedCall> {
-        self.bytes += next.call.encoded_bytes();
+        self.bytes += next.summary.encoded_bytes;
         self.is_closed = self.is_closed || !self.can_accept(&next, bounds);
         if self.is_closed {
             return Some(next);
@@ -124,11 +135,11 @@ impl ShardBatch {
 
     fn can_accept(&self, next: &PipelinedCall, bounds: WriteBatchLimits) -> bool {
         let Some(first) = self.commands.first() else { return true };
-        let fits_kind = if first.writes {
+        let fits_kind = if first.summary.is_write {
             self.commands.len() < bounds.commands_max
-                && (next.writes || bounds.takes_reads && !next.call.may_search_long())
+                && (next.summary.is_write || bounds.takes_reads && !next.call.may_search_long())
         } else {
-            self.commands.len() < limits::BATCH_CALLS_MAX && !next.writes
+            self.commands.len() < limits::BATCH_CALLS_MAX && !next.summary.is_write
         };
         // Without a slot map, the next command may be for any shard.
         fits_kind
@@ -142,45 +153,63 @@ impl ShardBatch {
 
     /// Removes the reads after the batch's last write: they need not be logged.
     pub(super) fn take_trailing_reads(&mut self) -> Vec<PipelinedCall> {
-        let last_write = self.commands.iter().rposition(|command| command.writes);
+        let last_write = self.commands.iter().rposition(|command| command.summary.is_write);
         last_write.map_or_else(Vec::new, |at| self.commands.split_off(at + 1))
     }
 
-    /// Runs the batch. `calls` is an empty list that holds the batch's calls while they run.
+    /// Runs the batch. `lent` is empty, and holds the batch's calls while they run.
     pub(super) async fn execute(
         &mut self,
         port: &RedisPortState,
         sender: RespShardBatchExecutor<'_>,
-        calls: &mut Vec<RedisCall>,
+        lent: &mut ClientCalls,
     ) -> ShardBatchOutcome {
-        let RespShardBatchExecutor { client, node, consistency, tracking } = sender;
-        let has_overflow = !self.commands[0].overflow.is_empty();
-        let is_logged = self.has_writes() || has_overflow;
-        // They are lent, and put back below.
-        let lend = |it: &mut PipelinedCall| RedisCall { args: std::mem::take(&mut it.call.args), ..it.call };
-        calls.extend(self.commands.iter_mut().map(lend));
-        calls.extend(self.commands[0].overflow.iter().cloned());
-        let started = Instant::now();
+        let (keys, started) = (sender.node.keys(), Instant::now());
         let deadline = started + port.timeout.duration;
-        let shares_limits = is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
+        self.lend_calls(lent);
+        let (has_overflow, calls) = (!self.commands[0].overflow.is_empty(), &lent.calls);
+        let shares_limits = self.has_writes() && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
         let mut stages = None;
         let mut result = if self.commands[0].is_killed {
             Ok(Ok(vec![KILLED.into()]))
-        } else if shares_limits && !has_overflow {
-            node.keys().run_calls_or_undo(calls.clone(), deadline).await.map(replies_unless_undone)
         } else if has_overflow {
-            node.keys().exec_transaction(Vec::new(), calls.clone(), deadline).await.map(replies_unless_undone)
+            keys.exec_transaction(Vec::new(), calls.clone(), deadline).await.map(replies_unless_undone)
+        } else if shares_limits {
+            keys.run_calls_or_undo(calls.clone(), deadline).await.map(replies_unless_undone)
         } else {
-            node.keys().run_calls_unboxed(calls, consistency, deadline).await.map(|response| {
-                stages = response.stages;
-                Ok(response.body)
-            })
+            let member = OptionFuture::from(keys.join_round(lent, sender.consistency, started..deadline));
+            let answered = match member.await {
+                Some(served) => served.map(|served| (std::mem::take(&mut lent.replies), served.stages)),
+                None => {
+                    keys.run_calls(&mut lent.calls, sender.consistency, deadline).await.map(|it| (it.body, it.stages))
+                }
+            };
+            answered.inspect(|(_, its)| stages = *its).map(|(replies, _)| Ok(replies))
         };
         if let Ok(Ok(outputs)) = &mut result
-            && calls.iter().any(concerns_polls)
+            && lent.calls.iter().any(concerns_polls)
         {
-            node.keys().account_for_polls(calls, outputs).await;
+            keys.account_for_polls(&lent.calls, outputs).await;
         }
+        self.conclude(port, sender, lent, BatchRun { result, took: started.elapsed(), stages })
+    }
+
+    pub(super) fn lend_calls(&mut self, lent: &mut ClientCalls) {
+        lent.summaries.extend(self.commands.iter().map(|it| it.summary));
+        lent.calls.extend(self.commands.iter_mut().map(|it| it.call.take()));
+        lent.calls.extend(self.commands[0].overflow.iter().cloned());
+    }
+
+    /// Judges and counts a run of the batch, and takes its calls back.
+    pub(super) fn conclude(
+        &mut self,
+        port: &RedisPortState,
+        RespShardBatchExecutor { client, tracking, .. }: RespShardBatchExecutor<'_>,
+        ClientCalls { calls, summaries, .. }: &mut ClientCalls,
+        BatchRun { result, took, stages }: BatchRun,
+    ) -> ShardBatchOutcome {
+        let has_overflow = !self.commands[0].overflow.is_empty();
+        let is_logged = self.has_writes() || has_overflow;
         let count = self.commands.len();
         let outcome = match result {
             Ok(Ok(outputs)) if has_overflow => ShardBatchOutcome::Replies(vec![ReplyMerge::Sum.merge(outputs)]),
@@ -203,18 +232,23 @@ impl ShardBatch {
                 if let Some(tracking) = tracking {
                     tracking.count_own_writes(calls, outputs);
                 }
-                port.record_command_stats(calls, outputs, client, (started.elapsed(), stages))
+                port.record_command_stats(calls, outputs, client, (took, stages))
             }
             ShardBatchOutcome::Failed(error) => {
                 let failed = |it: &PipelinedCall| {
-                    RedisReply::from(port.request_error_to_redis_error(error, Some(it.slot), it.writes))
+                    RedisReply::from(port.request_error_to_redis_error(
+                        error,
+                        Some(it.summary.slot),
+                        it.summary.is_write,
+                    ))
                 };
                 let outputs: Vec<_> = self.commands.iter().map(failed).collect();
-                port.record_command_stats(calls, &outputs, client, (started.elapsed(), stages));
+                port.record_command_stats(calls, &outputs, client, (took, stages));
             }
             ShardBatchOutcome::TooLarge(_) => {}
         }
         self.commands.iter_mut().zip(calls.drain(..)).for_each(|(command, call)| command.call = call);
+        summaries.clear();
         outcome
     }
 }

@@ -22,9 +22,9 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use steadfast_codec::limits;
+use tokio::time::Instant;
 
 use super::clients::{RedisClientDisconnected, RedisClientInfo, RedisClientRegistry};
 use crate::listener::{MemoryReservation, SMALL_BYTES, SlowClientTimeBudget};
@@ -208,12 +208,16 @@ impl ConnectionMemory {
         self.commands.holds_memory_others_wait_for() || self.replies.holds_memory_others_wait_for() || delays_writes
     }
 
-    /// Records that the node waited so long for the client to send or read so many bytes.
-    pub(crate) fn update_slow_client_allowance(&mut self, bytes: usize, waited: Duration) {
-        if self.is_empty() {
-            self.stall_allowance = SlowClientTimeBudget::INITIAL;
-        } else {
-            self.stall_allowance.credit_bytes_and_debit_wait(bytes, waited);
+    /// Returns the time, if the client holds memory and so must not be slow.
+    pub(crate) fn begin_wait_for_client(&self) -> Option<Instant> {
+        (!self.is_empty()).then(Instant::now)
+    }
+
+    /// Records that the client has sent or read so many bytes since a wait for it `began`.
+    pub(crate) fn update_slow_client_allowance(&mut self, bytes: usize, began: Option<Instant>) {
+        match began {
+            Some(began) => self.stall_allowance.credit_bytes_and_debit_wait(bytes, began.elapsed()),
+            None => self.stall_allowance = SlowClientTimeBudget::INITIAL,
         }
     }
 
@@ -246,6 +250,7 @@ async fn resize_reservation(
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
+    use std::time::Duration;
 
     use futures_util::FutureExt;
 
@@ -291,16 +296,31 @@ mod tests {
         assert!(slow.reserve_replies_or_overdraw(16 * MIB));
         assert_eq!(steady.reserve_replies(MIB).await, Ok(()));
         for _ in 0..100 {
-            slow.update_slow_client_allowance(100, STALL_CHECK_INTERVAL);
-            steady.update_slow_client_allowance(32 << 10, STALL_CHECK_INTERVAL);
+            slow.update_slow_client_allowance(100, Some(Instant::now() - STALL_CHECK_INTERVAL));
+            steady.update_slow_client_allowance(32 << 10, Some(Instant::now() - STALL_CHECK_INTERVAL));
         }
         // The node was paused.
-        steady.update_slow_client_allowance(0, Duration::from_secs(60));
+        steady.update_slow_client_allowance(0, Some(Instant::now() - Duration::from_secs(60)));
         assert!(!slow.is_slow_and_blocking_others());
         let mut wait = pin!(waiter.reserve_replies(MIB));
         assert_eq!(wait.as_mut().now_or_never(), None);
         assert_eq!([slow.is_slow_and_blocking_others(), steady.is_slow_and_blocking_others()], [true, false]);
         drop(slow);
         assert_eq!(wait.await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn near_the_memory_limit_a_large_command_waits_for_the_one_before() {
+        let memory = ClientMemoryPools::new(Some(256 << 20));
+        let [mut first, mut second] = [(); 2].map(|()| MemoryReservation::empty(&memory.redis));
+        memory.set_tight(true);
+        assert!(first.try_resize(4 * MIB) && first.try_resize(8 * MIB) && second.try_resize(MIB));
+        let mut wait = pin!(second.resize(3 * MIB));
+        assert!(tokio::time::timeout(Duration::from_secs(1), wait.as_mut()).await.is_err());
+        assert!(first.holds_memory_others_wait_for());
+        assert!(
+            tokio::time::timeout(Duration::from_secs(2), wait).await.is_ok(),
+            "a slow client blocks nobody for long"
+        );
     }
 }

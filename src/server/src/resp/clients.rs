@@ -2,20 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::task::AtomicWaker;
 use parking_lot::{Mutex, MutexGuard};
 use steadfast_client::api::activity::{ClientProtocol, ClientView};
 use steadfast_codec::types::Database;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, subcommand_arity_error};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::client_id::{ClientIdRange, NUMBER_MAX};
@@ -53,7 +55,7 @@ pub(crate) struct RedisClientInfo {
     details: Mutex<RedisClientDetails>,
     must_close: AtomicBool,
     is_aborted: AtomicBool,
-    wakeup: Notify,
+    wakeup: AtomicWaker,
     pub(super) invalidations: InvalidationInbox,
 }
 
@@ -108,7 +110,7 @@ impl RedisClientRegistry {
             details: Mutex::default(),
             must_close: AtomicBool::new(false),
             is_aborted: AtomicBool::new(false),
-            wakeup: Notify::new(),
+            wakeup: AtomicWaker::new(),
             invalidations: InvalidationInbox::default(),
         });
         connected.insert(number, Arc::clone(&client));
@@ -159,8 +161,8 @@ impl RedisClientRegistry {
         self.connected.lock().values().filter(|client| is_meant(client)).for_each(|client| client.close_gracefully());
     }
 
-    pub(crate) fn touch_last_request_time(&self, client: &RedisClientInfo) {
-        client.last_request_at.store(self.now_ms(), Relaxed);
+    pub(crate) fn touch_last_request_time(&self, client: &RedisClientInfo, now: Instant) {
+        client.last_request_at.store(to_millis(now - self.began), Relaxed);
     }
 
     /// Returns the lines of `CLIENT LIST`.
@@ -325,13 +327,13 @@ impl RedisClientInfo {
     /// Closes the client's connection, even if it is waiting.
     pub(super) fn abort(&self) {
         self.is_aborted.store(true, Relaxed);
-        self.wakeup.notify_one();
+        self.wakeup.wake();
     }
 
     /// Closes the client's connection once its pending replies are sent.
     pub(super) fn close_gracefully(&self) {
         self.must_close.store(true, Relaxed);
-        self.wakeup.notify_one();
+        self.wakeup.wake();
     }
 
     /// Tells this client that an invalidation has not reached client `id`. A RESP2 client is closed instead.
@@ -353,17 +355,21 @@ impl RedisClientInfo {
     }
 
     /// Waits until the client's connection must close while idle.
-    pub(super) async fn wait_for_close(&self) {
-        while !self.is_aborted() && !self.must_close() {
-            self.wakeup.notified().await;
-        }
+    pub(super) fn wait_for_close(&self) -> impl Future<Output = ()> {
+        self.wait_until(|client| client.is_aborted() || client.must_close())
+    }
+
+    /// Only the task of the client's connection may wait.
+    fn wait_until(&self, holds: impl Fn(&Self) -> bool) -> impl Future<Output = ()> {
+        poll_fn(move |context| {
+            self.wakeup.register(context.waker());
+            if holds(self) { Poll::Ready(()) } else { Poll::Pending }
+        })
     }
 
     /// Waits until the client's connection must close mid-request.
-    pub(super) async fn wait_for_abort(&self) {
-        while !self.is_aborted() {
-            self.wakeup.notified().await;
-        }
+    pub(super) fn wait_for_abort(&self) -> impl Future<Output = ()> {
+        self.wait_until(Self::is_aborted)
     }
 
     pub(super) fn mark_blocked(&self) {
@@ -380,15 +386,10 @@ impl RedisClientInfo {
 
     /// Waits until the client is unblocked. Fails if its connection must close.
     pub(super) async fn wait_for_unblock(&self) -> Result<(), RedisClientDisconnected> {
-        loop {
-            if self.is_aborted() || self.must_close() {
-                return Err(RedisClientDisconnected);
-            }
-            if matches!(self.lock_details().block_state, ClientBlockState::Unblocked(_)) {
-                return Ok(());
-            }
-            self.wakeup.notified().await;
-        }
+        let is_closing = |client: &Self| client.is_aborted() || client.must_close();
+        self.wait_until(|it| is_closing(it) || matches!(it.lock_details().block_state, ClientBlockState::Unblocked(_)))
+            .await;
+        if is_closing(self) { Err(RedisClientDisconnected) } else { Ok(()) }
     }
 
     fn unblock(&self, reply: RedisReply) -> bool {
@@ -396,7 +397,7 @@ impl RedisClientInfo {
         let waits = named.block_state == ClientBlockState::Blocked;
         if waits {
             named.block_state = ClientBlockState::Unblocked(reply);
-            self.wakeup.notify_one();
+            self.wakeup.wake();
         }
         waits
     }

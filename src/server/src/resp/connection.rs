@@ -9,6 +9,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use futures_util::future::OptionFuture;
 use steadfast_codec::limits;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
@@ -75,11 +76,31 @@ where
         let was_silent = requests.is_empty();
         if !was_silent {
             yield_if_batch_is_full(requests.len()).await;
-            port.clients.touch_last_request_time(&wire.client);
-            session.execute_pipeline(requests.drain(..), &mut pipeline, wire).await?;
+            let arrived = wire.stamp_input();
+            port.clients.touch_last_request_time(&wire.client, arrived);
+            session.log_out_if_revoked();
+            'executed: {
+                let mut requests = requests.drain(..);
+                let classified = session.take_ordinary_calls(&mut requests, &mut pipeline);
+                let (keys, time) = (session.login.node.keys(), arrived..arrived + port.timeout.duration);
+                let lent = (classified.is_none() && requests.len() == 0).then_some(&mut pipeline.lent_calls);
+                let member = lent.and_then(|lent| keys.join_round(lent, session.consistency, time));
+                let served = OptionFuture::from(member).await;
+                if let Some(Ok(served)) = &served
+                    && let Some(args) = session.reply_directly(&mut pipeline.lent_calls, (arrived, served), wire)
+                {
+                    parser.reuse(args);
+                    break 'executed;
+                }
+                match served {
+                    Some(served) => Box::pin(session.hand_to_pipeline(&mut pipeline, (arrived, served), wire)).await?,
+                    None => pipeline.push_lent_calls(),
+                }
+                session.execute_pipeline(classified, requests, &mut pipeline, wire).await?;
+                pipeline.recycle();
+                pipeline.end_doubt_if(|| parser.is_idle() && wire.is_input_drained());
+            }
             recycle_list(&mut requests);
-            pipeline.recycle();
-            pipeline.end_doubt_if(|| parser.is_idle() && wire.is_input_drained());
             wire.recycle_input();
             wire.memory.release_commands(parser.held_bytes(), session.transaction.reserve_and_return_shortfall());
         }
@@ -125,7 +146,7 @@ async fn wait_for_input<S: AsyncRead + AsyncWrite + Unpin>(
     }
     let has_messages = session.buffer_pubsub_messages(&mut wire.replies);
     let is_between_commands = parser.is_idle() && wire.is_input_consumed();
-    let started = Instant::now();
+    let started = wire.memory.begin_wait_for_client();
     let read = wire.read_input(parser.missing_bytes(), pin!(session.wait_for_pubsub_messages(has_messages))).await;
     if read.is_err() && session.client.must_close() {
         // A library may reconnect without telling the cache that relies on it.
@@ -133,12 +154,8 @@ async fn wait_for_input<S: AsyncRead + AsyncWrite + Unpin>(
         wire.send_replies(0).await?;
     }
     let bytes = read?;
-    let now = Instant::now();
-    if 0 < bytes {
-        wire.read_at = now;
-    }
     if 0 < bytes || !is_between_commands {
-        wire.memory.update_slow_client_allowance(bytes, now - started);
+        wire.memory.update_slow_client_allowance(bytes, started);
     }
     if is_between_commands {
         // Only an open transaction can hold memory then, and the connection can do without that.

@@ -7,12 +7,14 @@ use std::pin::pin;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Value;
+use steadfast_lua::declares_no_writes;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::Node;
 use steadfast_state::commands::args::CommandArity;
 use steadfast_state::commands::eval::is_evalsha;
 use steadfast_state::commands::key::sort::to_sort_ro_unless_store;
 use steadfast_state::commands::nulls::NullArrays;
+use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::commands::{CommandSpec, KeySpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -46,8 +48,8 @@ const NO_MEMORY_FOR_PAUSED: Failure = Failure::custom(
      send them again after the pause",
 );
 
-enum ClassifiedRedisCommand {
-    Batched(RedisCall),
+pub(super) enum ClassifiedRedisCommand {
+    Batched(PreparedCall),
     /// The call runs alone, blocking if necessary.
     Blocking(RedisCall, BlockingSpec),
     /// The command runs as one subcall for each slot.
@@ -58,45 +60,51 @@ enum ClassifiedRedisCommand {
     Connection(Vec<Bytes>),
 }
 
+/// What has been fetched for a pipeline. Once is enough: all its requests arrived before.
+#[derive(Default)]
+struct FetchedCode {
+    libraries: Option<Result<(), Failure>>,
+    scripts: BTreeSet<Bytes>,
+}
+
+/// Whether a command names a script or function, which this node may have to fetch first.
+pub(super) fn names_code(args: &[Bytes]) -> bool {
+    is_fcall(&args[0]) || is_evalsha(&args[0])
+}
+
 impl RedisSession {
-    /// Executes pipelined commands and replies to each, in order.
+    /// Executes pipelined commands and replies to each, in order: those in `pipeline`, then `classified`, then `requests`.
     pub(super) async fn execute_pipeline(
         &mut self,
+        mut classified: Option<ClassifiedRedisCommand>,
         requests: impl Iterator<Item = RespRequest>,
         pipeline: &mut CommandPipeline,
         wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
-        self.log_out_if_revoked();
-        let mut libraries_synced = None;
-        let mut fetched_scripts = BTreeSet::new();
+        let mut fetched = FetchedCode::default();
         let mut requests = requests.peekable();
-        while let Some(request) = requests.next() {
-            if self.port.pause.is_possible() {
-                Box::pin(self.wait_while_paused(&request, pipeline, wire)).await?;
-            }
-            self.fetch_missing_script(&request, &mut fetched_scripts).await;
-            let dispatch = match request {
-                RespRequest::Command(args) if is_fcall(&args[0]) && !self.needs_login() => {
-                    // Once is enough: all these requests arrived before.
-                    if libraries_synced.is_none() {
-                        libraries_synced = Some(Box::pin(self.port.sync_libraries()).await);
-                    }
-                    if let Some(Err(failed)) = &libraries_synced {
-                        self.transaction.mark_failed_if_open();
-                        pipeline.push_reply(failed.clone().into());
-                        continue;
-                    }
-                    self.authorize_and_classify(args)
+        loop {
+            let dispatch = if let Some(first) = classified.take() {
+                first
+            } else {
+                let Some(request) = requests.next() else { break };
+                if self.port.pause.is_possible() {
+                    Box::pin(self.wait_while_paused(&request, pipeline, wire)).await?;
                 }
-                RespRequest::Command(args) => self.authorize_and_classify(args),
-                RespRequest::TooLarge { name, why } => self.reject_too_large(&name, &why),
+                match request {
+                    RespRequest::Command(args) if names_code(&args) && !self.needs_login() => {
+                        self.fetch_code_and_classify(args, &mut fetched).await
+                    }
+                    RespRequest::Command(args) => self.authorize_and_classify(args),
+                    RespRequest::TooLarge { name, why } => self.reject_too_large(&name, &why),
+                }
             };
             self.track(&dispatch);
             match dispatch {
-                ClassifiedRedisCommand::Batched(call) => {
+                ClassifiedRedisCommand::Batched(prepared) => {
                     // The name of a script or function has become its source, which was not counted.
-                    let source_bytes = call.as_script().map_or(0, |script| script.text.len());
-                    pipeline.push_call(call);
+                    let source_bytes = prepared.call.as_script().map_or(0, |script| script.text.len());
+                    pipeline.push_call(prepared);
                     if source_bytes == 0 || wire.memory.try_reserve_input(source_bytes) {
                         wire.memory.add_command_bytes(source_bytes);
                     } else {
@@ -140,7 +148,8 @@ impl RedisSession {
         let RespRequest::Command(args) = request else { return Ok(()) };
         let command = COMMANDS.find_by_name(&args[0]);
         let is_exempt = command.is_some_and(|it| is_never_paused(it, args));
-        let is_change = |args: &[Bytes]| is_write_command(COMMANDS.find_by_name(&args[0]), args);
+        let is_change =
+            |args: &[Bytes]| is_write_command(COMMANDS.find_by_name(&args[0]), args) && !self.runs_read_only_code(args);
         let is_write = match command {
             Some(it) if it.has_flag(ConnectionCommandFlag::RunsTransaction) => self.transaction.may_write(is_change),
             _ => !self.transaction.is_open() && is_change(args),
@@ -173,6 +182,15 @@ impl RedisSession {
         Ok(())
     }
 
+    /// Whether a command runs a script or function that is declared with `no-writes`.
+    fn runs_read_only_code(&self, args: &[Bytes]) -> bool {
+        if !names_code(args) {
+            return is_keyword(&args[0], "EVAL") && args.get(1).is_some_and(|text| declares_no_writes(text));
+        }
+        let call = self.port.node.commands().parse_call(self.db, &args[0], args[1..].to_vec());
+        call.is_ok_and(|call| call.as_script().is_some_and(|it| it.is_read_only || declares_no_writes(it.text)))
+    }
+
     /// Executes a call that may block, and appends its reply.
     async fn execute_blocking_call(
         &mut self,
@@ -198,7 +216,7 @@ impl RedisSession {
     /// Registers for `CLIENT TRACKING` the keys that a command will read and write, before it runs.
     fn track(&mut self, command: &ClassifiedRedisCommand) {
         match command {
-            ClassifiedRedisCommand::Batched(call) => self.tracking.before_calls([call]),
+            ClassifiedRedisCommand::Batched(prepared) => self.tracking.before_calls([&prepared.call]),
             ClassifiedRedisCommand::Split(split) => self.tracking.before_calls(split.subcalls.iter().flatten()),
             ClassifiedRedisCommand::Refused(_) => self.tracking.before_calls([]),
             ClassifiedRedisCommand::Connection(args) => self.tracking.before_command(args, &self.transaction),
@@ -232,17 +250,22 @@ impl RedisSession {
         self.buffer_invalidations(&mut wire.replies);
     }
 
-    /// Asks the peers for the script of an `EVALSHA`, if this node lacks it and it is not among those `fetched`.
-    async fn fetch_missing_script(&self, request: &RespRequest, fetched: &mut BTreeSet<Bytes>) {
-        if let RespRequest::Command(args) = request
-            && let [name, hash, ..] = &args[..]
-            && is_evalsha(name)
-            && !self.needs_login()
+    async fn fetch_code_and_classify(&mut self, args: Vec<Bytes>, fetched: &mut FetchedCode) -> ClassifiedRedisCommand {
+        if is_fcall(&args[0]) {
+            if fetched.libraries.is_none() {
+                fetched.libraries = Some(Box::pin(self.port.sync_libraries()).await);
+            }
+            if let Some(Err(failed)) = &fetched.libraries {
+                self.transaction.mark_failed_if_open();
+                return ClassifiedRedisCommand::Refused(failed.clone());
+            }
+        } else if let Some(hash) = args.get(1)
             && !self.port.node.commands().has_script(hash)
-            && fetched.insert(hash.clone())
+            && fetched.scripts.insert(hash.clone())
         {
             self.port.node.commands().fetch_scripts(std::slice::from_ref(hash)).await;
         }
+        self.authorize_and_classify(args)
     }
 
     /// Executes the pending commands, and appends their replies.
@@ -404,7 +427,7 @@ impl RedisSession {
         ClassifiedRedisCommand::Refused(format!("the command is too long: {why}").into())
     }
 
-    fn authorize_and_classify(&mut self, mut args: Vec<Bytes>) -> ClassifiedRedisCommand {
+    pub(super) fn authorize_and_classify(&mut self, mut args: Vec<Bytes>) -> ClassifiedRedisCommand {
         let is_served = if self.is_sentinel { check_sentinel_command(&args[0]) } else { Ok(()) };
         if let Err(why) = is_served.and_then(|()| COMMANDS.check_acl_for_command(self, &args)) {
             self.mark_transaction_failed(&args[0], &args[1..]);
@@ -427,15 +450,16 @@ impl RedisSession {
         {
             return split.map_or_else(ClassifiedRedisCommand::Refused, ClassifiedRedisCommand::Split);
         }
-        let mut validated = self.port.node.commands().validate_call(self.db, number, args);
-        if self.tracking.on.is_some() && validated.as_ref().is_ok_and(RedisCall::is_lua) {
+        let mut validated = self.port.node.commands().prepare_call(RedisCall { operation: number, db: self.db, args });
+        if self.tracking.on.is_some() && validated.as_ref().is_ok_and(|it| it.call.is_lua()) {
             // Its keys would be tracked here, and its run at the leader would count as another client's change.
-            validated = validated.and_then(|call| self.port.check_led_here(&call).map(|()| call));
+            validated = validated.and_then(|it| self.port.check_led_here(&it.call).map(|()| it));
         }
         match validated {
-            Ok(call) => match call.blocking_spec() {
-                Some(wait) => ClassifiedRedisCommand::Blocking(call, wait),
-                None => ClassifiedRedisCommand::Batched(call),
+            Ok(prepared) if prepared.summary.is_ordinary => ClassifiedRedisCommand::Batched(prepared),
+            Ok(prepared) => match prepared.call.blocking_spec() {
+                Some(wait) => ClassifiedRedisCommand::Blocking(prepared.call, wait),
+                None => ClassifiedRedisCommand::Batched(prepared),
             },
             Err(why) => {
                 self.port.counters.of_this_thread().count_rejection(operation.name.as_bytes(), &why);

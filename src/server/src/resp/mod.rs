@@ -6,6 +6,7 @@
 //!     wire         the socket and its buffers
 //!     opening      refuses what a web page has made a browser send
 //!     recycle      the buffers that are kept between commands
+//!     direct       ordinary commands, which need no plan
 //!     dispatch     decides how each command runs
 //!     session      the connection's state
 //!     transaction  WATCH, MULTI, EXEC
@@ -72,6 +73,7 @@ mod command;
 mod commands;
 mod connection;
 mod counters;
+mod direct;
 mod dispatch;
 mod led_slots;
 mod metrics;

@@ -14,6 +14,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::limits::RequestLimits;
 use steadfast_state::commands::args::parse_integer;
 
+use super::recycle::recycle_list;
 use super::wire::RequestParser;
 
 /// Longest line: a length header or an inline command.
@@ -99,6 +100,9 @@ impl RequestParser for RespParser {
                 let Self { args, too_large, .. } = std::mem::replace(self, Self::new(self.limits));
                 return Ok(Some(too_large.unwrap_or(RespRequest::Command(args))));
             }
+            if input.is_empty() {
+                return Ok(None);
+            }
             let went_on = if 0 < self.args_left {
                 self.parse_next_arg(input, needs_login, room_bytes)?
             } else {
@@ -130,6 +134,14 @@ impl RequestParser for RespParser {
 impl RespParser {
     pub(super) fn new(limits: RequestLimits) -> Self {
         Self { limits, ..Self::default() }
+    }
+
+    /// Takes the list of a command that has run, for the arguments of the next.
+    pub(super) fn reuse(&mut self, mut args: Vec<Bytes>) {
+        if self.args.capacity() == 0 {
+            recycle_list(&mut args);
+            self.args = args;
+        }
     }
 
     /// Returns the memory that the current command takes so far.

@@ -23,7 +23,9 @@ use steadfast_config::PipelineOrder;
 use steadfast_raft::node::api::RequestError;
 use steadfast_service::commands::placement::CallPlacement;
 use steadfast_service::keys::large_replies::MgetItem;
+use steadfast_service::keys::rounds::ClientCalls;
 use steadfast_state::commands::nulls::NullArrays;
+use steadfast_state::commands::prepared::{CallSummary, PreparedCall};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_sys::mutant::Mutant;
@@ -31,12 +33,13 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
 use super::batch::{
-    PipelinedCall, RespShardBatchExecutor, ShardBatch, ShardBatchOutcome, WriteBatchLimits, is_acl_or_space_refusal,
+    BatchRun, PipelinedCall, RespShardBatchExecutor, ShardBatch, ShardBatchOutcome, WriteBatchLimits,
+    is_acl_or_space_refusal,
 };
 use super::capacity::{CLIENT_REPLIES_BYTES_MAX, ConnectionMemory};
 use super::clients::RedisClientDisconnected;
 use super::port::RedisPortState;
-use super::recycle::recycle_list;
+use super::recycle::{recycle_calls, recycle_list};
 use super::reply::{ReplyBuffer, RespVersion};
 use super::round::RoundPlanner;
 use super::split::{CrossSlotReplyMerge, CrossSlotSplitCommand};
@@ -59,8 +62,8 @@ pub(crate) struct CommandPipeline {
     /// Results by position, until they are sent.
     results: Vec<Option<RedisReply>>,
     replies: VecDeque<PipelinedReplyShape>,
-    /// A list that is lent to a batch for its calls. Empty between rounds.
-    lent_calls: Vec<RedisCall>,
+    /// Holds calls while they run. Empty between rounds.
+    pub(super) lent_calls: ClientCalls,
     /// The bytes of `results`.
     buffered_reply_bytes: usize,
     /// Most commands per round: few when reply memory is short.
@@ -106,7 +109,7 @@ impl Default for CommandPipeline {
             waiting: Vec::new(),
             results: Vec::new(),
             replies: VecDeque::new(),
-            lent_calls: Vec::new(),
+            lent_calls: ClientCalls::default(),
             buffered_reply_bytes: 0,
             round_commands_max: usize::MAX,
             writes_max: limits::BATCH_CALLS_MAX,
@@ -126,7 +129,7 @@ impl CommandPipeline {
         recycle_list(&mut waiting);
         recycle_list(&mut results);
         recycle_list(&mut replies);
-        recycle_list(&mut lent_calls);
+        recycle_calls(&mut lent_calls);
         *self = Self { waiting, results, replies: replies.into(), lent_calls, is_in_doubt, ..Self::default() };
     }
 
@@ -147,9 +150,33 @@ impl CommandPipeline {
     }
 
     /// Adds a call that names keys.
-    pub(crate) fn push_call(&mut self, call: RedisCall) {
-        self.replies.push_back(PipelinedReplyShape::Single(self.results.len(), call.null_arrays()));
-        self.enqueue(PipelinedCall::new(self.results.len(), call));
+    pub(crate) fn push_call(&mut self, prepared: PreparedCall) {
+        self.replies.push_back(PipelinedReplyShape::Single(self.results.len(), prepared.call.null_arrays()));
+        self.enqueue(PipelinedCall::new(self.results.len(), prepared));
+    }
+
+    /// Adds the calls that were collected to [run directly](super::direct).
+    pub(super) fn push_lent_calls(&mut self) {
+        let mut lent = std::mem::take(&mut self.lent_calls);
+        let calls = lent.calls.drain(..).zip(lent.summaries.drain(..));
+        calls.for_each(|(call, summary)| self.push_call(PreparedCall { call, summary }));
+        self.lent_calls = lent;
+    }
+
+    /// Takes over calls that have run directly, as if they had been this pipeline's first batch.
+    pub(super) async fn adopt_run(
+        &mut self,
+        port: &RedisPortState,
+        sender: RespShardBatchExecutor<'_>,
+        run: BatchRun,
+        held: &mut ConnectionMemory,
+    ) -> Result<(), ReplyBudgetExhausted> {
+        self.push_lent_calls();
+        let placement = CallPlacement::Shard(port.node.commands().slot_to_shard_fn()(self.waiting[0].summary.slot));
+        let mut batch = ShardBatch::with_commands(placement, std::mem::take(&mut self.waiting));
+        batch.lend_calls(&mut self.lent_calls);
+        let outcome = batch.conclude(port, sender, &mut self.lent_calls, run);
+        self.settle(smallvec![(batch, outcome)], port, held).await
     }
 
     pub(super) fn push_reply(&mut self, output: RedisReply) {
@@ -161,7 +188,10 @@ impl CommandPipeline {
     pub(super) fn push_split(&mut self, CrossSlotSplitCommand { subcalls, merge }: CrossSlotSplitCommand) {
         let first = self.results.len();
         for mut calls in subcalls {
-            let subcall = PipelinedCall::new(self.results.len(), calls.remove(0));
+            let subcall = PipelinedCall::new(
+                self.results.len(),
+                PreparedCall::new(calls.remove(0)).expect("it has the keys of a slot"),
+            );
             self.enqueue(PipelinedCall { overflow: calls, split_from: Some(first), ..subcall });
         }
         self.replies.push_back(PipelinedReplyShape::Merged(merge, first..self.results.len()));
@@ -217,7 +247,7 @@ impl CommandPipeline {
 
     /// Estimates the bytes of replies that the next commands can get from the Raft log, up to those of one batch.
     fn reply_bound_from_first_write(&self) -> usize {
-        let logged = self.waiting.iter().skip_while(|command| !command.writes);
+        let logged = self.waiting.iter().skip_while(|command| !command.summary.is_write);
         logged.map(PipelinedCall::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
     }
 
@@ -225,7 +255,7 @@ impl CommandPipeline {
     /// cannot be dropped, so a command whose reply may be large does not run with writes. Returns the bytes to reserve
     /// if such a command is next.
     fn cap_round_at_large_reply(&mut self) -> Option<usize> {
-        let first_write = self.waiting.iter().position(|command| command.writes)?;
+        let first_write = self.waiting.iter().position(|command| command.summary.is_write)?;
         let long = self.waiting[first_write..].iter().position(|it| 0 < it.reply_bytes_max())?;
         self.round_commands_max = self.round_commands_max.min((first_write + long).max(1));
         (self.round_commands_max == 1 && 0 < self.waiting[0].reply_bytes_max()).then_some(limits::REPLY_BYTES_MAX)
@@ -252,12 +282,22 @@ impl CommandPipeline {
             None => {
                 let batches = self.next_batches(port);
                 let runs = batches.into_iter().map(|mut batch| async move {
-                    let outcome = batch.execute(port, sender, &mut Vec::new()).await;
+                    let outcome = batch.execute(port, sender, &mut ClientCalls::default()).await;
                     (batch, outcome)
                 });
                 ExecutedBatches::from_vec(join_all(runs).await)
             }
         };
+        self.settle(executed, port, held).await
+    }
+
+    /// Keeps the replies of batches that have run, and fails or requeues their other commands.
+    async fn settle(
+        &mut self,
+        executed: ExecutedBatches,
+        port: &RedisPortState,
+        held: &mut ConnectionMemory,
+    ) -> Result<(), ReplyBudgetExhausted> {
         let is_partial = |(batch, outcome): &(ShardBatch, ShardBatchOutcome)| match outcome {
             ShardBatchOutcome::Replies(outputs) => outputs.len() < batch.commands.len(),
             ShardBatchOutcome::TooLarge(_) | ShardBatchOutcome::Failed(_) => false,
@@ -279,7 +319,7 @@ impl CommandPipeline {
     /// Takes the only command, which needs no grouping: most clients send one at a time.
     fn take_lone_command(&mut self, port: &RedisPortState) -> Option<ShardBatch> {
         let ([lone], None) = (&self.waiting[..], self.large_read_at) else { return None };
-        let placement = port.node.commands().call_placement_fn()(&lone.call, lone.slot);
+        let placement = port.node.commands().call_placement_fn()(&lone.call, lone.summary.slot);
         if placement == CallPlacement::SeveralShards {
             return None;
         }
@@ -300,7 +340,7 @@ impl CommandPipeline {
         let place = port.node.commands().call_placement_fn();
         let can_cross = port.node.commands().can_cross_shards();
         let planner = RoundPlanner {
-            place: |command: &PipelinedCall| place(&command.call, command.slot),
+            place: |command: &PipelinedCall| place(&command.call, command.summary.slot),
             // Beside release 0.2 no batch can cross shards, and a round for each command would outlast clients' timeouts.
             order: if can_cross && !Mutant::PipelineReordered.is_enabled() { port.order } else { PipelineOrder::Shard },
             scripts_cross: can_cross,
@@ -317,7 +357,7 @@ impl CommandPipeline {
         later.extend(batches.iter_mut().flat_map(ShardBatch::take_trailing_reads));
         // Reads are much quicker than writes. If writes follow them, let those of all shards share one wait for the
         // disk.
-        let has_writes_later = later.iter().any(|command| command.writes);
+        let has_writes_later = later.iter().any(|command| command.summary.is_write);
         if is_first_round && has_writes_later && !batches.iter().all(ShardBatch::has_writes) {
             later.extend(batches.extract_if(.., |batch| batch.has_writes()).flat_map(|it| it.commands));
         }
@@ -419,7 +459,7 @@ impl CommandPipeline {
             unavailable.insert(shard);
         }
         let place = port.node.commands().call_placement_fn();
-        let is_hit = |command: &PipelinedCall| match place(&command.call, command.slot) {
+        let is_hit = |command: &PipelinedCall| match place(&command.call, command.summary.slot) {
             CallPlacement::Shard(Some(shard)) => unavailable.contains(&shard),
             CallPlacement::Shard(None) | CallPlacement::SeveralShards => true,
         };
@@ -430,12 +470,14 @@ impl CommandPipeline {
             !is_gathered || !unavailable.is_empty() && (loses_coordinator || batch.commands.iter().any(is_hit));
         let (failed, spared): (Vec<_>, Vec<_>) =
             batch.commands.into_iter().partition(|command| !is_gathered || !is_explained || is_hit(command));
-        for PipelinedCall { position, slot, writes, .. } in failed {
-            self.set_result(position, port.request_error_to_redis_error(error, Some(slot), writes).into());
+        for PipelinedCall { position, summary: CallSummary { slot, is_write, .. }, .. } in failed {
+            self.set_result(position, port.request_error_to_redis_error(error, Some(slot), is_write).into());
         }
         self.requeue(spared);
         let is_behind = |command: &mut PipelinedCall| is_outage && (!is_explained || is_hit(command));
-        for PipelinedCall { position, slot, .. } in self.waiting.extract_if(.., is_behind).collect::<Vec<_>>() {
+        for PipelinedCall { position, summary: CallSummary { slot, .. }, .. } in
+            self.waiting.extract_if(.., is_behind).collect::<Vec<_>>()
+        {
             // Whatever the outcome of the earlier commands, these changed nothing.
             self.set_result(position, port.request_error_to_redis_error(error, Some(slot), false).into());
         }

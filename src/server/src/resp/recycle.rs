@@ -2,6 +2,7 @@
 //! that idle connections stay cheap.
 
 use bytes::BytesMut;
+use steadfast_service::keys::rounds::ClientCalls;
 
 const KEPT_BYTES_MAX: usize = 1 << 10;
 
@@ -19,4 +20,10 @@ pub(crate) fn recycle_list<T>(list: &mut Vec<T>) {
     if KEPT_BYTES_MAX < list.capacity() * size_of::<T>() {
         *list = Vec::new();
     }
+}
+
+pub(super) fn recycle_calls(ClientCalls { calls, summaries, replies }: &mut ClientCalls) {
+    recycle_list(calls);
+    recycle_list(summaries);
+    recycle_list(replies);
 }

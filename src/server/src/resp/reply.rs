@@ -239,14 +239,13 @@ impl ReplyBuffer {
     /// Sends some of the buffered replies, and returns how many bytes. Cancel-safe.
     pub(super) async fn write_some(&mut self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<usize> {
         self.retry_codes = Vec::new();
-        let last = Some(&self.last[..]).filter(|last| !last.is_empty());
-        let pieces = self.pieces.iter().map(|piece| &piece[..]).chain(last);
-        let (mut slices, mut count) = ([IoSlice::new(&[]); IO_SLICES_MAX], 0);
-        for (slice, piece) in slices.iter_mut().zip(pieces) {
-            *slice = IoSlice::new(piece);
-            count += 1;
-        }
-        let written = to.write_vectored(&slices[..count]).await?;
+        let written = if self.pieces.is_empty() {
+            to.write(&self.last).await?
+        } else {
+            let last = Some(&self.last[..]).filter(|last| !last.is_empty());
+            let pieces = self.pieces.iter().map(|piece| &piece[..]).chain(last);
+            to.write_vectored(&pieces.take(IO_SLICES_MAX).map(IoSlice::new).collect::<Vec<_>>()).await?
+        };
         let mut sent = written;
         if sent == 0 {
             return Err(io::ErrorKind::WriteZero.into());

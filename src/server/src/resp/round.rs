@@ -43,10 +43,10 @@ impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
     fn one_batch(&self, commands: &[PipelinedCall]) -> Vec<CallPlacement> {
         let whole = commands.iter().take(limits::BATCH_CALLS_MAX).take_while(|it| it.split_from.is_none());
         let commands = &commands[..whole.count().max(1)];
-        let count = if commands[0].writes {
-            commands.iter().rposition(|it| it.writes).map_or(1, |last| last + 1)
+        let count = if commands[0].summary.is_write {
+            commands.iter().rposition(|it| it.summary.is_write).map_or(1, |last| last + 1)
         } else {
-            commands.iter().take_while(|it| !it.writes).count()
+            commands.iter().take_while(|it| !it.summary.is_write).count()
         };
         let placements: Vec<_> = commands[..count].iter().map(&self.place).collect();
         let first = placements[0];
@@ -55,7 +55,7 @@ impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
         }
         let on_first = placements.iter().take_while(|it| **it == first).count();
         let is_cheaper_in_turns = || {
-            commands[0].writes
+            commands[0].summary.is_write
                 && !placements.contains(&CallPlacement::SeveralShards)
                 && placements.windows(2).filter(|pair| pair[0] != pair[1]).count() <= SHARD_CHANGES_MAX
         };

@@ -76,8 +76,8 @@ pub(crate) struct BufferedRedisConnection<S> {
     pub(crate) memory: ConnectionMemory,
     /// Whether a write of the current pipeline was or may have been applied.
     pub(super) has_written: bool,
-    /// When input last arrived.
-    pub(super) read_at: Instant,
+    /// When input last arrived. `None`: just now, and the clock has not been read since.
+    read_at: Option<Instant>,
     /// Whether reading has ended: the node is stopping, and all replies are sent.
     is_done: bool,
     /// What the connection's first bytes have shown.
@@ -101,11 +101,18 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
             replies: ReplyBuffer::default(),
             memory,
             has_written: false,
-            read_at: Instant::now(),
+            read_at: None,
             is_done: false,
             opening: Opening::Incomplete,
             closes_on_timeout,
         }
+    }
+
+    /// Returns the time, and takes it for that of any input that has just arrived.
+    pub(crate) fn stamp_input(&mut self) -> Instant {
+        let now = Instant::now();
+        self.read_at.get_or_insert(now);
+        now
     }
 
     /// Whether all input has been parsed.
@@ -166,7 +173,7 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
         if self.is_done {
             return Err(RedisClientDisconnected);
         }
-        let Self { stream, input, client, memory, .. } = self;
+        let Self { stream, input, client, memory, read_at, .. } = self;
         let read = async {
             if lacking == 0 || input.len() + lacking <= READ_BYTES {
                 return read_via_shared_buffer(stream, |read| input.extend_from_slice(read)).await;
@@ -177,7 +184,7 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
         };
         tokio::select! {
             biased;
-            read = read => read.ok().filter(|bytes| 0 < *bytes).ok_or(RedisClientDisconnected),
+            read = read => read.ok().filter(|bytes| 0 < *bytes).inspect(|_| *read_at = None).ok_or(RedisClientDisconnected),
             () = client.wait_for_close() => Err(RedisClientDisconnected),
             () = messages_ready => Ok(0),
             () = async { sleep(STALL_CHECK_INTERVAL).await }, if !memory.is_empty() => Ok(0),
@@ -192,11 +199,14 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
         }
         let Self { stream, input, .. } = self;
         let more = read_via_shared_buffer(stream, |read| input.extend_from_slice(read));
-        let more =
-            if may_retry { timeout_at(self.read_at + PIPELINE_GAP_MAX, more).await.ok() } else { more.now_or_never() };
+        let more = if may_retry {
+            timeout_at(self.read_at.unwrap_or_else(Instant::now) + PIPELINE_GAP_MAX, more).await.ok()
+        } else {
+            more.now_or_never()
+        };
         // The next read meets an error, or the end of input, again.
         if matches!(more, Some(Ok(1..))) {
-            self.read_at = Instant::now();
+            self.read_at = Some(Instant::now());
         } else if may_retry {
             self.replies.unmask_retryable_errors();
         } else {
@@ -237,7 +247,7 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
             let mut sending = pin!(self.replies.write_some(&mut self.stream));
             let mut stalled = Duration::ZERO;
             loop {
-                let started = Instant::now();
+                let started = self.memory.begin_wait_for_client();
                 let bytes = tokio::select! {
                     biased;
                     sent = &mut sending => sent.or(Err(RedisClientDisconnected))?,
@@ -245,7 +255,7 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
                     () = async { sleep(STALL_CHECK_INTERVAL).await } => 0,
                 };
                 let received = if bytes == 0 { self.read_ahead_bytes.swap(0, Relaxed) } else { 0 };
-                self.memory.update_slow_client_allowance(bytes + received, started.elapsed());
+                self.memory.update_slow_client_allowance(bytes + received, started);
                 if self.memory.is_slow_and_blocking_others() || WRITE_TIMEOUT <= stalled {
                     tracing::debug!(address = %self.client.address(), "reads too slowly");
                     return Err(RedisClientDisconnected);

@@ -64,6 +64,10 @@ pub(crate) fn draw_script(seed: u64) -> Script {
 impl Draw {
     /// Whether the seed has a feature, as so many seeds in a hundred have.
     fn has(&self, feature: &str, percent: u64) -> bool {
+        // Plain requests that reach one node at one time share rounds.
+        if matches!(feature, "lockstep" | "few features") && self.has_one_address() {
+            return true;
+        }
         let percent = if CROWDING.contains(&feature) && self.has("few features", 30) { percent / 4 } else { percent };
         xxh3_64_with_seed(feature.as_bytes(), self.seed) % 100 < percent
     }
@@ -92,6 +96,10 @@ impl Draw {
     fn unique(&mut self) -> u64 {
         self.counter += 1;
         self.counter
+    }
+
+    fn has_one_address(&self) -> bool {
+        self.has("one address", 15)
     }
 
     fn has_users(&self) -> bool {
@@ -177,7 +185,7 @@ impl Draw {
                 }
                 .to_owned(),
             ),
-            (true, format!("node={}", self.number(1..=self.nodes))),
+            (true, format!("node={}", self.number(1..=if self.has_one_address() { 1 } else { self.nodes }))),
             (is_app, "app".to_owned()),
             (may_select && self.uses("databases", 45), "db=1".to_owned()),
             (is_on_cluster_port, "cluster_port".to_owned()),

@@ -15,7 +15,7 @@ use crate::names::Footprint;
 use crate::value::Value;
 
 /// How many steps of the store a search may take.
-const STEPS_MAX: u64 = 25_000;
+const STEPS_MAX: u64 = 100_000;
 
 #[derive(Debug)]
 pub(super) struct Operation {

@@ -537,3 +537,34 @@ fn gossiped_addresses_match_the_documented_format() {
         assert!(exchange::decode_addresses(bytes.slice(..len)).is_err(), "cut at {len}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_for_reads_of_release_0_4_takes_forwarded_requests_and_no_raft_messages() {
+    with_seed(33, async {
+        let (fabric, spec) = (SimNetwork::new(33), TestTransportSpec::for_node(1));
+        let b = EchoTransportNode::start(
+            Arc::new(fabric.host_network("h2")),
+            &node_address(2),
+            TestTransportSpec::for_node(2),
+        )
+        .await;
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), node_address(1))]));
+        let net = fabric.host_network("h1");
+        let mut stream = net.connect(&node_address(2)).await.unwrap();
+        let hello =
+            HandshakeHello { purpose: ConnectionPurpose::Reads, to: Some(NodeId(2)), info: spec.handshake_info() };
+        assert!(handshake::handshake_as_dialler(&net, &spec.token, &mut stream, hello).await.is_ok());
+        let mut reader = PeerFrameReader::new(stream.reader);
+        for (correlation, kind, is_refused) in
+            [(1, PeerRequestKind::Forward, false), (2, PeerRequestKind::Append, true)]
+        {
+            let mut head = ::bytes::BytesMut::new();
+            frame::PeerFrame { kind: kind as u8, group: GROUP, correlation, body: Bytes::new() }
+                .encode_header(&mut head);
+            stream.writer.write_all(&head).await.unwrap();
+            let response = next_frame(&mut reader).await;
+            assert_eq!((response.correlation, response.kind == REFUSED), (correlation, is_refused));
+        }
+    })
+    .await;
+}

@@ -17,7 +17,6 @@ use super::*;
 
 mod bytes;
 mod faults;
-mod reads;
 mod requests;
 mod tokens;
 
@@ -28,7 +27,6 @@ struct TestTransportSpec {
     cluster: u128,
     node: u32,
     token: ClusterToken,
-    threads: RuntimeHandlePool,
     release: &'static str,
     /// Each with its nonce.
     boots: Vec<u64>,
@@ -45,7 +43,6 @@ impl TestTransportSpec {
             cluster: 9,
             node,
             token: ClusterToken::default(),
-            threads: RuntimeHandlePool::default(),
             release: "0.1.0",
             boots: vec![70],
             announces: None,
@@ -90,7 +87,7 @@ impl EchoTransportNode {
         let (asked, exchanges) = (Arc::default(), Arc::default());
         let callbacks = echo_callbacks(&spec, &asked, &exchanges);
         let token = spec.token.clone();
-        let transport = PeerTransport::start(net, spec.threads, listen, token, callbacks).await.unwrap();
+        let transport = PeerTransport::start(net, listen, token, callbacks).await.unwrap();
         Self { transport, asked, exchanges }
     }
 
@@ -145,7 +142,6 @@ fn echo_callbacks(
                         asked.lock().push("built".into());
                         return Ok(vec![0; 1 << 20].into());
                     }
-                    b"thread" => return Ok(runtime::current_thread().to_string().into()),
                     b"huge" => return Ok(vec![7; 9 << 20].into()),
                     b"no" => return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, "not now")),
                     _ => {}

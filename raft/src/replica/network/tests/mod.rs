@@ -56,7 +56,7 @@ async fn start_transport(fabric: &SimNetwork, node: u32, handle: PeerRequestHand
         handle,
     };
     let net = Arc::new(fabric.host_network(&format!("h{node}")));
-    PeerTransport::start(net, Default::default(), &node_address(node), Default::default(), callbacks).await.unwrap()
+    PeerTransport::start(net, &node_address(node), Default::default(), callbacks).await.unwrap()
 }
 
 /// Returns the route from a leader on node 1 to a follower on node 2 with this handler.

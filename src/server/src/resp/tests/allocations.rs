@@ -36,16 +36,17 @@ async fn allocations_per_command(port: &Arc<RedisPortState>, words: &[&str], rep
 }
 
 #[test]
-fn get_allocates_at_most_five_times_and_a_pipelined_set_fifteen() {
+fn a_get_allocates_at_most_twice_and_a_set_fifteen_times() {
     with_nodes(3, 1, async |nodes| {
         let (port, value) = (&nodes.ports[nodes.leader(0)], "v".repeat(256));
         // An unoptimised build would fill it.
         assert_eq!(RespTestClient::connect(port).run_inline("CONFIG SET slowlog-log-slower-than -1").await, "+OK");
-        let set = allocations_per_command(port, &["SET", "KEY", &value], "+OK\r\n", 16).await;
+        let pipelined_set = allocations_per_command(port, &["SET", "KEY", &value], "+OK\r\n", 16).await;
+        let set = allocations_per_command(port, &["SET", "KEY", &value], "+OK\r\n", 1).await;
         let found = format!("$256\r\n{value}\r\n");
         let pipelined_get = allocations_per_command(port, &["GET", "KEY"], &found, 16).await;
         let get = allocations_per_command(port, &["GET", "KEY"], &found, 1).await;
-        println!("SET x16 {set:.1}, GET x16 {pipelined_get:.1}, GET {get:.1}");
-        assert!((1.0..=15.0).contains(&set) && pipelined_get <= 5.0 && get <= 5.0);
+        println!("SET x16 {pipelined_set:.1}, SET {set:.1}, GET x16 {pipelined_get:.1}, GET {get:.1}");
+        assert!((1.0..=15.0).contains(&set) && pipelined_set <= 12.0 && pipelined_get <= 3.0 && get <= 2.0);
     });
 }

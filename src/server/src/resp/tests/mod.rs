@@ -43,6 +43,7 @@ mod pipelines;
 mod pops;
 mod recent;
 mod reruns;
+mod rounds;
 mod scripts;
 mod sentinel;
 mod sessions;

@@ -16,7 +16,7 @@ pub(super) struct RedisTestNodes {
     pub(super) ports: Vec<Arc<RedisPortState>>,
 }
 
-fn open_port(node: &Node, cluster: Option<HttpToRedisClusterPortOffset>) -> RedisPortState {
+pub(super) fn open_port(node: &Node, cluster: Option<HttpToRedisClusterPortOffset>) -> RedisPortState {
     let settings = RedisPortSettings {
         cluster,
         files: None,

@@ -83,3 +83,15 @@ fn paused_writers_leave_memory_to_readers() {
         timeout(5 * SECOND, reader.expect_bytes(b":0\r\n")).await.unwrap();
     });
 }
+
+#[test]
+fn a_pause_of_writes_lets_scripts_pass_that_declare_none() {
+    with_port(1, async |port| {
+        let (mut client, script) = (RespTestClient::connect(&port), r##""#!lua flags=no-writes\nreturn 7""##);
+        let hash = client.run_inline(&format!("SCRIPT LOAD {script}")).await.split_off(4);
+        let began = Instant::now();
+        let replies =
+            client.run_inline(&format!("CLIENT PAUSE 9000 WRITE\r\nEVAL {script} 0\r\nEVALSHA {hash} 0")).await;
+        assert_eq!((replies.as_str(), began.elapsed().as_secs()), ("+OK :7 :7", 0));
+    });
+}

@@ -1,0 +1,82 @@
+//! The steps of a [linearizable read](super::linearizable) at the leader, for a caller that takes them once for many
+//! clients.
+
+use futures_util::future::BoxFuture;
+use rand::RngExt as _;
+use steadfast_codec::types::LogTime;
+use steadfast_state::context::CommandContext;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::failure::FailureKind;
+use steadfast_sys::runtime;
+use tokio::time::{Instant, timeout_at};
+
+use super::coalesce::CoalescedRequest;
+use super::linearizable::ReadConfirmResult;
+use crate::replica::Shard;
+use crate::replica::lookup::{ReadQuery as _, ShardReadError, run_read_commands};
+
+/// A read's place in a quorum check that had not begun when the ticket was taken.
+#[derive(Debug)]
+pub struct ReadTicket(CoalescedRequest<ReadConfirmResult>);
+
+/// Proof that a replica's state is current for all reads with a ticket for one quorum check.
+#[derive(Clone, Copy, Debug)]
+pub struct Confirmation {
+    stamp: Option<LogTime>,
+}
+
+impl ReadTicket {
+    #[inline]
+    pub fn shares_check_with(&self, other: &Self) -> bool {
+        self.0.shares_response_with(&other.0)
+    }
+}
+
+impl Shard {
+    /// Returns `None` if too many reads wait, or if the replica has stopped.
+    pub fn take_read_ticket(&self) -> Option<ReadTicket> {
+        self.inner.reads.queue.join().ok().map(ReadTicket)
+    }
+
+    /// Waits for a ticket's quorum check. `None`: this replica was not confirmed as the leader in time.
+    pub fn confirm<'a>(&'a self, ticket: &'a ReadTicket, deadline: Instant) -> BoxFuture<'a, Option<Confirmation>> {
+        Box::pin(async move {
+            let confirmed = async {
+                let stamp = ticket.0.response().await.ok()?.ok()?;
+                // Only now has the last of the reads arrived.
+                self.wait_until_applied(self.inner.network.highest_commit_index_sent()).await.ok()?;
+                Some(Confirmation { stamp })
+            };
+            timeout_at(deadline, confirmed).await.ok()?
+        })
+    }
+
+    /// Returns the replies to as many of the first calls as are quick to answer. There are none if any call must wait.
+    pub fn read_at_once(&self, calls: &Vec<RedisCall>, Confirmation { stamp }: Confirmation) -> Vec<RedisReply> {
+        let context = CommandContext::with_default_limits(runtime::task_rng().random()).with_quick_limits();
+        let (header, content) = self.response_header_and_state();
+        let Ok(Ok((_, mut replies))) = run_read_commands(header, &content.state, calls, stamp, context) else {
+            return Vec::new();
+        };
+        drop(content);
+        replies.pop_if(|last| last.failed_with(FailureKind::TooManyVisits));
+        calls.complete_as_leader(self, &mut replies);
+        self.record_hits_for_eviction(calls, &replies);
+        self.count_hits_and_misses(calls, &replies);
+        replies
+    }
+
+    /// Returns the replies to the first calls, at least one, after any wait.
+    pub fn read_after<'a>(
+        &'a self,
+        calls: &'a Vec<RedisCall>,
+        Confirmation { stamp }: Confirmation,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Vec<RedisReply>, ShardReadError>> {
+        Box::pin(async move {
+            let (_, replies) = self.read_as_leader(calls, stamp, deadline).await?;
+            self.count_hits_and_misses(calls, &replies);
+            Ok(replies)
+        })
+    }
+}

@@ -1,0 +1,37 @@
+//! Writes of several clients that wait for a shard's next entry outside its queue, to enter it as one command.
+//!
+//! They wait for what the queue waits for: the entry in flight, and then the [pacer](super::pacer). So they get into
+//! the entry that they would have got into one by one.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::timeout;
+
+use super::pacer::GatheringTurn;
+use crate::replica::Shard;
+
+/// How long writes are gathered behind an entry in flight. Then they wait in the queue, where their deadline counts.
+pub const GATHERING_TIME_MAX: Duration = Duration::from_millis(10);
+
+impl Shard {
+    /// Counts a client's write as waiting, until [`Self::end_gathering`].
+    pub fn gather_write(&self) {
+        self.inner.proposer.pacer.record_queued(1);
+    }
+
+    /// Waits until the gathered writes should be submitted. The turn must be dropped as soon as they are.
+    pub fn wait_for_next_entry(&self) -> BoxFuture<'_, GatheringTurn> {
+        Box::pin(async move {
+            let proposer = &self.inner.proposer;
+            if let Some(end) = proposer.end_of_entry() {
+                drop(timeout(GATHERING_TIME_MAX, end).await);
+            }
+            proposer.pacer.linger_to_gather().await
+        })
+    }
+
+    pub fn end_gathering(&self, clients: usize) {
+        self.inner.proposer.pacer.forget_gathered(clients);
+    }
+}

@@ -1,0 +1,100 @@
+//! Most clients send one ordinary command, or a few reads or writes of one shard, and then wait. Such commands need no
+//! plan: they go directly into a [round](steadfast_service::keys::rounds), and their replies into the buffer. The
+//! [pipeline](super::pipeline) takes over at the first thing that is unusual.
+
+use std::vec::Drain;
+
+use bytes::Bytes;
+use steadfast_raft::node::api::RequestError;
+use steadfast_service::keys::rounds::{ClientCalls, Served};
+use steadfast_state::entry::call::RedisReply;
+use tokio::io::AsyncWrite;
+use tokio::time::Instant;
+
+use super::batch::{BatchRun, RespShardBatchExecutor};
+use super::clients::RedisClientDisconnected;
+use super::dispatch::{ClassifiedRedisCommand, names_code};
+use super::parser::RespRequest;
+use super::pipeline::CommandPipeline;
+use super::recycle::recycle_calls;
+use super::session::RedisSession;
+use super::wire::BufferedRedisConnection;
+use crate::listener::SMALL_BYTES;
+
+impl RedisSession {
+    /// Moves the first requests to the pipeline's lent calls, for as long as they are ordinary. Returns the next command
+    /// if it has been classified.
+    pub(super) fn take_ordinary_calls(
+        &mut self,
+        requests: &mut Drain<'_, RespRequest>,
+        pipeline: &mut CommandPipeline,
+    ) -> Option<ClassifiedRedisCommand> {
+        if self.tracking.on.is_some()
+            || self.allows_stale_reads
+            || pipeline.is_in_doubt()
+            || self.port.pause.is_possible()
+        {
+            return None;
+        }
+        let ClientCalls { calls, summaries, .. } = &mut pipeline.lent_calls;
+        calls.reserve(requests.len());
+        summaries.reserve(requests.len());
+        while matches!(requests.as_slice().first(), Some(RespRequest::Command(args)) if !names_code(args))
+            && let Some(RespRequest::Command(args)) = requests.next()
+        {
+            let classified = self.authorize_and_classify(args);
+            let ClassifiedRedisCommand::Batched(prepared) = classified else { return Some(classified) };
+            if !prepared.summary.is_ordinary {
+                return Some(ClassifiedRedisCommand::Batched(prepared));
+            }
+            calls.push(prepared.call);
+            summaries.push(prepared.summary);
+        }
+        None
+    }
+
+    /// Appends the replies that a round has given, if each call has one and they need no reserved memory. Then returns a
+    /// list of arguments to use again.
+    pub(super) fn reply_directly<S>(
+        &self,
+        lent: &mut ClientCalls,
+        (arrived, served): (Instant, &Served),
+        wire: &mut BufferedRedisConnection<S>,
+    ) -> Option<Vec<Bytes>> {
+        let ClientCalls { calls, summaries, replies } = lent;
+        let bytes: usize = replies.iter().map(RedisReply::approx_bytes).sum();
+        if replies.len() < calls.len() || SMALL_BYTES < bytes || replies.iter().any(|it| it.failure().is_some()) {
+            return None;
+        }
+        self.port.record_command_stats(calls, replies, &self.client, (served.at - arrived, served.stages));
+        wire.has_written |= summaries[0].is_write;
+        wire.replies.reserve(bytes + 8 * replies.len());
+        for (call, reply) in calls.iter().zip(replies) {
+            if !matches!(reply, RedisReply::Bytes(_) | RedisReply::Done) {
+                call.null_arrays().mark(reply);
+            }
+            wire.replies.put(reply, self.protocol);
+        }
+        let args = std::mem::take(&mut calls[0].args);
+        recycle_calls(lent);
+        Some(args)
+    }
+
+    /// Leaves to the pipeline what a round has made of its lent calls.
+    pub(super) async fn hand_to_pipeline(
+        &self,
+        pipeline: &mut CommandPipeline,
+        (arrived, served): (Instant, Result<Served, RequestError>),
+        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
+    ) -> Result<(), RedisClientDisconnected> {
+        let stages = served.as_ref().ok().and_then(|served| served.stages);
+        let result = served.map(|_| Ok(std::mem::take(&mut pipeline.lent_calls.replies)));
+        let (client, node, consistency) = (&*self.client, &self.login.node, self.consistency);
+        let sender = RespShardBatchExecutor { client, node, consistency, tracking: None };
+        let run = BatchRun { result, took: arrived.elapsed(), stages };
+        let round = pipeline.adopt_run(&self.port, sender, run, &mut wire.memory).await;
+        wire.has_written |= pipeline.has_written();
+        pipeline.write_replies(&mut wire.replies, self.protocol);
+        pipeline.make_room_after_round(round, wire).await
+    }
+}
