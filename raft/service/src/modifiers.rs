@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use steadfast_codec::types::TtlMs;
+use steadfast_codec::types::{Slot, TtlMs};
 use steadfast_codec::{Encode, Feature, limits};
 use steadfast_lua::sha1_hex;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
@@ -96,7 +96,7 @@ impl Node {
         }
         modifiers.idempotency = self.idempotency(|| fingerprint(request, &modifiers))?;
         if let Some(idempotency) = &modifiers.idempotency {
-            self.check_key_unused_here(idempotency)?;
+            self.check_key_unused_here(idempotency, Slot::for_key_bytes(request.record_key()))?;
             modifiers.has_slotted_record =
                 restore_attempt.is_none() && self.cluster_has(Feature::SlottedIdempotencyRecords);
         }
@@ -152,16 +152,22 @@ impl Node {
 
     /// Refuses an idempotency key that a local replica has seen with another request. A request's own shard knows only
     /// the keys that were used on that shard.
-    fn check_key_unused_here(&self, request: &Idempotency) -> Result<(), RequestError> {
+    ///
+    /// Two shards may each have applied a request with the key, and their repeats must not be refused. Only a replica
+    /// with `record_slot` can tell a repeat from a new request.
+    fn check_key_unused_here(&self, request: &Idempotency, record_slot: Slot) -> Result<(), RequestError> {
         if 0 < request.sequence {
             return Ok(());
         }
+        let (mut is_new, mut is_reused) = (false, false);
         for shard in self.local_data_shards() {
             let (now, applied) = (shard.time().current_log_time(), shard.read_applied_state());
             let found = applied.state.idempotency().find(request, now.unwrap_or_else(|| applied.state.now()));
-            if let Err(error @ IdempotencyError::KeyReused) = found {
-                return Err(RequestError::NotApplied(RequestRefusal::Idempotency(error)));
-            }
+            is_new |= applied.state.owns_slot(record_slot) && !matches!(found, Ok(Some(_)));
+            is_reused |= matches!(found, Err(IdempotencyError::KeyReused));
+        }
+        if is_new && is_reused {
+            return Err(RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::KeyReused)));
         }
         Ok(())
     }

@@ -208,3 +208,18 @@ fn shards_that_have_ended_leave_no_directories() {
         wait_until(|| hosts[0].machine.disk.list(Path::new("/data/snapshots")).unwrap().len() <= 2).await;
     });
 }
+
+#[test]
+fn applied_writes_of_two_shards_with_one_idempotency_key_can_both_be_repeated() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_five(&fabric, 2, 0).await;
+        let keys = [1, 2].map(|shard| key_on(&hosts, ShardId(shard), "k"));
+        for host in &hosts {
+            let idempotency_key = IdempotencyKey::new(b"job", 0).ok();
+            let node = host.node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
+            let replies = join(run(&node, &["INCR", &keys[0]]), run(&node, &["INCR", &keys[1]])).await;
+            assert_eq!(replies, (Ok(RedisReply::Integer(1)), Ok(RedisReply::Integer(1))));
+            sleep(SECOND).await;
+        }
+    });
+}

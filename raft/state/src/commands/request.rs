@@ -49,7 +49,7 @@ impl WriteRequest {
 
     /// Returns the key whose shard has the request's idempotency record. It is not a watched key, since a repeat may
     /// watch others.
-    pub(crate) fn record_key(&self) -> &[u8] {
+    pub fn record_key(&self) -> &[u8] {
         let tested = self.conditions.iter().filter(|_| self.batch_options().is_none()).map(|it| it.key.as_bytes());
         self.all_commands().flat_map(KeyCommand::keys).chain(tested).next().unwrap_or_default()
     }
