@@ -17,7 +17,7 @@ use crate::commands::{redis_version, run_read_call};
 use crate::context::{CommandContext, ItemVisitBudget, SeededRng};
 use crate::entry::access::UserRights;
 use crate::entry::call::{RedisCall, RedisReply};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::Keyspace;
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 use crate::values::collection::ValueType;
@@ -238,16 +238,20 @@ impl KeyspaceRequest<'_> {
     }
 
     fn seek(&mut self, scan: &KeyScanArgs<'_>) -> Result<ScanPosition, Failure> {
-        const UNKNOWN: &str = "invalid cursor: this node has not issued it, and its key is gone; begin with 0";
+        const UNKNOWN: &str = "invalid cursor: no scan has returned it; begin with 0";
         let ShardScanCursors { cache, codec } = self.cursors;
         let shard = codec.shard_of_cursor(scan.cursor).ok_or(UNKNOWN)?;
         if let Some(key) = cache.redeem(scan.cursor) {
             // Or the shards have been split or merged since. A scan may repeat keys, and must miss none.
             return Ok(if codec.cursor_for(shard, &key) == scan.cursor { (shard, key) } else { self.start() });
         }
-        // Another node has issued it.
+        // Another node has issued it, perhaps for other shards. If its key is not found, the scan begins again.
         let is_meant = |key: &Bytes, _| Ok(codec.cursor_for(shard, key) == scan.cursor);
-        Ok(self.find_key(KeyspaceCommand::Scan, scan, (shard, Bytes::new()), is_meant)?.ok_or(UNKNOWN)?)
+        match self.find_key(KeyspaceCommand::Scan, scan, (shard, Bytes::new()), is_meant) {
+            Ok(Some(position)) => Ok(position),
+            Err(failure) if failure.kind() != FailureKind::TooManyVisits => Err(failure),
+            Ok(None) | Err(_) => Ok(self.start()),
+        }
     }
 
     /// Returns the keys that a scan selects among the next `scan.count` keys from `from` on, and the position of the

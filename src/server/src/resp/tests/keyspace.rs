@@ -73,6 +73,15 @@ fn scan_cursors_pass_between_scripts_and_clients() {
 }
 
 #[test]
+fn a_scan_in_a_script_begins_again_if_its_position_is_lost() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline("MSET a 1 b 1").await;
+        assert_eq!(eval(&mut client, "return redis.call('scan', '2000000000000')").await, "*2 $1 0 *2 $1 a $1 b");
+    });
+}
+
+#[test]
 fn the_cluster_port_refuses_what_needs_several_shards() {
     with_port(2, async |plain| {
         let cluster = Some(HttpToRedisClusterPortOffset::new(7301, 7601));
