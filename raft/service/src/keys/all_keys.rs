@@ -1,5 +1,6 @@
 //! Requests about all keys of a database or prefix: deleting or swapping them, counting them and picking one.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -123,7 +124,7 @@ impl<'a> KeysHandle<'a> {
             }
             let step =
                 async |destination| (destination, self.delete_prefix_step(destination, db, prefix, deadline).await);
-            let mut failed = None;
+            let (mut failed, mut all_heirs) = (None, BTreeSet::new());
             for (destination, step) in join_all(std::mem::take(&mut destinations).into_iter().map(step)).await {
                 match step {
                     Ok((deleted, more)) => {
@@ -132,11 +133,18 @@ impl<'a> KeysHandle<'a> {
                         destinations.extend(more.then_some(destination));
                     }
                     Err(error) => {
-                        has_applied |= matches!(error, RequestError::Unknown(_));
-                        failed.get_or_insert(error);
+                        if matches!(error, RequestError::NotApplied(_))
+                            && let Some(heirs) = self.heirs_of(destination)
+                        {
+                            all_heirs.extend(heirs);
+                        } else {
+                            has_applied |= matches!(error, RequestError::Unknown(_));
+                            failed.get_or_insert(error);
+                        }
                     }
                 }
             }
+            destinations.extend(all_heirs.into_iter().map(Destination::Shard));
             match failed {
                 Some(error) if has_applied => return Err(DeletePrefixError::Interrupted(error)),
                 Some(error) => return Err(DeletePrefixError::NotApplied(error)),
@@ -144,6 +152,19 @@ impl<'a> KeysHandle<'a> {
             }
         }
         Ok(sum)
+    }
+
+    /// Returns the shards that have the slots of one that was split or merged. `None`: it was not, or the request must
+    /// be placed again as a whole to stay atomic.
+    fn heirs_of(self, destination: Destination) -> Option<Vec<ShardId>> {
+        let Destination::Shard(shard) = destination else { return None };
+        if self.node.forwarding == ForwardingMode::Proxy {
+            return None;
+        }
+        self.inner.ctx.with_cluster_map(|map| {
+            let past = map.reshard_that_ended(shard)?.parent(shard)?;
+            Some(map.shards().values().filter(|record| record.shares_slots_with(past)).map(ShardRecord::id).collect())
+        })
     }
 
     /// Checks that the caller may `DEL` every key with `prefix`. The empty prefix is `FLUSHALL`,

@@ -1,12 +1,14 @@
 //! A split or merge changes nothing about what lies beside the keys: time, sessions, records, waiters and cursors.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::future::pending;
 
 use futures_util::future::{join, join_all};
 use steadfast_cluster::membership::changes::MembershipChangeRequest::{Merge, Split};
 use steadfast_codec::Feature;
-use steadfast_codec::types::Database;
+use steadfast_codec::types::{Database, Slot};
+use steadfast_raft::node::api::ForwardingMode;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::membership::ReshardPhase;
 
@@ -221,5 +223,35 @@ fn applied_writes_of_two_shards_with_one_idempotency_key_can_both_be_repeated() 
             assert_eq!(replies, (Ok(RedisReply::Integer(1)), Ok(RedisReply::Integer(1))));
             sleep(SECOND).await;
         }
+    });
+}
+
+async fn repeat_during_split(host: &SimHost, fabric: &SimNetwork, check: impl AsyncFn()) {
+    fabric.set_latency(Duration::from_millis(4), Duration::from_millis(6));
+    let has_ended = Cell::new(false);
+    let split = async {
+        host.run_change(&Split { shard: SHARD }).await;
+        has_ended.set(true);
+    };
+    let checks = async {
+        while !has_ended.get() {
+            check().await;
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    Box::pin(join(split, checks)).await;
+}
+
+#[test]
+fn a_flush_by_a_cluster_client_follows_a_split() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_shards(&hosts, 2).await;
+        let node = hosts[0].node.with_forwarding(ForwardingMode::Redirect);
+        let slots = Slot::new(0).unwrap()..=Slot::new(Slot::COUNT - 1).unwrap();
+        let flush = async || {
+            let flushed = node.keys().flush_own_shards_and(std::slice::from_ref(&slots), None, deadline()).await;
+            assert!(flushed.unwrap().complete);
+        };
+        repeat_during_split(&hosts[0], &fabric, flush).await;
     });
 }
