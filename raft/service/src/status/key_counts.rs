@@ -9,12 +9,17 @@ use steadfast_io::transport::call::{PeerCall, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_raft::replica::Shard;
+use tokio::time::{Instant, sleep};
 
 use super::StatusHandle;
 
 /// Asks a replica for the counts of its databases, in their order.
 pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<KeyCounts>> =
     PeerCall::new(PeerRequestKind::KeyCounts).needs(Feature::KeyCounts).timeout(Duration::from_millis(300));
+
+/// How long a count waits for the children of a split or merge to open.
+const CHILD_WAIT_MAX: Duration = Duration::from_secs(1);
+const RECOUNT_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {
@@ -29,8 +34,17 @@ impl<'a> StatusHandle<'a> {
     /// that asks each node itself gets those of the shards that this node leads.
     pub fn key_counts(self) -> BoxFuture<'a, Vec<KeyCounts>> {
         Box::pin(async move {
-            let shards = self.inner.replicas.all_data_shard_ids_in_cluster().unwrap_or_default();
-            let of_shards = join_all(shards.into_iter().map(|shard| self.key_counts_of(shard))).await;
+            let deadline = Instant::now() + CHILD_WAIT_MAX;
+            let of_shards = loop {
+                let shards = self.inner.replicas.all_data_shard_ids_in_cluster().unwrap_or_default();
+                let counts = join_all(shards.iter().map(|shard| self.key_counts_of(*shard))).await;
+                let awaits_child = self.node.forwarding == ForwardingMode::Proxy
+                    && shards.iter().zip(&counts).any(|(shard, count)| count.is_none() && self.is_resharded(*shard));
+                if !awaits_child || deadline <= Instant::now() {
+                    break counts;
+                }
+                sleep(RECOUNT_INTERVAL).await;
+            };
             let mut sums: Vec<_> = Database::all().map(|_| KeyCounts::default()).collect();
             for counts in of_shards.into_iter().flatten() {
                 for (sum, count) in sums.iter_mut().zip(counts) {
@@ -53,6 +67,12 @@ impl<'a> StatusHandle<'a> {
             }
         }
         (shards, sums)
+    }
+
+    /// Whether a split or merge is at work on `shard`, or has ended it.
+    fn is_resharded(self, shard: ShardId) -> bool {
+        let ctx = &self.inner.ctx;
+        ctx.with_cluster_map(|map| map.unfinished_reshard_of(shard).is_some() || !map.shards().contains_key(&shard))
     }
 
     async fn key_counts_of(self, shard: ShardId) -> Option<Vec<KeyCounts>> {

@@ -255,3 +255,14 @@ fn a_flush_by_a_cluster_client_follows_a_split() {
         repeat_during_split(&hosts[0], &fabric, flush).await;
     });
 }
+
+#[test]
+fn all_keys_are_counted_throughout_a_split() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_shards(&hosts, 1).await;
+        put_keys(&hosts[0], "k", 20).await;
+        sleep(SECOND).await;
+        let count = async || assert_eq!(hosts[0].node.status().key_counts().await[0].keys, 20);
+        repeat_during_split(&hosts[0], &fabric, count).await;
+    });
+}
