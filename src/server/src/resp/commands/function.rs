@@ -1,9 +1,11 @@
 //! `FUNCTION`: the libraries of the whole cluster.
+//!
+//! A cluster client sends each change to every master, so on its port a change that is already made succeeds.
 
 use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::entry::call::RedisReply;
-use steadfast_state::entry::library::{FunctionLibraries, LibraryFunction};
+use steadfast_state::entry::library::{FunctionLibraries, FunctionLibrary, LibraryFunction};
 use steadfast_state::failure::Failure;
 
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
@@ -44,7 +46,10 @@ async fn function_restore(it: ConnectionCommandContext<'_>) -> RespHandlerResult
         restored.add(&name, &library, false)?;
     }
     let restore = |all: &mut FunctionLibraries| {
-        if let Some(name) = restored.by_name.keys().find(|name| appends && all.by_name.contains_key(*name)) {
+        let taken = restored.by_name.iter().find(|&(name, library)| {
+            appends && all.by_name.contains_key(name) && !is_repeated_load(port, all, name, library)
+        });
+        if let Some((name, _)) = taken {
             return Err(format!("Library {name} already exists").into());
         }
         // All at once, since a function may have moved from one library to another.
@@ -56,8 +61,9 @@ async fn function_restore(it: ConnectionCommandContext<'_>) -> RespHandlerResult
 
 async fn function_delete(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let name = String::from_utf8_lossy(&it.args[0]);
+    let may_be_repeated = it.session.port.cluster.is_some();
     edit_libraries(&it.session.port, RedisReply::Done, |all| {
-        all.by_name.remove(&*name).map(drop).ok_or_else(|| "Library not found".into())
+        if all.by_name.remove(&*name).is_some() || may_be_repeated { Ok(()) } else { Err("Library not found".into()) }
     })
     .await
 }
@@ -88,7 +94,15 @@ async fn function_load(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     }
     let (port, replaces) = (&it.session.port, !options.is_empty());
     let (name, library) = port.node.settings().parse_library(code.clone()).await?;
-    edit_libraries(port, text_reply(&name), |all| all.add(&name, &library, replaces)).await
+    let load = |all: &mut FunctionLibraries| {
+        if is_repeated_load(port, all, &name, &library) { Ok(()) } else { all.add(&name, &library, replaces) }
+    };
+    edit_libraries(port, text_reply(&name), load).await
+}
+
+/// Whether a cluster client may have loaded this very library at another master.
+fn is_repeated_load(port: &RedisPortState, all: &FunctionLibraries, name: &str, library: &FunctionLibrary) -> bool {
+    port.cluster.is_some() && all.by_name.get(name).is_some_and(|loaded| loaded.code == library.code)
 }
 
 async fn edit_libraries(

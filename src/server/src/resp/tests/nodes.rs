@@ -244,6 +244,28 @@ fn a_former_master_says_that_it_is_a_replica_and_covers_its_masters_keys() {
 }
 
 #[test]
+fn every_master_accepts_the_same_change_of_functions() {
+    with_nodes(3, 3, async |nodes| {
+        let load = |result: u8| {
+            format!("FUNCTION LOAD \"#!lua name=l\\nredis.register_function('f', function() return {result} end)\"")
+        };
+        for at in 0..3 {
+            assert_eq!(nodes.ask_cluster_port(at, &load(1)).await, "$1 l");
+        }
+        assert_eq!(nodes.ask_cluster_port(0, &load(2)).await, "-ERR Library 'l' already exists");
+        let dump: String =
+            nodes.ports[0].node.settings().libraries().dump().iter().map(|byte| format!("\\x{byte:02x}")).collect();
+        for command in ["FUNCTION DELETE l".to_owned(), format!("FUNCTION RESTORE \"{dump}\"")] {
+            for at in 0..3 {
+                assert_eq!(nodes.ask_cluster_port(at, &command).await, "+OK");
+            }
+            assert!(nodes.ask(0, &command).await.starts_with("-ERR Library "));
+        }
+        assert_eq!(nodes.ask(0, "FCALL f 0").await, ":1");
+    });
+}
+
+#[test]
 fn a_flush_at_one_master_leaves_the_keys_of_the_others() {
     with_nodes(3, 6, async |nodes| {
         nodes.ask(0, &(0..40).map(|key| format!("SET {key} v\r\n")).collect::<String>()).await;
