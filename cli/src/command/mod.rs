@@ -141,7 +141,20 @@ impl CliCommand {
         run_and_report(self.execute(globals), globals)
     }
 
+    /// Refuses a `--db` that would seem to confine a quota or a permission, while that reaches other keys.
+    fn check_database(&self, db: Option<u8>) -> Result<(), CliError> {
+        let what = match (self, db) {
+            (Self::Namespace(cache::NamespaceSubcommand::Set { .. }), Some(1..)) => {
+                "a namespace is in database 0, or with the prefix * in all databases"
+            }
+            (Self::Role(users::RoleSubcommand::Set { .. }), Some(_)) => "a role's prefixes hold in all databases",
+            _ => return Ok(()),
+        };
+        Err(CliError::usage(what, "leave out --db"))
+    }
+
     async fn execute(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        self.check_database(globals.db)?;
         let client = globals.build_client()?;
         let is_bulk = matches!(&self, Self::Import(_)) || matches!(&self, Self::Del(del) if del.is_by_prefix());
         if is_bulk && (globals.session.is_some() || globals.idempotency_key.is_some()) {
