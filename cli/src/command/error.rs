@@ -97,6 +97,7 @@ impl CliError {
     fn advice(&self) -> String {
         match self {
             Self::Client(error) => return advice::hint_for_error(error),
+            Self::Import { error, .. } if error.has_code("bad-fence") => return advice::hint_for_error(error),
             Self::Import { .. } => {
                 "fix the error, then repeat the command with --resume; if the input was a pipe, \
                  import it again from the start"

@@ -199,6 +199,24 @@ error: The write may or may not have taken effect: the connection to n2 broke be
 }
 
 #[test]
+fn import_under_a_lock_is_told_how_to_drop_the_fence() {
+    let problem = Box::new(Problem {
+        code: "bad-fence".to_owned(),
+        title: String::new(),
+        status: 400,
+        detail: String::new(),
+        outcome: Outcome::NotApplied,
+        retry: Retry::Never,
+        hint: None,
+        leader: None,
+        expires_in_ms: None,
+    });
+    let error = ClientError::Problem { endpoint: String::new(), headers: Box::default(), problem };
+    let text = CliError::Import { error, lines: 0 }.to_text();
+    assert!(text.contains("env -u STEADFAST_FENCE"), "{text}");
+}
+
+#[test]
 fn empty_key_is_a_usage_error() {
     let error = parse_key(OsString::new()).expect_err("no bytes");
     assert_eq!(error.exit_code(), Exit::Usage);

@@ -121,11 +121,12 @@ pub(super) struct AnalysedBackup {
 
 impl RestoreFlags {
     pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
-        if globals.db.is_some() || globals.fence.is_some() {
-            return Err(CliError::usage(
-                "a restore takes neither --db nor a fence",
-                "leave it out; --database N restores one database",
-            ));
+        if globals.db.is_some() {
+            return Err(CliError::usage("a restore takes no --db", "--database N restores one database"));
+        }
+        if globals.fence.is_some() {
+            let advice = "run it without --fence, or with `env -u STEADFAST_FENCE`";
+            return Err(CliError::usage("a restore cannot be fenced", advice));
         }
         let output = match &self.file {
             Some(file) if self.database.is_some() || self.prefix.is_some() => {
