@@ -13,8 +13,10 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["kv get"], "get KEY"),
     (&["kv put"], "put KEY VALUE"),
     (&["kv delete"], "del KEY"),
-    (&["kv export", "snapshot save"], "export -f FILE"),
-    (&["kv import", "snapshot restore"], "import FILE"),
+    (&["kv export"], "export -f FILE"),
+    (&["kv import"], "import FILE"),
+    (&["snapshot save"], "backup -f FILE"),
+    (&["snapshot restore"], "restore FILE"),
     (&["member add"], "node add HOST:PORT"),
     (&["member remove"], "node remove ID"),
     (&["set", "write", "store", "add"], "put KEY VALUE"),
@@ -43,9 +45,6 @@ const COMMANDS: &[(&[&str], &str)] = &[
 ];
 
 const REDIS_ONLY_COMMANDS: [&str; 5] = ["flushall", "flushdb", "psubscribe", "publish", "subscribe"];
-
-/// Commands that have subcommands.
-const COMMAND_GROUPS: [&str; 4] = ["cluster", "node", "placement", "shard"];
 
 /// Replaces clap's suggestion with the likely intended command. `typed`: all arguments.
 pub(crate) fn with_suggestion(mut error: clap::Error, typed: &[String]) -> clap::Error {
@@ -83,7 +82,9 @@ fn guess_command(error: &clap::Error, typed: &[String]) -> Option<String> {
     })?;
     // Under `shard`, key commands are not suggested.
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
-    let group = COMMAND_GROUPS.iter().find(|group| usage.contains(&format!("steadfast {group}")));
+    let commands = build_cli();
+    let mut groups = commands.get_subcommands().filter(|it| it.has_subcommands()).map(clap::Command::get_name);
+    let group = groups.find(|group| usage.contains(&format!("steadfast {group}")));
     let fits = group.is_none_or(|group| meant.starts_with(group));
     fits.then(|| format!("steadfast {}", meant.trim_end()))
 }
@@ -146,12 +147,20 @@ mod tests {
         assert_suggests("steadfast endpoint health", "steadfast cluster status");
         assert_suggests("steadfast -q kv put k v", "steadfast put KEY VALUE");
         assert_suggests("steadfast kv get k", "steadfast get KEY");
-        assert_suggests("steadfast snapshot save f", "steadfast export -f FILE");
+        assert_suggests("steadfast snapshot save f", "steadfast backup -f FILE");
         assert_suggests("steadfast cluster nodes", "steadfast cluster status");
         assert_suggests("steadfast publish c m", "redis-cli -p 7501 PUBLISH");
         assert_suggests("steadfast get k --json", "-o json");
         assert_suggests("steadfast get k --host=a", "--endpoint http://HOST:PORT");
         assert_suggests("steadfast get k --prefix", "steadfast list PREFIX");
+    }
+
+    #[test]
+    fn commands_outside_a_group_are_not_suggested_within_it() {
+        for typed in ["user create", "user add", "role get", "namespace create", "session ls", "shard info"] {
+            let text = error_text_for(&format!("steadfast {typed}"));
+            assert!(!text.contains("tip: use"), "{text}");
+        }
     }
 
     #[test]
@@ -173,7 +182,7 @@ mod tests {
             let mut words = meant.split(' ');
             let first = words.next().and_then(|word| commands.find_subcommand(word));
             let first = first.unwrap_or_else(|| panic!("there is no {meant}"));
-            if COMMAND_GROUPS.contains(&first.get_name()) {
+            if first.has_subcommands() {
                 assert!(words.next().is_some_and(|word| first.find_subcommand(word).is_some()));
             }
         }
