@@ -220,6 +220,14 @@ mod tests {
         MainCliArgs::command().debug_assert();
     }
 
+    /// clap waives a required flag if one that conflicts with it is present.
+    #[test]
+    fn flags_are_refused_beside_the_rival_of_one_that_they_require() {
+        let is_refused = |typed: &str| build_cli().try_get_matches_from(typed.split(' ')).is_err();
+        assert!(!is_refused("steadfast follow redis://a --cut-over --switch true"));
+        assert!(is_refused("steadfast follow redis://a --from-start --switch true"));
+    }
+
     #[test]
     fn shells_complete_commands_and_flags() {
         for shell in clap_complete::Shell::value_variants() {

@@ -83,7 +83,7 @@ pub struct FollowFlags {
     resync: bool,
 
     /// Disregard the checkpoint, and copy all keys anew; also into a promoted cluster that has been emptied
-    #[arg(long, conflicts_with = "cut_over")]
+    #[arg(long, conflicts_with_all = ["cut_over", "switch"])]
     from_start: bool,
 
     /// Stop the source's writers, and open the cluster to them
