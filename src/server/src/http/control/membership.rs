@@ -477,6 +477,9 @@ fn hint_for_blocked_plan(plan: &plan::PlacementPlan, asked: &MembershipChangeReq
         return "give those nodes more memory, or go on anyway with --allow-eviction (HTTP: allow_eviction=true)"
             .to_owned();
     }
+    if let MembershipChangeRequest::Drain { .. } = asked {
+        return "steadfast node list   # undrain another node, or start one that is down, then retry".to_owned();
+    }
     if !plan.blocked.iter().all(|blocked| blocked.needs_another_node) {
         return "steadfast cluster status   # start the nodes that are down, then retry".to_owned();
     }
@@ -555,6 +558,12 @@ mod tests {
         for bad in ["", "x", "n2", "-1", "+1", "4294967296"] {
             assert_eq!(node(bad).map_err(|problem| problem.code), Err("no-such-node".to_owned()));
         }
+    }
+
+    #[test]
+    fn blocked_drain_is_told_to_undrain_another_node() {
+        let MembershipChangeError::Unsafe(plan) = unsafe_change_error(false) else { panic!("it is unsafe") };
+        assert!(hint_for_blocked_plan(&plan, &MembershipChangeRequest::Drain { node: NodeId(3) }).contains("undrain"));
     }
 
     fn unsafe_change_error(needs_another_node: bool) -> MembershipChangeError {
