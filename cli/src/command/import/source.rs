@@ -199,8 +199,10 @@ impl ImportSource {
                     read = false;
                 }
                 self.lines_read += u64::from(read);
-                self.count_keys_and_note_end_marker(&part[begin..]);
-                self.skipping &= is_continuation_line(&part[begin..]);
+                if !continues_collection(&part[begin..]) {
+                    self.count_keys_and_note_end_marker(&part[begin..]);
+                    self.skipping = false;
+                }
                 if self.skipping {
                     part.truncate(begin);
                     part.push(b'\n');
@@ -272,11 +274,9 @@ impl ImportSource {
     fn count_keys_and_note_end_marker(&mut self, line: &[u8]) {
         if is_first_line_of_key(line) {
             self.keys += 1;
-        } else if !is_continuation_line(line)
-            && let Ok(line) = serde_json::from_slice::<Line>(line)
-        {
+        } else if let Ok(line) = serde_json::from_slice::<Line>(line) {
             // Hand-written lines may have other whitespace.
-            self.keys += u64::from(!line.more && (line.key.is_some() || line.key64.is_some()));
+            self.keys += u64::from(line.key.is_some() || line.key64.is_some());
             self.end = line.end.map(|end| end.keys).or(self.end);
         }
     }
@@ -337,6 +337,12 @@ fn append_text_line(text: &mut BoxedTextReader, part: &mut Vec<u8>) -> Result<bo
         return Err("it is too long for any key and value".to_owned());
     }
     Ok(0 < read)
+}
+
+/// Like [`is_continuation_line`], but also if another program has respaced or reordered the line's fields.
+fn continues_collection(line: &[u8]) -> bool {
+    let may_have_field = || str::from_utf8(line).is_ok_and(|text| text.contains("\"more\""));
+    is_continuation_line(line) || (may_have_field() && serde_json::from_slice::<Line>(line).is_ok_and(|it| it.more))
 }
 
 fn is_complete_json(line: &[u8]) -> bool {

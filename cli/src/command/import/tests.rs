@@ -172,3 +172,18 @@ fn import_finds_the_export_end_marker_after_a_long_line() {
         .iter()
         .for_each(|template| progress_bar(template, false).finish_and_clear());
 }
+
+const LONG_LIST: &[u8] = br#"{"export":{"format":1}}
+{"key":"l","type":"list","items":["more"]}
+{"key":"l","type":"list","items":["b"],"more":true}
+{"key": "l", "more": true, "type": "list", "items": ["c"]}
+{"key":"a","value":"1"}
+{"end":{"keys":2}}
+"#;
+
+#[test]
+fn a_collection_is_one_key_however_its_lines_are_spaced() {
+    let mut source = source_from_bytes(LONG_LIST).unwrap();
+    while source.append_next_line(&mut Vec::new()).unwrap() {}
+    assert_eq!(source.truncation_reason(), None);
+}
