@@ -27,6 +27,9 @@ pub(super) struct ImportCheckpoint {
     /// What was left out of a memcached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) skipped: Option<SkippedMemcachedKeys>,
+    /// The last line at which a request ended with a collection that was not stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) passed_over_at: Option<u64>,
 }
 
 /// Stores the checkpoint, if the source is resumable.
@@ -88,7 +91,13 @@ impl ImportCheckpointFile {
     pub(super) fn save(&self, source: &mut ImportSource, lines: u64) -> Result<(), CliError> {
         let Some(path) = &self.path else { return Ok(()) };
         let (lines, place) = source.resume_position(lines);
-        let kept = ImportCheckpoint { lines, place, skipped: source.skipped_memcached_keys(), ..self.current.clone() };
+        let kept = ImportCheckpoint {
+            lines,
+            place,
+            skipped: source.skipped_memcached_keys(),
+            passed_over_at: source.passed_over_at,
+            ..self.current.clone()
+        };
         write_checkpoint(path, &kept).map_err(|error| {
             let advice = "free disk space, then use --resume, which needs this file";
             unusable_source_error(&path.display().to_string(), &error.to_string(), advice)

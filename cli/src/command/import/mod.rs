@@ -123,11 +123,14 @@ impl ImportCliArgs {
         let now =
             ImportCheckpoint { file_bytes, cluster: target_cluster_id(client).await?, ..ImportCheckpoint::default() };
         let keeper = ImportCheckpointFile::new(&path, now);
-        let before = keeper.load_checkpoint_or_start_new(&path.display().to_string(), self.resume)?.lines;
-        let mut skipped = Vec::new();
-        while source.lines_read < before && source.append_next_line(&mut skipped)? {
-            skipped.clear();
+        let ImportCheckpoint { mut lines, passed_over_at, .. } =
+            keeper.load_checkpoint_or_start_new(&source.name, self.resume)?;
+        // Repeating a line of a list would duplicate items. But --if-absent would keep the part that has arrived.
+        if self.resume && source.is_export() && !self.if_absent {
+            let again = File::open(&path).map_err(|error| unreadable_file_error(&path, &error))?;
+            lines = ImportSource::new(again, &source.name)?.lines_of_whole_keys(lines)?;
         }
+        source.skip_lines(lines, passed_over_at)?;
         self.send_remaining_lines(client, &mut source, &bar, &keeper).await
     }
 
@@ -256,6 +259,10 @@ impl ImportCliArgs {
             }
             let sent = client.import(part.into(), first_line, self.if_absent).await;
             let done = sent.map_err(|error| checkpoint_and_wrap_error(error, all.lines, source, keeper))?;
+            // A part of blank lines says nothing of the key that they stand for.
+            if done.passed_over {
+                source.pass_over_key();
+            }
             keeper.save(source, done.lines)?;
             all = ImportAnswer {
                 lines: done.lines,
@@ -265,8 +272,6 @@ impl ImportCliArgs {
                 ended: done.ended,
                 passed_over: done.passed_over,
             };
-            // A part of blank lines says nothing of the key that they stand for.
-            source.skipping |= done.passed_over;
         }
         bar.finish_and_clear();
         if let Some(why) = source.truncation_reason().filter(|_| !self.partial) {

@@ -53,6 +53,8 @@ pub(super) struct ImportSource {
     end: Option<u64>,
     /// Whether continuation lines of the last key are skipped, because it was not stored.
     pub(super) skipping: bool,
+    /// The line after which such skipping last began.
+    pub(super) passed_over_at: Option<u64>,
 }
 
 type BoxedTextReader = Box<dyn BufRead>;
@@ -119,6 +121,7 @@ impl ImportSource {
             keys: 0,
             end: None,
             skipping: false,
+            passed_over_at: None,
         }
     }
 
@@ -156,6 +159,37 @@ impl ImportSource {
         let place =
             if let ImportFormatReader::Server(server) = &mut self.input { server.resume_position(lines) } else { None };
         place.map_or((lines, None), |(lines, place)| (lines, Some(place)))
+    }
+
+    /// Leaves out the remaining lines of the current key, which the cluster has not stored.
+    pub(super) fn pass_over_key(&mut self) {
+        self.skipping = true;
+        self.passed_over_at = Some(self.lines_read);
+    }
+
+    /// Reads past the lines that an interrupted import has sent.
+    pub(super) fn skip_lines(&mut self, lines: u64, passed_over_at: Option<u64>) -> Result<(), CliError> {
+        let mut line = Vec::new();
+        while self.lines_read < lines && self.append_next_line(&mut line)? {
+            if passed_over_at == Some(self.lines_read) {
+                self.pass_over_key();
+            }
+            line.clear();
+        }
+        Ok(())
+    }
+
+    /// Returns how many of an export's first `lines` remain without a collection that goes on after them.
+    pub(super) fn lines_of_whole_keys(mut self, lines: u64) -> Result<u64, CliError> {
+        let mut line = Vec::new();
+        let mut whole = 0;
+        while self.lines_read <= lines && self.append_next_line(&mut line)? {
+            if !continues_collection(&line) {
+                whole = self.lines_read - 1;
+            }
+            line.clear();
+        }
+        Ok(whole)
     }
 
     pub(super) fn skipped_keys(&self) -> SkippedImportKeys {

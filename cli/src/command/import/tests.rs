@@ -187,3 +187,18 @@ fn a_collection_is_one_key_however_its_lines_are_spaced() {
     while source.append_next_line(&mut Vec::new()).unwrap() {}
     assert_eq!(source.truncation_reason(), None);
 }
+
+#[test]
+fn a_resumed_import_begins_an_unfinished_collection_anew() {
+    let resumed_after = |lines| source_from_bytes(LONG_LIST).unwrap().lines_of_whole_keys(lines).unwrap();
+    assert_eq!([1, 2, 3, 4, 5].map(resumed_after), [1, 1, 1, 4, 5]);
+}
+
+#[test]
+fn a_resumed_import_adds_nothing_to_a_key_that_was_kept() {
+    let mut source = source_from_bytes(LONG_LIST).unwrap();
+    source.skip_lines(3, Some(2)).unwrap();
+    let mut rest = Vec::new();
+    while source.append_next_line(&mut rest).unwrap() {}
+    assert!(rest.starts_with(format!("\n{KEY}").as_bytes()));
+}
