@@ -106,7 +106,8 @@ impl ImportCheckpointFile {
 
     pub(super) fn check_writable(&self) -> Result<(), CliError> {
         let Some(path) = self.path.as_ref().filter(|path| !path.exists()) else { return Ok(()) };
-        let written = write_checkpoint(path, &self.current).and_then(|()| fs::remove_file(path));
+        let trial = path.with_extension("import-new");
+        let written = fs::write(&trial, "{}").and_then(|()| fs::remove_file(&trial));
         written.map_err(|error| {
             let advice = "change to a writable directory: the import's progress is saved there";
             unusable_source_error(&path.display().to_string(), &error.to_string(), advice)

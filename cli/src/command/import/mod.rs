@@ -122,9 +122,18 @@ impl ImportCliArgs {
         print_source_caveat(&source, quiet);
         let now =
             ImportCheckpoint { file_bytes, cluster: target_cluster_id(client).await?, ..ImportCheckpoint::default() };
-        let keeper = ImportCheckpointFile::new(&path, now);
+        let mut keeper = ImportCheckpointFile::new(&path, now);
         let ImportCheckpoint { mut lines, passed_over_at, .. } =
             keeper.load_checkpoint_or_start_new(&source.name, self.resume)?;
+        if keeper.check_writable().is_err() {
+            keeper = ImportCheckpointFile::disabled();
+            if !quiet {
+                print_stderr(&format!(
+                    "warning: nothing can be written beside {}, so --resume will not work",
+                    source.name
+                ));
+            }
+        }
         // Repeating a line of a list would duplicate items. But --if-absent would keep the part that has arrived.
         if self.resume && source.is_export() && !self.if_absent {
             let again = File::open(&path).map_err(|error| unreadable_file_error(&path, &error))?;
@@ -263,7 +272,7 @@ impl ImportCliArgs {
             if done.passed_over {
                 source.pass_over_key();
             }
-            keeper.save(source, done.lines)?;
+            keeper.save(source, done.lines).map_err(|error| self.add_progress_to_error(error, done.lines))?;
             all = ImportAnswer {
                 lines: done.lines,
                 stored: all.stored + done.stored,
