@@ -55,7 +55,7 @@ pub struct BackupFlags {
     to: Option<PathBuf>,
 
     /// Encrypt it with the key of age in this file, which may be the public one
-    #[arg(long, value_name = "FILE", requires = "to")]
+    #[arg(long, value_name = "FILE", requires = "to", conflicts_with = "file")]
     key: Option<PathBuf>,
 
     /// Then remove this cluster's files there that no instant of this past needs, such as 30d
@@ -97,6 +97,9 @@ impl BackupFlags {
                 say(text);
             }
         };
+        if self.keep.is_some() && self.to.is_none() {
+            warn("warning: --keep removes nothing with -f; use --to DIRECTORY");
+        }
         let globals = &GlobalCliOptions { show_curl: globals.show_curl && !is_mute, ..globals.clone() };
         let (backup, sources) = if self.data.is_empty() {
             (back_up_cluster(&build_client(globals)?, writer, globals.quiet, warn).await?, None)
@@ -294,5 +297,22 @@ impl BackupWriter {
             }
         };
         Ok(describe(&checked, path.as_deref()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Args;
+
+    use super::BackupFlags;
+
+    #[test]
+    fn a_key_is_refused_where_nothing_would_be_encrypted() {
+        let is_taken = |flag: &str| {
+            let command = BackupFlags::augment_args(clap::Command::new("backup"));
+            command.try_get_matches_from(["backup", flag, "place", "--key", "public.key"]).is_ok()
+        };
+        assert!(is_taken("--to"));
+        assert!(!is_taken("-f"));
     }
 }

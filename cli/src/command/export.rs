@@ -78,11 +78,11 @@ pub struct ExportCliArgs {
     pub format: ExportFormat,
 
     /// The server that is to load the RDB file, if hashes have expiring fields
-    #[arg(long = "for", value_name = "SERVER", requires = "format")]
+    #[arg(long = "for", value_name = "SERVER", requires = "format", conflicts_with = "data")]
     pub server: Option<RdbServer>,
 
     /// Put only these slots into the RDB file, such as 0-5460, for a master of Redis Cluster
-    #[arg(long, value_name = "FIRST-LAST", requires = "format", value_parser = parse_slots)]
+    #[arg(long, value_name = "FIRST-LAST", requires = "format", conflicts_with = "data", value_parser = parse_slots)]
     pub slots: Option<RangeInclusive<u16>>,
 }
 
