@@ -1,6 +1,6 @@
 //! `steadfast export --format rdb`.
 
-use std::io::{self, Write};
+use std::io;
 
 use steadfast_backup::rdb::{RdbConverter, RdbSelection, RdbSummary};
 use steadfast_cli::command::export::{ExportCliArgs, RdbServer};
@@ -40,12 +40,12 @@ pub(crate) async fn export_rdb(
         let mut written = Ok(());
         let fed = converter.feed(&chunk, &mut |piece| {
             if written.is_ok() {
-                written = pending.file().write_all(&piece);
+                written = export.write_piece(pending.file(), &piece);
             }
         });
         fed.and(written).map_err(unwritten)?;
     }
     let (last, RdbSummary { keys, taken_at_ms, left_out }) = converter.finish().map_err(unwritten)?;
-    let file = pending.file().write_all(&last).and_then(|()| pending.publish(None)).map_err(unwritten)?;
+    let file = export.write_piece(pending.file(), &last).and_then(|()| pending.publish(None)).map_err(unwritten)?;
     Ok(CliCommandResult::Backup(BackupOutput::Exported { file, keys, taken_at_ms, left_out }))
 }

@@ -132,6 +132,16 @@ enum ExportResumePoint {
 }
 
 impl ExportCliArgs {
+    /// Writes a piece of the file: as a gzip member of its own, if the file's name asks for compression.
+    pub fn write_piece(&self, out: &mut impl Write, piece: &[u8]) -> io::Result<()> {
+        if !self.file.as_deref().is_some_and(is_gzip) {
+            return out.write_all(piece);
+        }
+        let mut member = GzEncoder::new(out, Compression::fast());
+        member.write_all(piece)?;
+        member.try_finish()
+    }
+
     /// Calls `write` on the output. An incomplete file is removed again.
     pub fn write_output(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), CliError> {
         let written = match &self.file {
