@@ -19,6 +19,7 @@ use steadfast_state::entry::session::{
     self, ClaimId, ClaimState, ClaimStep, LockInfo, LockName, LockRequest, SessionError, SessionId, lock_wakeup_key,
     session_wakeup_key,
 };
+use steadfast_state::permissions::CommandPermission;
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime;
 use tokio::sync::oneshot;
@@ -339,6 +340,8 @@ impl KeyWaiter for LockGrantWaiter<'_, '_> {
         let here =
             node.inner.sessions_replica().map(|it| it.read_applied_state().state.sessions().claim_state(lock, session));
         if here == Some(Ok(ClaimState::Granted { token })) {
+            // The caller may have lost its rights while it waited.
+            node.authorize(|rights| rights.check_access(&CommandPermission::LOCK, [lock.as_str().as_bytes()]))?;
             return Ok(Some(ClaimState::Granted { token }));
         }
         if self.timer.end.is_some() {

@@ -336,6 +336,25 @@ mod tests {
     }
 
     #[test]
+    fn waiter_that_has_lost_its_rights_gets_no_lock() {
+        run_test_on_in_memory_http(2, async |http| {
+            let held = format!("/v1/locks/app:job?session={}", http.json("admin", "POST /v1/sessions").await["id"]);
+            assert_eq!(http.status("admin", &format!("POST {held}")).await, 200);
+            let session = &http.json("writer", "POST /v1/sessions").await["id"];
+            let wait = format!("POST /v1/locks/app:job?session={session}&wait=5s");
+            let revoke_and_release = async {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                let change = set_user_change("writer", AclUserEdit::Roles(["other".to_owned()].into()));
+                change_acl(&http.app.authenticator, &http.app.node, &change).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                http.status("admin", &format!("DELETE {held}")).await
+            };
+            assert_eq!(tokio::join!(http.status("writer", &wait), revoke_and_release), (403, 204));
+            assert_eq!(http.status("admin", &format!("POST {held}&wait=1s")).await, 200);
+        });
+    }
+
+    #[test]
     fn locks_are_listed_by_name_in_pages() {
         run_test_on_in_memory_http(2, async |http| {
             let session = &http.json("admin", "POST /v1/sessions?ttl=1h").await["id"];
