@@ -20,6 +20,7 @@ use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionPolicy};
 use crate::entry::namespace::{NamespaceConfig, NamespaceTable};
 use crate::keyspace::usage::KeyTotals;
+use crate::values::collection::KeyContent;
 
 /// Minimum key count assumed when aging a namespace's counters. It may have very few keys in a shard.
 const AGING_KEYS_MIN: u64 = 16;
@@ -239,6 +240,13 @@ impl KeyspaceWriteView<'_> {
         let ttl = self.keyspace.namespaces.for_key(key.sort_key())?.default_ttl;
         ttl.filter(|_| !self.keyspace.is_writing_for_session && !self.keyspace.is_following())
             .map(|ttl| self.deadline_after(ttl))
+    }
+
+    /// Overwrites a key with a value of any type. As with `SET`, the default deadline applies even if the key had none.
+    pub(crate) fn replace_content(&mut self, key: &Key, content: KeyContent, deadline: Option<LogTime>) {
+        let deadline =
+            deadline.or_else(|| self.default_deadline(key).filter(|_| ReleaseVersion::V0_5 <= self.release()));
+        self.put_content(key, content, deadline);
     }
 
     /// Returns `deadline`, or else the default. A key that exists without a deadline gets none by being modified.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{LogTime, TtlMs};
+use steadfast_codec::types::{LogTime, ReleaseVersion, TtlMs};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::{EvictableKeyClass, EvictionPolicy, EvictionRequest};
@@ -264,6 +264,22 @@ fn default_ttl_applies_to_created_or_set_keys() {
         apply_command(&mut state, put_command("l", "v")),
         LogCommandResult::Write(WriteResult::executed([KeyCommandResult::Stored { created: true, deadline: None }]))
     );
+}
+
+#[test]
+fn default_ttl_applies_to_a_persistent_key_that_is_overwritten() {
+    for (release, ttl) in [(ReleaseVersion::V0_4, -1), (ReleaseVersion::V0_5, 50)] {
+        let (mut state, default_ttl) = (initial_state(), Some(TtlMs(50)));
+        let namespace = NamespaceConfig { default_ttl, ..test_namespace("k", u64::MAX, EvictionPolicy::NoEviction) };
+        apply_command(&mut state, set_namespaces_command(1, [namespace]));
+        let LogCommand::Write(mut request) = redis_command("SET k v") else { unreachable!() };
+        request.batch_options_mut().unwrap().release = release;
+        apply_command(&mut state, LogCommand::Write(request));
+        for line in ["RENAME s k", "COPY s k REPLACE", "SUNIONSTORE k s", "ZUNIONSTORE k 1 s", "SORT s STORE k"] {
+            state.apply(&log_entry(["SADD s 1", "PERSIST k", line].map(redis_command).into()));
+            assert_eq!(redis_reply(&mut state, "PTTL k"), RedisReply::Integer(ttl), "{line}");
+        }
+    }
 }
 
 fn redis_reply(state: &mut ShardStateMachine, line: &str) -> RedisReply {

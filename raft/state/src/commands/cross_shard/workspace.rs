@@ -376,7 +376,12 @@ impl PartWrite {
         let checkpoint = keyspace.savepoint_for_limits(|| vec![key.clone()], changes);
         let mut edit = keyspace.begin_write(changes, CommandContext::with_default_limits(0));
         edit.set_event_name(event_name);
+        // Other operations, such as `PFMERGE`, only modify their destination.
+        let overwrites = matches!(event_name, "RENAME" | "COPY" | "SORT") || event_name.ends_with("STORE");
         match value {
+            Some(ExpiringValue { content, deadline }) if overwrites => {
+                edit.replace_content(key, content.clone(), *deadline);
+            }
             Some(ExpiringValue { content, deadline }) => edit.put_content(key, content.clone(), *deadline),
             None => drop(edit.remove(key)),
         }

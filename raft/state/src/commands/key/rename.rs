@@ -146,6 +146,6 @@ fn rename_key(edit: &mut KeyspaceWriteView<'_>, from: &Key, to: &Key, replace: b
 fn copy_key(edit: &mut KeyspaceWriteView<'_>, from: &Key, to: &Key) -> bool {
     let Some(stored) = edit.get(from) else { return false };
     let (content, deadline) = (stored.content(), stored.deadline());
-    edit.put_content(to, content, deadline);
+    edit.replace_content(to, content, deadline);
     true
 }

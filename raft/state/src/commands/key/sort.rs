@@ -43,7 +43,7 @@ pub(crate) const SORT: CommandSpec = CommandSpec {
             let mut list = List::default();
             sort.stored_values(&edit.read_view(), &items).for_each(|value| list.push(&value));
             let count = list.len();
-            edit.put_content(&destination, KeyContent::Collection(list.into()), None);
+            edit.replace_content(&destination, KeyContent::Collection(list.into()), None);
             Ok(RedisReply::from_count(count))
         })
     }),

@@ -153,7 +153,7 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> 
             set.add(member.bytes());
         }
         let count = set.len();
-        edit.put_content(&destination, KeyContent::Collection(set.into()), None);
+        edit.replace_content(&destination, KeyContent::Collection(set.into()), None);
         Ok(RedisReply::from_count(count))
     })
 }

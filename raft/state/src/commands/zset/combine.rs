@@ -264,7 +264,7 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, how: SetOperator) -> Write
     args.write(|edit| {
         let set = asked.to_sorted_set(|key| edit.get(key), edit.visit_budget(), edit.release())?;
         let count = set.len();
-        edit.put_content(&destination, KeyContent::Collection(set.into()), None);
+        edit.replace_content(&destination, KeyContent::Collection(set.into()), None);
         Ok(RedisReply::from_count(count))
     })
 }

@@ -49,7 +49,7 @@ pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
                 }
             }
             let count = copy.len();
-            edit.put_content(&destination, KeyContent::Collection(copy.into()), None);
+            edit.replace_content(&destination, KeyContent::Collection(copy.into()), None);
             Ok(RedisReply::from_count(count))
         })
     }),

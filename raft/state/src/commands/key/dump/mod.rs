@@ -80,7 +80,7 @@ pub(crate) const RESTORE: CommandSpec = CommandSpec {
             if deadline.is_some_and(|deadline| deadline <= edit.now()) {
                 edit.remove(&key);
             } else {
-                edit.put_content(&key, content, deadline);
+                edit.replace_content(&key, content, deadline);
             }
             Ok(RedisReply::Done)
         })
