@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use steadfast_codec::types::{Key, Slot};
+use steadfast_codec::types::{Key, ShardId, Slot};
 use steadfast_codec::{Encode, Feature};
 use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest};
@@ -90,11 +90,17 @@ impl KeysHandle<'_> {
 
     fn loan_request(self, request: &WriteRequest, factor: u64) -> QuotaLoanRequest {
         let table = self.inner.ctx.routing_table();
-        let borrower = |key: Key| {
-            let namespace = lending_namespace(table.cluster_map(), &key)?;
-            Some((namespace.name.clone(), table.shard_for_slot(Slot::for_key(&key))?))
-        };
-        let borrowers: BTreeSet<_> = request.written_keys().filter_map(borrower).collect();
+        let mut borrowers = BTreeSet::new();
+        for key in request.written_keys() {
+            let Some(namespace) = lending_namespace(table.cluster_map(), &key) else { continue };
+            let borrower = |shard: ShardId| (namespace.name.clone(), shard);
+            // Without a hash tag, a sequential key's shard depends on its number, which each attempt draws anew.
+            if request.modifiers().is_sequential && Slot::hashed_part(key.as_bytes()) == key.as_bytes() {
+                borrowers.extend(table.data_shards().into_iter().map(borrower));
+            } else {
+                borrowers.extend(table.shard_for_slot(Slot::for_key(&key)).map(borrower));
+            }
+        }
         let (bytes, keys) = (request.encoded_len() as u64, request.written_keys().count() as u64);
         QuotaLoanRequest {
             borrowers: borrowers.into_iter().collect(),

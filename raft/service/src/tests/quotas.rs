@@ -77,6 +77,19 @@ fn a_pipeline_that_borrows_runs_once_and_in_order_up_to_the_quota() {
 }
 
 #[test]
+fn sequential_keys_borrow_for_whichever_shard_they_get() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let prefix = Key::try_from(Bytes::from("job")).unwrap();
+        let value =
+            Value::try_from(Bytes::from("x".repeat(KEY_BYTES - 96 - 3 - limits::SEQUENTIAL_SUFFIX_BYTES))).unwrap();
+        for _ in 0..KEYS_MAX - 3 {
+            hosts[0].node.keys().put_sequential(prefix.clone(), value.clone(), None, deadline()).await.unwrap();
+        }
+    });
+}
+
+#[test]
 fn a_short_script_with_an_idempotency_key_borrows_what_it_adds() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_quota(&hosts, 3, NoEviction).await;
