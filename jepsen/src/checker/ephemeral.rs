@@ -1,11 +1,16 @@
 //! The checker of ephemeral keys. A look-up of a group finds all of its keys or none:
 //!
-//! - all, from when it was registered until its TTL has passed since that was invoked, or a close is invoked;
+//! - all, from when it was registered until its TTL may have passed since that was invoked, or a close is invoked;
 //! - none, before it is registered, if that failed, and once it was closed or was seen to have vanished.
 
 use crate::checker::{CheckerFinding, Violation, check_each_key};
 use crate::history::JepsenOpFunction::{Close, LookUp, Register};
 use crate::history::{HistoryValue, JepsenClientOperation, JepsenOpOutcome, OperationHistory};
+
+/// How fast log time may run, in percent of true time.
+const LOG_TIME_PERCENT_MAX: u64 = 105;
+/// How much a change of leader may shorten a TTL besides.
+const LEADER_CHANGE_MS_MAX: u64 = 50;
 
 pub(super) fn check_ephemeral_keys(history: &OperationHistory) -> Option<CheckerFinding> {
     let (verdict, groups) = check_each_key(history, &[Register, LookUp, Close], check_group)?;
@@ -37,7 +42,8 @@ fn check_group(operations: &[(usize, &JepsenClientOperation)]) -> Result<(), Vio
             }
             return Err(("it found keys that were not registered".to_owned(), vec![place]));
         };
-        let expires_ns = register.call.time_ns + register.ttl_ms.unwrap_or(0) * 1_000_000;
+        let life_ms = register.ttl_ms.unwrap_or(0) * 100 / LOG_TIME_PERCENT_MAX;
+        let expires_ns = register.call.time_ns + life_ms.saturating_sub(LEADER_CHANGE_MS_MAX) * 1_000_000;
         let may_have_ended = look_up.end_time().is_some_and(|end| expires_ns <= end.time_ns)
             || of(Close).any(|(_, close)| close.call.index < look_up.end_index());
         if count == 0 && existed_at < look_up.call.index && !may_have_ended {

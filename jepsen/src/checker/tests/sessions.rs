@@ -54,3 +54,14 @@ fn ephemeral_checker_catches_each_anomaly_and_allows_for_expiry() {
         assert_verdict("ephemeral", ttl_ms, operations, why);
     }
 }
+
+#[test]
+fn ephemeral_checker_allows_for_log_time_that_runs_fast() {
+    for (at_ms, verdict) in [(1_800, "invalid"), (1_900, "valid")] {
+        new_history()
+            .ok_op(r#""f":"register","key":"k","ttl_ms":2000,"value":3"#, "")
+            .at_ms(at_ms)
+            .ok_op(r#""f":"look-up","key":"k""#, r#""value":0"#)
+            .assert_verdict("ephemeral", verdict, "");
+    }
+}
