@@ -2,6 +2,7 @@
 //! convergence ([`check_replica_agreement`]), and recovery after healing ([`check_liveness`]).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::checker::linearizable::effective_read_mode;
@@ -228,8 +229,9 @@ pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<Chec
 /// Does every shard serve again once everything is healed?
 ///
 /// After the last heal, each shard in the history must serve one quorum operation (a mutation or a
-/// non-stale read) within a time limit. Failing that is a violation; if the history ends too early,
-/// the verdict is unknown. A shard that has been split or merged need not.
+/// non-stale read) within a time limit. Failing that is a violation if requests still went unanswered
+/// after the limit. If the history ends too early, or the clients were idle, the verdict is unknown.
+/// A shard that has been split or merged need not.
 ///
 /// Checks what came after the last heal, if anything was broken.
 pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> Option<CheckerFinding> {
@@ -268,6 +270,9 @@ pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> O
                 "shard {shard} answered nothing after the healing, but the history ends before \
                  the {patience_ms} ms that it has"
             )),
+            (true, _) if !has_late_failure(history, healed_ns..=until_ns, timeout) => CheckerVerdict::Unknown(format!(
+                "shard {shard} answered nothing within {patience_ms} ms of healing, but no request failed after that"
+            )),
             (true, _) => {
                 let why = format!("shard {shard} did not answer within {patience_ms} ms of healing");
                 CheckerVerdict::Invalid(CounterExample::new(history, why, Vec::new()))
@@ -277,4 +282,12 @@ pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> O
     let slowest_ms = slowest_ns / 1_000_000;
     let evidence = format!("{} shards, the slowest after {slowest_ms} ms", shards.len());
     Some(CheckerFinding { checker: "liveness", verdict, evidence })
+}
+
+/// Whether a request ended without an answer during a shard's silence, once that had lasted for more than `timeout`.
+fn has_late_failure(history: &OperationHistory, silence_ns: RangeInclusive<u64>, timeout: Duration) -> bool {
+    // Backups are restored and read elsewhere.
+    let unanswered = history.operations.iter().filter(|it| it.response().is_none() && it.backup.is_none());
+    let mut ends_ns = unanswered.map(|it| it.end_time().map_or(*silence_ns.end(), |end| end.time_ns));
+    ends_ns.any(|end_ns| silence_ns.contains(&end_ns) && timeout < Duration::from_nanos(end_ns - silence_ns.start()))
 }

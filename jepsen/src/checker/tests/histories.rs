@@ -398,7 +398,12 @@ fn checker_demands_that_shards_serve_after_faults_are_healed() {
     let healed = || broken().at_ms(2_000).fault("heal", r#"{"name":"kill"}"#);
     healed().ok_op(READ, &read_result_json(1, 1, 1, 11)).assert_verdict("liveness", "valid", "");
     healed().assert_verdict("liveness", "unknown", "the history ends before");
-    let late = || healed().at_ms(40_000);
+    let idle = || healed().at_ms(40_000);
+    idle().ok_op(READ, &read_result_json(1, 1, 1, 11)).assert_verdict("liveness", "unknown", "no request failed");
+    let late = || {
+        let asked = idle().event(&format!(r#""process":1,"type":"invoke",{READ}"#));
+        asked.event(&format!(r#""process":1,"type":"fail",{READ},"error":"timeout""#))
+    };
     late().ok_op(READ, &read_result_json(1, 1, 1, 11)).assert_verdict(
         "liveness",
         "invalid",
