@@ -102,6 +102,7 @@ impl WorkloadRedisConnection {
             return Err(WorkloadOpFailure::new(HistoryEventType::Fail, "a key is not as it was seen".to_owned()));
         }
         let command: Vec<_> = std::iter::once("MSET").chain(swaps.iter().flat_map(|it| [it.key, &it.new])).collect();
+        self.socket.needs_same_connection = true;
         expect_ok(self.exec_in_transaction(&command).await?)
     }
 
@@ -201,6 +202,7 @@ impl WorkloadRedisConnection {
             WritePrecondition::Absent => self.send_pipeline([&["SET", key, &text, "NX"]]).await?,
             WritePrecondition::Unchanged(observed) => {
                 self.watch_and_verify(key, observed.value).await?;
+                self.socket.needs_same_connection = true;
                 [self.exec_in_transaction(&["SET", key, &text]).await?]
             }
         };

@@ -20,11 +20,13 @@ pub(super) struct WorkloadSocket {
     /// How long commands that are sent together may take.
     timeout: Duration,
     stream: Option<TcpStream>,
+    /// Whether the next request depends on the state of the present connection, as `EXEC` does after `WATCH`.
+    pub(super) needs_same_connection: bool,
 }
 
 impl WorkloadSocket {
     pub(super) fn new(address: SocketAddr, timeout: Duration) -> Self {
-        Self { address, timeout, stream: None }
+        Self { address, timeout, stream: None, needs_same_connection: false }
     }
 
     /// Sends a request, and reads until `parse` finds the whole answer in the bytes received.
@@ -34,8 +36,12 @@ impl WorkloadSocket {
         parse: impl FnMut(&mut Vec<u8>) -> io::Result<Option<Answer>>,
     ) -> Result<Answer, WorkloadOpFailure> {
         let deadline = Instant::now() + self.timeout;
+        let needs_same_connection = std::mem::take(&mut self.needs_same_connection);
         let mut stream = match self.stream.take().filter(is_still_open) {
             Some(stream) => stream,
+            None if needs_same_connection => {
+                return Err(WorkloadOpFailure::new(HistoryEventType::Fail, "not sent: connection lost".to_owned()));
+            }
             None => match timeout_at(deadline, TcpStream::connect(self.address)).await {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(error)) => {
@@ -77,5 +83,21 @@ async fn send_and_read<Answer>(
         if let Some(answer) = parse(&mut come)? {
             return Ok(answer);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_needs_a_lost_connection_is_not_sent_on_another() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let mut socket = WorkloadSocket::new(listener.local_addr().expect("it listens"), Duration::from_secs(5));
+        socket.needs_same_connection = true;
+        let failure = socket.exchange("EXEC\r\n", |_| Ok(Some(()))).await.expect_err("it has no connection");
+        assert_eq!((failure.kind, socket.needs_same_connection), (HistoryEventType::Fail, false));
     }
 }
