@@ -64,6 +64,7 @@ fn jepsen_violation_sets_the_exit_code_even_if_stdout_is_closed() {
     let ended = check.wait_with_output().expect("it is a child of ours");
     let said = String::from_utf8_lossy(&ended.stderr);
     assert_eq!(ended.status.code(), Some(11), "{said}");
+    assert!(said.lines().last().is_some_and(|last| last.starts_with("invalid: checker linearizable: ")), "{said}");
     assert!(!said.contains("panicked"), "{said}");
 }
 

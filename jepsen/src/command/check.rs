@@ -40,15 +40,16 @@ pub struct JepsenCheckCliArgs {
 
 impl JepsenCheckCliArgs {
     pub(super) fn run(self, globals: &GlobalCliOptions) -> Result<Exit, JepsenError> {
-        let verdict = check_and_print(&self.dir, globals)?;
+        let results = check_and_print(&self.dir, globals)?;
         let outcome = read_run_outcome(&self.dir)?;
         print_unexpected_events(&outcome);
-        Ok(verdict_exit_code(&verdict, &outcome))
+        print_violations(&results);
+        Ok(verdict_exit_code(&results.verdict, &outcome))
     }
 }
 
-/// Checks the history in the folder of a run, writes and prints what was found, and returns the verdict.
-pub(super) fn check_and_print(dir: &Path, globals: &GlobalCliOptions) -> Result<CheckerVerdict, JepsenError> {
+/// Checks the history in the folder of a run, and writes, prints and returns what was found.
+pub(super) fn check_and_print(dir: &Path, globals: &GlobalCliOptions) -> Result<CheckerResults, JepsenError> {
     let (history, settings, results) = check_run_and_write_reports(dir)?;
     if globals.output == OutputFormat::Json {
         print_stdout(&results.to_json(&history, &settings).to_string());
@@ -61,7 +62,19 @@ pub(super) fn check_and_print(dir: &Path, globals: &GlobalCliOptions) -> Result<
     if !globals.quiet {
         print_stderr(&format!("report: {}", dir.join(folder::REPORT_FILE).display()));
     }
-    Ok(results.verdict)
+    Ok(results)
+}
+
+/// Prints the last line of an invalid run, which may be all that a log keeps.
+pub(super) fn print_violations(results: &CheckerResults) {
+    let violations = results.findings.iter().filter_map(|finding| {
+        let CheckerVerdict::Invalid(found) = &finding.verdict else { return None };
+        Some(format!("checker {}: {}", finding.checker, found.why))
+    });
+    let violations: Vec<_> = violations.collect();
+    if !violations.is_empty() {
+        print_stderr(&format!("invalid: {}", violations.join("; ")));
+    }
 }
 
 /// Checks the history in the folder of a run. Nothing of an earlier checking is left if it fails.

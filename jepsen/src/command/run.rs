@@ -134,8 +134,9 @@ impl JepsenRunCliArgs {
             None => run_interruptibly(run::execute_run(&options)),
         }?;
         print_run_tallies(&outcome, globals.quiet);
-        let verdict = check::check_and_print(&options.folder, globals)?;
-        Ok(check::verdict_exit_code(&verdict, &outcome))
+        let results = check::check_and_print(&options.folder, globals)?;
+        check::print_violations(&results);
+        Ok(check::verdict_exit_code(&results.verdict, &outcome))
     }
 
     fn checked_protocol(&self, ours: bool) -> Result<WorkloadProtocol, String> {
