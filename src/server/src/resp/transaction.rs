@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_codec::{Feature, limits};
+use steadfast_lua::declares_no_writes;
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_service::Node;
 use steadfast_service::commands::CROSSSLOT;
@@ -130,11 +131,13 @@ impl MultiState {
     /// Whether `EXEC` would do something that other clients can see.
     pub(super) fn may_write(&self, has_effects: impl Fn(&[Bytes]) -> bool) -> bool {
         self.queue.as_ref().is_some_and(|queue| {
+            let declares_none =
+                |call: &RedisCall| call.is_lua() && call.as_script().is_some_and(|it| declares_no_writes(it.text));
             // Of the commands about all keys, the audited ones write.
             let writes =
                 |call: &RedisCall| call.is_write() && !call.name().ends_with("_RO") && call.name() != "KEYSPACE";
             !queue.audited.is_empty()
-                || queue.calls.iter().any(writes)
+                || queue.calls.iter().any(|call| writes(call) && !declares_none(call))
                 || queue.deferred.iter().any(|(_, args)| has_effects(args))
         })
     }

@@ -93,5 +93,7 @@ fn a_pause_of_writes_lets_scripts_pass_that_declare_none() {
         let replies =
             client.run_inline(&format!("CLIENT PAUSE 9000 WRITE\r\nEVAL {script} 0\r\nEVALSHA {hash} 0")).await;
         assert_eq!((replies.as_str(), began.elapsed().as_secs()), ("+OK :7 :7", 0));
+        let replies = client.run_inline(&format!("MULTI\r\nEVAL {script} 0\r\nEVALSHA {hash} 0\r\nEXEC")).await;
+        assert_eq!((replies.as_str(), began.elapsed().as_secs()), ("+OK +QUEUED +QUEUED *2 :7 :7", 0));
     });
 }
