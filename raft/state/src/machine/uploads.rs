@@ -11,6 +11,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use steadfast_codec::types::LogTime;
 use steadfast_codec::{Decode, layout, limits};
 
@@ -26,10 +27,55 @@ struct StagedUpload {
     total_bytes: u32,
     deadline: LogTime,
     /// The pieces so far, in a buffer with room for all: joining them at the end would stall the shard.
-    received: Bytes,
+    received: SharedPrefix,
     /// The request that the pieces decode to, once all have come. Its values are slices of `received`.
     request: Option<Arc<WriteRequest>>,
 }
+
+/// The first bytes of a buffer that only grows. A clone keeps its content when another is extended, without a copy:
+/// otherwise each view of a shard would retain its own version of each upload.
+#[derive(Clone, Debug, Default)]
+struct SharedPrefix {
+    buffer: Arc<Mutex<Bytes>>,
+    len: usize,
+}
+
+impl SharedPrefix {
+    fn bytes(&self) -> Bytes {
+        self.buffer.lock().slice(..self.len)
+    }
+
+    /// Appends `more`. If that takes a new buffer, it gets room for `capacity` bytes.
+    fn extend(&mut self, more: &[u8], capacity: usize) {
+        let copy = |bytes: &[u8]| {
+            let mut copy = BytesMut::with_capacity(capacity);
+            copy.extend_from_slice(bytes);
+            copy
+        };
+        let shared = Arc::clone(&self.buffer);
+        let mut buffer = shared.lock();
+        if buffer.len() == self.len {
+            // A snapshot may be reading it.
+            let mut longer = take(&mut *buffer).try_into_mut().unwrap_or_else(|read| copy(&read));
+            longer.extend_from_slice(more);
+            *buffer = longer.freeze();
+        } else if !buffer[self.len..].starts_with(more) {
+            // A clone has gone on with other bytes.
+            let mut own = copy(&buffer[..self.len]);
+            own.extend_from_slice(more);
+            self.buffer = Arc::new(Mutex::new(own.freeze()));
+        }
+        self.len += more.len();
+    }
+}
+
+impl PartialEq for SharedPrefix {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes() == other.bytes()
+    }
+}
+
+impl Eq for SharedPrefix {}
 
 /// A piece of a large request that is logged in pieces, as a snapshot holds it.
 #[derive(Debug)]
@@ -51,7 +97,7 @@ impl StagedUploads {
     pub(super) fn stage(&mut self, id: u64, piece: &UploadPiece, now: LogTime) -> bool {
         let UploadPiece { offset, total_bytes, staged_bytes_max, bytes } = piece;
         let deadline = LogTime(now.0.saturating_add(limits::UPLOAD_IDLE_MS_MAX));
-        let received = self.0.get(&id).map_or(0, |upload| upload.received.len());
+        let received = self.0.get(&id).map_or(0, |upload| upload.received.len);
         if (*offset as usize) < received {
             Arc::make_mut(&mut self.0).entry(id).and_modify(|upload| upload.deadline = deadline);
             return true;
@@ -69,14 +115,10 @@ impl StagedUploads {
     pub(super) fn append(&mut self, StagedPiece { id, total_bytes, deadline, bytes }: StagedPiece) {
         let upload = Arc::make_mut(&mut self.0).entry(id).or_default();
         (upload.total_bytes, upload.deadline) = (total_bytes, deadline);
-        // This copies only what a view shares.
-        let mut received = BytesMut::from(take(&mut upload.received));
-        received.reserve((total_bytes as usize).min(limits::LARGE_REQUEST_BYTES_MAX).saturating_sub(received.len()));
-        received.extend_from_slice(&bytes);
-        upload.received = received.freeze();
-        if upload.received.len() == total_bytes as usize {
+        upload.received.extend(&bytes, (total_bytes as usize).min(limits::LARGE_REQUEST_BYTES_MAX));
+        if upload.received.len == total_bytes as usize {
             // What is no request cannot be committed, on any replica.
-            if let Ok(LogCommand::Write(request)) = LogCommand::from_bytes(upload.received.clone()) {
+            if let Ok(LogCommand::Write(request)) = LogCommand::from_bytes(upload.received.bytes()) {
                 upload.request = Some(request.into());
             }
         }
@@ -105,8 +147,38 @@ impl StagedUploads {
     pub(super) fn pieces(&self) -> Vec<StagedPiece> {
         let all = self.0.iter().map(|(&id, upload)| {
             let StagedUpload { total_bytes, deadline, .. } = *upload;
-            StagedPiece { id, total_bytes, deadline, bytes: upload.received.clone() }
+            StagedPiece { id, total_bytes, deadline, bytes: upload.received.bytes() }
         });
         all.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn extended(prefix: &SharedPrefix, more: &str) -> SharedPrefix {
+        let mut clone = prefix.clone();
+        clone.extend(more.as_bytes(), 100);
+        clone
+    }
+
+    #[test]
+    fn views_and_trials_of_an_upload_share_one_buffer() {
+        let view = extended(&SharedPrefix::default(), "a");
+        let start = view.bytes().as_ptr();
+        let (trial, applied) = (extended(&view, "b"), extended(&extended(&view, "b"), "c"));
+        let all = [view, trial, applied].map(|it| it.bytes());
+        assert_eq!(all, ["a", "ab", "abc"]);
+        assert!(all.iter().all(|bytes| bytes.as_ptr() == start));
+    }
+
+    #[test]
+    fn clones_of_an_upload_do_not_see_each_others_pieces() {
+        let view = extended(&SharedPrefix::default(), "a");
+        let in_snapshot = view.bytes();
+        let clones = ["bc", "x", "b", "bcd", ""].map(|more| extended(&view, more));
+        assert_eq!(clones.map(|it| extended(&it, "!").bytes()), ["abc!", "ax!", "ab!", "abcd!", "a!"]);
+        assert_eq!([view.bytes(), in_snapshot], ["a", "a"]);
     }
 }
