@@ -14,6 +14,8 @@ use crate::snapshot::SnapshotReadFailure;
 /// chunk) and eight rows per page, a reader would hold 64 MiB more than the cache's size; at eight, each page evicts
 /// the one before it.
 const LOOKUPS_PER_ROW: usize = 8;
+/// A writer inserts each row twice, and each insert counts as two lookups.
+const LOOKUPS_PER_INSERTED_ROW: usize = 4;
 
 /// A sled database, with sled's panics turned into errors.
 pub(super) struct SledDatabase {
@@ -41,6 +43,15 @@ impl SledDatabase {
 
     pub(super) fn insert(&self, key: &[u8], value: Vec<u8>) -> io::Result<()> {
         catch_sled_panic(|| self.db().insert(key, value)).map_err(to_io_error)?;
+        Ok(())
+    }
+
+    /// Gives a row that was inserted empty its value, and has sled evict earlier rows.
+    pub(super) fn fill(&self, key: &[u8], value: Vec<u8>) -> io::Result<()> {
+        self.insert(key, value)?;
+        for _ in LOOKUPS_PER_INSERTED_ROW..LOOKUPS_PER_ROW {
+            catch_sled_panic(|| self.db().contains_key(key)).map_err(to_io_error)?;
+        }
         Ok(())
     }
 

@@ -34,7 +34,7 @@
 //!    database is free before we seal.
 //! 5. Its cache size does not bound its memory. It keeps at least 256 pages of up to 16 values each, and evicts only
 //!    after 16,384 lookups: with one chunk per value it would hold whole snapshots. So chunks are split into rows,
-//!    which keeps those pages small, and a reader looks each row up several times.
+//!    which keeps those pages small, and readers and writers look each row up several times.
 //!
 //! Reading thus takes as much disk again as the snapshot has, and fails with
 //! [`io::ErrorKind::StorageFull`] where that is not free.
@@ -222,7 +222,7 @@ impl SledSnapshotWriter {
         while left < self.rows.len()
             && let Some((key, bytes)) = self.rows.pop_front()
         {
-            self.database.insert(&key, bytes)?;
+            self.database.fill(&key, bytes)?;
         }
         Ok(())
     }
