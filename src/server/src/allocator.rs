@@ -13,8 +13,8 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_long;
 
 use libmimalloc_sys::{
-    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_set, mi_option_t, mi_realloc, mi_realloc_aligned,
-    mi_zalloc, mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_get, mi_option_set, mi_option_t, mi_realloc,
+    mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 
 /// The alignment that `mi_malloc` gives every block of at least this size.
@@ -25,6 +25,11 @@ const PURGE_DELAY_OPTION: mi_option_t = 15;
 const PURGE_DELAY_DEFAULT_MS: c_long = 1_000;
 /// Long enough that the buffers of one log entry serve the next.
 const PURGE_DELAY_PROMPT_MS: c_long = 2;
+
+/// Near the memory limit, a zeroed block of at least this size takes memory only where it is written to.
+const SPARSE_BYTES_MIN: usize = 512 << 10;
+/// A multiple of the system's page size.
+const PAGE_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]
 #[global_allocator]
@@ -61,6 +66,44 @@ pub(crate) fn set_prompt_release(is_prompt: bool) {
     unsafe { mi_option_set(PURGE_DELAY_OPTION, if is_prompt { PURGE_DELAY_PROMPT_MS } else { PURGE_DELAY_DEFAULT_MS }) }
 }
 
+fn is_release_prompt() -> bool {
+    // SAFETY: it reads one word, and either value will do.
+    unsafe { mi_option_get(PURGE_DELAY_OPTION) == PURGE_DELAY_PROMPT_MS }
+}
+
+/// Allocates zeros without touching most of their pages. mimalloc writes to all of a block that was used before, which
+/// makes it resident, though sled's tables and the padding of a new string are hardly written to afterwards.
+#[cold]
+fn alloc_sparse(layout: Layout) -> *mut u8 {
+    // SAFETY: the three parts make up the new block, which nobody else has. The second one consists of whole pages.
+    unsafe {
+        let block: *mut u8 = mi_malloc_aligned(layout.size(), layout.align()).cast();
+        if block.is_null() {
+            return block;
+        }
+        let head_bytes = block.align_offset(PAGE_BYTES_MAX).min(layout.size());
+        let page_bytes = (layout.size() - head_bytes) / PAGE_BYTES_MAX * PAGE_BYTES_MAX;
+        block.write_bytes(0, head_bytes);
+        zero_pages(block.add(head_bytes), page_bytes);
+        block.add(head_bytes + page_bytes).write_bytes(0, layout.size() - head_bytes - page_bytes);
+        block
+    }
+}
+
+/// Zeroes pages, if possible by returning them to the system.
+///
+/// # Safety
+///
+/// They must be whole pages of a block that only the caller has.
+unsafe fn zero_pages(start: *mut u8, bytes: usize) {
+    // mimalloc's mappings are private and anonymous, so Linux refills them with zeros.
+    #[cfg(target_os = "linux")]
+    if unsafe { rustix::mm::madvise(start.cast(), bytes, rustix::mm::Advice::LinuxDontNeed) }.is_ok() {
+        return;
+    }
+    unsafe { start.write_bytes(0, bytes) }
+}
+
 /// Returns whether a block of this size has the alignment without asking for it.
 #[inline]
 fn is_naturally_aligned(size: usize, align: usize) -> bool {
@@ -83,7 +126,9 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count_allocation();
-        if is_naturally_aligned(layout.size(), layout.align()) {
+        if SPARSE_BYTES_MIN <= layout.size() && is_release_prompt() {
+            alloc_sparse(layout)
+        } else if is_naturally_aligned(layout.size(), layout.align()) {
             unsafe { mi_zalloc(layout.size()).cast() }
         } else {
             unsafe { mi_zalloc_aligned(layout.size(), layout.align()).cast() }
@@ -112,7 +157,22 @@ mod tests {
 
     #[test]
     fn option_number_is_that_of_the_purge_delay() {
-        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY_OPTION) }, PURGE_DELAY_DEFAULT_MS);
+        assert_eq!(unsafe { mi_option_get(PURGE_DELAY_OPTION) }, PURGE_DELAY_DEFAULT_MS);
+    }
+
+    #[test]
+    fn sparse_blocks_are_zeroed_when_reused_and_leave_their_neighbours_alone() {
+        for size in [100, 150_000, SPARSE_BYTES_MIN, SPARSE_BYTES_MIN + 1, 3_000_001] {
+            let (zeros, ones) = (vec![0_u8; size], vec![1_u8; size]);
+            let mut blocks = vec![ones.clone(); 4];
+            for _ in 0..8 {
+                blocks.remove(0);
+                let mut block = unsafe { Vec::from_raw_parts(alloc_sparse(Layout::for_value(&*zeros)), size, size) };
+                assert!(block == zeros && blocks.iter().all(|other| *other == ones), "{size} bytes");
+                block.copy_from_slice(&ones);
+                blocks.push(block);
+            }
+        }
     }
 
     #[test]
