@@ -51,7 +51,7 @@ const KEY_PROGRESS_TEMPLATE: &str = "  {human_pos} keys  {per_sec}  {elapsed}";
 #[derive(Clone, Debug, clap::Args)]
 pub struct ExportCliArgs {
     /// Key prefix [default: all keys]
-    #[arg(default_value = "")]
+    #[arg(default_value = "", hide_default_value = true)]
     pub prefix: OsString,
 
     /// Write to this file, which must not exist [default: standard output]

@@ -147,7 +147,7 @@ impl CliCommand {
             (Self::Namespace(cache::NamespaceSubcommand::Set { .. }), Some(1..)) => {
                 "a namespace is in database 0, or with the prefix * in all databases"
             }
-            (Self::Role(users::RoleSubcommand::Set { .. }), Some(_)) => "a role's prefixes hold in all databases",
+            (Self::Role(users::RoleSubcommand::Set { .. }), Some(1..)) => "a role's prefixes hold in all databases",
             _ => return Ok(()),
         };
         Err(CliError::usage(what, "leave out --db"))
@@ -188,7 +188,7 @@ impl CliCommand {
             Self::Register(command) => command.run(&client, globals).await,
             Self::Session(command) => command.run(&client).await,
             Self::Export(command) => command.run(&client, globals.db, globals.quiet).await,
-            Self::Import(command) => command.run(&client, globals.quiet).await,
+            Self::Import(command) => command.into_database(globals.db).run(&client, globals.quiet).await,
             Self::Version => {
                 // That no node answers is no failure: this program has a version anyway.
                 let node = client.version().await.map(|node| node.version).ok();

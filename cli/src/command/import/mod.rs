@@ -98,9 +98,16 @@ pub struct ImportCliArgs {
     /// Import the readable part of a truncated or damaged file
     #[arg(long)]
     partial: bool,
+
+    #[arg(skip)]
+    db: Option<u8>,
 }
 
 impl ImportCliArgs {
+    pub(super) fn into_database(self, db: Option<u8>) -> Self {
+        Self { db, ..self }
+    }
+
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
         if let Some(url) = &self.from {
             if is_memcached_url(url) {
@@ -266,6 +273,7 @@ impl ImportCliArgs {
             if part.is_empty() {
                 break;
             }
+            source.check_goes_to(self.db)?;
             let sent = client.import(part.into(), first_line, self.if_absent).await;
             let done = sent.map_err(|error| checkpoint_and_wrap_error(error, all.lines, source, keeper))?;
             // A part of blank lines says nothing of the key that they stand for.

@@ -55,6 +55,8 @@ pub(super) struct ImportSource {
     pub(super) skipping: bool,
     /// The line after which such skipping last began.
     pub(super) passed_over_at: Option<u64>,
+    /// The database that was exported, if it was only one.
+    exported_db: Option<u8>,
 }
 
 type BoxedTextReader = Box<dyn BufRead>;
@@ -122,6 +124,7 @@ impl ImportSource {
             end: None,
             skipping: false,
             passed_over_at: None,
+            exported_db: None,
         }
     }
 
@@ -159,6 +162,16 @@ impl ImportSource {
         let place =
             if let ImportFormatReader::Server(server) = &mut self.input { server.resume_position(lines) } else { None };
         place.map_or((lines, None), |(lines, place)| (lines, Some(place)))
+    }
+
+    /// Refuses the export of another database than `db`: its lines name their database, and would overwrite that.
+    pub(super) fn check_goes_to(&self, db: Option<u8>) -> Result<(), CliError> {
+        let Some((from, to)) = self.exported_db.zip(db).filter(|(from, to)| 0 < *from && from != to) else {
+            return Ok(());
+        };
+        let what =
+            format!("the keys of {} return to database {from}, so none was imported into database {to}", self.name);
+        Err(CliError::usage(what, "leave out --db, or take the field \"db\" out of all lines"))
     }
 
     /// Leaves out the remaining lines of the current key, which the cluster has not stored.
@@ -311,6 +324,7 @@ impl ImportSource {
         } else if let Ok(line) = serde_json::from_slice::<Line>(line) {
             // Hand-written lines may have other whitespace.
             self.keys += u64::from(line.key.is_some() || line.key64.is_some());
+            self.exported_db = line.export.and_then(|manifest| manifest.db).or(self.exported_db);
             self.end = line.end.map(|end| end.keys).or(self.end);
         }
     }

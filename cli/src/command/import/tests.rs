@@ -202,3 +202,14 @@ fn a_resumed_import_adds_nothing_to_a_key_that_was_kept() {
     while source.append_next_line(&mut rest).unwrap() {}
     assert!(rest.starts_with(format!("\n{KEY}").as_bytes()));
 }
+
+#[test]
+fn the_export_of_one_database_is_refused_for_another() {
+    let export = &b"{\"export\":{\"format\":1,\"cluster\":\"\",\"version\":\"\",\"at_ms\":0,\"db\":3}}\n"[..];
+    let mut source = ImportSource::new(export, "file").unwrap();
+    source.skip_lines(1, None).unwrap();
+    assert_eq!(
+        [None, Some(3), Some(0), Some(5)].map(|db| source.check_goes_to(db).is_ok()),
+        [true, true, false, false]
+    );
+}

@@ -48,9 +48,13 @@ async fn follower_syncs(hosts: &[SimHost], [leader, required, spare]: [usize; 3]
 
 #[test]
 fn only_a_busy_leader_defers_entries_and_all_replicas_catch_up_within_a_period() {
-    with_roles(async |hosts, _, roles| {
+    with_roles(async |hosts, fabric, roles| {
+        fabric.set_latency(2 * LINK_DELAY, 2 * LINK_DELAY);
         let [required, spare] = follower_syncs(hosts, roles, 1).await;
         assert!(30 < required && required.abs_diff(spare) < 3, "{required} and {spare} syncs");
+        fabric.set_latency(LINK_DELAY, LINK_DELAY);
+        let [required, spare] = follower_syncs(hosts, roles, 1).await;
+        assert!(3 * spare < required, "a lone client that writes twice as often: {required} and {spare} syncs");
         let [required, spare] = follower_syncs(hosts, roles, BUSY_CLIENTS).await;
         assert!(30 < required && spare < 15, "{required} and {spare} syncs");
         sleep(SPARE_FOLLOWER_PERIOD + WRITE_TIME_MAX).await;

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use steadfast_io::transport::offload::wait_for_second_poll;
 use tokio::time::timeout;
 
 use super::pacer::GatheringTurn;
@@ -27,7 +28,10 @@ impl Shard {
             if let Some(end) = proposer.end_of_entry() {
                 drop(timeout(GATHERING_TIME_MAX, end).await);
             }
-            proposer.pacer.linger_to_gather().await
+            let turn = proposer.pacer.linger_to_gather().await;
+            // Connections that are ready to run now add their writes too, even if nobody expected them.
+            wait_for_second_poll().await;
+            turn
         })
     }
 

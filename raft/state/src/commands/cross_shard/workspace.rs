@@ -265,16 +265,7 @@ impl Workspace {
                 WorkspaceReply::Fetched(keys.iter().map(|key| ExpiringValue::of(&self.keyspace, key)).collect())
             }
             WorkspaceRequest::List(range) => WorkspaceReply::Listed(range.list(&self.keyspace)),
-            WorkspaceRequest::Totals => {
-                // It leaves out what has expired, as far as a log entry of this time would have removed that.
-                let mut copy = self.keyspace.clone();
-                copy.advance_time_and_expire_keys(
-                    copy.now(),
-                    limits::EXPIRED_PER_ENTRY,
-                    &mut AppliedKeyChanges::default(),
-                );
-                WorkspaceReply::Totals(ShardTotals::of(&copy))
-            }
+            WorkspaceRequest::Totals => WorkspaceReply::Totals(ShardTotals::of(&self.keyspace)),
             WorkspaceRequest::Revisions(keys) => {
                 WorkspaceReply::Revisions(keys.iter().map(|key| revision_of(&self.keyspace, key)).collect())
             }
@@ -492,7 +483,14 @@ impl KeyRange {
 }
 
 impl ShardTotals {
+    /// Leaves out what has expired, as far as a log entry of this time would have removed that.
     pub(crate) fn of(keyspace: &Keyspace) -> Self {
+        let mut keyspace = keyspace.clone();
+        keyspace.advance_time_and_expire_keys(
+            keyspace.now(),
+            limits::EXPIRED_PER_ENTRY,
+            &mut AppliedKeyChanges::default(),
+        );
         let dbs = Database::all().map(|db| keyspace.db_totals(db));
         Self { dbs: dbs.map(|it| (it.keys as u64, it.expiring_keys as u64)).collect(), bytes: keyspace.bytes() }
     }

@@ -42,7 +42,7 @@ pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>
     if port.cluster.is_none() {
         return flush_keys(port, db).await.map(|()| RedisReply::Done);
     }
-    let slots = port.led_slots.since(it.session.slots_seen);
+    let slots = port.led_slots.since(&port.node, it.session.slots_seen);
     let flushed = port.node.keys().flush_own_shards_and(&slots, db, Instant::now() + limits::TIMEOUT_MAX).await;
     check_flushed(port, flushed).map(|()| RedisReply::Done)
 }

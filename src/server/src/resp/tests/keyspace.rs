@@ -108,3 +108,13 @@ fn the_cluster_port_refuses_what_needs_several_shards() {
         assert!(info.contains("redis_version:") && !info.contains("Keyspace"), "{info}");
     });
 }
+
+#[test]
+fn a_transaction_does_not_count_a_key_that_it_has_expired() {
+    for shards in [1, 2] {
+        with_port(shards, async |port| {
+            let replies = RespTestClient::connect(&port).run_inline("MULTI\r\nSET a 1 PXAT 1\r\nDBSIZE\r\nEXEC").await;
+            assert_eq!(replies, "+OK +QUEUED +QUEUED *2 +OK :0");
+        });
+    }
+}

@@ -340,3 +340,23 @@ fn the_audit_log_names_the_databases_of_each_swap() {
         assert_eq!(lines.try_iter().map(detail).collect::<Vec<_>>(), ["1 2", "3 4", "5 6"]);
     });
 }
+
+#[test]
+fn a_flush_follows_a_shard_only_to_a_master_that_its_client_may_not_know() {
+    for (shards, is_known) in [(6, true), (2, false)] {
+        with_nodes(3, shards, async |nodes| {
+            let node = &nodes.ports[0].node;
+            for shard in [1, 2].map(ShardId) {
+                node.admin().transfer_leader(shard, node.id(), Instant::now() + PATIENCE).await.unwrap();
+            }
+            nodes.ask(0, &(0..40).map(|key| format!("SET {key} v\r\n")).collect::<String>()).await;
+            let port = Arc::new(open_port(node, Some(HttpToRedisClusterPortOffset::new(7301, 7601))));
+            RespTestClient::connect(&port).run_inline("PING").await;
+            nodes.transfer_all(1).await;
+            sleep(Duration::from_secs(11)).await;
+            let before = nodes.ask_cluster_port(1, "DBSIZE").await;
+            assert_eq!(RespTestClient::connect(&port).run_inline("FLUSHALL").await, "+OK");
+            assert_eq!(nodes.ask_cluster_port(1, "DBSIZE").await == before, is_known, "{shards} shards");
+        });
+    }
+}
