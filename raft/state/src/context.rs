@@ -48,6 +48,12 @@ impl CommandContext {
         Self { visits_max: limits::QUICK_VISITS_MAX, built_bytes_max: limits::QUICK_BYTES_MAX, ..self }
     }
 
+    /// Returns how many items a reply that is built whole may have besides those that are stored. A short item takes ten
+    /// times its length in memory.
+    pub(crate) fn repeats_max(&self) -> usize {
+        self.value_bytes_max.max(limits::REPLY_BYTES_MAX) / ELEMENT_MEMORY_BYTES
+    }
+
     /// Returns the limits of a [paged](crate::commands::paged) read that may build `memory_bytes_max` bytes.
     pub fn for_paged_read(memory_bytes_max: usize, seed: u64) -> Self {
         let visits_max = limits::VISITS_MAX.max(memory_bytes_max / ELEMENT_MEMORY_BYTES);

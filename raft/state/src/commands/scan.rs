@@ -150,12 +150,17 @@ pub(crate) fn parse_random_member(
         };
         let left = names.live_fields_if_any_expired(view.visit_budget())?;
         let len = left.as_ref().map_or(names.stored_map().len(), Vec::len);
+        let instead = "ask for fewer at once";
+        let repeats =
+            count.filter(|count| *count < 0 && 0 < len).map_or(0, |it| it.unsigned_abs().saturating_sub(len as u64));
+        if (view.context.repeats_max() as u64) < repeats && !view.is_paged() && ReleaseVersion::V0_5 <= view.release() {
+            return Err(Failure::reply_too_large(instead));
+        }
         let drawn = view.seeded_rng().pick_indexes(count.unwrap_or(1), len, view.visit_budget())?;
         let pairs = drawn.into_iter().filter_map(|at| match &left {
             None => names.stored_map().get_at(at),
             Some(left) => left.get(at).copied(),
         });
-        let instead = "ask for fewer at once";
         if with_values {
             let both = pairs
                 .map(|pair| Ok((room.charge_reply(name(pair), instead)?, room.charge_reply(value(pair), instead)?)));

@@ -704,7 +704,7 @@ pub struct KeyspaceReadView<'a> {
     now: LogTime,
     latest_overdue_deadline_seen: Cell<Option<LogTime>>,
     visited: Cell<usize>,
-    context: CommandContext,
+    pub(crate) context: CommandContext,
     /// Takes the items of the reply, if that is [paged](crate::commands::paged).
     deferred: Option<&'a OnceCell<ItemRange>>,
     /// An item that the read is likely to ask for, which then needs no search.

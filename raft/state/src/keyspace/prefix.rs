@@ -110,12 +110,16 @@ impl KeyspaceWriteView<'_> {
         if one == other || totals.keys == 0 {
             return Ok(());
         }
+        // Redis would swap them, so the rest of a transaction counts on that, and must be undone.
+        let refusal = |why: &'static str| {
+            if before.release < ReleaseVersion::V0_5 { why.into() } else { Failure::limit_exceeded(why) }
+        };
         if 0 < totals.ephemeral_keys {
-            return Err("these databases have ephemeral keys, which cannot change their database".into());
+            return Err(refusal("these databases have ephemeral keys, which cannot change their database"));
         }
         let has_limits = !before.is_following() || before.release < ReleaseVersion::V0_5;
         if has_limits && !before.namespaces.is_empty() && [one, other].contains(&Database::ZERO) {
-            return Err("database 0 has namespaces, whose limits the other's keys have not passed".into());
+            return Err(refusal("database 0 has namespaces, whose limits the other's keys have not passed"));
         }
         self.remove_prefix(one, b"");
         self.keyspace.remove_prefix(other, b"");

@@ -45,7 +45,7 @@ struct MemcachedSession {
     pipeline: CommandPipeline,
     /// The requests still to be responded to. Those without a response get the next reply of the pipeline.
     unanswered: VecDeque<(Box<MemcachedRequest>, Option<MemcachedResponse>)>,
-    /// The keys of unanswered requests that may recache in a second step. A write of such a key waits for both.
+    /// The keys of unanswered requests that may recache in a second step. A later request for one waits for both.
     recaching_keys: Vec<Bytes>,
     /// Whether an error has taken the place of the rest of a `get`.
     is_get_failed: bool,
@@ -131,7 +131,7 @@ impl MemcachedSession {
             request.refuse_value();
         }
         request.reads_old_ttl = request.reads_old_ttl && self.port.node.cluster_has(Feature::PreviousTtl);
-        if request.command != MemcachedCommand::Get && self.recaching_keys.contains(&request.key) {
+        if self.recaching_keys.contains(&request.key) {
             self.execute(wire).await?;
         }
         let response = if let Some(error) = request.error.take() {

@@ -247,6 +247,7 @@ fn one_client_wins_a_miss_and_a_delete_voids_its_lease() {
         other.check("mg k c R50|mg k c R50|", "HD c4 W|HD c4 Z|").await;
         // A write comes after the read before it has won.
         winner.check("ms z 1 q|v|mg piped N30|md piped|mg piped|", "HD W|HD|EN|").await;
+        winner.check("mg twice N30|mg twice|", "HD W|HD Z|").await;
         // A winner that never stores is replaced.
         winner.check("mg gone N5|", "HD W|").await;
         sleep(Duration::from_secs(6)).await;

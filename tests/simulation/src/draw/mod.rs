@@ -157,6 +157,15 @@ impl Draw {
             let mut at_ms = 0;
             for line in 0..lines {
                 at_ms += if self.has("lockstep", 35) { pause_ms } else { self.number(1..=2 * pause_ms) };
+                if 0 < line
+                    && self.client.0[0] == "redis"
+                    && self.has_one_address()
+                    && self.has(&format!("all read {line}"), 30)
+                {
+                    let (command, (key, _)) = (self.pick(&["GET", "EXISTS", "TYPE"]), self.pick(&self.keys.clone()));
+                    self.add(at_ms, &name, &format!("{command} {key}"));
+                    continue;
+                }
                 for text in self.client_lines(line == 0) {
                     self.add_with_repeats(at_ms, &name, &text);
                 }
