@@ -43,6 +43,8 @@ struct Rules {
     has_limits: bool,
     kills_scripts: bool,
     has_namespaces: bool,
+    /// The setting, if the script gives it in MiB. Memcached's `append` answers to it without an error.
+    value_bytes_max: Option<u32>,
     evicts_any_key: bool,
     evicts_keys_with_ttl: bool,
     evicts_in_namespace: bool,
@@ -71,6 +73,10 @@ impl Rules {
         let has_policy = script.mentions("allkeys-") || script.mentions("volatile-");
         Self {
             is_calm: script.is_calm(),
+            value_bytes_max: settings
+                .list("value_bytes_max")
+                .iter()
+                .find_map(|size| Some(size.strip_suffix("MiB")?.parse::<u32>().ok()? << 20)),
             kills_scripts: script.mentions("KILL"),
             has_namespaces: script.mentions("/v1/namespaces/"),
             has_limits: has_memory_max

@@ -591,7 +591,10 @@ impl<'a> Store<'a> {
     }
 
     /// Runs a request. The keys that it changes become those of `owner`.
-    fn run(&mut self, request: WriteRequest, owner: Option<u64>) -> WriteResult {
+    fn run(&mut self, mut request: WriteRequest, owner: Option<u64>) -> WriteResult {
+        if let (Some(options), Some(bytes_max)) = (request.batch_options_mut(), self.rules.value_bytes_max) {
+            options.value_bytes_max = bytes_max;
+        }
         let (mut command, mut of_script) = (LogCommand::Write(request), None);
         if command.has_scripts() {
             let mut resolved =

@@ -81,22 +81,24 @@ impl BlockingCall {
             self.node.keys().note_poll(&self.call);
             self.resolve_xread_dollar_ids().await?;
             self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
-            if self.has_new_consumer().await {
+            let mut taken = self.try_pop_immediately().await?;
+            if taken.is_none() && self.has_new_consumer().await? {
                 // Only the logged read creates the consumer.
-                let taken = self.try_pop(self.call.clone()).await?;
+                taken = self.try_pop(self.call.clone()).await?;
                 self.saw_nothing = taken.is_none();
-                return Ok(taken);
             }
-            self.try_pop_immediately().await
+            Ok(taken)
         })
     }
 
-    async fn has_new_consumer(&mut self) -> bool {
+    async fn has_new_consumer(&mut self) -> Result<bool, RequestError> {
         if !self.node.cluster_has(Feature::ConsumerProbes) {
-            return false;
+            return Ok(false);
         }
-        let missing = self.find_reply(self.call.consumer_probes(), HINT, |reply| *reply == RedisReply::Integer(0));
-        missing.await.is_ok_and(|(missing, _)| missing.is_some())
+        let is_missing = |reply: &RedisReply| *reply == RedisReply::Integer(0);
+        let (missing, _) =
+            self.find_reply(self.call.consumer_probes(), ReadConsistency::Linearizable, is_missing).await?;
+        Ok(missing.is_some())
     }
 
     /// Joins the queue of each of the call's keys.
