@@ -252,7 +252,7 @@ mod tests {
             &[BenchedSystemKind::Steadfast, BenchedSystemKind::Redis, BenchedSystemKind::RedisStandalone],
         )
         .expect("some");
-        assert!(redis.len() == 18 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
+        assert!(redis.len() == 19 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
         assert_eq!(selected_case_names(&[], &[BenchedSystemKind::Steadfast]).map(|all| all.len()), Ok(CASES.len() - 4));
         assert_eq!(
             selected_case_names(&[], &[BenchedSystemKind::Steadfast, BenchedSystemKind::Memcached]),
