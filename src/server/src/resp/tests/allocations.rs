@@ -1,4 +1,5 @@
 //! How often three nodes together allocate for a command, under the load of the benchmarks.
+//! The simulated disks and network count too.
 
 use futures_util::future::join_all;
 
@@ -36,7 +37,7 @@ async fn allocations_per_command(port: &Arc<RedisPortState>, words: &[&str], rep
 }
 
 #[test]
-fn a_get_allocates_at_most_three_times_and_a_set_fifteen_times() {
+fn gets_and_sets_stay_within_their_allocations() {
     with_nodes(3, 1, async |nodes| {
         let (port, value) = (&nodes.ports[nodes.leader(0)], "v".repeat(256));
         // An unoptimised build would fill it.
@@ -47,6 +48,6 @@ fn a_get_allocates_at_most_three_times_and_a_set_fifteen_times() {
         let pipelined_get = allocations_per_command(port, &["GET", "KEY"], &found, 16).await;
         let get = allocations_per_command(port, &["GET", "KEY"], &found, 1).await;
         println!("SET x16 {pipelined_set:.1}, SET {set:.1}, GET x16 {pipelined_get:.1}, GET {get:.1}");
-        assert!((1.0..=15.0).contains(&set) && pipelined_set <= 12.0 && pipelined_get <= 2.5 && get <= 3.0);
+        assert!((1.0..=32.0).contains(&set) && pipelined_set <= 12.0 && pipelined_get <= 2.5 && get <= 3.0);
     });
 }

@@ -170,7 +170,7 @@ fn a_script_draws_only_as_many_repeats_as_the_largest_value_has_room_for() {
         let mut client = RespTestClient::connect(&port);
         let draw = |count| format!("EVAL \"return #redis.call('SRANDMEMBER', 's', -{count})\" 0");
         assert_eq!(client.run_inline(&format!("SADD s a\r\n{}", draw(100))).await, ":1 :100");
-        assert!(client.run_inline(&draw(600_000)).await.contains("ask for fewer at once"));
+        assert!(client.run_inline(&draw(600_000)).await.starts_with("-ERR the script reads more"));
         assert!(client.run_inline("SRANDMEMBER s -70000").await.starts_with("*70000 "));
     });
 }
