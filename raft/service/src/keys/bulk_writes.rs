@@ -1,7 +1,7 @@
 //! Writes that move much data take turns with small ones (decision 34).
 //!
 //! A shard applies one entry at a time, so a client that sends such writes back to back would leave the others one small
-//! write after each. Instead, its next waits as long as the last has taken, but only while small writes keep coming.
+//! write after each. Instead, its next waits twice as long as the last has taken, but only while small writes keep coming.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,8 +15,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::KeysHandle;
 
-/// A command that makes a key of others is a bulk write if they have this many bytes.
-const SOURCE_BYTES_MIN: u64 = 128 << 10;
+/// A request is a bulk write if it makes keys of others that have this many bytes, or pads strings with so many.
+const WORK_BYTES_MIN: u64 = 128 << 10;
+/// The pause is longer than the write, which goes on costing afterwards: followers apply it, and snapshots come sooner.
+const PAUSE_FACTOR: u32 = 2;
 /// A bulk write waits no longer once no small write has come for this long.
 const QUIET_TIME: Duration = Duration::from_millis(20);
 /// A bulk write waits for at most 1/N of its timeout.
@@ -59,7 +61,7 @@ impl BulkWriteTurn<'_> {
     /// Notes that the write has run. One that fails has mostly waited, and causes no pause.
     pub(super) fn finish(self) {
         let has_met_others = self.pacer.small_writes.load(Relaxed) != self.small_writes_before;
-        *self.pacer.paused_until.lock() = has_met_others.then(|| Instant::now() + self.began.elapsed());
+        *self.pacer.paused_until.lock() = has_met_others.then(|| Instant::now() + PAUSE_FACTOR * self.began.elapsed());
     }
 }
 
@@ -72,9 +74,14 @@ impl KeysHandle<'_> {
         };
         let copies = request.calls().filter(|call| call.derives_from_keys());
         let sources = copies.flat_map(|call| call.keys().map(|key| (call.db, key))).take(limits::BATCH_CALLS_MAX);
+        let padding = request.calls().filter_map(|call| {
+            let padded = Some(call.padded_bytes_max()).filter(|bytes| 0 < *bytes)?;
+            padded.checked_sub(stored_bytes((call.db, call.only_key()?))?)
+        });
         // A restore or a replicator has the cluster to itself.
         request.modifiers().restore_attempt.is_none()
-            && (limits::ENTRY_BYTES_MAX < bytes || SOURCE_BYTES_MIN <= sources.filter_map(stored_bytes).sum())
+            && (limits::ENTRY_BYTES_MAX < bytes
+                || WORK_BYTES_MIN <= sources.filter_map(stored_bytes).chain(padding).sum())
     }
 }
 
@@ -108,7 +115,7 @@ mod tests {
     async fn a_bulk_write_waits_only_while_small_writes_use_the_time() {
         assert_eq!(wait_ms(0, 4_000).await, 0);
         assert_eq!(wait_ms(50, 4_000).await, 20);
-        assert_eq!(wait_ms(500, 4_000).await, 100);
+        assert_eq!(wait_ms(500, 4_000).await, 200);
         assert_eq!(wait_ms(500, 400).await, 50);
     }
 }

@@ -184,7 +184,7 @@ impl RedisCall {
     }
 
     /// Returns an upper bound on the length of a string that the call may create besides its arguments.
-    pub(crate) fn padded_bytes_max(&self) -> u64 {
+    pub fn padded_bytes_max(&self) -> u64 {
         let number = |word: &[u8]| parse_integer(word).map_or(0, i64::unsigned_abs);
         // A bit field has up to 8 bytes, and `#` counts in fields.
         let bits = |word: &[u8]| word.strip_prefix(b"#").map_or(number(word) / 8, |it| number(it).saturating_mul(8));
