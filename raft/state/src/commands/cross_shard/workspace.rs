@@ -210,8 +210,10 @@ impl Workspace {
         Ok(self.handle(&request).to_bytes())
     }
 
-    /// Joins the undo logs that no `open` savepoint separates. Each may hold a version of a large value.
+    /// Drops the undo logs that no `open` savepoint reaches, and joins those that none separates. Each may hold a version
+    /// of a large value.
     pub(super) fn keep_savepoints(&mut self, open: &[u32]) {
+        self.undo.retain(|(savepoint, _)| open.iter().any(|it| it <= savepoint));
         while let [.., (earlier, _), (later, _)] = &self.undo[..]
             && !open.iter().any(|it| earlier < it && it <= later)
             && let Some((later, undo)) = self.undo.pop()
