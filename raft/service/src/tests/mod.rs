@@ -67,6 +67,7 @@ mod reports;
 mod reshards;
 mod reshards_unnoticed;
 mod restore;
+mod rounds;
 mod scripts;
 mod scrub;
 mod sessions;
