@@ -6,6 +6,7 @@ use steadfast_codec::types::Key;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::session::SessionQuery;
+use steadfast_sys::runtime::box_in_place;
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -37,7 +38,7 @@ macro_rules! routable {
                 mode: ForwardingMode,
                 deadline: Instant,
             ) -> PendingResponse<'a, Self> {
-                Box::pin(router.route_and_serve_with_retries(self, mode, deadline))
+                box_in_place(|| router.route_and_serve_with_retries(self, mode, deadline))
             }
         }
     )+};

@@ -42,6 +42,7 @@ pub fn target_at(path: &str, key: &[u8]) -> String {
 }
 
 /// Returns whether `key` has an empty, `.` or `..` segment, which no path carries reliably.
+#[inline]
 pub fn needs_key64(key: &[u8]) -> bool {
     key.split(|&byte| byte == b'/').any(|segment| matches!(segment, b"" | b"." | b".."))
 }
@@ -57,6 +58,7 @@ pub fn from_key64(text: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Undoes percent-encoding, once. `None`: some `%` is not followed by two hexadecimal digits.
+#[inline]
 pub fn percent_decode(raw: &str) -> Option<Cow<'_, [u8]>> {
     let bytes = raw.as_bytes();
     let escapes_well =

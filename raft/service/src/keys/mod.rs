@@ -83,7 +83,7 @@ impl<'a> KeysHandle<'a> {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ShardResponse<Option<FoundKey>>, RequestError>> {
-        Box::pin(async move {
+        runtime::box_in_place(|| async move {
             self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
             if key.is_extended() {
                 self.node.require(Feature::ExtendedKeys, deadline).await?;
@@ -113,7 +113,7 @@ impl<'a> KeysHandle<'a> {
         large_reply: LargeReply,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
-        Box::pin(async move {
+        runtime::box_in_place(|| async move {
             if request.batch_options().is_some() {
                 self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
                 self.node.commands().check_calls_supported(request.calls())?;

@@ -99,7 +99,7 @@ impl RequestRouter {
         request: &'a WriteRequest,
         deadline: Instant,
     ) -> BoxFuture<'a, Option<Result<ShardResponse<WriteResult>, RequestError>>> {
-        Box::pin(async move {
+        runtime::box_in_place(|| async move {
             let started = Instant::now();
             // The coordinator needs time too.
             let gives_up_at = started + RETRY_TIME.min((deadline - started) / 2);

@@ -59,6 +59,12 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
+/// Boxes a large future. It is built in its box, whereas `Box::pin` builds it on the stack and copies all its bytes.
+#[inline]
+pub fn box_in_place<'a, F: Future + Send + 'a>(build: impl FnOnce() -> F) -> BoxFuture<'a, F::Output> {
+    Box::<F>::into_pin(Box::write(Box::new_uninit(), build()))
+}
+
 /// Runs `future` with the randomness of `seed`.
 pub fn with_seed<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
     SeededTokio::scope(seed, future)

@@ -20,13 +20,15 @@ use axum::body::{Body, HttpBody};
 use axum::http::HeaderValue;
 use axum::http::header::{CONNECTION, EXPECT};
 use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use tokio::io::join;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::app::{CachedLogin, HttpConnectionContext, HttpSharedState};
 use super::body::{PolledFrame, UnreadBodySlot};
@@ -34,6 +36,7 @@ use super::capacity::SMALL_RESPONSE_BYTES;
 use super::head::{BUFFER_BYTES_MAX, HEAD_TIMEOUT};
 use super::host::PlainConnection;
 use super::router::respond;
+use super::timer::ReusedTimer;
 use crate::listener::{
     AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable, ConnectionTableEntry, DrainSignal,
     SharedSocketReadHalf, ShutdownPhase, TimeoutWriter, drain_before_close,
@@ -99,7 +102,7 @@ async fn serve_requests(
         last_login: CachedLogin::default(),
     });
     let answered_in = &phase.clone();
-    let reader = &reader;
+    let (reader, timer) = (&reader, &ReusedTimer::new());
     let body_return = &UnreadBodySlot::new();
     let service = service_fn(|request: hyper::Request<Incoming>| async move {
         let has_body = !request.body().is_end_stream();
@@ -108,7 +111,7 @@ async fn serve_requests(
         let mut response = tokio::select! {
             biased;
             response = respond(app, caller, request.map(|body| body_return.lend(body))) => response,
-            () = wait_for_disconnect(reader) => return Err(HttpClientDisconnected),
+            () = wait_for_disconnect(reader, timer) => return Err(HttpClientDisconnected),
         };
         let skipped = match has_body.then(|| body_return.take_unread()).flatten() {
             Some(rest) => rest.try_discard_rest(waits).await,
@@ -121,11 +124,15 @@ async fn serve_requests(
     });
     let served = http1_builder().serve_connection(io, service);
     tokio::pin!(served);
+    // In this set they are polled only when they are woken, not at each step of each request.
+    let interruptions = FuturesUnordered::from_iter([
+        ShutdownPhase::Closing.wait_until_reached(&mut phase).left_future(),
+        slot.wait_for_eviction().right_future(),
+    ]);
     let ended = tokio::select! {
         biased;
         ended = &mut served => Some(ended),
-        () = ShutdownPhase::Closing.wait_until_reached(&mut phase) => None,
-        () = slot.wait_for_eviction() => None,
+        _ = interruptions.into_future() => None,
     };
     let was_idle = slot.is_idle();
     let ended = match ended {
@@ -154,14 +161,14 @@ async fn serve_requests(
 
 fn http1_builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    builder.timer(ReusedTimer::new()).header_read_timeout(HEAD_TIMEOUT);
     builder.max_buf_size(BUFFER_BYTES_MAX).half_close(true);
     builder
 }
 
 /// Waits until the client has certainly given up.
-async fn wait_for_disconnect(reader: &SharedSocketReadHalf) {
-    sleep(HALF_CLOSE_TIMEOUT).await;
+async fn wait_for_disconnect(reader: &SharedSocketReadHalf, timer: &ReusedTimer) {
+    timer.until(Instant::now() + HALF_CLOSE_TIMEOUT).await;
     reader.wait_for_eof().await;
     sleep(HALF_CLOSE_TIMEOUT).await;
 }

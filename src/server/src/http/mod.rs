@@ -81,6 +81,7 @@ mod routes;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod timer;
 mod upload;
 
 impl HttpSharedState {

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::fmt::Write;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -164,13 +164,14 @@ async fn dispatch_and_measure(
         status = tracing::field::Empty,
         outcome = tracing::field::Empty,
     );
-    let handled = async {
+    // Pinned here, so that its wrappers do not each copy it.
+    let handled = pin!(async {
         if caller.client.is_spare && !OPERATOR_ROUTE_LABELS.contains(&label) {
             let hint = "wait and retry, or use fewer connections; probes and /v1/cluster still work";
             return Err(ErrorCode::Overloaded.with_hint("this node is at its connection limit", hint));
         }
         authorize_and_dispatch(app, caller, resource, route, request).await
-    };
+    });
     let handled = AssertUnwindSafe(handled.instrument(span.clone()));
     let mut instead = None;
     let mut response = match handled.catch_unwind().await {
@@ -245,8 +246,10 @@ async fn authorize_and_dispatch(
 fn server_timing_header(took: Duration, stages: Option<&WriteTimings>) -> HeaderValue {
     let mut text = String::with_capacity(64);
     let mut add = |name: &str, took: Duration| {
-        let (ms, us) = (took.as_millis(), took.subsec_micros() % 1_000);
-        write!(text, "{name};dur={ms}.{us:03}").expect("a string takes all that is written to it");
+        let (mut ms, mut us) = (itoa::Buffer::new(), itoa::Buffer::new());
+        // The leading 1 keeps the zeros after the point.
+        let decimals = &us.format(1_000 + took.subsec_micros() % 1_000)[1..];
+        text.extend([name, ";dur=", ms.format(took.as_millis()), ".", decimals]);
     };
     add("total", took);
     if let Some(WriteTimings { queue, commit }) = stages {

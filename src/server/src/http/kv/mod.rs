@@ -10,6 +10,7 @@ use steadfast_service::Node;
 use steadfast_service::keys::blocking::LongPollReadError;
 use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::permissions::CommandPermission;
+use steadfast_sys::runtime::box_in_place;
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
@@ -41,7 +42,7 @@ pub(super) fn handle_get<'a>(
     caller: &'a HttpConnectionContext,
     request: Request,
 ) -> BoxFuture<'a, HttpHandlerResult> {
-    Box::pin(run_key_request(app, &caller.draining, request, request::parse_get))
+    box_in_place(|| run_key_request(app, &caller.draining, request, request::parse_get))
 }
 
 pub(super) fn handle_put<'a>(
@@ -49,7 +50,7 @@ pub(super) fn handle_put<'a>(
     caller: &'a HttpConnectionContext,
     request: Request,
 ) -> BoxFuture<'a, HttpHandlerResult> {
-    Box::pin(run_key_request(app, &caller.draining, request, request::parse_put))
+    box_in_place(|| run_key_request(app, &caller.draining, request, request::parse_put))
 }
 
 pub(super) fn handle_delete<'a>(
@@ -57,7 +58,7 @@ pub(super) fn handle_delete<'a>(
     caller: &'a HttpConnectionContext,
     request: Request,
 ) -> BoxFuture<'a, HttpHandlerResult> {
-    Box::pin(run_key_request(app, &caller.draining, request, request::parse_delete))
+    box_in_place(|| run_key_request(app, &caller.draining, request, request::parse_delete))
 }
 
 async fn run_key_request(

@@ -3,8 +3,6 @@
 //! This is the hot path: header names and constant values are preformatted, numbers share one
 //! allocation, and values are not copied.
 
-use std::fmt::{Display, Write};
-
 use axum::body::Body;
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, LOCATION, X_CONTENT_TYPE_OPTIONS,
@@ -64,11 +62,26 @@ impl NumericHeaderBuffer {
         Self(BytesMut::with_capacity(NUMBERS_BYTES))
     }
 
-    /// Returns a text of digits, dots and quotes as a header's value.
-    fn header_value(&mut self, text: impl Display) -> HeaderValue {
-        write!(self.0, "{text}").expect("memory takes all that is written to it");
-        let text = self.0.split().freeze();
-        HeaderValue::from_maybe_shared(text).expect("digits, dots and quotes")
+    fn header_value(&mut self, number: impl Into<u64>) -> HeaderValue {
+        let number = number.into();
+        match usize::try_from(number) {
+            // Most ids have one digit, and a constant needs no reference count.
+            Ok(digit @ 0..=9) => HeaderValue::from_static(&"0123456789"[digit..=digit]),
+            _ => self.push_number(number).take(),
+        }
+    }
+
+    fn push_number(&mut self, number: impl itoa::Integer) -> &mut Self {
+        self.push(itoa::Buffer::new().format(number))
+    }
+
+    fn push(&mut self, text: &str) -> &mut Self {
+        self.0.extend_from_slice(text.as_bytes());
+        self
+    }
+
+    fn take(&mut self) -> HeaderValue {
+        HeaderValue::from_maybe_shared(self.0.split().freeze()).expect("digits, dots and quotes")
     }
 }
 
@@ -337,7 +350,7 @@ fn add_shard_headers(headers: &mut HeaderMap, origin: &ResponseHeader, guarantee
     if let Some(leader) = leader {
         headers.insert(LEADER, numbers.header_value(leader.0));
     }
-    headers.insert(TERM, numbers.header_value(term));
+    headers.insert(TERM, numbers.push_number(term.number).push(".").push_number(term.leader.node().0).take());
     headers.insert(APPLIED, numbers.header_value(applied.0));
     headers.insert(LOG_TIME, numbers.header_value(log_time.0));
     headers.insert(MAP_EPOCH, numbers.header_value(map_epoch.0));
@@ -355,7 +368,7 @@ fn add_shard_headers(headers: &mut HeaderMap, origin: &ResponseHeader, guarantee
 
 fn add_version_headers(headers: &mut HeaderMap, revision: Revision, expires_in: Option<TtlMs>) {
     let mut numbers = NumericHeaderBuffer::new();
-    headers.insert(ETAG, numbers.header_value(format_args!("\"{revision}\"")));
+    headers.insert(ETAG, numbers.push("\"").push_number(revision.0).push("\"").take());
     headers.insert(REVISION, numbers.header_value(revision.0));
     if let Some(TtlMs(ms)) = expires_in {
         headers.insert(EXPIRES_IN, numbers.header_value(ms));
