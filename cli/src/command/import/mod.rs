@@ -31,6 +31,7 @@ mod error;
 mod evictions;
 mod json_keys;
 mod limits;
+mod lists;
 mod memcached;
 pub(super) mod redis;
 mod socket;
@@ -141,10 +142,20 @@ impl ImportCliArgs {
                 ));
             }
         }
-        // Repeating a line of a list would duplicate items. But --if-absent would keep the part that has arrived.
-        if self.resume && source.is_export() && !self.if_absent {
+        // Repeating a line of a list would duplicate items.
+        if self.resume && source.is_export() {
             let again = File::open(&path).map_err(|error| unreadable_file_error(&path, &error))?;
-            lines = ImportSource::new(again, &source.name)?.lines_of_whole_keys(lines)?;
+            let (whole, next) = ImportSource::new(again, &source.name)?.lines_of_whole_keys(lines)?;
+            let is_passed_over = passed_over_at.is_some_and(|at| whole < at);
+            if !self.if_absent {
+                lines = whole;
+            } else if let Some(list) =
+                next.filter(|it| it.more && it.kind.as_deref() == Some("list") && !is_passed_over)
+            {
+                source.skip_lines(whole, passed_over_at)?;
+                Box::pin(lists::skip_stored_lines(client, &mut source, list)).await?;
+                lines = source.lines_read;
+            }
         }
         source.skip_lines(lines, passed_over_at)?;
         self.send_remaining_lines(client, &mut source, &bar, &keeper).await

@@ -192,17 +192,21 @@ impl ImportSource {
         Ok(())
     }
 
-    /// Returns how many of an export's first `lines` remain without a collection that goes on after them.
-    pub(super) fn lines_of_whole_keys(mut self, lines: u64) -> Result<u64, CliError> {
+    /// Returns how many of an export's first `lines` remain without a collection that goes on after them, and the
+    /// line that follows all `lines`.
+    pub(super) fn lines_of_whole_keys(mut self, lines: u64) -> Result<(u64, Option<Line>), CliError> {
         let mut line = Vec::new();
         let mut whole = 0;
-        while self.lines_read <= lines && self.append_next_line(&mut line)? {
+        while self.append_next_line(&mut line)? {
             if !continues_collection(&line) {
                 whole = self.lines_read - 1;
             }
+            if lines < self.lines_read {
+                break;
+            }
             line.clear();
         }
-        Ok(whole)
+        Ok((whole, serde_json::from_slice(&line).ok()))
     }
 
     pub(super) fn skipped_keys(&self) -> SkippedImportKeys {

@@ -190,7 +190,7 @@ fn a_collection_is_one_key_however_its_lines_are_spaced() {
 
 #[test]
 fn a_resumed_import_begins_an_unfinished_collection_anew() {
-    let resumed_after = |lines| source_from_bytes(LONG_LIST).unwrap().lines_of_whole_keys(lines).unwrap();
+    let resumed_after = |lines| source_from_bytes(LONG_LIST).unwrap().lines_of_whole_keys(lines).unwrap().0;
     assert_eq!([1, 2, 3, 4, 5].map(resumed_after), [1, 1, 1, 4, 5]);
 }
 
