@@ -1,6 +1,7 @@
 //! `steadfast export --data`: exports keys from the data directories of stopped nodes.
 
 use std::io::{self, BufWriter, Write};
+use std::path::Path;
 
 use steadfast_backup::lines::export::key_lines;
 use steadfast_cli::command::CliError;
@@ -24,7 +25,7 @@ pub(crate) fn export_offline(export: &ExportCliArgs, db: Option<u8>) -> Result<C
         let out = BufWriter::with_capacity(BUFFER_BYTES, out);
         write_export(&cluster, (db, export.prefix.as_encoded_bytes()), out).map(|summary| done = summary)
     })?;
-    Ok(CliCommandResult::OfflineExport(OfflineExportSummary { file: export.file.clone(), ..done }))
+    Ok(CliCommandResult::OfflineExport(OfflineExportSummary { file: export.output_file().map(Path::to_owned), ..done }))
 }
 
 fn write_export(

@@ -17,7 +17,7 @@ pub(crate) async fn export_rdb(
     export: &ExportCliArgs,
     globals: &GlobalCliOptions,
 ) -> Result<CliCommandResult, CliError> {
-    let path = export.file.as_deref().ok_or_else(|| CliError::usage("an RDB file needs a name", "add -f dump.rdb"))?;
+    let path = export.output_file().ok_or_else(|| CliError::usage("an RDB file needs a name", "add -f dump.rdb"))?;
     let client = build_client(globals)?;
     let mut pending = PendingFile::for_argument(path)?;
     let field_deadlines = match export.server {

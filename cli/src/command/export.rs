@@ -56,7 +56,7 @@ pub struct ExportCliArgs {
 
     /// Write to this file, which must not exist [default: standard output]
     #[arg(short, long, value_name = "FILE")]
-    pub file: Option<PathBuf>,
+    file: Option<PathBuf>,
 
     /// Resume after the last cursor in the file, if it exists
     #[arg(long, requires = "file")]
@@ -132,6 +132,11 @@ enum ExportResumePoint {
 }
 
 impl ExportCliArgs {
+    /// Returns the file to write to. `None`: standard output.
+    pub fn output_file(&self) -> Option<&Path> {
+        self.file.as_deref().filter(|path| *path != Path::new("-"))
+    }
+
     /// Writes a piece of the file: as a gzip member of its own, if the file's name asks for compression.
     pub fn write_piece(&self, out: &mut impl Write, piece: &[u8]) -> io::Result<()> {
         if !self.file.as_deref().is_some_and(is_gzip) {
@@ -144,7 +149,7 @@ impl ExportCliArgs {
 
     /// Calls `write` on the output. An incomplete file is removed again.
     pub fn write_output(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), CliError> {
-        let written = match &self.file {
+        let written = match self.output_file() {
             Some(path) => {
                 let mut file = create_output_file(path)?;
                 write(&mut file).and_then(|()| file.flush())
@@ -153,7 +158,7 @@ impl ExportCliArgs {
         };
         match written {
             Err(error) if !is_broken_pipe(&error) => {
-                Err(clean_up_interrupted_export(&error.to_string(), self.file.as_deref(), false))
+                Err(clean_up_interrupted_export(&error.to_string(), self.output_file(), false))
             }
             Ok(()) | Err(_) => Ok(()),
         }
@@ -164,13 +169,17 @@ impl ExportCliArgs {
             return Err(CliError::usage("--for and --slots concern only an RDB file", "add --format rdb"));
         }
         let consistency = self.reading.to_consistency(None)?;
+        let output = self.output_file().map(Path::to_owned);
         let prefix = self.prefix.into_vec();
-        let begun = match &self.file {
+        let begun = match &output {
             Some(path) if self.resume && is_gzip(path) => {
                 return Err(CliError::usage("a compressed export cannot be resumed", "leave out --resume, or .gz"));
             }
             Some(path) if self.resume && path.exists() => Some(reopen_for_resume(path, db, &prefix)?),
             Some(path) => check_file_absent(path).map(|()| None)?,
+            None if self.resume => {
+                return Err(CliError::usage("standard output cannot be resumed", "leave out --resume, or name a file"));
+            }
             None => None,
         };
         let (out, cursor, keys) = match begun {
@@ -186,7 +195,7 @@ impl ExportCliArgs {
         if export.is_partial() {
             print_stderr("warning: this user may not read all keys, so the export may lack some");
         }
-        let mut sink = match (out, &self.file) {
+        let mut sink = match (out, &output) {
             (Some(file), _) => ExportSink { skip_lines: 1, keys, has_cursor: true, ..ExportSink::new(Box::new(file)) },
             // Created late, so an export that never started leaves no file.
             (None, Some(path)) => ExportSink::new(create_output_file(path)?),
@@ -205,17 +214,17 @@ impl ExportCliArgs {
         bar.finish_and_clear();
         let unwritten = unwritten.or_else(|| sink.out.flush().err());
         if unwritten.as_ref().is_some_and(is_broken_pipe) {
-            return Ok(export_summary(sink.keys, self.file, age_ms));
+            return Ok(export_summary(sink.keys, output, age_ms));
         }
         let why = match (unwritten, sink.key_count_if_complete()) {
-            (None, Some(keys)) => return Ok(export_summary(keys, self.file, age_ms)),
+            (None, Some(keys)) => return Ok(export_summary(keys, output, age_ms)),
             (None, None) => broken.unwrap_or_else(|| "it ended without its end marker".to_owned()),
             (Some(error), _) => format!("its lines cannot be written: {error}"),
         };
         Err(clean_up_interrupted_export(
             &why,
-            self.file.as_deref(),
-            sink.has_cursor && !self.file.as_deref().is_some_and(is_gzip),
+            output.as_deref(),
+            sink.has_cursor && !output.as_deref().is_some_and(is_gzip),
         ))
     }
 }
