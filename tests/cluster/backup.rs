@@ -143,6 +143,7 @@ fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
     assert_ne!(cluster.nodes[1].metric("steadfast_last_backup_timestamp_seconds"), 0);
     expect(&cluster, 1, "steadfast backup -f all", (2, "exists already"));
     expect(&cluster, 1, "steadfast restore all", (9, "the cluster is not empty"));
+    expect(&cluster, 1, "steadfast restore all --prefix shop/ --check -o json", (0, r#""replaced":1"#));
     expect(&cluster, 1, "steadfast export shop -f -; test ! -e ./-", (0, "shop/1"));
     expect(&cluster, 1, "steadfast export -f - --resume", (2, "cannot be resumed"));
     expect(&cluster, 1, "steadfast export -f - --format rdb", (2, "needs a name"));
