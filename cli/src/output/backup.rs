@@ -37,6 +37,13 @@ pub enum BackupOutput {
     Abandoned {
         had_restore: bool,
     },
+    /// What restoring a part of a backup would do to the cluster's keys.
+    PartChecked {
+        taken_at_ms: u64,
+        added: usize,
+        replaced: usize,
+        deleted: usize,
+    },
     /// A part of a backup, restored into a cluster that serves.
     #[serde(rename = "part_restored")]
     PartiallyRestored {
@@ -130,6 +137,7 @@ impl BackupOutput {
                     memory_lines(nodes, notes)
                 )
             }
+            Self::PartChecked { .. } => "the part has passed the checks; nothing was changed".to_owned(),
             Self::PartiallyRestored { taken_at_ms, stored, deleted } => {
                 format!("restored {stored} keys as of {} UTC, and deleted {deleted}", format_utc(*taken_at_ms))
             }
@@ -186,6 +194,7 @@ impl BackupOutput {
             Self::Restored { stored, .. }
             | Self::PartiallyRestored { stored, .. }
             | Self::Exported { keys: stored, .. } => stored.to_string(),
+            Self::PartChecked { added, replaced, .. } => (added + replaced).to_string(),
             Self::RecoveryPlan { cluster, .. } => cluster.clone(),
             Self::Recovered { .. } | Self::Abandoned { .. } | Self::Opened { .. } | Self::Relieved => String::new(),
         }

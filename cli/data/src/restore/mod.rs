@@ -130,7 +130,7 @@ impl RestoreFlags {
         }
         let output = match &self.file {
             Some(file) if self.database.is_some() || self.prefix.is_some() => {
-                return self.restore_partially(file, globals).await;
+                self.restore_partially(file, globals).await?
             }
             Some(file) if self.check => self.check(file, globals).await?,
             Some(file) => self.restore(file, globals).await?,
@@ -146,7 +146,7 @@ impl RestoreFlags {
         archived.map_or_else(|| BackupInput::open(place), Ok).map_err(|error| unreadable(place, &error))
     }
 
-    async fn restore_partially(&self, file: &Path, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+    async fn restore_partially(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
         let prefix = self.prefix.clone().unwrap_or_default().into_encoded_bytes();
         let client = build_client(globals)?;
         if !self.check {
@@ -171,12 +171,12 @@ impl RestoreFlags {
         namespace_warnings(&client, &selection.prefix, true).await?.iter().for_each(|warning| say(warning));
         partial.check(self.allow_eviction)?.inspect(|warning| say(warning));
         if self.check {
-            return Ok(CliCommandResult::Streamed);
+            return Ok(partial.plan_as_output());
         }
         if !self.yes {
             partial::ask_to_go_on()?;
         }
-        partial.run().await.map(CliCommandResult::Backup)
+        partial.run().await
     }
 
     /// Checks a backup file without restoring it. The cluster at hand may be the one that was backed up, or none, so

@@ -103,6 +103,10 @@ impl<'a> PartialRestore<'a> {
         self.plan.describe(self.selection)
     }
 
+    pub(super) fn plan_as_output(&self) -> BackupOutput {
+        self.plan.to_output(self.selection)
+    }
+
     /// Refuses a restore that would harm other keys, or could not be repeated. Returns a warning, if there is one.
     pub(super) fn check(&self, allows_eviction: bool) -> Result<Option<String>, CliError> {
         if self.cluster.is_none() {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
 use steadfast_backup::reader::BackupReader;
+use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::backup::RestoreNeeds;
 use steadfast_client::api::units::format_utc;
@@ -104,6 +105,11 @@ impl PartialRestorePlan {
 
     pub(super) fn is_empty(&self) -> bool {
         self.added.count + self.shared.len() + self.others.len() == 0
+    }
+
+    pub(super) fn to_output(&self, selection: &KeySelection) -> BackupOutput {
+        let (replaced, deleted) = if selection.if_absent { (0, 0) } else { (self.shared.len(), self.others.len()) };
+        BackupOutput::PartChecked { taken_at_ms: self.taken_at_ms, added: self.added.count, replaced, deleted }
     }
 
     pub(super) fn describe(&self, selection: &KeySelection) -> String {
