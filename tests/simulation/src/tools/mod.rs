@@ -1,7 +1,14 @@
 //! The commands that move data, run as they are between simulated clusters. A seed draws a [drill](drills), the shapes of
 //! its clusters, their faults, what happens to each request, and when a command is killed.
 
+use std::fs;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
 use self::drills::Drill;
+use self::process::ToolHost;
+use self::site::Site;
 use crate::seeds::{run_seeds, simulate_or_explain};
 
 mod drills;
@@ -70,4 +77,24 @@ fn a_kill_at_any_request_and_a_repeat_end_with_equal_data() {
         eprintln!("{kind:?} was killed at each of its {requests} requests");
         assert!(7 < requests, "{kind:?} has had too little to do");
     }
+}
+
+#[test]
+fn a_stream_removes_no_file_while_the_cluster_is_empty() {
+    let run = async || {
+        let folder = tempfile::tempdir().expect("there is room");
+        let place = folder.path().display().to_string();
+        let site = Site::start("shards=2 segment_bytes=16777216").await;
+        let host = ToolHost::new(1, 0.0, &[("first", &site)]);
+        site.commands(&["SET a 1"]).await;
+        host.run_as_advised("first", &["backup", "--to", &place]).await.expect("a backup is taken");
+        let backup = fs::read_dir(&place).unwrap().next().unwrap().unwrap().path();
+        let stream = ["stream", "--to", &place, "--every", "1s", "--keep", "1s"];
+        for (command, is_kept) in [("DEL a", true), ("SET a 2", false)] {
+            site.commands(&[command]).await;
+            timeout(Duration::from_secs(6), host.run("first", &stream, None)).await.expect_err("a stream runs on");
+            assert_eq!(backup.exists(), is_kept, "after {command}");
+        }
+    };
+    assert_eq!(simulate_or_explain(1, run), Ok(()));
 }
