@@ -116,8 +116,7 @@ impl BackupFlags {
                 backup.release
             ));
         }
-        // A backup of an empty or half-restored cluster must not displace good ones.
-        let keep = self.keep.filter(|_| is_readable && 0 < backup.keys && !backup.has_unfinished_restore);
+        let keep = self.keep.filter(|_| is_readable && backup.may_displace_others());
         if let (Some(place), Some(name), Some(keep_ms)) = (&self.to, name, keep) {
             Archive::new(place, None).trim(name, keep_ms).map_err(|error| CliError::Failed {
                 what: format!("old backups cannot be removed: {error}"),

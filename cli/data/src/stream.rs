@@ -12,6 +12,7 @@ use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
+use steadfast_cli::output::backup::BackupDescription;
 use steadfast_client::api::backup::NextMarkRequest;
 use steadfast_client::api::units::{format_size, parse_ms};
 use steadfast_client::{Client, ClientError};
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::archive::name::{ArchivedName, format_instant};
 use super::archive::upkeep::Upkeep;
 use super::archive::{Archive, chain, check_place, parse_retention};
+use crate::description::describe;
 use crate::environment::{build_client, say, wall_ms};
 use crate::outage::Outage;
 
@@ -133,7 +135,7 @@ impl StreamFlags {
                 say("warning: files of the stream have been removed; taking a new backup");
                 generation = None;
             }
-            let (name, bytes) = match self.store_next(&client, &archive, generation).await {
+            let (name, file) = match self.store_next(&client, &archive, generation).await {
                 Ok(Some(stored)) => stored,
                 Ok(None) => {
                     generation = None;
@@ -154,12 +156,13 @@ impl StreamFlags {
             };
             outage.end();
             store_outage.end();
+            let bytes = file.file_bytes;
             if !globals.quiet && (name.base().is_none() || !has_stored) {
                 let what = if name.base().is_none() { "a backup" } else { "the changes since the last mark" };
                 say(&format!("stored {what}, as of {} ({})", format_instant(name.at_ms), format_size(bytes)));
             }
             (generation, has_stored) = (Some(Generation::after(generation, name, bytes)), true);
-            upkeep.after_file(&client, &archive, name, self.keep).await;
+            upkeep.after_file(&client, &archive, name, self.keep.filter(|_| file.may_displace_others())).await;
             sleep_until(started + self.every).await;
         }
     }
@@ -203,7 +206,7 @@ impl StreamFlags {
         client: &Client,
         archive: &Archive,
         after: Option<Generation>,
-    ) -> Result<Option<(ArchivedName, u64)>, DownloadError> {
+    ) -> Result<Option<(ArchivedName, BackupDescription)>, DownloadError> {
         let age_ms_max = self.keep.unwrap_or(u64::MAX).min(BACKUP_AGE_MS_MAX);
         let is_whole = after.is_none_or(|it| {
             it.backup_bytes.max(INCREMENT_BYTES_MIN) <= it.increment_bytes
@@ -221,7 +224,7 @@ impl StreamFlags {
             ));
             return Ok(None);
         }
-        Ok(Some((archive.store(incoming, &checked.summary)?, checked.summary.file_bytes)))
+        Ok(Some((archive.store(incoming, &checked.summary)?, describe(&checked, None))))
     }
 
     fn failure(&self, error: &io::Error, generation: Option<Generation>) -> CliError {

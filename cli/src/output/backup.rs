@@ -239,6 +239,11 @@ fn describe_recovered_memory(before_bytes: u64, bytes: u64, bytes_max: Option<u6
 }
 
 impl BackupDescription {
+    /// Whether `--keep` applies: a backup of an empty or half-restored cluster must not displace good ones.
+    pub fn may_displace_others(&self) -> bool {
+        0 < self.keys && !self.has_unfinished_restore
+    }
+
     fn name(&self) -> String {
         match &self.file {
             None => "standard output".to_owned(),
