@@ -77,15 +77,17 @@ fn a_pipeline_that_borrows_runs_once_and_in_order_up_to_the_quota() {
 }
 
 #[test]
-fn sequential_keys_borrow_for_whichever_shard_they_get() {
+fn sequential_keys_of_any_size_fill_a_quota() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_quota(&hosts, 3, NoEviction).await;
         let prefix = Key::try_from(Bytes::from("job")).unwrap();
-        let value =
-            Value::try_from(Bytes::from("x".repeat(KEY_BYTES - 96 - 3 - limits::SEQUENTIAL_SUFFIX_BYTES))).unwrap();
-        for _ in 0..KEYS_MAX - 3 {
-            hosts[0].node.keys().put_sequential(prefix.clone(), value.clone(), None, deadline()).await.unwrap();
+        for (size, fits) in [(40, true), (21, false), (15, true), (4, true), (1, true), (1, false)] {
+            let text = "x".repeat(size * KEY_BYTES - 96 - 3 - limits::SEQUENTIAL_SUFFIX_BYTES);
+            let value = Value::try_from(Bytes::from(text)).unwrap();
+            let put = hosts[0].node.keys().put_sequential(prefix.clone(), value, None, deadline()).await;
+            assert_eq!(put.is_ok(), fits, "{size}: {put:?}");
         }
+        assert_eq!(count_keys_later(&hosts[0]).await, 4);
     });
 }
 
