@@ -94,12 +94,7 @@ impl KeysHandle<'_> {
         for key in request.written_keys() {
             let Some(namespace) = lending_namespace(table.cluster_map(), &key) else { continue };
             let borrower = |shard: ShardId| (namespace.name.clone(), shard);
-            // Without a hash tag, a sequential key's shard depends on its number, which each attempt draws anew.
-            if request.modifiers().is_sequential && Slot::hashed_part(key.as_bytes()) == key.as_bytes() {
-                borrowers.extend(table.data_shards().into_iter().map(borrower));
-            } else {
-                borrowers.extend(table.shard_for_slot(Slot::for_key(&key)).map(borrower));
-            }
+            borrowers.extend(table.shard_for_slot(Slot::for_key(&key)).map(borrower));
         }
         let (bytes, keys) = (request.encoded_len() as u64, request.written_keys().count() as u64);
         QuotaLoanRequest {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::Slot;
+use steadfast_codec::types::{ReleaseVersion, Slot};
 
 use super::keyspace::{CrossShardError, CrossShardKeyspace, CrossShardStepError, Interruption, TrafficBudget};
 use super::workspace::PartWrite;
@@ -13,6 +13,7 @@ use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeysp
 use crate::context::CommandContext;
 use crate::entry::call::{RedisReply, ScriptTimeLimit};
 use crate::entry::modifiers::IdempotencyRecord;
+use crate::entry::namespace::NamespaceLimit;
 use crate::entry::reply::{KeyCommandResult, WriteResult};
 use crate::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, WriteRequest};
 use crate::failure::{Failure, FailureKind};
@@ -74,10 +75,15 @@ impl CrossShardKeyspace {
         run: &mut ScriptRunnerFn<'_>,
     ) -> Result<WriteResult, CrossShardStepError> {
         let savepoint = self.savepoint();
-        let ran = self.apply_modifiers_before(request).and_then(|modified| {
-            let result = self.run_conditions_and_commands(&modified.request, run)?;
-            self.apply_modifiers_after(modified, result)
-        });
+        let mut ran = self.run_with_modifiers(request, run);
+        if matches!(&ran, Err(CrossShardStepError::OverLimit(it)) if it.limit == NamespaceLimit::Quota)
+            && request.modifiers().is_sequential
+            && ReleaseVersion::V0_5 <= self.release()
+            && let [KeyCommand::Put { key: prefix, .. }] = &request.commands[..]
+        {
+            // The refused put has only used up a number. Its node borrows room for the shard of the prefix.
+            ran = self.skip_numbers_of_other_shards(prefix).and_then(|()| self.run_with_modifiers(request, run));
+        }
         let result = match ran {
             Err(CrossShardStepError::Session(error)) => WriteResult::refused(error),
             ran => ran?,
@@ -86,6 +92,16 @@ impl CrossShardKeyspace {
             self.roll_back_to(savepoint);
         }
         Ok(result)
+    }
+
+    fn run_with_modifiers(
+        &mut self,
+        request: &WriteRequest,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> Result<WriteResult, CrossShardStepError> {
+        let modified = self.apply_modifiers_before(request)?;
+        let result = self.run_conditions_and_commands(&modified.request, run)?;
+        self.apply_modifiers_after(modified, result)
     }
 
     fn run_conditions_and_commands(

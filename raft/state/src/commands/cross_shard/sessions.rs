@@ -17,6 +17,9 @@ use crate::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use crate::entry::session::{self, EphemeralKey, Fence, SessionCommand, SessionError, SessionOperation, SessionResult};
 
+/// Most numbers that a sequential key skips to reach a shard with room. Each takes a write.
+const SKIPPED_NUMBERS_MAX: u64 = 1_000;
+
 /// A request whose fencing token is valid and whose sequential key has got its numeric suffix, so its commands can run.
 pub(super) struct ResolvedRequest<'a> {
     pub(super) request: Cow<'a, WriteRequest>,
@@ -52,14 +55,31 @@ impl CrossShardKeyspace {
         }
         let (mut request, mut suffix) = (Cow::Borrowed(request), None);
         if *is_sequential && let [KeyCommand::Put { key, .. }] = &mut request.to_mut().commands[..] {
-            let SessionResult::Number(number) = self.run_on_sessions(SessionOperation::NextNumber.into())? else {
-                return Err(self.interrupt(Interruption::WorkspaceLost).into());
-            };
+            let number = self.next_number()?;
             (*key, suffix) = (sequential_key(key, number), Some(number));
         }
         let written = owner.iter().filter(|_| marking.is_none()).flat_map(|_| request.written_keys());
         let revisions_before = self.ownerships(written)?.into_iter().map(|(key, it)| (key, it.revision)).collect_map();
         Ok(ResolvedRequest { request, suffix, revisions_before })
+    }
+
+    fn next_number(&mut self) -> Result<u64, CrossShardStepError> {
+        let SessionResult::Number(number) = self.run_on_sessions(SessionOperation::NextNumber.into())? else {
+            return Err(self.interrupt(Interruption::WorkspaceLost).into());
+        };
+        Ok(number)
+    }
+
+    /// Uses up numbers, so that the next sequential key falls on the shard of `prefix` itself. A workspace's time stands
+    /// still, so its numbers are consecutive.
+    pub(super) fn skip_numbers_of_other_shards(&mut self, prefix: &Key) -> Result<(), CrossShardStepError> {
+        let (last, shard) = (self.next_number()?, self.owner_of(prefix.as_bytes()));
+        let is_on_shard = |ahead: u64| self.owner_of(sequential_key(prefix, last + ahead).as_bytes()) == shard;
+        if let Some(count @ 1..) = (1..=SKIPPED_NUMBERS_MAX).position(is_on_shard) {
+            let skip = PartWrite::Request(WriteRequest::session(SessionOperation::NextNumber.into()));
+            self.run_writes(self.owner_of(session::routing_key().as_bytes()), vec![skip; count], usize::MAX)?;
+        }
+        Ok(())
     }
 
     pub(super) fn apply_modifiers_after(
