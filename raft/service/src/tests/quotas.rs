@@ -150,3 +150,23 @@ fn keys_that_cannot_be_evicted_never_exceed_the_quota() {
         assert_eq!(accepted.iter().sum::<usize>(), KEYS_MAX);
     });
 }
+
+#[test]
+fn a_write_across_shards_gets_room_where_it_adds() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let value = "x".repeat(28 * KEY_BYTES);
+        let steps: [&[&str]; 6] = [
+            &["MSET", "job{a}", &value, "job{b}", "v", "job{c}", &value],
+            &["DEL", "job{c}"],
+            &["RENAME", "job{a}", "job{b}"],
+            &["COPY", "job{b}", "job{c}"],
+            &["DEL", "job{b}"],
+            &["BITOP", "NOT", "job{a}", "job{c}"],
+        ];
+        for words in steps {
+            assert_eq!(call(&hosts[1], words).await.unwrap().failure(), None, "{}", words[0]);
+        }
+        assert!(call(&hosts[1], &["COPY", "job{a}", "job{b}"]).await.unwrap().failure().is_some());
+    });
+}
