@@ -2,22 +2,25 @@
 //!
 //! Only a write that has changed nothing can be sent again, so a pipeline is first tried as a transaction.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_codec::types::{Key, ShardId, Slot};
+use steadfast_codec::types::{Key, ShardId};
 use steadfast_codec::{Encode, Feature};
 use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest};
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
-use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use steadfast_state::failure::FailureKind;
 use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::Instant;
 
 use super::{KeysHandle, LargeReply};
+use crate::commands::placement::owners;
 
 /// How long a refusal may wait for a loan: enough for a survey in which a shard is silent, behind another.
 const LOAN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -90,20 +93,48 @@ impl KeysHandle<'_> {
 
     fn loan_request(self, request: &WriteRequest, factor: u64) -> QuotaLoanRequest {
         let table = self.inner.ctx.routing_table();
-        let mut borrowers = BTreeSet::new();
-        for key in request.written_keys() {
+        let owner_of = owners(Arc::clone(&table));
+        let mut wanted = BTreeMap::<_, u64>::new();
+        for (key, bytes) in request.all_commands().flat_map(|command| estimate_growth(command, &owner_of)) {
             let Some(namespace) = lending_namespace(table.cluster_map(), &key) else { continue };
-            let borrower = |shard: ShardId| (namespace.name.clone(), shard);
-            borrowers.extend(table.shard_for_slot(Slot::for_key(&key)).map(borrower));
+            let sum = wanted.entry((namespace.name.clone(), owner_of(key.as_bytes()))).or_default();
+            *sum = sum.saturating_add(factor.saturating_mul(bytes as u64 + KEY_OVERHEAD_BYTES));
         }
         let (bytes, keys) = (request.encoded_len() as u64, request.written_keys().count() as u64);
         QuotaLoanRequest {
-            borrowers: borrowers.into_iter().collect(),
-            wanted_bytes: factor.saturating_mul(bytes + keys * KEY_OVERHEAD_BYTES),
+            borrowers: wanted.into_iter().collect(),
             // An overwrite adds less than its size.
             useful_bytes_min: bytes / keys / LOAN_GROWTH_FACTOR,
         }
     }
+}
+
+/// Returns the keys that a command may add to, each with its part of the command's bytes.
+fn estimate_growth(command: &KeyCommand, owner_of: &impl Fn(&[u8]) -> ShardId) -> Vec<(Key, usize)> {
+    match command {
+        KeyCommand::Put { key, value, .. } => vec![(key.clone(), key.as_bytes().len() + value.as_bytes().len())],
+        KeyCommand::Increment(increment) => vec![(increment.key.clone(), increment.key.as_bytes().len())],
+        KeyCommand::Call(call) if call.is_write() => match call.key_split().and_then(|_| call.split(owner_of)) {
+            Some((parts, _)) => parts.iter().flat_map(|(_, part)| estimate_call_growth(part)).collect(),
+            None => estimate_call_growth(call),
+        },
+        KeyCommand::Call(_) | KeyCommand::Get(_) | KeyCommand::Delete(_) | KeyCommand::Session(_) => Vec::new(),
+    }
+}
+
+fn estimate_call_growth(call: &RedisCall) -> Vec<(Key, usize)> {
+    let keys = call.stored_keys();
+    // A source needs no room.
+    let growing: Vec<_> = match call.name() {
+        "DEL" | "UNLINK" => Vec::new(),
+        "RENAME" | "RENAMENX" | "COPY" | "SORT" | "SMOVE" | "LMOVE" | "BLMOVE" | "RPOPLPUSH" | "BRPOPLPUSH" => {
+            keys.skip(1).collect()
+        }
+        name if name.ends_with("STORE") || matches!(name, "BITOP" | "PFMERGE") => keys.take(1).collect(),
+        _ => keys.collect(),
+    };
+    let bytes = call.encoded_bytes() / growing.len().max(1);
+    growing.into_iter().map(|key| (key, bytes)).collect()
 }
 
 pub(super) fn may_borrow_for(map: &ClusterMap, mut written_keys: impl Iterator<Item = Key>) -> bool {

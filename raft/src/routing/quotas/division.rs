@@ -25,25 +25,28 @@ pub(super) fn sum(holdings: &[Holding], of: impl Fn(Holding) -> u64) -> u64 {
     holdings.iter().copied().map(of).fold(0, u64::saturating_add)
 }
 
-/// Returns shares that add up to no more than the quota. Each shard keeps what it uses. Each of the `borrowers` gets
-/// `wanted_bytes`, if so much is free, and together they get half of the rest. The remainder is divided by slots.
-pub(super) fn exclusive_shares(
-    quota_bytes: u64,
-    holdings: &[Holding],
-    borrowers: &[usize],
-    wanted_bytes: u64,
-) -> Vec<u64> {
+/// Returns shares that add up to no more than the quota. Each shard keeps what it uses. The `borrowers`, each an index
+/// with the bytes that it wants, divide what is free by max-min fairness, and get half of the rest in equal parts. The
+/// remainder is divided by slots.
+pub(super) fn exclusive_shares(quota_bytes: u64, holdings: &[Holding], borrowers: &[(usize, u64)]) -> Vec<u64> {
     let fraction = NamespaceTable::fraction_of_quota;
     let (used_bytes, slot_count) = (sum(holdings, |it| it.used_bytes), sum(holdings, |it| it.slot_count));
-    let Some(free_bytes) = quota_bytes.checked_sub(used_bytes) else {
+    let Some(mut free_bytes) = quota_bytes.checked_sub(used_bytes) else {
         return holdings.iter().map(|it| fraction(quota_bytes, it.used_bytes, used_bytes)).collect();
     };
-    let loan_bytes_max = free_bytes.checked_div(borrowers.len() as u64).unwrap_or(0);
-    let loan_bytes = wanted_bytes.min(loan_bytes_max).midpoint(loan_bytes_max);
-    let left_bytes = free_bytes - loan_bytes * borrowers.len() as u64;
+    let mut loans = borrowers.to_vec();
+    loans.sort_by_key(|(_, wanted_bytes)| *wanted_bytes);
+    for (served, (_, bytes)) in loans.iter_mut().enumerate() {
+        *bytes = (free_bytes / (borrowers.len() - served) as u64).min(*bytes);
+        free_bytes -= *bytes;
+    }
+    let extra_bytes = (free_bytes / 2).checked_div(loans.len() as u64).unwrap_or(0);
+    let left_bytes = free_bytes - extra_bytes * loans.len() as u64;
     let mut shares: Vec<_> =
         holdings.iter().map(|it| it.used_bytes + fraction(left_bytes, it.slot_count, slot_count)).collect();
-    borrowers.iter().for_each(|borrower| shares[*borrower] += loan_bytes);
+    for (borrower, bytes) in loans {
+        shares[borrower] += bytes + extra_bytes;
+    }
     shares
 }
 
@@ -53,7 +56,7 @@ pub(super) fn resting_shares(quota_bytes: u64, holdings: &[Holding]) -> Vec<u64>
     let by_slots = |it: &Holding| NamespaceTable::fraction_of_quota(quota_bytes, it.slot_count, slot_count);
     let fitting: Option<_> =
         holdings.iter().map(|it| Some(by_slots(it)).filter(|share| it.used_bytes <= *share)).collect();
-    fitting.unwrap_or_else(|| exclusive_shares(quota_bytes, holdings, &[], 0))
+    fitting.unwrap_or_else(|| exclusive_shares(quota_bytes, holdings, &[]))
 }
 
 /// Returns for each shard what it would get by max-min fairness if it wanted everything, and the others what they use.
@@ -85,10 +88,11 @@ mod tests {
 
     #[test]
     fn exclusive_shares_keep_what_is_used_and_never_exceed_the_quota() {
-        assert_eq!(exclusive_shares(1_000, &holdings([0, 600, 0]), &[], 0), [200, 700, 100]);
-        assert_eq!(exclusive_shares(1_000, &holdings([0, 600, 0]), &[2], 80), [80, 640, 280]);
-        assert_eq!(exclusive_shares(1_000, &holdings([0, 600, 0]), &[1, 2], 900), [0, 800, 200]);
-        assert_eq!(exclusive_shares(1_000, &holdings([500, 1_500, 0]), &[2], 1), [250, 750, 0]);
+        assert_eq!(exclusive_shares(1_000, &holdings([0, 600, 0]), &[]), [200, 700, 100]);
+        assert_eq!(exclusive_shares(1_000, &holdings([0, 600, 0]), &[(2, 80)]), [80, 640, 280]);
+        assert_eq!(exclusive_shares(1_000, &holdings([0, 600, 0]), &[(1, 900), (2, 900)]), [0, 800, 200]);
+        assert_eq!(exclusive_shares(1_000, &holdings([0, 600, 0]), &[(1, 900), (2, 10)]), [0, 990, 10]);
+        assert_eq!(exclusive_shares(1_000, &holdings([500, 1_500, 0]), &[(2, 1)]), [250, 750, 0]);
     }
 
     #[test]

@@ -118,12 +118,13 @@ impl RequestRouter {
             Some(survey) => survey,
             None => self.survey_all_quotas().await,
         };
-        if self.ctx.with_cluster_map(|map| request.borrowers.iter().any(|(_, shard)| map.is_past_shard(*shard))) {
+        let borrowers: Vec<_> = request.borrowers.iter().map(|((_, shard), _)| *shard).collect();
+        if self.ctx.with_cluster_map(|map| borrowers.iter().any(|shard| map.is_past_shard(*shard))) {
             // The write is placed anew, and asks again.
             return Some(QuotaLoan::Granted);
         }
-        let is_surveyed = |(_, shard): &(String, ShardId)| survey.shards.iter().any(|it| it.id == *shard);
-        if self.ctx.has_resharded_since(epoch) || !request.borrowers.iter().all(is_surveyed) {
+        let is_surveyed = |shard: &ShardId| survey.shards.iter().any(|it| it.id == *shard);
+        if self.ctx.has_resharded_since(epoch) || !borrowers.iter().all(is_surveyed) {
             return None;
         }
         let plans = (0..survey.table.list().len()).map(|index| survey.plan_loan(index, request));

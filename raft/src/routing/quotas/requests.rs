@@ -22,9 +22,8 @@ pub(in crate::routing) struct QuotaUsageRequest {
 /// Asks the leader of shard 0 for room for a write that a quota has refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaLoanRequest {
-    /// The names of the write's namespaces, each with a shard that it writes to.
-    pub borrowers: Vec<(String, ShardId)>,
-    pub wanted_bytes: u64,
+    /// The names of the write's namespaces, each with a shard that it adds to, and the bytes that it wants there.
+    pub borrowers: Vec<((String, ShardId), u64)>,
     /// A namespace that has less free is full.
     pub useful_bytes_min: u64,
 }
@@ -32,13 +31,13 @@ pub struct QuotaLoanRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QuotaLoan {
     Refused,
-    /// The borrowers have all that is free.
+    /// The borrowers have all that is free, in equal parts, so asking for more changes nothing.
     Last,
     Granted,
 }
 
 layout!(struct QuotaUsageRequest { shard, table });
-layout!(struct QuotaLoanRequest { borrowers, wanted_bytes, useful_bytes_min });
+layout!(struct QuotaLoanRequest { borrowers, useful_bytes_min });
 layout!(enum QuotaLoan, "loan" { 0 => Refused, 1 => Last, 2 => Granted });
 
 impl ShardCall for QuotaUsageRequest {

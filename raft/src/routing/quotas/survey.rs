@@ -112,8 +112,9 @@ impl QuotaSurvey {
     }
 
     pub(super) fn plan_loan(&self, index: usize, request: &QuotaLoanRequest) -> (QuotaLoan, Option<Vec<u64>>) {
-        let named = request.borrowers.iter().filter(|(name, _)| *name == self.table.list()[index].name);
-        let borrowers: Vec<_> = named.filter_map(|(_, id)| self.shards.iter().position(|it| it.id == *id)).collect();
+        let named = request.borrowers.iter().filter(|((name, _), _)| *name == self.table.list()[index].name);
+        let position = |id: ShardId| self.shards.iter().position(|it| it.id == id);
+        let borrowers: Vec<_> = named.filter_map(|((_, id), wanted)| Some((position(*id)?, *wanted))).collect();
         let Some(quota_bytes) =
             self.divisible_bytes(index).filter(|_| !borrowers.is_empty() && self.table.list()[index].lends())
         else {
@@ -125,9 +126,9 @@ impl QuotaSurvey {
             return (QuotaLoan::Refused, None);
         }
         // Another write's loan may have come first.
-        let has_room = borrowers.iter().all(|it| request.wanted_bytes <= holdings[*it].room_bytes());
-        let is_last = free_bytes / borrowers.len() as u64 <= request.wanted_bytes;
-        let shares = (!has_room).then(|| exclusive_shares(quota_bytes, &holdings, &borrowers, request.wanted_bytes));
+        let has_room = borrowers.iter().all(|(at, wanted)| *wanted <= holdings[*at].room_bytes());
+        let is_last = borrowers.iter().all(|(_, wanted)| free_bytes / borrowers.len() as u64 <= *wanted);
+        let shares = (!has_room).then(|| exclusive_shares(quota_bytes, &holdings, &borrowers));
         (if is_last { QuotaLoan::Last } else { QuotaLoan::Granted }, shares)
     }
 }
