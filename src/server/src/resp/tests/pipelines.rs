@@ -6,6 +6,7 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::Database;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::namespace::NamespaceConfig;
 
 use super::*;
 
@@ -240,5 +241,30 @@ fn connection_can_close_in_place_of_an_error_about_availability() {
         let mut replies = Vec::new();
         client.stream.read_to_end(&mut replies).await.expect("it is closed");
         assert_eq!((replies, sent.elapsed().as_millis() / 100), (Vec::new(), 7));
+    });
+}
+
+#[test]
+fn pipelined_writes_get_the_quota_that_they_would_get_alone() {
+    with_port(3, async |port| {
+        let namespace = NamespaceConfig {
+            name: "n".into(),
+            prefix: "n".into(),
+            quota_bytes: Some(60_000),
+            value_bytes_max: Some(55_000),
+            ..NamespaceConfig::default()
+        };
+        let deadline = Instant::now() + Duration::from_secs(10);
+        port.node.settings().edit_namespaces(&|all| all.set(namespace.clone()), deadline).await.unwrap().unwrap();
+        let mut client = RespTestClient::connect(&port);
+        for (pipeline, expected) in [
+            ("INCR {a}|SETRANGE n{a} 56000 x|SETRANGE n{a} 49999 x|INCR {a}|", ":1 -ERR :50000 :2"),
+            ("INCR {c}|DEL n{a}|SETRANGE n{b} 49999 x|INCR {c}|INCR n{a}|INCR n{c}|", ":1 :1 :50000 :2 :1 :1"),
+            ("INCR {b}|SETRANGE n{c} 49999 x|INCR n{a}|INCR {b}|INCR n{c}|INCR n{a}|", ":1 -OOM :2 :2 :2 :3"),
+        ] {
+            let replies = client.run_encoded(&pipeline.replace('|', "\r\n")).await;
+            let first_words: Vec<_> = replies.lines().filter_map(|line| line.split(' ').next()).collect();
+            assert_eq!(first_words.join(" "), expected, "{pipeline}");
+        }
     });
 }
