@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Key, ShardId};
 use steadfast_codec::{Encode, Feature};
 use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
@@ -13,7 +14,7 @@ use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
-use steadfast_state::entry::request::{KeyCommand, WriteRequest};
+use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::failure::FailureKind;
 use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
 use steadfast_state::machine::meta::ClusterMap;
@@ -26,10 +27,31 @@ use crate::commands::placement::owners;
 const LOAN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A write that is refused again asks for so many times as much, since a short command may add a lot.
 const LOAN_GROWTH_FACTOR: u64 = 8;
+/// A pipeline that has used 1/N of its timeout is not split: in an outage, each piece would wait as long for its loan.
+const SPLIT_TIMEOUT_DIVISOR: u32 = 8;
 
 type Sent = Result<(ShardResponse<WriteResult>, bool), RequestError>;
 
-impl KeysHandle<'_> {
+impl<'a> KeysHandle<'a> {
+    /// Whether calls write to a namespace whose shards lend each other room.
+    pub fn may_borrow_for_calls(self, calls: &[RedisCall]) -> bool {
+        let written = calls.iter().filter(|call| call.is_write()).flat_map(RedisCall::stored_keys);
+        self.inner.ctx.with_cluster_map(|map| may_borrow_for(map, written))
+    }
+
+    /// Runs several calls that [may borrow](Self::may_borrow_for_calls). If one exceeds a limit, all may be
+    /// [undone](WriteResult::Undone): the caller then sends smaller batches, which borrow for themselves.
+    pub fn try_pipeline(
+        self,
+        calls: Vec<RedisCall>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
+        Box::pin(async move {
+            let mut batch = WriteRequest::batch(Vec::new(), calls, BatchExecutionContext::default());
+            self.write_with(&mut batch, LargeReply::Refused, deadline).await
+        })
+    }
+
     pub(super) fn may_borrow_quota(self, request: &WriteRequest) -> bool {
         self.inner.ctx.with_cluster_map(|map| may_borrow_for(map, request.written_keys()))
     }
@@ -45,6 +67,7 @@ impl KeysHandle<'_> {
         if !is_pipeline {
             return self.send_atomically(request, large_reply, deadline).await;
         }
+        let split_until = Instant::now() + deadline.duration_since(Instant::now()) / SPLIT_TIMEOUT_DIVISOR;
         let mut transaction = request.clone();
         transaction.batch_options_mut().expect("it is a batch").is_transaction = true;
         let (mut response, spans_shards) = self.send_atomically(&mut transaction, large_reply, deadline).await?;
@@ -55,9 +78,11 @@ impl KeysHandle<'_> {
                     bound: InflightLimitKind::Proposals,
                 }));
             }
-            // The calls that exceed no limit must run.
+            // The calls that exceed no limit must run: in the caller's smaller batches, or else with the room at hand.
             WriteResult::Undone(_) if 1 < request.commands.len() => {
-                return Box::pin(self.send_until_final(request, large_reply, deadline)).await;
+                if large_reply == LargeReply::Allowed || split_until < Instant::now() {
+                    return Box::pin(self.send_until_final(request, large_reply, deadline)).await;
+                }
             }
             WriteResult::Undone(why) if why.kind() != FailureKind::ReplyTooLarge => {
                 response.body = WriteResult::executed([KeyCommandResult::Output(why.clone().into())]);

@@ -157,12 +157,14 @@ impl ShardBatch {
         last_write.map_or_else(Vec::new, |at| self.commands.split_off(at + 1))
     }
 
-    /// Runs the batch. `lent` is empty, and holds the batch's calls while they run.
+    /// Runs the batch. `lent` is empty, and holds the batch's calls while they run. With `splits_for_quota`, a
+    /// batch that cannot borrow enough room as a whole is too large.
     pub(super) async fn execute(
         &mut self,
         port: &RedisPortState,
         sender: RespShardBatchExecutor<'_>,
         lent: &mut ClientCalls,
+        splits_for_quota: bool,
     ) -> ShardBatchOutcome {
         let (keys, started) = (sender.node.keys(), Instant::now());
         let deadline = started + port.timeout.duration;
@@ -176,6 +178,9 @@ impl ShardBatch {
             keys.exec_transaction(Vec::new(), calls.clone(), deadline).await.map(replies_unless_undone)
         } else if shares_limits {
             keys.run_calls_or_undo(calls.clone(), deadline).await.map(replies_unless_undone)
+        } else if splits_for_quota && 1 < calls.len() && keys.may_borrow_for_calls(calls) {
+            let response = keys.try_pipeline(calls.clone(), deadline).await;
+            response.inspect(|it| stages = it.stages).map(|it| replies_unless_undone(it.body))
         } else {
             let member = OptionFuture::from(keys.join_round(lent, sender.consistency, started..deadline));
             let answered = match member.await {

@@ -56,6 +56,7 @@ pub(crate) const BEHIND_UNKNOWN_WRITE: Failure = Failure::from_static(
 
 /// Commands awaiting their replies, in order.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub(crate) struct CommandPipeline {
     /// Commands not yet executed, ordered by position.
     waiting: Vec<PipelinedCall>,
@@ -70,6 +71,9 @@ pub(crate) struct CommandPipeline {
     round_commands_max: usize,
     /// Most commands per batch of writes: few after one exceeded a limit.
     writes_max: usize,
+    /// Whether a batch is split to borrow quota: not once a lone write has found no room, since a full namespace would
+    /// take commits for each command.
+    splits_for_quota: bool,
     /// Whether a write was or may have been applied.
     has_written: bool,
     /// The position of a read that must be streamed. No later command runs before it.
@@ -113,6 +117,7 @@ impl Default for CommandPipeline {
             buffered_reply_bytes: 0,
             round_commands_max: usize::MAX,
             writes_max: limits::BATCH_CALLS_MAX,
+            splits_for_quota: true,
             has_written: false,
             large_read_at: None,
             may_gather: true,
@@ -274,15 +279,16 @@ impl CommandPipeline {
             }
             return Ok(());
         }
+        let splits_for_quota = self.splits_for_quota;
         let executed = match self.take_lone_command(port) {
             Some(mut batch) => {
-                let outcome = batch.execute(port, sender, &mut self.lent_calls).await;
+                let outcome = batch.execute(port, sender, &mut self.lent_calls, splits_for_quota).await;
                 smallvec![(batch, outcome)]
             }
             None => {
                 let batches = self.next_batches(port);
                 let runs = batches.into_iter().map(|mut batch| async move {
-                    let outcome = batch.execute(port, sender, &mut ClientCalls::default()).await;
+                    let outcome = batch.execute(port, sender, &mut ClientCalls::default(), splits_for_quota).await;
                     (batch, outcome)
                 });
                 ExecutedBatches::from_vec(join_all(runs).await)
@@ -383,7 +389,10 @@ impl CommandPipeline {
             match outcome {
                 ShardBatchOutcome::Replies(outputs) if batch.has_writes() => {
                     self.has_written = true;
-                    if batch.commands.len() == self.writes_max {
+                    let is_full = matches!(&outputs[..], [lone] if lone.failed_with(FailureKind::OutOfMemory));
+                    if is_full && self.splits_for_quota {
+                        (self.splits_for_quota, self.writes_max) = (false, limits::BATCH_CALLS_MAX);
+                    } else if batch.commands.len() == self.writes_max {
                         self.writes_max = limits::BATCH_CALLS_MAX.min(2 * self.writes_max);
                     }
                     self.store_replies_and_requeue_rest(batch, outputs);
