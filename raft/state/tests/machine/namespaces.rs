@@ -334,3 +334,19 @@ fn a_refused_store_ends_its_script_and_deletes_nothing() {
     let expected = [RedisReply::Bytes("old".into()), RedisReply::Nil];
     assert_eq!(redis_reply(&mut state, "MGET m ran"), RedisReply::List(expected.into()));
 }
+
+/// Idempotency records hold the text, so replicas of different releases must agree on it.
+#[test]
+fn a_refusal_names_the_quota_once_all_nodes_do() {
+    let mut state = initial_state();
+    apply_command(&mut state, set_namespaces_command(1, [test_namespace("a", 9, EvictionPolicy::NoEviction)]));
+    for (release, text) in [
+        (ReleaseVersion::V0_4, "a would exceed 9 bytes, this shard's share of its quota; the command changed nothing"),
+        (ReleaseVersion::V0_5, "a would exceed its quota"),
+    ] {
+        let LogCommand::Write(mut request) = redis_command("SET a 1") else { unreachable!() };
+        request.batch_options_mut().unwrap().release = release;
+        let result = format!("{:?}", apply_command(&mut state, LogCommand::Write(request)));
+        assert!(result.contains(text), "{result}");
+    }
+}
