@@ -660,7 +660,7 @@ pub(crate) fn run_call(
     let output = write_or_undo_if_reply_too_big(call, keyspace, changes, context);
     match keyspace.roll_back_if_over_limits(checkpoint, changes) {
         Ok(()) => output,
-        Err(violation) => Failure::from(&violation).into(),
+        Err(violation) => violation.to_failure(keyspace.release()).into(),
     }
 }
 

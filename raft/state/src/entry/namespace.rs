@@ -3,7 +3,7 @@
 use std::fmt;
 
 use steadfast_codec::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use steadfast_codec::types::TtlMs;
+use steadfast_codec::types::{ReleaseVersion, TtlMs};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 use super::eviction::EvictionPolicy;
@@ -159,14 +159,27 @@ pub enum NamespaceLimit {
     ValueSize = 1,
 }
 
+const ADVICE: &str = "the command changed nothing, see `steadfast namespace list`";
+
+impl NamespaceViolation {
+    /// Returns the failure of a logged call. Idempotency records hold its text, so earlier releases keep theirs.
+    pub(crate) fn to_failure(&self, release: ReleaseVersion) -> Failure {
+        let Self { limit, bytes_max, namespace } = self;
+        if ReleaseVersion::V0_5 <= release || *limit != NamespaceLimit::Quota {
+            return self.into();
+        }
+        let why = format!("the namespace {namespace} would exceed {bytes_max} bytes, this shard's share of its quota");
+        Failure::new(FailureKind::OutOfMemory, format!("{why}; {ADVICE}"))
+    }
+}
+
 impl From<&NamespaceViolation> for Failure {
     fn from(violation: &NamespaceViolation) -> Self {
         let kind = match violation.limit {
             NamespaceLimit::Quota => FailureKind::OutOfMemory,
             NamespaceLimit::ValueSize => FailureKind::Limit,
         };
-        let advice = "the command changed nothing, see `steadfast namespace list`";
-        Self::new(kind, format!("{violation}; {advice}"))
+        Self::new(kind, format!("{violation}; {ADVICE}"))
     }
 }
 
@@ -175,7 +188,7 @@ impl fmt::Display for NamespaceViolation {
         let Self { limit, bytes_max, namespace } = self;
         match limit {
             NamespaceLimit::Quota => {
-                write!(f, "the namespace {namespace} would exceed {bytes_max} bytes, this shard's share of its quota")
+                write!(f, "the namespace {namespace} would exceed its quota, or the part that this shard can get")
             }
             NamespaceLimit::ValueSize => {
                 write!(f, "values in the namespace {namespace} have at most {bytes_max} bytes")
