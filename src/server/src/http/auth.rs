@@ -204,6 +204,36 @@ mod tests {
     }
 
     #[test]
+    fn a_rule_that_names_a_command_about_locks_or_sequential_keys_applies_over_http() {
+        run_test_on_in_memory_http(1, async |connection| {
+            for (name, line) in [
+                ("unlock", "DELETE /v1/locks/own:k?session=1"),
+                ("unlock", "DELETE /v1/locks/own:k?session=1&fence=1"),
+                ("lockvalue", "PUT /v1/locks/own:k?session=1&fence=1"),
+                ("locklist", "GET /v1/locks?prefix=own:"),
+                ("setseq", "POST /v1/kv?prefix=own:"),
+            ] {
+                for (rules, is_denied) in [
+                    (format!("+@all -{name}"), true),
+                    (format!("+@all -{name} +@keyspace"), false),
+                    ("-@all +lock +lockinfo +set".to_owned(), false),
+                ] {
+                    let commands: Vec<_> = rules.split(' ').map(str::to_owned).collect();
+                    // The user's role allows all commands, on other keys.
+                    let edit = AclUserEdit::EditGrant(Box::new(move |grant| {
+                        grant.write = vec!["own:".to_owned()];
+                        grant.commands.clone_from(&commands);
+                    }));
+                    let change = set_user_change("writer", edit);
+                    change_acl(&connection.app.authenticator, &connection.app.node, &change).await.unwrap();
+                    let status = connection.send_request(Some("writer"), line, "").await.status();
+                    assert_eq!(status == 403, is_denied, "{rules}: {line}");
+                }
+            }
+        });
+    }
+
+    #[test]
     fn lists_exports_and_conditions_reveal_no_forbidden_key() {
         run_test_on_in_memory_http(3, async |connection| {
             for key in ["a-secret", "app:1", "app:2", "b-secret", "other:1", "z-secret"] {
