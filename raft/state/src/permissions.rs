@@ -80,6 +80,26 @@ pub struct CommandPermission {
     pub access: RequiredAccess,
 }
 
+/// A command that comes with the permission for another, unless a rule denies it by name.
+#[derive(Clone, Copy, Debug)]
+pub struct ImpliedPermission {
+    name: &'static str,
+    by: CommandPermission,
+}
+
+impl ImpliedPermission {
+    pub const UNLOCK: Self = Self { name: "UNLOCK", by: CommandPermission::LOCK };
+    pub const LOCKVALUE: Self = Self { name: "LOCKVALUE", by: CommandPermission::LOCK };
+    pub const LOCKLIST: Self = Self { name: "LOCKLIST", by: CommandPermission::LOCKINFO };
+    pub const SETSEQ: Self = Self { name: "SETSEQ", by: CommandPermission::SET };
+
+    fn is_denied_by(&self, grant: &RolePermissions) -> bool {
+        let own = CommandPermission::new(self.name, AclCategory::Keyspace, self.by.access);
+        let mut denied = grant.commands.iter().filter_map(|rule| rule.strip_prefix('-'));
+        denied.any(|name| name.eq_ignore_ascii_case(self.name)) && !grant.allows_command(&own)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessDenied {
     /// The user or its credential was removed or disabled.
@@ -213,6 +233,13 @@ impl UserRights {
             false if permission.access == RequiredAccess::Channel => Err(AccessDenied::Channel(permission.name)),
             false => Err(AccessDenied::Key(permission.name)),
         }
+    }
+
+    /// Checks an implied command on a key, or on the name of a lock.
+    pub fn check_implied(&self, permission: &ImpliedPermission, name: &[u8]) -> Result<(), AccessDenied> {
+        self.check_access(&permission.by, [name])?;
+        let remaining = Self(self.0.iter().filter(|grant| !permission.is_denied_by(grant)).cloned().collect());
+        remaining.check_access(&permission.by, [name]).or(Err(AccessDenied::Command(permission.name)))
     }
 
     /// Returns the parts of `prefix` on which a command is allowed: ascending, and none within another.

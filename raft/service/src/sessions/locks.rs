@@ -19,7 +19,7 @@ use steadfast_state::entry::session::{
     self, ClaimId, ClaimState, ClaimStep, LockInfo, LockName, LockRequest, SessionError, SessionId, lock_wakeup_key,
     session_wakeup_key,
 };
-use steadfast_state::permissions::CommandPermission;
+use steadfast_state::permissions::{CommandPermission, ImpliedPermission};
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime;
 use tokio::sync::oneshot;
@@ -143,6 +143,8 @@ impl<'a> SessionsHandle<'a> {
     ) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
             self.node.require(Feature::Sessions, deadline).await?;
+            // Not by the operation, which also ends the wait of a `LOCK`.
+            self.node.authorize(|rights| rights.check_implied(&ImpliedPermission::UNLOCK, lock.as_str().as_bytes()))?;
             let is_named = token.is_some() || self.node.modifiers.is_some();
             let is_harmless_if_late = is_named && self.node.cluster_has(Feature::CountedClaims);
             let release = async {

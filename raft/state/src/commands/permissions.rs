@@ -8,7 +8,7 @@ use crate::entry::access::UserRights;
 use crate::entry::call::RedisCall;
 use crate::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use crate::entry::session::{ClaimId, LockRequest, SessionOperation};
-use crate::permissions::{AccessDenied, CommandPermission, RequiredAccess};
+use crate::permissions::{AccessDenied, CommandPermission, ImpliedPermission, RequiredAccess};
 
 impl CommandPermission {
     /// Returns the permission for this operation number.  # Panics  If there is no such operation.
@@ -50,6 +50,9 @@ impl UserRights {
         }
         request.all_commands().try_for_each(|command| match command {
             KeyCommand::Get(key) => check(CommandPermission::GET, key),
+            KeyCommand::Put { key, .. } if request.modifiers().is_sequential => {
+                self.in_db(key.db()).check_implied(&ImpliedPermission::SETSEQ, key.as_bytes())
+            }
             KeyCommand::Put { key, .. } => check(CommandPermission::SET, key),
             KeyCommand::Delete(key) => check(CommandPermission::DEL, key),
             KeyCommand::Increment(increment) => check(CommandPermission::INCRBY, &increment.key),
@@ -75,11 +78,13 @@ impl UserRights {
             | SessionOperation::Release { lock, .. }
             | SessionOperation::StopWaiting { lock, .. }
             | SessionOperation::Claim { claim: ClaimId { lock, .. }, .. }
-            | SessionOperation::SetValue { claim: ClaimId { lock, .. }, .. }
             | SessionOperation::InspectClaim { lock, .. } => (CommandPermission::LOCK, lock),
             SessionOperation::InspectLock(lock) => (CommandPermission::LOCKINFO, lock),
             SessionOperation::ListLocks { prefix, .. } => {
-                return self.check_access(&CommandPermission::LOCKINFO, [prefix.as_bytes()]);
+                return self.check_implied(&ImpliedPermission::LOCKLIST, prefix.as_bytes());
+            }
+            SessionOperation::SetValue { claim, .. } => {
+                return self.check_implied(&ImpliedPermission::LOCKVALUE, claim.lock.as_str().as_bytes());
             }
             SessionOperation::Expire(_)
             | SessionOperation::ExpireAsOf(_)
