@@ -105,6 +105,44 @@ fn every_redis_command_enforces_its_declared_permissions() {
 }
 
 #[test]
+fn acl_dryrun_denies_what_a_run_denies() {
+    with_auth_port(1, async |port| {
+        let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        let plain = COMMANDS.permissions().flat_map(command_variants).map(|(name, args, _)| format!("{name} {args}"));
+        let with_options = [
+            "CLIENT TRACKING ON BCAST",
+            "CLIENT TRACKING ON BCAST PREFIX app:",
+            "GEORADIUS app:k 1 1 9 km STORE app:near",
+            "LOCKLIST",
+            "MOVE app:k 1",
+            "SESSION OPEN 9000",
+            "SORT app:k",
+        ];
+        assert_eq!(admin.run_inline("ACL SETUSER other ~app:* +move +sort +unlock +keys").await, "+OK");
+        // A `FENCE` is checked only in a transaction.
+        for command in plain.filter(|it| !it.starts_with("FENCE")).chain(with_options.map(str::to_owned)) {
+            for user in ["reader", "other", "writer"] {
+                let foretold = admin.run_inline(&format!("ACL DRYRUN {user} {command}")).await;
+                let reply = RespTestClient::connect_and_log_in(&port, user).await.run_and_quit(&command).await;
+                assert_eq!(foretold != "+OK", reply.starts_with("-NOPERM"), "{user}: {command}: {foretold}, {reply}");
+            }
+        }
+        assert_ne!(admin.run_inline("ACL DRYRUN reader FENCE other:k 1").await, "+OK");
+    });
+}
+
+#[test]
+fn acl_check_cmd_heeds_patterns_and_destinations() {
+    with_auth_port(1, async |port| {
+        let mut writer = RespTestClient::connect_and_log_in(&port, "writer").await;
+        for command in ["KEYS", "SCAN 0 MATCH", "GEORADIUS app:k 1 1 9 km STORE"] {
+            let check = format!("EVAL \"return redis.acl_check_cmd(unpack(ARGV))\" 0 {command}");
+            assert_eq!(writer.run_inline(&format!("{check} app:*\r\n{check} other:*")).await, ":1 $-1", "{command}");
+        }
+    });
+}
+
+#[test]
 fn scans_scripts_and_transactions_reveal_no_forbidden_key() {
     [1, 6].into_iter().for_each(assert_no_forbidden_key_is_revealed);
 }
