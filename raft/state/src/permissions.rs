@@ -196,7 +196,7 @@ impl UserRights {
         grants.flat_map(|grant| grant.allowed_prefixes(permission.access))
     }
 
-    pub(crate) fn may_write_some_key(&self) -> bool {
+    pub fn may_write_some_key(&self) -> bool {
         self.0.iter().any(|grant| !grant.write.is_empty())
     }
 

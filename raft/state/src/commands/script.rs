@@ -320,10 +320,12 @@ impl ScriptScratchKeyspace {
     fn check_permission(&self, name: &[u8], args: &[Bytes]) -> Result<(), AccessDenied> {
         let Some(rights) = &self.rights else { return Ok(()) };
         if let Some(command) = KeyspaceCommand::by_name(name) {
-            return command.check_rights(&rights.in_db(self.db));
+            return command.check_rights(rights, self.db, args);
         }
         if let Some((operation, _)) = CommandSpec::by_name(name) {
-            return rights.check_call(&RedisCall { operation, db: self.db, args: args.to_vec() });
+            let call = RedisCall { operation, db: self.db, args: args.to_vec() };
+            rights.check_call(&call)?;
+            return call.geosearchstore_args().map_or(Ok(()), |args| self.check_permission(b"GEOSEARCHSTORE", &args));
         }
         let on_channels = |name| CommandPermission { name, ..CommandPermission::PUBLISH };
         let on_connection = |name| CommandPermission::new(name, AclCategory::Connection, RequiredAccess::Login);
@@ -468,7 +470,7 @@ impl ScriptScratchKeyspace {
             [one, other] if command == KeyspaceCommand::SwapDb => rename::parse_swapped([one, other])?,
             _ => [self.db; 2],
         };
-        self.rights.iter().try_for_each(|it| dbs.iter().try_for_each(|db| command.check_rights(&it.in_db(*db))))?;
+        self.rights.iter().try_for_each(|it| command.check_rights(it, self.db, args))?;
         let rights = self.rights.as_ref().map(|rights| rights.in_db(self.db).into_owned());
         let has_all_keys = self.key_scope == ScriptKeyScope::Everywhere;
         let may_cross = matches!(self.key_scope, ScriptKeyScope::Shard(_));

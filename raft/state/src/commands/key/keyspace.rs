@@ -9,6 +9,7 @@ use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
 use super::cursors::ShardScanCursors;
 use super::delete::DELPREFIX;
 use super::exists::RANDOMKEY;
+use super::rename::parse_swapped;
 use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_cursor, parse_integer};
 use crate::commands::cross_shard::keyspace::CrossShardKeyspace;
 use crate::commands::cross_shard::workspace::{KeyPage, KeyRange, ShardTotals};
@@ -89,9 +90,17 @@ impl KeyspaceCommand {
 
     /// Checks that `rights` allow this command. `KEYS` and `SCAN` leave out what the caller may not see. The other
     /// commands need the right to all keys.
-    pub fn check_rights(self, rights: &UserRights) -> Result<(), AccessDenied> {
-        let filters = matches!(self, Self::Keys | Self::Scan);
-        rights.check_access(&self.permission(), (!filters).then_some(&b""[..]))
+    pub fn check_rights(self, rights: &UserRights, db: Database, args: &[Bytes]) -> Result<(), AccessDenied> {
+        let permission = self.permission();
+        let check_listing =
+            |pattern: &[u8]| rights.in_db(db).permitted_subprefixes(&permission, literal_prefix(pattern)).map(drop);
+        let dbs = match (self, args) {
+            (Self::Keys, _) => return check_listing(args.first().map_or(&b"*"[..], |pattern| &pattern[..])),
+            (Self::Scan, _) => return check_listing(KeyScanArgs::parse(args).map_or(&b"*"[..], |scan| scan.pattern)),
+            (Self::SwapDb, [one, other]) => parse_swapped([one, other]).unwrap_or([db; 2]),
+            _ => [db; 2],
+        };
+        dbs.into_iter().try_for_each(|db| rights.in_db(db).check_access(&permission, [&b""[..]]))
     }
 }
 

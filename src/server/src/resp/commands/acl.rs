@@ -6,10 +6,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, parse_integer, truncate_for_error};
-use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord};
+use steadfast_state::commands::glob::literal_prefix;
+use steadfast_state::commands::key::keyspace::KeyspaceCommand;
+use steadfast_state::commands::key::rename::parse_swapped;
+use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord, UserRights};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
-use steadfast_state::permissions::RequiredAccess;
+use steadfast_state::permissions::{AccessDenied, CommandPermission, ImpliedPermission, RequiredAccess};
 
 use crate::access::audit::DenialRecord;
 use crate::access::edit::{self, AclChange, AclChangeError, AclUserEdit};
@@ -22,6 +25,8 @@ use crate::resp::command::{
 };
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::{count_reply, map_reply, text_reply};
+use crate::resp::session::RedisSession;
+use crate::resp::tracking::visibility::check_prefixes;
 
 #[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
@@ -91,7 +96,7 @@ fn acl_log(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     ))
 }
 
-/// Says whether a user may run a command.
+/// Says whether a user may run a command, in the database of this connection.
 fn acl_dryrun(
     ConnectionCommandContext { session, table, args, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
@@ -106,10 +111,66 @@ fn acl_dryrun(
         .find(|it| command[0].eq_ignore_ascii_case(it.name.as_bytes()))
         .ok_or_else(|| not_found("Command", &command[0]))?;
     let rights = users.rights_of(user);
-    Ok(match table.check_rights(&rights, command) {
+    let admitted = table.check_rights(&rights.in_db(session.db), command);
+    Ok(match admitted.and_then(|()| check_rights_of_run(session, &rights, command)) {
         Err(denied) if !rights.is_admin() => text_reply(&denied.to_string()),
         Ok(()) | Err(_) => RedisReply::Done,
     })
+}
+
+/// Makes the checks that a command meets only when it runs. `acl_dryrun_denies_what_a_run_denies` keeps them alike.
+fn check_rights_of_run(session: &RedisSession, rights: &UserRights, words: &[Bytes]) -> Result<(), AccessDenied> {
+    let (name, args) = (words[0].to_ascii_uppercase(), &words[1..]);
+    let in_db = rights.in_db(session.db);
+    let check_listing = |prefix: &[u8]| in_db.permitted_subprefixes(&CommandPermission::SCAN, prefix).map(drop);
+    let may_write_all = |db| rights.in_db(db).has_prefix_for(RequiredAccess::Write, b"");
+    match (name.as_slice(), args) {
+        (b"LOCK", [lock, ..]) => rights.check_access(&CommandPermission::LOCK, [&lock[..]]),
+        (b"LOCKINFO", [lock, ..]) => rights.check_access(&CommandPermission::LOCKINFO, [&lock[..]]),
+        (b"FENCE", [lock, ..]) => rights.check_access(&CommandPermission::FENCE, [&lock[..]]),
+        (b"UNLOCK", [lock, ..]) => rights.check_implied(&ImpliedPermission::UNLOCK, lock),
+        (b"LOCKVALUE", [lock, ..]) => rights.check_implied(&ImpliedPermission::LOCKVALUE, lock),
+        (b"LOCKLIST", _) => {
+            let prefix: Bytes = prefix_options(args).pop().unwrap_or_default();
+            rights.check_implied(&ImpliedPermission::LOCKLIST, &prefix)
+        }
+        (b"SETSEQ", [prefix, ..]) => in_db.check_implied(&ImpliedPermission::SETSEQ, prefix),
+        (b"SESSION", [action, ..]) if is_keyword(action, "OPEN") && !rights.may_write_some_key() => {
+            Err(AccessDenied::Command("SESSION"))
+        }
+        (b"KEYS", [pattern]) => check_listing(literal_prefix(pattern)),
+        (b"SCAN", _) => KeyspaceCommand::Scan.check_rights(rights, session.db, args),
+        (b"CLUSTER", [action, ..]) if is_keyword(action, "COUNTKEYSINSLOT") || is_keyword(action, "GETKEYSINSLOT") => {
+            check_listing(b"")
+        }
+        (b"SWAPDB", [one, other]) => {
+            let is_allowed = parse_swapped([one, other]).into_iter().flatten().all(may_write_all);
+            if is_allowed { Ok(()) } else { Err(AccessDenied::Key("SWAPDB")) }
+        }
+        (b"CLIENT", [action, state, options @ ..])
+            if is_keyword(action, "TRACKING")
+                && is_keyword(state, "ON")
+                && options.iter().any(|it| is_keyword(it, "BCAST")) =>
+        {
+            check_prefixes(rights, &prefix_options(options))
+        }
+        // Parsing would cache the script.
+        (b"EVAL" | b"EVAL_RO", _) => Ok(()),
+        // Parsing rewrites some operations into others.
+        _ => match session.port.node.commands().parse_call(session.db, &name, args.to_vec()) {
+            Ok(call) => rights.check_call(&call),
+            Err(_) => Ok(()),
+        },
+    }
+}
+
+/// Returns the values of the options `PREFIX`, or else the empty prefix.
+fn prefix_options(options: &[Bytes]) -> Vec<Bytes> {
+    let (mut options, mut prefixes) = (options.iter(), Vec::new());
+    while options.any(|option| is_keyword(option, "PREFIX")) {
+        prefixes.extend(options.next().cloned());
+    }
+    if prefixes.is_empty() { vec![Bytes::new()] } else { prefixes }
 }
 
 /// Returns the first argument as a number, if there is one. A negative one counts as 0.

@@ -26,4 +26,4 @@ mod own_writes;
 pub(super) mod redirect;
 mod scripts;
 pub(super) mod table;
-mod visibility;
+pub(super) mod visibility;

@@ -44,7 +44,7 @@ fn covers(rights: &UserRights, name: &[u8]) -> bool {
 }
 
 /// Checks that a user may learn the names of all keys with these prefixes, in some database.
-pub(super) fn check_prefixes(rights: &UserRights, prefixes: &[Bytes]) -> Result<(), AccessDenied> {
+pub(in crate::resp) fn check_prefixes(rights: &UserRights, prefixes: &[Bytes]) -> Result<(), AccessDenied> {
     let VisibleKeys(visible) = VisibleKeys::new(Some(rights));
     let is_allowed = visible.is_none_or(|rights| prefixes.iter().all(|prefix| covers(&rights, prefix)));
     if is_allowed { Ok(()) } else { Err(AccessDenied::Key("CLIENT")) }
