@@ -96,3 +96,24 @@ fn fcall_in_a_transaction_uses_the_code_as_of_exec() {
         }
     });
 }
+
+#[test]
+fn fcall_is_known_by_its_function_to_a_repeat_and_in_the_slow_log() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let once = |name: &str| format!("MULTI\r\nIDEMPOTENT job\r\nFCALL {name} 1 n\r\nEXEC");
+        for step in [1, 10] {
+            let code = format!(
+                "#!lua name=lib\nlocal function add(keys) return redis.call('INCRBY', keys[1], {step}) end \
+                 redis.register_function('f', add) redis.register_function('g', add)"
+            );
+            client.run_encoded(&encode_command(&["FUNCTION", "LOAD", "REPLACE", &code])).await;
+            let replies = client.run_inline(&once("f")).await;
+            assert!(replies.ends_with("*2 +OK :1"), "{replies}");
+        }
+        assert!(client.run_inline(&once("g")).await.contains("-KEYREUSED"));
+        assert_eq!(client.run_inline("CONFIG SET slowlog-log-slower-than 0\r\nFCALL f 1 n").await, "+OK :11");
+        let log = client.run_inline("SLOWLOG GET").await;
+        assert!(log.contains("$5 FCALL $1 f $1 1 $1 n"), "{log}");
+    });
+}
