@@ -9,7 +9,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Value};
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::access::UserRights;
-use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::library::{FunctionLibrary, LibraryFunction};
 use steadfast_state::entry::request::BatchExecutionContext;
 use steadfast_state::failure::Failure;
@@ -24,6 +24,9 @@ const REGISTER_PRELUDE: &str = "local _registered = {} rawset(_G, 'server', redi
     end); (function()";
 const LIST_FUNCTIONS: &str = "local all = {} for at, it in ipairs(_registered) do \
     all[at] = { it.function_name or '', it.description or '', unpack(it.flags or {}) } end return all";
+/// What follows the function's name in the script that calls it.
+const CALL_END: &str = "' then rawset(_G, '_callback', it.callback) return it.callback(KEYS, ARGV) end end \
+    error('the library did not register this function again', 0)";
 const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// Runs a library's code without access to keys, and returns the library's name and the functions that it registers.
@@ -69,14 +72,14 @@ pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> 
 
 /// Returns the script that calls a function of a library.
 pub fn build_call_script(library: &FunctionLibrary, function: &LibraryFunction) -> Bytes {
-    let call = format!(
-        "for _, it in ipairs(_registered) do if it.function_name == '{}' then \
-             rawset(_G, '_callback', it.callback) return it.callback(KEYS, ARGV) \
-         end end \
-         error('the library did not register this function again', 0)",
-        function.name
-    );
+    let call = format!("for _, it in ipairs(_registered) do if it.function_name == '{}{CALL_END}", function.name);
     wrap_library_code(library.code.as_bytes(), &call)
+}
+
+/// Returns the function's name, if the call is an `FCALL` that has been given [its script](build_call_script).
+pub fn called_function(call: &RedisCall) -> Option<Bytes> {
+    let script = call.args.first().filter(|_| call.name().starts_with("FCALL"))?;
+    script.strip_suffix(CALL_END.as_bytes())?.rsplit(|byte| *byte == b'\'').next().map(Bytes::copy_from_slice)
 }
 
 pub(crate) fn is_library_script(text: &[u8]) -> bool {

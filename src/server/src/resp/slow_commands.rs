@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_client::api::activity::{ClientProtocol, SlowRequest};
+use steadfast_lua::library::called_function;
 use steadfast_state::commands::args::parse_integer;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
@@ -107,7 +108,11 @@ impl SlowCommands {
             };
             let runs = calls.chunk_by(is_run);
             for call in runs.take(SLOWLOG_LEN_DEFAULT).map(|run| &run[0]) {
-                self.record_slowlog(slowlog_args(call.name(), &call.args, crosses_shards(call)), client, timing);
+                let mut args = slowlog_args(call.name(), &call.args, crosses_shards(call));
+                if let Some(function) = called_function(call) {
+                    args[1] = function;
+                }
+                self.record_slowlog(args, client, timing);
             }
         }
         if 0 < latency_threshold_ms && latency_threshold_ms.unsigned_abs() <= us / 1_000 {
