@@ -152,6 +152,8 @@ features! {
         SlottedIdempotencyRecords,
         /// Requests about locks may share an idempotency key.
         SharedLockIdempotencyKeys,
+        /// An idempotency record knows an `FCALL` by its function's name, instead of its code.
+        FunctionFingerprints,
     ],
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use steadfast_codec::types::{Slot, TtlMs};
 use steadfast_codec::{Encode, Feature, limits};
+use steadfast_lua::library::called_function;
 use steadfast_lua::sha1_hex;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::commands::CommandSpec;
@@ -94,7 +95,16 @@ impl Node {
         if modifiers.needs_coordinator() {
             check_key_lengths(request, modifiers.is_sequential)?;
         }
-        modifiers.idempotency = self.idempotency(|| fingerprint(request, &modifiers))?;
+        modifiers.idempotency = self.idempotency(|| fingerprint(request, &modifiers, name_script_by_hash))?;
+        // A first attempt under release 0.4 was recorded by its functions' code.
+        if let Some(by_code) = modifiers.idempotency
+            && request.calls().any(|call| called_function(call).is_some())
+            && self.cluster_has(Feature::FunctionFingerprints)
+            && !self.has_record_here(&by_code)
+        {
+            let by_name = fingerprint(request, &modifiers, name_function_or_script);
+            modifiers.idempotency = Some(Idempotency { fingerprint: by_name, ..by_code });
+        }
         if let Some(idempotency) = &modifiers.idempotency {
             self.check_key_unused_here(idempotency, Slot::for_key_bytes(request.record_key()))?;
             modifiers.has_slotted_record =
@@ -150,6 +160,13 @@ impl Node {
         node_bytes_max.unwrap_or(limits::IDEMPOTENCY_BYTES_DEFAULT) / shards as u64
     }
 
+    fn has_record_here(&self, request: &Idempotency) -> bool {
+        self.local_data_shards().iter().any(|shard| {
+            let applied = shard.read_applied_state();
+            matches!(applied.state.idempotency().find(request, applied.state.now()), Ok(Some(_)))
+        })
+    }
+
     /// Refuses an idempotency key that a local replica has seen with another request. A request's own shard knows only
     /// the keys that were used on that shard.
     ///
@@ -195,13 +212,13 @@ fn check_key_lengths(request: &WriteRequest, is_sequential: bool) -> Result<(), 
 
 /// Hashes what a repeat must have in common with a request. Conditions of `WATCH` are left out: the repeat has new
 /// revisions.
-fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers) -> u64 {
+fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers, name_script: fn(&mut KeyCommand)) -> u64 {
     let mut same = WriteRequest { modifiers: None, ..request.clone() };
     if let Some(options) = same.batch_options_mut() {
         *options =
             BatchExecutionContext { release: Feature::WriteModifiers.release(), ..BatchExecutionContext::default() };
         same.conditions.clear();
-        same.commands.iter_mut().for_each(name_script_by_hash);
+        same.commands.iter_mut().for_each(name_script);
     }
     let session = modifiers.owner.as_ref().map(|owner| owner.session);
     xxh3_64(&(same, &modifiers.fence, session, modifiers.is_sequential).to_bytes())
@@ -213,7 +230,19 @@ fn session_fingerprint(mut operation: SessionOperation) -> u64 {
     if let SessionOperation::Acquire { may_wait, .. } = &mut operation {
         *may_wait = false;
     }
-    fingerprint(&WriteRequest::session(operation.into()), &RequestModifiers::default())
+    fingerprint(&WriteRequest::session(operation.into()), &RequestModifiers::default(), name_script_by_hash)
+}
+
+/// Replaces a function's script by its name, since its library may change before a repeat, and any other by its hash.
+fn name_function_or_script(command: &mut KeyCommand) {
+    if let KeyCommand::Call(call) = command
+        && let Some(function) = called_function(call)
+    {
+        (call.operation, _) = CommandSpec::by_name(b"FCALL").expect("it is listed");
+        call.args[0] = function.to_ascii_lowercase().into();
+    } else {
+        name_script_by_hash(command);
+    }
 }
 
 /// Replaces a script by its hash, since whether a call carries the text depends on the node's cache.
