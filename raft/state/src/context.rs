@@ -194,6 +194,15 @@ impl ReplyBudget {
 mod tests {
     use super::*;
 
+    #[test]
+    fn only_a_lowered_value_limit_bounds_repeats_below_the_visits() {
+        let repeats_max = |value_bytes_max| {
+            CommandContext { value_bytes_max, ..CommandContext::with_default_limits(0) }.repeats_max()
+        };
+        assert_eq!(repeats_max(limits::RequestLimits::DEFAULT.value_bytes_max), limits::VISITS_MAX);
+        assert_eq!(repeats_max(8 << 20), limits::VISITS_MAX / 4);
+    }
+
     /// Entries in logs were applied with these numbers.
     #[test]
     fn seeded_rng_output_is_stable() {

@@ -165,12 +165,12 @@ fn a_pipeline_beyond_the_memory_for_it_ends_with_an_error() {
 }
 
 #[test]
-fn a_script_draws_only_as_many_repeats_as_the_largest_value_has_room_for() {
+fn a_script_that_draws_too_many_repeats_is_told_so() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
         let draw = |count| format!("EVAL \"return #redis.call('SRANDMEMBER', 's', -{count})\" 0");
         assert_eq!(client.run_inline(&format!("SADD s a\r\n{}", draw(100))).await, ":1 :100");
-        assert!(client.run_inline(&draw(600_000)).await.starts_with("-ERR the script reads more"));
+        assert!(client.run_inline(&draw(2_000_000)).await.starts_with("-ERR this command would look at too many"));
         assert!(client.run_inline("SRANDMEMBER s -70000").await.starts_with("*70000 "));
     });
 }
