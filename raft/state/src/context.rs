@@ -18,6 +18,10 @@ const ELEMENT_MEMORY_BYTES: usize = 64;
 /// The longest string that a reply copies. It shares longer strings with the keyspace.
 const COPIED_BYTES_MAX: usize = 1 << 10;
 
+/// A reply may repeat an item for every so many bytes of the longest value. By default that is one per KiB of a node's
+/// memory limit, as for a command's arguments, and from 1 GiB on all that a call may visit.
+const VALUE_BYTES_PER_REPEAT: usize = 32;
+
 /// A Redis call's limits on its work and reply, and the seed of its random choices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandContext {
@@ -51,7 +55,7 @@ impl CommandContext {
     /// Returns how many items a reply that is built whole may have besides those that are stored. A short item takes ten
     /// times its length in memory.
     pub(crate) fn repeats_max(&self) -> usize {
-        self.value_bytes_max.max(limits::REPLY_BYTES_MAX) / ELEMENT_MEMORY_BYTES
+        self.value_bytes_max.max(limits::REPLY_BYTES_MAX) / VALUE_BYTES_PER_REPEAT
     }
 
     /// Returns the limits of a [paged](crate::commands::paged) read that may build `memory_bytes_max` bytes.

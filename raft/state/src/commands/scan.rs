@@ -15,6 +15,7 @@ use crate::context::ItemVisitBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
+use crate::limit::TOO_MANY_VISITS;
 use crate::values::map::{FieldMap, FieldPair};
 
 #[derive(Debug)]
@@ -154,7 +155,7 @@ pub(crate) fn parse_random_member(
         let repeats =
             count.filter(|count| *count < 0 && 0 < len).map_or(0, |it| it.unsigned_abs().saturating_sub(len as u64));
         if (view.context.repeats_max() as u64) < repeats && !view.is_paged() && ReleaseVersion::V0_5 <= view.release() {
-            return Err(Failure::reply_too_large(instead));
+            return Err(TOO_MANY_VISITS);
         }
         let drawn = view.seeded_rng().pick_indexes(count.unwrap_or(1), len, view.visit_budget())?;
         let pairs = drawn.into_iter().filter_map(|at| match &left {
