@@ -90,15 +90,23 @@ impl HyperLogLog {
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
-        other.for_each_nonzero(|index, rank| _ = self.raise_register(index, rank));
+        if let (Self::Dense(packed), Self::Dense(others)) = (&mut *self, other) {
+            for (group, other) in packed.as_chunks_mut::<3>().0.iter_mut().zip(others.as_chunks::<3>().0) {
+                let (own, other) = (unpack_group(*group), unpack_group(*other));
+                *group = pack_group(std::array::from_fn(|at| own[at].max(other[at])));
+            }
+        } else {
+            other.for_each_nonzero(|index, rank| _ = self.raise_register(index, rank));
+        }
     }
 
     /// Returns the improved raw estimate of Ertl, "New cardinality estimation algorithms for HyperLogLog sketches".
     #[expect(clippy::cast_possible_truncation, reason = "it saturates if all registers are full")]
     pub(super) fn estimate(&self) -> i64 {
         let all = REGISTERS as f64;
-        let mut counts = [0.0; RANK_MAX as usize + 1];
-        self.for_each_nonzero(|_, rank| counts[usize::from(rank.min(RANK_MAX))] += 1.0);
+        let mut counts = [0_u32; RANK_MAX as usize + 1];
+        self.for_each_nonzero(|_, rank| counts[usize::from(rank.min(RANK_MAX))] += 1);
+        let counts = counts.map(f64::from);
         let empty = all - counts.iter().sum::<f64>();
         let [_, between @ .., full] = counts;
         let sum = between.iter().rfold(all * hll_tau_correction(1.0 - full / all), |sum, it| (sum + it) / 2.0);
@@ -109,7 +117,7 @@ impl HyperLogLog {
         match self {
             Self::Sparse(registers) => registers.iter().for_each(|&(at, rank)| visit(at, rank)),
             Self::Dense(packed) => {
-                let registers = (0..REGISTERS).map(|at| (at, get_register(packed, at)));
+                let registers = packed.as_chunks::<3>().0.iter().copied().flat_map(unpack_group).enumerate();
                 registers.filter(|(_, rank)| *rank != 0).for_each(|(at, rank)| visit(at, rank));
             }
         }
@@ -141,6 +149,15 @@ impl HyperLogLog {
 fn locate_register(packed: &[u8], index: usize) -> (usize, u32, usize) {
     let at = index / 4 * 3;
     (at, u32::from_le_bytes([packed[at], packed[at + 1], packed[at + 2], 0]), index % 4 * RANK_BITS)
+}
+
+/// Returns the four registers that share three bytes.
+fn unpack_group([low, middle, high]: [u8; 3]) -> [u8; 4] {
+    [low & RANK_MASK, (low >> 6 | middle << 2) & RANK_MASK, (middle >> 4 | high << 4) & RANK_MASK, high >> 2]
+}
+
+fn pack_group([first, second, third, fourth]: [u8; 4]) -> [u8; 3] {
+    [first | second << 6, second >> 2 | third << 4, third >> 4 | fourth << 2]
 }
 
 fn get_register(packed: &[u8], index: usize) -> u8 {
@@ -261,6 +278,16 @@ mod tests {
             let mut merged = sketch_of_range(0..middle);
             merged.merge(&sketch_of_range(middle - 5..end));
             assert!(merged.encode() == sketch_of_range(0..end).encode(), "{middle} {end}");
+        }
+    }
+
+    #[test]
+    fn a_group_holds_any_rank_in_any_place() {
+        for (index, rank) in (0..4).flat_map(|index| (0..=RANK_MASK).map(move |rank| (index, rank))) {
+            let (mut group, mut ranks) = ([0_u8; 3], [0_u8; 4]);
+            set_register(&mut group, index, rank);
+            ranks[index] = rank;
+            assert_eq!((unpack_group(group), pack_group(ranks)), (ranks, group));
         }
     }
 
