@@ -229,6 +229,15 @@ mod tests {
     }
 
     #[test]
+    fn bad_names_for_certificates_are_usage_errors() {
+        let root = tempfile::tempdir().expect("a directory");
+        for bad in [&[][..], &["a:7401"], &["a", "a"]] {
+            let exit = report(certs::create_certificates_from_args(root.path(), bad));
+            assert_eq!(exit, ExitCode::from(Exit::Usage), "{bad:?}");
+        }
+    }
+
+    #[test]
     fn shells_complete_commands_and_flags() {
         for shell in clap_complete::Shell::value_variants() {
             let mut script = Vec::new();

@@ -44,9 +44,10 @@ fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
     let left = run_at(&cluster.nodes[3], "node leave --yes");
     assert!(left.status.success(), "{left:?}");
     let node = &cluster.nodes[3];
-    eventually("it says that it has left", || {
+    let unready = eventually("it says that it has left", || {
         node.client().send("GET", "/readyz", &[], b"").ok().filter(|it| it.text().contains("has left the cluster"))
     });
+    assert_eq!(unready.json()["title"], "The node is no longer in a cluster");
     assert!(node.responds_ok("/livez") && run_at(node, "node leave --yes").status.success());
     let endpoints = format!("{},{}", node.http, cluster.nodes[0].http);
     let node = &mut cluster.nodes[3];
@@ -63,6 +64,7 @@ fn node_that_leaves_waits_for_its_stop_and_joins_again_on_its_old_directory() {
         |kept: usize| run_at(&cluster.nodes[0], &format!("node shrink --yes --keep {}", peers[..kept].join(",")));
     let mistyped = run_at(&cluster.nodes[0], &format!("node shrink --yes --keep {},a:1", peers[..3].join(",")));
     assert_eq!([shrink(2).status.code(), mistyped.status.code()], [Some(9); 2]);
+    assert_eq!(shrink(0).status.code(), Some(2), "an empty address is a usage error");
     eventually("the cluster has shrunk", || shrink(3).status.success().then_some(()));
     let mut empty = NodeProcess::new(cluster.root.path(), "empty", SMALL);
     empty.start();

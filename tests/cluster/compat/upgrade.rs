@@ -243,6 +243,8 @@ fn check_mixed_cluster(
     (0..3).for_each(|node| restart_as_build(&mut cluster, node, new));
     transfer_all_leaders_to(&cluster, 0);
     assert!(!is_upgraded(&cluster), "the upgrade is held");
+    let view = CompatClient::open(&cluster.nodes[0]).http_request("GET", "/v1/cluster/nodes", b"").json();
+    assert_eq!(view["nodes"][1]["version"], env!("CARGO_PKG_VERSION"));
     restart_as_build(&mut cluster, 2, old);
     let finish = |cluster: &ProcessCluster| {
         cluster.client(0).send("POST", "/v1/cluster/finish-upgrade", &[], b"").map(|it| it.status).ok()

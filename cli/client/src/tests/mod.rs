@@ -158,6 +158,13 @@ async fn client_fails_over_when_a_connection_is_refused() {
 }
 
 #[tokio::test]
+async fn refused_connection_is_reported_without_its_error_number() {
+    let down = closed_endpoint().await;
+    let said = put_test_key(&test_client(&[&down])).await.expect_err("nobody listens").to_string();
+    assert!(said.contains("Connection refused") && !said.contains("os error"), "{said}");
+}
+
+#[tokio::test]
 async fn client_skips_nodes_without_a_cluster_unless_all_lack_one() {
     let new = spawn_mock_node(problem_response("503 Service Unavailable", "no-cluster", "not_applied")).await;
     let member = spawn_mock_node(STORED).await;
