@@ -201,6 +201,7 @@ fn report(ended: anyhow::Result<()>) -> ExitCode {
             tracing::error!("{error:#}");
             let usage = error.is::<config::ConfigError>()
                 || error.is::<dev::DevDirectoryError>()
+                || error.is::<certs::CertificateNameError>()
                 || error.is::<steadfast_sys::mutant::MutantSelectionError>();
             if usage { Exit::Usage.into() } else { Exit::Unexpected.into() }
         }

@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -69,6 +69,17 @@ pub struct CertsFlags {
     /// Sign with a new CA; the old one stays in ca.pem, after it, during the rotation
     #[arg(long)]
     new_ca: bool,
+}
+
+/// The hosts or clients on the command line cannot have certificates.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateNameError {
+    #[error("no hosts given; list the nodes' hosts: steadfast certs db1.example db2.example")]
+    Missing,
+    #[error("{0:?} is not a host name or IP address; omit the port. Nothing was created")]
+    Invalid(String),
+    #[error("two files would be named {0}.pem: use a unique name for each node and client. Nothing was created")]
+    SharedFile(String),
 }
 
 /// What the nodes of a cluster on this machine share.
@@ -135,9 +146,9 @@ fn file_stem(host: &str) -> String {
 }
 
 /// Rejects names that are invalid in a certificate or would share a file.
-fn validate_subjects(holders: &[CertificateSubjectKind<'_>]) -> anyhow::Result<()> {
+fn validate_subjects(holders: &[CertificateSubjectKind<'_>]) -> Result<(), CertificateNameError> {
     if holders.is_empty() {
-        bail!("no hosts given; list the nodes' hosts: steadfast certs db1.example db2.example");
+        return Err(CertificateNameError::Missing);
     }
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     let mut files = BTreeSet::new();
@@ -151,14 +162,11 @@ fn validate_subjects(holders: &[CertificateSubjectKind<'_>]) -> anyhow::Result<(
             let domain = name.strip_prefix("*.").filter(|domain| is_node && domain.contains('.')).unwrap_or(name);
             let is_name = domain.starts_with(|c: char| c.is_ascii_alphanumeric()) && domain.bytes().all(plain);
             if !is_name && name.parse::<IpAddr>().is_err() {
-                bail!("{name:?} is not a host name or IP address; omit the port. Nothing was created");
+                return Err(CertificateNameError::Invalid((*name).to_owned()));
             }
         }
         if !files.insert(file.clone()) || file == "ca" {
-            bail!(
-                "two files would be named {file}.pem: use a unique name for each node and client. \
-                 Nothing was created"
-            );
+            return Err(CertificateNameError::SharedFile(file));
         }
     }
     Ok(())
