@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::LocalMembershipReconciler;
 use super::progress::MembershipOperationProgress;
-use super::reshards::requests::{check_can_reshard, describe_earlier_reshard};
+use super::reshards::requests::{check_can_reshard, check_shard_exists, describe_earlier_reshard};
 use super::upgrade::check_release;
 use crate::placement::facts::PlacementFacts;
 use crate::placement::plan::{self, PlacementPlan};
@@ -99,6 +99,8 @@ pub enum MembershipChangeError {
         /// The existing nodes.
         nodes: Vec<NodeId>,
     },
+    #[error("{0}")]
+    NoShard(String),
     #[error("{0}")]
     Conflict(String),
     #[error(
@@ -285,6 +287,8 @@ impl LocalMembershipReconciler {
             let missing = || MembershipChangeError::NoNode { node: *node, nodes: nodes.keys().copied().collect() };
             if nodes.contains_key(node) { Ok(*node) } else { Err(missing()) }
         };
+        let exists =
+            |shard: &ShardId| check_shard_exists(table.cluster_map(), *shard).map_err(MembershipChangeError::NoShard);
         let request = match asked {
             MembershipChangeRequest::Add { peer } => {
                 let (addresses, zone) = self.check_new_node(table, asked, peer, deadline).await?;
@@ -316,12 +320,14 @@ impl LocalMembershipReconciler {
             }
             MembershipChangeRequest::SetReplicas { count } => MembershipRequest::SetReplicas { count: *count },
             MembershipChangeRequest::Split { shard } => {
+                exists(shard)?;
                 let resolved = self.resolve_split(table.cluster_map(), *shard).await;
                 return resolved
                     .map(|(split, warning)| (vec![split], warning))
                     .map_err(MembershipChangeError::Conflict);
             }
             MembershipChangeRequest::Merge { shards } => {
+                shards.iter().try_for_each(exists)?;
                 self.resolve_merge(table.cluster_map(), *shards).map_err(MembershipChangeError::Conflict)?
             }
             MembershipChangeRequest::SetAutoShards { is_on } => {

@@ -76,6 +76,15 @@ fn resting_shard(map: &ClusterMap, shard: ShardId) -> Result<&ShardRecord, Strin
             "operation {operation} is splitting or merging shard {shard}; try again when it has ended"
         ));
     }
+    find_shard(map, shard)
+}
+
+/// Fails for a shard that has ended or never was. The children of a split or merge exist from its start.
+pub(in crate::membership) fn check_shard_exists(map: &ClusterMap, shard: ShardId) -> Result<(), String> {
+    if map.running_shard(shard).is_some() { Ok(()) } else { find_shard(map, shard).map(|_| ()) }
+}
+
+fn find_shard(map: &ClusterMap, shard: ShardId) -> Result<&ShardRecord, String> {
     map.shards().get(&shard).ok_or_else(|| match map.reshard_that_ended(shard) {
         Some(reshard) => {
             format!("shard {shard} has become {}; see `steadfast shard list`", name_shards(&reshard.children))

@@ -442,6 +442,7 @@ fn change_error_to_problem(error: &MembershipChangeError, asked: &MembershipChan
         MembershipChangeError::NoCluster => no_cluster(),
         MembershipChangeError::OldRelease => ErrorCode::OldRelease.with_detail(detail),
         MembershipChangeError::NoNode { .. } => ErrorCode::NoSuchNode.with_detail(detail),
+        MembershipChangeError::NoShard(_) => ErrorCode::NoSuchShard.with_detail(detail),
         MembershipChangeError::ClientPort(address) => {
             ErrorCode::BadAddress.with_hint(detail, suggest_peer_port(address, asked))
         }
