@@ -149,6 +149,10 @@ fn surplus_nodes<'a>(view: &'a NodesView, keep: &[String]) -> Result<Vec<&'a Nod
     let (kept, surplus): (Vec<_>, Vec<_>) =
         view.nodes.iter().map(|it| &it.view).partition(|it| keep.contains(&it.peer));
     let Some(NodeView { peer: example, .. }) = surplus.first() else { return Ok(surplus) };
+    if keep.iter().any(|peer| peer.trim().is_empty()) {
+        let advice = format!("list the peer addresses of the nodes that stay, such as {example}");
+        return Err(CliError::usage("--keep has an empty address", advice));
+    }
     if let Some(twice) = (1..keep.len()).find(|at| keep[..*at].contains(&keep[*at])) {
         return Err(refused(format!("--keep names {} twice", keep[twice]), "list each node that stays once"));
     }
