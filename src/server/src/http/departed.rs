@@ -37,5 +37,5 @@ async fn answer(request: hyper::Request<Incoming>) -> Result<Response, Infallibl
     }
     let detail = "this node has left the cluster";
     let hint = "stop this node, or restart it to have it join again";
-    Ok(problem_response(&ErrorCode::NoCluster.with_hint(detail.to_owned(), hint)))
+    Ok(problem_response(&ErrorCode::NoCluster.with_title("The node is no longer in a cluster", detail, hint)))
 }
