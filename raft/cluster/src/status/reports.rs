@@ -10,7 +10,7 @@ use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport, NodeLoad,
 use steadfast_io::transport::peer::PeerHandle;
 use steadfast_io::transport::refusal::ConnectionRefusal;
 use steadfast_raft::node::api::{NodeReachability, NodeReport, RedisNode, ShardReport};
-use steadfast_raft::node::{BUILD_VERSION, elapsed_ms, is_age_within};
+use steadfast_raft::node::{BUILD_VERSION, HELD_UPGRADE_SUFFIX, elapsed_ms, is_age_within};
 use steadfast_raft::replica::Shard;
 use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::Instant;
@@ -304,7 +304,8 @@ impl StatusMonitor {
         NodeReport {
             node,
             zone,
-            build,
+            // The suffix dates from the handshake, so it outlasts the upgrade.
+            build: build.trim_end_matches(HELD_UPGRADE_SUFFIX).to_owned(),
             heard_ms_ago,
             report_age_ms: report.as_ref().map(|report| elapsed_ms(report.received_at)),
             disk_free_bytes: report.as_ref().map_or(0, |report| report.disk_free_bytes),
