@@ -6,7 +6,7 @@ use reqwest::header::HeaderMap;
 
 use super::tls::TlsError;
 use super::token::TokenError;
-use crate::api::problem::{Outcome, Problem, code};
+use crate::api::problem::{Outcome, Problem, code, without_error_number};
 use crate::api::units::NoDuration;
 use crate::exit::Exit;
 
@@ -205,7 +205,7 @@ pub(super) fn root_cause(error: &dyn std::error::Error) -> String {
     while let Some(source) = deepest.source() {
         deepest = source;
     }
-    deepest.to_string()
+    without_error_number(&deepest.to_string()).to_owned()
 }
 
 fn format_tried_endpoints(tried: &[(String, String)]) -> String {

@@ -136,6 +136,12 @@ pub enum Retry {
     Never,
 }
 
+/// Cuts the number from a message that ends in a system's error. It says nothing that the words do not.
+pub fn without_error_number(message: &str) -> &str {
+    let parts = message.strip_suffix(')').and_then(|rest| rest.rsplit_once(" (os error "));
+    parts.filter(|(_, number)| number.parse::<i32>().is_ok()).map_or(message, |(words, _)| words)
+}
+
 /// A shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Leader {

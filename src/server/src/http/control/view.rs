@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use steadfast_client::api::problem::without_error_number;
 use steadfast_client::api::{cluster as wire, routing};
 use steadfast_cluster::status::health::ClusterConditions;
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole, ShardId, Slot};
@@ -98,10 +99,10 @@ fn node_to_wire(node: &NodeReachability, conditions: &ClusterConditions) -> wire
         peer: node.peer.to_string(),
         http: node.http.clone(),
         heard_ms_ago: node.heard_ms_ago,
-        unreachable: node
-            .unreachable
-            .as_ref()
-            .map(|unreachable| wire::Unreachable { for_ms: unreachable.for_ms, why: unreachable.why.clone() }),
+        unreachable: node.unreachable.as_ref().map(|unreachable| wire::Unreachable {
+            for_ms: unreachable.for_ms,
+            why: without_error_number(&unreachable.why).to_owned(),
+        }),
         unready: conditions.unready.get(&node.node).cloned(),
     }
 }
