@@ -1,6 +1,7 @@
 //! The bytes of one simulated file: what is on the platter, and what only the page cache has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, RngExt};
@@ -20,8 +21,8 @@ type SectorData = Box<[u8; SECTOR_LEN]>;
 pub(super) struct SimFileContent {
     /// States by sector number. An absent sector is, and always was, zeros.
     sectors: BTreeMap<u64, Vec<SectorData>>,
-    /// The sectors that the next sync makes durable.
-    dirty: BTreeSet<u64>,
+    /// The sectors that the next sync makes durable, as one range for each write.
+    dirty: Vec<Range<u64>>,
     /// States of the length in bytes.
     lens: Vec<u64>,
     /// Whether the next sync makes the length durable.
@@ -31,7 +32,7 @@ pub(super) struct SimFileContent {
 
 impl SimFileContent {
     pub(super) fn new() -> Self {
-        Self { sectors: BTreeMap::new(), dirty: BTreeSet::new(), lens: vec![0], len_dirty: false, lock_holder: None }
+        Self { sectors: BTreeMap::new(), dirty: Vec::new(), lens: vec![0], len_dirty: false, lock_holder: None }
     }
 
     pub(super) fn len_bytes(&self) -> u64 {
@@ -41,19 +42,32 @@ impl SimFileContent {
     pub(super) fn read_at(&self, buffer: &mut [u8], offset: u64) -> usize {
         let left = self.len_bytes().saturating_sub(offset);
         let count = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
-        for part in split_into_sectors(offset, count) {
-            let target = &mut buffer[part.from..part.to];
-            match self.sectors.get(&part.sector) {
-                Some(states) => target.copy_from_slice(&current_state(states)[part.range_in_sector()]),
-                None => target.fill(0),
+        buffer[..count].fill(0);
+        let last = self.sectors.range(sectors_of(offset, count)).next_back().map(|(sector, _)| *sector);
+        for part in split_into_sectors(offset, count).take_while(|part| Some(part.sector) <= last) {
+            if let Some(states) = self.sectors.get(&part.sector) {
+                buffer[part.from..part.to].copy_from_slice(&current_state(states)[part.range_in_sector()]);
             }
         }
         count
     }
 
     pub(super) fn write_at(&mut self, bytes: &[u8], offset: u64) {
+        if bytes.is_empty() {
+            return;
+        }
+        let end = offset + bytes.len() as u64;
+        if self.len_bytes() < end {
+            self.lens.push(end);
+            self.len_dirty = true;
+        }
+        let written = sectors_of(offset, bytes.len());
+        self.dirty.push(written.clone());
+        // Each new node fills a whole segment with zeros, which is more than most tests write afterwards.
+        if self.sectors.range(written).next().is_none() && is_zeros(bytes) {
+            return;
+        }
         for part in split_into_sectors(offset, bytes.len()) {
-            self.dirty.insert(part.sector);
             let states = self.sectors.get(&part.sector);
             let old = states.map_or([0; SECTOR_LEN], |states| *current_state(states));
             let mut new = old;
@@ -63,22 +77,16 @@ impl SimFileContent {
                 self.sectors.entry(part.sector).or_insert_with(zeros).push(Box::new(new));
             }
         }
-        let end = offset + bytes.len() as u64;
-        if !bytes.is_empty() && self.len_bytes() < end {
-            self.lens.push(end);
-            self.len_dirty = true;
-        }
     }
 
     /// Makes the file's dirty sectors and length durable.
     pub(super) fn sync(&mut self) {
-        for sector in std::mem::take(&mut self.dirty) {
-            if let Some(states) = self.sectors.get_mut(&sector) {
+        for written in std::mem::take(&mut self.dirty) {
+            let zeroed = self.sectors.extract_if(written, |_, states| {
                 states.drain(..states.len() - 1);
-                if states[0].iter().all(|&byte| byte == 0) {
-                    self.sectors.remove(&sector);
-                }
-            }
+                is_zeros(current_state(states))
+            });
+            zeroed.for_each(drop);
         }
         if std::mem::take(&mut self.len_dirty) {
             self.lens.drain(..self.lens.len() - 1);
@@ -111,7 +119,8 @@ impl SimFileContent {
     /// Turns some of the device's write units that were being written into garbage, neighbours included.
     fn garble_dirty_units(&mut self, rng: &mut Xoshiro256PlusPlus, unit: u64) {
         let sectors_per_unit = unit / SECTOR_BYTES;
-        let units: BTreeSet<u64> = self.dirty.iter().map(|sector| sector / sectors_per_unit).collect();
+        let units: BTreeSet<u64> =
+            self.dirty.iter().flat_map(Range::clone).map(|sector| sector / sectors_per_unit).collect();
         for unit in units {
             if rng.random_bool(1.0 / 8.0) {
                 for sector in unit * sectors_per_unit..(unit + 1) * sectors_per_unit {
@@ -160,9 +169,19 @@ struct SectorSlice {
 }
 
 impl SectorSlice {
-    fn range_in_sector(&self) -> std::ops::Range<usize> {
+    fn range_in_sector(&self) -> Range<usize> {
         self.start..self.start + (self.to - self.from)
     }
+}
+
+fn sectors_of(offset: u64, count: usize) -> Range<u64> {
+    offset / SECTOR_BYTES..(offset + count as u64).div_ceil(SECTOR_BYTES)
+}
+
+/// Compares slices, which is quick in an unoptimised build too.
+fn is_zeros(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
+    bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk))
 }
 
 fn split_into_sectors(offset: u64, count: usize) -> impl Iterator<Item = SectorSlice> {
