@@ -22,6 +22,7 @@ use super::secret::{ChecksumSeed, SECRET_BYTES};
 
 /// The unit of lengths on disk, and the grid on which recovery looks for headers.
 pub(super) const BLOCK_BYTES: usize = 4096;
+static ZERO_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 pub(super) const HEADER_BYTES: usize = 88;
 /// Bytes before the records in the payload of a segment's first batch: the checksum seed and the segment length.
 pub(super) const HEAD_BYTES: usize = SECRET_BYTES + 8;
@@ -135,7 +136,11 @@ impl WalBatchBuffer {
         header.payload_crc = secret.crc(payload);
         let span = self.bytes.len().next_multiple_of(align);
         header.blocks = u32::try_from(span / BLOCK_BYTES).expect("a batch is bounded");
-        self.bytes.resize(span, 0);
+        // Not `resize`, which takes a step for each byte in the unoptimised builds of tests.
+        while self.bytes.len() < span {
+            let missing = span - self.bytes.len();
+            self.bytes.extend_from_slice(&ZERO_BLOCK[..missing.min(BLOCK_BYTES)]);
+        }
         self.bytes[..HEADER_BYTES].copy_from_slice(&header.encode(secret));
     }
 
