@@ -141,8 +141,7 @@ impl CompatClient {
     }
 
     pub(super) fn send_redis(&mut self, words: &[&str]) {
-        let to_latin1 = |word: &&str| word.chars().map(|c| u8::try_from(c).expect("Latin-1")).collect();
-        let words: Vec<Vec<u8>> = words.iter().map(to_latin1).collect();
+        let words: Vec<Vec<u8>> = words.iter().copied().map(encode_latin1).collect();
         self.redis_client().send(&encode_command(&words));
     }
 
@@ -166,8 +165,19 @@ fn frame_to_json(frame: RespValue) -> Result<Value, String> {
     }
 }
 
+fn encode_latin1(text: &str) -> Vec<u8> {
+    if text.is_ascii() {
+        return text.as_bytes().to_vec();
+    }
+    text.chars().map(|c| u8::try_from(c).expect("Latin-1")).collect()
+}
+
 pub(super) fn decode_latin1(bytes: &[u8]) -> String {
-    bytes.iter().copied().map(char::from).collect()
+    match str::from_utf8(bytes) {
+        // The large values are ASCII, and an unoptimised loop over them is slow.
+        Ok(text) if text.is_ascii() => text.to_owned(),
+        Ok(_) | Err(_) => bytes.iter().copied().map(char::from).collect(),
+    }
 }
 
 pub(super) fn key_url_path(key: &[u8]) -> String {

@@ -93,7 +93,9 @@ fn all_that_is_declared_is_drawn() {
     assert!(unknown.is_empty(), "these are exempt, but not declared: {unknown:?}");
     missing.retain(|it| !EXEMPT.iter().any(|exempt| it.starts_with(exempt)));
     for seed in 1..=SEEDS_MAX {
-        missing = &missing - &drawn(&draw_script(seed)).into_iter().collect();
+        for name in drawn(&draw_script(seed)) {
+            missing.remove(&name);
+        }
         if missing.is_empty() {
             return eprintln!("{seed} seeds draw all that is declared");
         }
