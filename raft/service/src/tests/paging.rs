@@ -107,15 +107,16 @@ fn scan_continues_after_a_restart_or_is_refused() {
 }
 
 #[test]
-fn scan_cursor_is_refused_when_the_locally_led_shards_change() {
+fn scan_of_the_locally_led_shards_takes_in_those_that_come() {
     with_hosts(3, |mut hosts, _fabric| async move {
         bootstrap_with_shards(&hosts, 6).await;
         let all = put_keys(&hosts[0], "k", 60).await;
         sleep(4 * limits::LEADER_STABLE_MIN).await;
-        let (mut seen, mut cursors) = (BTreeSet::new(), Vec::new());
+        let (mut seen, mut firsts, mut cursors) = (BTreeSet::new(), Vec::new(), Vec::new());
         for host in &hosts {
             let node = host.node.with_forwarding(ForwardingMode::Redirect);
             let (first, cursor) = scan_page(&node, 0, 1).await.unwrap();
+            firsts.push(first[0].clone());
             seen.extend(first.into_iter().chain(scan_page(&node, cursor, 60).await.unwrap().0));
             cursors.push(cursor);
         }
@@ -125,12 +126,11 @@ fn scan_cursor_is_refused_when_the_locally_led_shards_change() {
         // The others take over its shards.
         hosts.remove(2).crash().await;
         sleep(PATIENCE).await;
-        let mut refused = 0;
+        seen = firsts.into_iter().take(2).collect();
         for (host, cursor) in hosts.iter().zip(cursors) {
-            let page = scan_page(&host.node.with_forwarding(ForwardingMode::Redirect), cursor, 1).await;
-            refused += usize::from(page == Err(ScanCursorError::BadCursor));
+            seen.extend(scan_page(&host.node.with_forwarding(ForwardingMode::Redirect), cursor, 60).await.unwrap().0);
         }
-        assert!(0 < refused);
+        assert_eq!(seen, all);
     });
 }
 

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::resp::HttpToRedisClusterPortOffset;
+use crate::resp::metrics::RedisPorts;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -359,4 +360,85 @@ fn a_flush_follows_a_shard_only_to_a_master_that_its_client_may_not_know() {
             assert_eq!(nodes.ask_cluster_port(1, "DBSIZE").await == before, is_known, "{shards} shards");
         });
     }
+}
+
+fn open_cluster_port(node: &Node) -> Arc<RedisPortState> {
+    Arc::new(open_port(node, Some(HttpToRedisClusterPortOffset::new(7301, 7601))))
+}
+
+async fn make_leader(node: &Node, shard: ShardId) {
+    node.admin().transfer_leader(shard, node.id(), Instant::now() + PATIENCE).await.unwrap();
+    sleep(Duration::from_millis(500)).await;
+}
+
+/// Runs a test in which the first node leads both shards. Shard 1 has the keys `b` and `c`, and shard 2 has `a`.
+fn with_one_master(test: impl AsyncFnOnce(RedisTestNodes)) {
+    with_nodes(3, 2, async |nodes| {
+        for shard in [1, 2].map(ShardId) {
+            make_leader(&nodes.ports[0].node, shard).await;
+        }
+        assert_eq!(nodes.ask(0, "MSET a 1 b 1 c 1").await, "+OK");
+        test(nodes).await;
+    });
+}
+
+#[test]
+fn a_listing_covers_what_the_node_held_while_the_connection_was_open() {
+    with_one_master(async |nodes| {
+        let ports = [0, 1].map(|at| open_cluster_port(&nodes.ports[at].node));
+        let [mut at_master, mut at_replica] = ports.each_ref().map(RespTestClient::connect);
+        at_replica.run_inline("READONLY").await;
+        let page = at_master.run_inline("SCAN 0 COUNT 1").await;
+        let resume = format!("SCAN {}", page.split(' ').nth(2).unwrap());
+        make_leader(&nodes.ports[1].node, ShardId(2)).await;
+        sleep(Duration::from_secs(11)).await;
+        for client in [&mut at_master, &mut at_replica] {
+            assert_eq!(client.run_inline("KEYS *\r\nSCAN 0").await, "*3 $1 a $1 b $1 c *2 $1 0 *3 $1 b $1 c $1 a");
+        }
+        let mut fresh = RespTestClient::connect(&ports[0]);
+        assert_eq!(fresh.run_inline("KEYS *").await, "*2 $1 b $1 c");
+        assert_eq!(fresh.run_inline(&resume).await, "*2 $1 0 *2 $1 c $1 a", "a pool may use any connection");
+        at_master.run_inline("CLUSTER SLOTS").await;
+        assert_eq!(at_master.run_inline("KEYS *").await, "*2 $1 b $1 c");
+    });
+}
+
+#[test]
+fn a_flush_follows_a_shard_that_left_an_unused_port_even_after_cluster_nodes() {
+    with_one_master(async |nodes| {
+        let port = open_cluster_port(&nodes.ports[0].node);
+        RedisPorts(vec![Arc::clone(&port)]).sample();
+        make_leader(&nodes.ports[1].node, ShardId(2)).await;
+        RespTestClient::connect(&port).run_inline("CLUSTER NODES\r\nFLUSHALL").await;
+        assert_eq!(nodes.ask(0, "DBSIZE").await, ":0");
+    });
+}
+
+#[test]
+fn a_flush_after_a_restart_covers_the_shards_that_prefer_the_node() {
+    steadfast_sim::simulate(7, async {
+        let (network, machine) = (SimNetwork::new(7), SimMachine::new("m0", SimDisk::new(7)));
+        let start =
+            async || Node::start(machine.node_config(), machine.start_process(&network).await.unwrap()).await.unwrap();
+        let node = start().await;
+        let other = start_node_on(ClusterToken::default(), &network, "m1").await;
+        let _third = start_node_on(ClusterToken::default(), &network, "m2").await;
+        let nodes = (0..3).map(|at| PeerAddress(format!("m{at}:7401"))).collect();
+        let request = BootstrapRequest { nodes, shards: 3, replicas: 3 };
+        other.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
+        sleep(Duration::from_secs(3)).await;
+        node.stop_without_handover().await;
+        drop(node);
+        machine.wait_for_exit().await;
+        machine.disk.kill_process();
+        let node = start().await;
+        sleep(PATIENCE).await;
+        for route in node.status().shard_routes() {
+            make_leader(if route.replicas[0] == node.id() { &other } else { &node }, route.shard).await;
+        }
+        let mut plain = RespTestClient::connect(&Arc::new(open_port(&other, None)));
+        assert_eq!(plain.run_inline("MSET a 1 b 1 c 1").await, "+OK");
+        assert_eq!(RespTestClient::connect(&open_cluster_port(&node)).run_inline("FLUSHALL").await, "+OK");
+        assert_eq!(plain.run_inline("DBSIZE").await, ":0");
+    });
 }
