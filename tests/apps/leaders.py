@@ -13,7 +13,7 @@ MAY_FAIL = re.compile("|".join([
     r"(lettuce|jedis) cluster (collections|repository queries): \S+ClusterCommandExecutionFailureException",
     # The check looks for its blocked client at the nodes that Lettuce last knew as masters.
     r"lettuce cluster blocking pop: \S+ got false",
-    # A node refuses a cursor once it covers other shards. `scan all keys` begins just after a move, and must pass.
+    # A node may refuse the cursor of another. `scan all keys` begins just after a move, and must pass.
     r"lettuce cluster scan: \S+RedisSystemException",
 ]))
 

@@ -8,19 +8,21 @@
 //! 3. else, as after a restart, by hashing the keys of the shard.
 //!
 //! If the key is gone as well, the cursor is refused. The hash also covers the list of shards, so the key tells which
-//! list a scan began with, and the scan keeps that list when shards are split or merged.
+//! list a scan began with, and the scan keeps that list when shards are split or merged. A scan of one node's shards
+//! also keeps its list when leaders move, and appends the shards that come to the node.
 //!
 //! ```text
 //!   request   version u8 = 1 | cursor u64
 //!   answer    option key
 //! ```
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{Database, ShardId};
+use steadfast_codec::types::{ClusterId, Database, ShardId};
 use steadfast_codec::{Feature, KeyNameCodec, OptionalValueCodec, layout, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
@@ -51,6 +53,14 @@ struct CursorReading {
 impl CursorReading {
     fn cursor_for(&self, key: &[u8]) -> u64 {
         self.numbering.cursor_for(self.shards[self.index], key)
+    }
+
+    /// Appends those of `shards` that the scan lacks. Their former leader may not list them any more.
+    fn extended(mut self, cluster: ClusterId, shards: &[ShardId]) -> Self {
+        let mut all: BTreeSet<_> = self.shards.iter().copied().collect();
+        self.shards.extend(shards.iter().copied().filter(|shard| all.insert(*shard)));
+        self.numbering = ScanCursorCodec::new(cluster, &self.shards, all.into_iter().collect());
+        self
     }
 }
 
@@ -91,6 +101,9 @@ impl<'a> KeysHandle<'a> {
             let Some((shard, key)) = walk.position() else { return Ok((keys, 0)) };
             let next = numbering.cursor_for(shard, key);
             self.inner.replicas.cursors.remember_resume_key(next, key);
+            if self.node.forwarding != ForwardingMode::Proxy {
+                self.inner.replicas.cursors.remember_partial_scan(numbering, walk.shards);
+            }
             Ok((keys, next))
         })
     }
@@ -131,7 +144,12 @@ impl<'a> KeysHandle<'a> {
             key = self.search_key_of_cursor(walk.clone(), cursor, &readings).await?;
         }
         let Some(key) = key else { return Ok(None) };
-        let Some(reading) = readings.into_iter().find(|it| it.cursor_for(&key) == cursor) else { return Ok(None) };
+        let is_meant = |it: &CursorReading| it.cursor_for(&key) == cursor;
+        let found = readings.into_iter().find(is_meant).or_else(|| {
+            let begun = self.inner.replicas.cursors.partial_scans().into_iter().filter_map(reading).find(is_meant)?;
+            Some(begun.extended(self.node.cluster_id().unwrap_or_default(), &walk.shards))
+        });
+        let Some(reading) = found else { return Ok(None) };
         walk.shards = reading.shards;
         walk.seek(reading.index, key);
         Ok(Some(reading.numbering))

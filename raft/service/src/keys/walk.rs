@@ -22,7 +22,7 @@ use crate::misplaced::retry_misplaced;
 pub struct KeyWalk {
     node: Node,
     db: Database,
-    /// The shards that the walk covers, ascending.
+    /// The shards that the walk covers, in the order in which it reads them.
     pub(crate) shards: Vec<ShardId>,
     /// The parts of the walk's prefix that the caller may list, ascending and disjoint.
     prefixes: Vec<Bytes>,
