@@ -34,13 +34,14 @@ pub(crate) mod waiter;
 mod tests;
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use steadfast_cluster::bootstrap::ClusterBootstrapper;
 use steadfast_cluster::membership::LocalMembershipReconciler;
 use steadfast_cluster::status::StatusMonitor;
-use steadfast_codec::types::{BootNumber, ClusterId, GroupId, NodeId, ShardId};
+use steadfast_codec::types::{BootNumber, ClusterId, GroupId, NodeId, ShardId, Slot};
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::ForwardingMode;
@@ -74,6 +75,8 @@ pub struct Node {
     pub(crate) caller: Option<Arc<access::AuthenticatedCaller>>,
     pub(crate) modifiers: Option<Arc<WriteModifiers>>,
     pub(crate) script_reads: Option<ScriptReadsListener>,
+    /// What requests about all keys cover besides the shards of this node, without forwarding.
+    pub(crate) extra_slots: Option<Arc<[RangeInclusive<Slot>]>>,
 }
 
 /// The components of a running node, which all clones of a [`Node`] share.
@@ -108,7 +111,14 @@ pub(crate) struct NodeInner {
 impl Node {
     /// Returns a handle through which the node acts for itself, with full rights.
     pub(crate) fn new(inner: Arc<NodeInner>) -> Self {
-        Self { inner, forwarding: ForwardingMode::default(), caller: None, modifiers: None, script_reads: None }
+        Self {
+            inner,
+            forwarding: ForwardingMode::default(),
+            caller: None,
+            modifiers: None,
+            script_reads: None,
+            extra_slots: None,
+        }
     }
 
     /// Returns a handle that uses `forwarding` for shards led by other nodes.
@@ -119,6 +129,11 @@ impl Node {
     /// Returns a node whose writes all have these modifiers.
     pub fn with_modifiers(&self, modifiers: WriteModifiers) -> Self {
         Self { modifiers: Some(modifiers.into()), ..self.clone() }
+    }
+
+    /// Returns a handle whose requests about all keys also cover the shards that have any of `slots`.
+    pub fn with_extra_slots(&self, slots: Vec<RangeInclusive<Slot>>) -> Self {
+        Self { extra_slots: Some(slots.into()), ..self.clone() }
     }
 
     pub fn forwarding_mode(&self) -> ForwardingMode {

@@ -1,14 +1,13 @@
 //! Requests about all keys of a database or prefix: deleting or swapping them, counting them and picking one.
 
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom;
-use steadfast_codec::types::{Database, ShardId, Slot};
+use steadfast_codec::types::{Database, ShardId};
 use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use steadfast_raft::replica::Shard;
@@ -76,33 +75,6 @@ impl<'a> KeysHandle<'a> {
                 self.delete_prefix_in(destinations, db, prefix, deadline).await
             };
             retry_misplaced!(self.node, delete().await, after = DeletePrefixError::NotApplied(_))
-        })
-    }
-
-    /// Empties `db`, or all databases, in the shards of this node or its master, and in those that have any of `slots`.
-    pub fn flush_own_shards_and(
-        self,
-        slots: &'a [RangeInclusive<Slot>],
-        db: Option<Database>,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<DeletePrefixResult, DeletePrefixError>> {
-        Box::pin(async move {
-            let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
-            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
-            let is_named = |range: &RangeInclusive<Slot>| {
-                slots.iter().any(|it| it.start() <= range.end() && range.start() <= it.end())
-            };
-            let flush = || async {
-                let mut shards = self.covered_shards().await.map_err(refuse)?;
-                for route in self.node.status().shard_routes() {
-                    if route.slots.iter().any(is_named) && !shards.contains(&route.shard) {
-                        shards.push(route.shard);
-                    }
-                }
-                self.delete_prefix_in(shards.into_iter().map(Destination::Shard).collect(), db, &Bytes::new(), deadline)
-                    .await
-            };
-            retry_misplaced!(self.node, flush().await, after = DeletePrefixError::NotApplied(_))
         })
     }
 

@@ -297,18 +297,27 @@ impl<'a> KeysHandle<'a> {
     }
 
     /// Returns the shards for a request about all keys: all data shards, or without forwarding those that cluster clients
-    /// take this node to hold. They are the ones that it leads, or else those of the node whose replica it appears as.
+    /// take this node to hold. They are the ones that it leads, or else those of the node whose replica it appears as,
+    /// and those of [`Node::with_extra_slots`].
     async fn covered_shards(self) -> Result<Vec<ShardId>, RequestRefusal> {
         if self.node.forwarding == ForwardingMode::Proxy {
             return self.inner.replicas.all_data_shard_ids_in_cluster();
         }
-        let led = self.led_shards().await?;
-        if !led.is_empty() {
-            return Ok(led);
-        }
+        let mut shards = self.led_shards().await?;
         let routes = self.node.status().shard_routes();
-        let master = routes.iter().find(|it| it.replicas.contains(&self.node.id())).and_then(|it| it.leader);
-        Ok(routes.iter().filter(|it| master.is_some() && it.leader == master).map(|it| it.shard).collect())
+        let first = routes.iter().find(|it| it.replicas.contains(&self.node.id()));
+        let master = first.and_then(|it| it.leader).filter(|_| shards.is_empty());
+        let extra = self.node.extra_slots.as_deref().unwrap_or_default();
+        for route in routes {
+            let is_extra =
+                route.slots.iter().any(|own| extra.iter().any(|it| it.start() <= own.end() && own.start() <= it.end()));
+            if is_extra || (master.is_some() && route.leader == master) {
+                shards.push(route.shard);
+            }
+        }
+        shards.sort_unstable();
+        shards.dedup();
+        Ok(shards)
     }
 
     /// Returns the data shards that this node leads. It waits for elections, during which no node would answer for a shard.

@@ -246,10 +246,10 @@ async fn repeat_during_split(host: &SimHost, fabric: &SimNetwork, check: impl As
 fn a_flush_by_a_cluster_client_follows_a_split() {
     with_hosts(3, |hosts, fabric| async move {
         bootstrap_shards(&hosts, 2).await;
-        let node = hosts[0].node.with_forwarding(ForwardingMode::Redirect);
         let slots = Slot::new(0).unwrap()..=Slot::new(Slot::COUNT - 1).unwrap();
+        let node = hosts[0].node.with_forwarding(ForwardingMode::Redirect).with_extra_slots(vec![slots]);
         let flush = async || {
-            let flushed = node.keys().flush_own_shards_and(std::slice::from_ref(&slots), None, deadline()).await;
+            let flushed = node.keys().delete_prefix(None, &Bytes::new(), deadline()).await;
             assert!(flushed.unwrap().complete);
         };
         repeat_during_split(&hosts[0], &fabric, flush).await;

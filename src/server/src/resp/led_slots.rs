@@ -1,65 +1,122 @@
 //! Which slots a node has led, and when. Leaders move while connections stay open, so a cluster client may take a node
-//! for the master of any slot that it has led since the client last looked. A flush covers those, unless
-//! the client must know their present leader as a master too, and so sends it a flush of its own.
+//! for the master of any slot that it has led since the client last looked. A flush or a listing covers those, unless
+//! the client must know their present leader as a master too, and so sends it the same command.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use steadfast_codec::types::{NodeId, Slot};
+use steadfast_codec::types::{BootNumber, NodeId, Slot};
+use steadfast_raft::node::api::ShardRoute;
 use steadfast_service::Node;
 use tokio::time::Instant;
 
-/// How old the slot map of a client that opens a connection is taken to be.
-pub(super) const SLOT_MAP_AGE_MAX: Duration = Duration::from_secs(10 * 60);
+/// For how long a client is taken to keep an outdated slot map.
+const SLOT_MAP_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// For how long a slot that has moved is always covered: its new leader may have been flushed just before it came.
+/// For how long a slot that has moved is always covered: its new leader may have had the command just before it came.
 const MOVE_AGE_MIN: Duration = Duration::from_secs(10);
 
-/// `None`: the port has had no client yet.
+/// What a connection has shown of the age of its client's slot map.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SlotsSeen {
+    /// The connection was opened then, and the map may be older.
+    Connected(Instant),
+    Asked(Instant),
+}
+
+/// `None`: there is no sample yet.
 #[derive(Debug, Default)]
 pub(super) struct LedSlots(Mutex<Option<LeadershipHistory>>);
 
+/// The first and last slots of ranges, and when each was last seen.
+type LastSeen = BTreeMap<(Slot, Slot), Instant>;
+
 #[derive(Debug, Default)]
 struct LeadershipHistory {
-    /// When each range was last seen to be led here.
-    last_led: BTreeMap<(Slot, Slot), Instant>,
+    last_led: LastSeen,
+    /// The ranges of the masters whose replica the node has appeared as.
+    last_followed: LastSeen,
     /// The nodes that lead a shard, and since when they have. `None`: since the first sample.
     masters: BTreeMap<NodeId, Option<Instant>>,
 }
 
 impl LedSlots {
-    /// Notes the slots that the node leads now, and returns the time.
+    /// Notes the slots that the node leads or follows now, and returns the time.
     pub(super) fn sample(&self, node: &Node) -> Instant {
         let routes = node.status().shard_routes();
         let mut history = self.0.lock();
         let now = Instant::now();
         let new_since = history.is_some().then_some(now);
-        let LeadershipHistory { last_led, masters } = history.get_or_insert_default();
-        let leaders = routes.iter().filter(|route| !route.slots.is_empty()).filter_map(|route| route.leader);
+        let LeadershipHistory { last_led, last_followed, masters } = history.get_or_insert_default();
+        let leaders = routes.iter().filter_map(|route| route.leader);
         *masters = leaders.map(|leader| (leader, masters.get(&leader).copied().unwrap_or(new_since))).collect();
-        let led = routes.into_iter().filter(|route| route.leader == Some(node.id()));
-        last_led.extend(led.flat_map(|route| route.slots).map(|range| (range.into_inner(), now)));
+        let (last_seen, master) = if masters.contains_key(&node.id()) {
+            (last_led, Some(node.id()))
+        } else {
+            (last_followed, routes.iter().find(|it| it.replicas.contains(&node.id())).and_then(|it| it.leader))
+        };
+        let held = routes.into_iter().filter(|route| master.is_some() && route.leader == master);
+        last_seen.extend(held.flat_map(|route| route.slots).map(|range| (range.into_inner(), now)));
         now
     }
 
-    pub(super) fn sample_if_used(&self, node: &Node) {
-        if self.0.lock().is_some() {
+    /// Takes no first sample until all shards have leaders, which would otherwise count as new masters.
+    pub(super) fn sample_once_settled(&self, node: &Node) {
+        let routes = node.status().shard_routes();
+        if self.0.lock().is_some() || (!routes.is_empty() && routes.iter().all(|route| route.leader.is_some())) {
             self.sample(node);
         }
     }
 
-    /// Returns the slots that a client may flush only here, if its slot map is from `time` or later.
-    pub(super) fn since(&self, node: &Node, time: Option<Instant>) -> Vec<RangeInclusive<Slot>> {
-        let (routes, history) = (node.status().shard_routes(), self.0.lock());
-        let Some(LeadershipHistory { last_led, masters }) = &*history else { return Vec::new() };
-        let is_known = |leader: NodeId| masters.get(&leader).is_some_and(|since| *since <= time);
-        let at_unknown = || routes.iter().filter(|route| !route.leader.is_some_and(is_known)).flat_map(|it| &it.slots);
-        let may_be_missed = |((start, end), last): &(&(Slot, Slot), &Instant)| {
-            last.elapsed() < MOVE_AGE_MIN || at_unknown().any(|range| range.start() <= end && start <= range.end())
+    /// Returns the slots that a client may flush only at this node, which has run since `began`.
+    pub(super) fn for_flush(&self, node: &Node, seen: SlotsSeen, began: Instant) -> Vec<RangeInclusive<Slot>> {
+        let time = match seen {
+            SlotsSeen::Connected(time) => time.checked_sub(SLOT_MAP_AGE_MAX),
+            SlotsSeen::Asked(time) => Some(time),
         };
-        let led = last_led.iter().filter(|(_, last)| time <= Some(**last));
-        led.filter(may_be_missed).map(|((start, end), _)| *start..=*end).collect()
+        let mut slots = self.expected_here(node, time, time);
+        if BootNumber(1) < node.boot() && time < Some(began) && began.elapsed() < SLOT_MAP_AGE_MAX {
+            // What the node led before its restart is forgotten. Most likely it was the shards that prefer it.
+            let routes = node.status().shard_routes().into_iter();
+            slots.extend(routes.filter(|it| it.replicas.first() == Some(&node.id())).flat_map(|it| it.slots));
+        }
+        slots
+    }
+
+    /// Returns the slots that a client may list only at this node. A new connection gets none that have moved, so that
+    /// tools see each key once.
+    pub(super) fn for_listing(&self, node: &Node, seen: SlotsSeen, reads_replicas: bool) -> Vec<RangeInclusive<Slot>> {
+        let (SlotsSeen::Connected(time) | SlotsSeen::Asked(time)) = seen;
+        let held_since = Some(time).max(Instant::now().checked_sub(SLOT_MAP_AGE_MAX));
+        let mut slots = self.expected_here(node, Some(time), held_since);
+        if reads_replicas && let Some(history) = &*self.0.lock() {
+            let followed = history.last_followed.iter().filter(|(_, last)| held_since <= Some(**last));
+            slots.extend(followed.map(|((start, end), _)| *start..=*end));
+        }
+        slots
+    }
+
+    /// Returns the slots that the node has led since `led_since`, and that a client may reach at no other node if its
+    /// slot map is from `time` or later.
+    fn expected_here(
+        &self,
+        node: &Node,
+        time: Option<Instant>,
+        led_since: Option<Instant>,
+    ) -> Vec<RangeInclusive<Slot>> {
+        self.sample(node);
+        let (routes, history) = (node.status().shard_routes(), self.0.lock());
+        let Some(LeadershipHistory { last_led, masters, .. }) = &*history else { return Vec::new() };
+        let is_known = |leader: NodeId| masters.get(&leader).is_some_and(|since| *since <= time);
+        let may_be_missed = |route: &ShardRoute| {
+            last_led.iter().any(|((start, end), last)| {
+                route.slots.iter().any(|range| range.start() <= end && start <= range.end())
+                    && led_since <= Some(*last)
+                    && (last.elapsed() < MOVE_AGE_MIN || !route.leader.is_some_and(is_known))
+            })
+        };
+        routes.into_iter().filter(may_be_missed).flat_map(|route| route.slots).collect()
     }
 }

@@ -35,7 +35,9 @@ impl RedisPorts {
     pub(crate) fn sample(&self) {
         for port in self.0.iter() {
             port.sample_rates();
-            port.led_slots.sample_if_used(&port.node);
+            if port.cluster.is_some() {
+                port.led_slots.sample_once_settled(&port.node);
+            }
         }
     }
 

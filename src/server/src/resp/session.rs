@@ -9,7 +9,7 @@ use steadfast_service::Node;
 use tokio::time::Instant;
 
 use super::clients::{RedisClientDetails, RedisClientInfo};
-use super::led_slots::SLOT_MAP_AGE_MAX;
+use super::led_slots::SlotsSeen;
 use super::monitor::Monitor;
 use super::pause::KeptSessions;
 use super::port::RedisPortState;
@@ -46,8 +46,8 @@ pub(super) struct RedisSession {
     /// Whether the client has said that it takes an RDB file, and no changes after it.
     pub(super) wants_rdb_only: bool,
     pub(super) has_quit: bool,
-    /// The earliest time from which a cluster client's slot map may be.
-    pub(super) slots_seen: Option<Instant>,
+    /// Present on the port for cluster clients.
+    pub(super) slots_seen: Option<SlotsSeen>,
     /// The sessions that the client has opened or kept alive last, which a pause must not end.
     pub(super) kept_sessions: KeptSessions,
 }
@@ -61,7 +61,7 @@ impl RedisSession {
         let transaction = MultiState::new(&port);
         Self {
             consistency: port.consistency,
-            slots_seen: port.cluster.and_then(|_| port.led_slots.sample(&port.node).checked_sub(SLOT_MAP_AGE_MAX)),
+            slots_seen: port.cluster.map(|_| SlotsSeen::Connected(port.led_slots.sample(&port.node))),
             kept_sessions: KeptSessions::default(),
             is_sentinel: port.sentinel.as_ref().is_some_and(|it| it.own_port == Some(client.local_port())),
             port,
@@ -88,6 +88,13 @@ impl RedisSession {
     /// Returns the node handle that acts for the client's user, and tells the client's tracking what scripts read.
     pub(super) fn node_for_calls(&self) -> &Node {
         self.tracking.on.as_ref().map_or(&self.login.node, |on| &on.node)
+    }
+
+    /// Returns the node handle that acts for the client's user, and lists the keys that the client expects here.
+    pub(super) fn node_for_listings(&self) -> Node {
+        let node = &self.login.node;
+        let Some(seen) = self.slots_seen else { return node.clone() };
+        node.with_extra_slots(self.port.led_slots.for_listing(&self.port.node, seen, self.allows_stale_reads))
     }
 
     pub(super) fn id(&self) -> u64 {

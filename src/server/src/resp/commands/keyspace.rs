@@ -39,11 +39,11 @@ pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerR
 pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     check_flush_args(it.args)?;
     let port = &it.session.port;
-    if port.cluster.is_none() {
+    let Some(seen) = it.session.slots_seen else {
         return flush_keys(port, db).await.map(|()| RedisReply::Done);
-    }
-    let slots = port.led_slots.since(&port.node, it.session.slots_seen);
-    let flushed = port.node.keys().flush_own_shards_and(&slots, db, Instant::now() + limits::TIMEOUT_MAX).await;
+    };
+    let node = port.node.with_extra_slots(port.led_slots.for_flush(&port.node, seen, port.began));
+    let flushed = node.keys().delete_prefix(db, &Bytes::new(), Instant::now() + limits::TIMEOUT_MAX).await;
     check_flushed(port, flushed).map(|()| RedisReply::Done)
 }
 
@@ -75,7 +75,7 @@ fn check_flushed(port: &RedisPortState, flushed: Result<DeletePrefixResult, Dele
 }
 
 pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (node, scan) = (&it.session.login.node, KeyScanArgs::parse(it.args)?);
+    let (node, scan) = (it.session.node_for_listings(), KeyScanArgs::parse(it.args)?);
     // The pattern's literal prefix bounds the search.
     let (keys, next) =
         match node.keys().scan(it.session.db, scan.cursor, literal_prefix(scan.pattern), scan.count).await {
@@ -90,7 +90,7 @@ pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult 
 }
 
 pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (node, pattern) = (&it.session.login.node, &it.args[0]);
+    let (node, pattern) = (&it.session.node_for_listings(), &it.args[0]);
     let (mut keys, mut bytes) = (Vec::new(), 0);
     let walked = for_each_key(node, it.session.db, literal_prefix(pattern), |key| {
         if glob_matches(pattern, key) {

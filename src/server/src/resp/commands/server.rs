@@ -11,6 +11,7 @@ use crate::resp::command::ConnectionCommandHandler::Immediate;
 use crate::resp::command::{
     ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
 };
+use crate::resp::led_slots::SlotsSeen;
 use crate::resp::reply::{count_reply, report_reply, text_reply, unknown_or_wrong_arity};
 
 #[rustfmt::skip]
@@ -87,8 +88,9 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
     let Some(cluster) = port.cluster else {
         return Err("This instance has cluster support disabled: use the port of --redis-cluster".into());
     };
-    if ["SLOTS", "SHARDS", "NODES"].iter().any(|name| is_keyword(&it.args[0], name)) {
-        it.session.slots_seen = Some(port.led_slots.sample(&port.node));
+    // Not `NODES`, which programs also send for diagnosis, while their library keeps its slot map.
+    if ["SLOTS", "SHARDS"].iter().any(|name| is_keyword(&it.args[0], name)) {
+        it.session.slots_seen = Some(SlotsSeen::Asked(port.led_slots.sample(&port.node)));
     }
     let topology = RedisClusterTopology::new(&port.node, cluster);
     Ok(match (it.args[0].to_ascii_uppercase().as_slice(), &it.args[1..]) {
