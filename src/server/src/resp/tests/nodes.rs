@@ -442,3 +442,25 @@ fn a_flush_after_a_restart_covers_the_shards_that_prefer_the_node() {
         assert_eq!(plain.run_inline("DBSIZE").await, ":0");
     });
 }
+
+#[test]
+fn a_connection_before_the_first_election_does_not_widen_a_flush() {
+    steadfast_sim::simulate(7, async {
+        let (network, mut ports) = (SimNetwork::new(7), Vec::new());
+        for at in 0..3 {
+            ports.push(open_cluster_port(&start_node_on(ClusterToken::default(), &network, &format!("m{at}")).await));
+        }
+        let (node, other) = (&ports[0].node, &ports[1].node);
+        ports[0].led_slots.sample(node);
+        let nodes = (0..3).map(|at| PeerAddress(format!("m{at}:7401"))).collect();
+        let request = BootstrapRequest { nodes, shards: 6, replicas: 3 };
+        node.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
+        sleep(Duration::from_secs(3)).await;
+        make_leader(node, ShardId(2)).await;
+        assert_eq!(RespTestClient::connect(&ports[0]).run_inline("SET b 1").await, "+OK");
+        make_leader(other, ShardId(2)).await;
+        sleep(Duration::from_secs(11)).await;
+        assert_eq!(RespTestClient::connect(&ports[0]).run_inline("FLUSHALL").await, "+OK");
+        assert_eq!(RespTestClient::connect(&ports[1]).run_inline("GET b").await, "$1 1");
+    });
+}
