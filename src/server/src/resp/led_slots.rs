@@ -26,9 +26,8 @@ pub(super) enum SlotsSeen {
     Asked(Instant),
 }
 
-/// `None`: there is no sample yet.
 #[derive(Debug, Default)]
-pub(super) struct LedSlots(Mutex<Option<LeadershipHistory>>);
+pub(super) struct LedSlots(Mutex<LeadershipHistory>);
 
 /// The first and last slots of ranges, and when each was last seen.
 type LastSeen = BTreeMap<(Slot, Slot), Instant>;
@@ -38,8 +37,10 @@ struct LeadershipHistory {
     last_led: LastSeen,
     /// The ranges of the masters whose replica the node has appeared as.
     last_followed: LastSeen,
-    /// The nodes that lead a shard, and since when they have. `None`: since the first sample.
+    /// The nodes that lead a shard, and since when they have. `None`: from the start.
     masters: BTreeMap<NodeId, Option<Instant>>,
+    /// Whether a sample has found a leader for every shard. Only later masters are new.
+    has_settled: bool,
 }
 
 impl LedSlots {
@@ -48,8 +49,9 @@ impl LedSlots {
         let routes = node.status().shard_routes();
         let mut history = self.0.lock();
         let now = Instant::now();
-        let new_since = history.is_some().then_some(now);
-        let LeadershipHistory { last_led, last_followed, masters } = history.get_or_insert_default();
+        let LeadershipHistory { last_led, last_followed, masters, has_settled } = &mut *history;
+        let new_since = has_settled.then_some(now);
+        *has_settled |= !routes.is_empty() && routes.iter().all(|route| route.leader.is_some());
         let leaders = routes.iter().filter_map(|route| route.leader);
         *masters = leaders.map(|leader| (leader, masters.get(&leader).copied().unwrap_or(new_since))).collect();
         let (last_seen, master) = if masters.contains_key(&node.id()) {
@@ -60,14 +62,6 @@ impl LedSlots {
         let held = routes.into_iter().filter(|route| master.is_some() && route.leader == master);
         last_seen.extend(held.flat_map(|route| route.slots).map(|range| (range.into_inner(), now)));
         now
-    }
-
-    /// Takes no first sample until all shards have leaders, which would otherwise count as new masters.
-    pub(super) fn sample_once_settled(&self, node: &Node) {
-        let routes = node.status().shard_routes();
-        if self.0.lock().is_some() || (!routes.is_empty() && routes.iter().all(|route| route.leader.is_some())) {
-            self.sample(node);
-        }
     }
 
     /// Returns the slots that a client may flush only at this node, which has run since `began`.
@@ -91,7 +85,8 @@ impl LedSlots {
         let (SlotsSeen::Connected(time) | SlotsSeen::Asked(time)) = seen;
         let held_since = Some(time).max(Instant::now().checked_sub(SLOT_MAP_AGE_MAX));
         let mut slots = self.expected_here(node, Some(time), held_since);
-        if reads_replicas && let Some(history) = &*self.0.lock() {
+        if reads_replicas {
+            let history = self.0.lock();
             let followed = history.last_followed.iter().filter(|(_, last)| held_since <= Some(**last));
             slots.extend(followed.map(|((start, end), _)| *start..=*end));
         }
@@ -108,7 +103,7 @@ impl LedSlots {
     ) -> Vec<RangeInclusive<Slot>> {
         self.sample(node);
         let (routes, history) = (node.status().shard_routes(), self.0.lock());
-        let Some(LeadershipHistory { last_led, masters, .. }) = &*history else { return Vec::new() };
+        let LeadershipHistory { last_led, masters, .. } = &*history;
         let is_known = |leader: NodeId| masters.get(&leader).is_some_and(|since| *since <= time);
         let may_be_missed = |route: &ShardRoute| {
             last_led.iter().any(|((start, end), last)| {

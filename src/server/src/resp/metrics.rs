@@ -36,7 +36,7 @@ impl RedisPorts {
         for port in self.0.iter() {
             port.sample_rates();
             if port.cluster.is_some() {
-                port.led_slots.sample_once_settled(&port.node);
+                port.led_slots.sample(&port.node);
             }
         }
     }
