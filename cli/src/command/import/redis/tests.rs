@@ -8,6 +8,7 @@ use super::connection::{RedisReplyToken, RedisSourceConnection};
 use super::rdb::{RdbImportSource, decode_dumped_collection};
 use super::server::{RedisScanPosition, RedisServerScanner};
 use crate::api::bulk::Line;
+use crate::command::import::checkpoint::{ImportCheckpoint, ImportCheckpointFile};
 use crate::command::import::socket::SourceSocket;
 use crate::command::import::source::ImportSource;
 
@@ -269,6 +270,23 @@ fn rdb_import_resumes_and_skips_a_multi_line_list_as_a_unit() {
     assert!(!lines[1].contains("more") && lines[2].ends_with("\"more\":true}"));
     assert_eq!(lines[3..], ["", lines[0]]);
     assert_eq!([0, 1, 2, 3, 4, 5].map(|lines| source.resume_position(lines).0), [0, 1, 1, 1, 4, 5]);
+}
+
+#[test]
+fn a_checkpoint_names_the_collection_that_has_arrived_in_part() {
+    let file = build_rdb_file("REDIS0011", &[b"\xfe\x03", b"\x01\x01l\x67\x10", &b"\x01a".repeat(10_000)]);
+    let path = std::env::temp_dir().join(format!("steadfast-unfinished-{}", std::process::id()));
+    let keeper = ImportCheckpointFile::new(&path, ImportCheckpoint::default());
+    for (lines, passed_over_at, is_named) in
+        [(0, None, false), (1, None, true), (2, None, true), (2, Some(1), false), (3, None, false)]
+    {
+        let mut source = ImportSource::new(Cursor::new(file.clone()), "f").unwrap();
+        source.skip_lines(3, passed_over_at).unwrap();
+        keeper.save(&mut source, lines).unwrap();
+        let kept = serde_json::to_string(&keeper.load_checkpoint_or_start_new("f", true).unwrap()).unwrap();
+        assert_eq!(kept.contains(r#""unfinished":{"db":3,"key":[108]}"#), is_named, "{lines}: {kept}");
+    }
+    keeper.remove();
 }
 
 #[test]
