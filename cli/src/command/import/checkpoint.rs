@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::error::unusable_source_error;
 use super::memcached::server::SkippedMemcachedKeys;
 use super::redis::server::RedisScanPosition;
-use super::source::ImportSource;
+use super::source::{ImportSource, ImportedCollection};
+use crate::api::command::Word;
+use crate::client::Client;
 use crate::command::error::CliError;
+use crate::output::escape::escape_line;
 
 /// The checkpoint of an unfinished import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +33,9 @@ pub(super) struct ImportCheckpoint {
     /// The last line at which a request ended with a collection that was not stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) passed_over_at: Option<u64>,
+    /// The Redis key that has arrived in part. `lines` ends before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unfinished: Option<ImportedCollection>,
 }
 
 /// Stores the checkpoint, if the source is resumable.
@@ -90,17 +96,44 @@ impl ImportCheckpointFile {
     /// Records that everything up to a line is imported.
     pub(super) fn save(&self, source: &mut ImportSource, lines: u64) -> Result<(), CliError> {
         let Some(path) = &self.path else { return Ok(()) };
+        let unfinished = source.unfinished_collection(lines);
         let (lines, place) = source.resume_position(lines);
         let kept = ImportCheckpoint {
             lines,
             place,
             skipped: source.skipped_memcached_keys(),
             passed_over_at: source.passed_over_at,
+            unfinished,
             ..self.current.clone()
         };
         write_checkpoint(path, &kept).map_err(|error| {
             let advice = "free disk space, then use --resume, which needs this file";
             unusable_source_error(&path.display().to_string(), &error.to_string(), advice)
+        })
+    }
+
+    /// Refuses to resume while `--if-absent` would keep a part of a collection. Only the user may delete it, since a
+    /// client may have written to it.
+    pub(super) async fn check_absent(
+        &self,
+        client: &Client,
+        unfinished: Option<ImportedCollection>,
+    ) -> Result<(), CliError> {
+        let (Some(path), Some(ImportedCollection { db, key })) = (&self.path, unfinished) else { return Ok(()) };
+        let client = if db == 0 { client.clone() } else { client.clone().with_db(db) };
+        if client.command(&[b"TYPE", &key[..]]).await?.result == Word::of(b"none") {
+            return Ok(());
+        }
+        let database = if db == 0 { String::new() } else { format!(" of database {db}") };
+        Err(CliError::Refused {
+            what: format!(
+                "the import was interrupted within the key {}{database}, which --if-absent may leave incomplete",
+                escape_line(&key[..])
+            ),
+            advice: format!(
+                "delete the key, then repeat the command; to keep it as it is, remove {} and omit --resume",
+                path.display()
+            ),
         })
     }
 

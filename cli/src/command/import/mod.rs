@@ -131,8 +131,9 @@ impl ImportCliArgs {
         let now =
             ImportCheckpoint { file_bytes, cluster: target_cluster_id(client).await?, ..ImportCheckpoint::default() };
         let mut keeper = ImportCheckpointFile::new(&path, now);
-        let ImportCheckpoint { mut lines, passed_over_at, .. } =
+        let ImportCheckpoint { mut lines, passed_over_at, unfinished, .. } =
             keeper.load_checkpoint_or_start_new(&source.name, self.resume)?;
+        Box::pin(keeper.check_absent(client, unfinished.filter(|_| self.if_absent))).await?;
         if keeper.check_writable().is_err() {
             keeper = ImportCheckpointFile::disabled();
             if !quiet {
@@ -174,7 +175,9 @@ impl ImportCliArgs {
             ..ImportCheckpoint::default()
         };
         let keeper = ImportCheckpointFile::new(&checkpoint_name_for_server(&server.name), now);
-        let ImportCheckpoint { lines, place, .. } = keeper.load_checkpoint_or_start_new(&server.name, self.resume)?;
+        let ImportCheckpoint { lines, place, unfinished, .. } =
+            keeper.load_checkpoint_or_start_new(&server.name, self.resume)?;
+        Box::pin(keeper.check_absent(client, unfinished.filter(|_| self.if_absent))).await?;
         keeper.check_writable()?;
         let bar = progress_bar(SERVER_BAR_TEMPLATE, quiet);
         bar.set_length(server.estimated_keys);

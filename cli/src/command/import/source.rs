@@ -17,6 +17,7 @@ use std::ops::Range;
 
 use flate2::read::MultiGzDecoder;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use steadfast_rdb::{SIGNATURE_BYTES, is_rdb};
 
@@ -28,7 +29,7 @@ use super::redis::libraries::SourceLibraries;
 use super::redis::rdb::RdbImportSource;
 use super::redis::server::{RedisScanPosition, RedisServerScanner};
 use crate::api::bulk::{FORMAT, Line, Manifest};
-use crate::api::key::from_key64;
+use crate::api::key::{from_key64, parse_text_or_base64};
 use crate::api::{LONG_KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::command::error::CliError;
 use crate::command::export::{is_continuation_line, is_first_line_of_key};
@@ -47,7 +48,7 @@ pub(super) struct ImportSource {
     /// The lines of a Redis key that are still to come.
     rest: VecDeque<Line>,
     /// Redis keys of several lines that are not completely imported: the line before each, and its last.
-    spans: Vec<Range<u64>>,
+    spans: Vec<(Range<u64>, ImportedCollection)>,
     pub(super) lines_read: u64,
     keys: u64,
     end: Option<u64>,
@@ -57,6 +58,13 @@ pub(super) struct ImportSource {
     pub(super) passed_over_at: Option<u64>,
     /// The database that was exported, if it was only one.
     exported_db: Option<u8>,
+}
+
+/// A Redis key that takes several lines.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ImportedCollection {
+    pub(super) db: u8,
+    pub(super) key: Vec<u8>,
 }
 
 type BoxedTextReader = Box<dyn BufRead>;
@@ -157,11 +165,17 @@ impl ImportSource {
     /// resume from.
     pub(super) fn resume_position(&mut self, lines: u64) -> (u64, Option<RedisScanPosition>) {
         // A collection restarts from its first line: repeating a line of a list would duplicate items.
-        self.spans.retain(|span| lines < span.end);
-        let lines = self.spans.first().map_or(lines, |span| lines.min(span.start));
+        self.spans.retain(|(span, _)| lines < span.end);
+        let lines = self.spans.first().map_or(lines, |(span, _)| lines.min(span.start));
         let place =
             if let ImportFormatReader::Server(server) = &mut self.input { server.resume_position(lines) } else { None };
         place.map_or((lines, None), |(lines, place)| (lines, Some(place)))
+    }
+
+    /// Returns the Redis key of which the cluster has stored a part, if everything up to `lines` is imported.
+    pub(super) fn unfinished_collection(&self, lines: u64) -> Option<ImportedCollection> {
+        let (span, collection) = self.spans.iter().find(|(span, _)| span.start < lines && lines < span.end)?;
+        self.passed_over_at.is_none_or(|at| at <= span.start).then(|| collection.clone())
     }
 
     /// Refuses the export of another database than `db`: its lines name their database, and would overwrite that.
@@ -303,8 +317,11 @@ impl ImportSource {
     /// Appends the first line of a Redis key. Returns whether there is one.
     fn queue_key_and_emit_first_line(&mut self, lines: Option<Vec<Line>>, part: &mut Vec<u8>) -> bool {
         (self.rest, self.skipping) = (lines.unwrap_or_default().into(), false);
-        if 1 < self.rest.len() {
-            self.spans.push(self.lines_read..self.lines_read + self.rest.len() as u64);
+        if let Some(second) = self.rest.get(1) {
+            let key =
+                parse_text_or_base64(second.key.clone(), second.key64.clone(), "key").expect("each line names it");
+            let collection = ImportedCollection { db: second.db, key: key.to_vec() };
+            self.spans.push((self.lines_read..self.lines_read + self.rest.len() as u64, collection));
         }
         self.append_next_queued_line(part)
     }
