@@ -213,3 +213,25 @@ fn the_export_of_one_database_is_refused_for_another() {
         [true, true, false, false]
     );
 }
+
+#[test]
+fn csv_with_stray_quotes_or_byte_order_marks_is_refused() {
+    assert_rejected("key,value\na,\"5\nb,2\nc,\"3\"\n", &["line 2", "closing quote"]);
+    assert_rejected("key,value\r\na,1\r\nb,\"say \\\"hi\\\"\"\r\n", &["line 3", "closing quote"]);
+    assert_rejected("a\t1\nb\t\"x\" y\n", &["line 2", "closing quote"]);
+    assert_rejected("key,value\n\"a\", \"1\"\n", &["line 2", "a quote follows a space"]);
+    assert_rejected("\u{feff}a,1\n\u{feff}b,2\n", &["line 2", "byte order mark"]);
+}
+
+#[test]
+fn csv_keeps_all_that_is_between_quotes() {
+    for end in ["\n", "\r\n", "\r"] {
+        let text = ["key, value", "a, 5\" disk", "", ",", r#""b""" ," ""x"" ""#, r#"c,"""#].join(end);
+        let lines = converted_lines(text.as_bytes()).unwrap();
+        assert_eq!(
+            Vec::from_iter(lines.lines().filter(|line| line.starts_with("{\"key"))),
+            [r#"{"key":"a","value":"5\" disk"}"#, r#"{"key":"b\"","value":" \"x\" "}"#, r#"{"key":"c","value":""}"#],
+            "{end:?}"
+        );
+    }
+}
