@@ -51,6 +51,24 @@ struct LineByLineReader<R> {
     is_over: bool,
     /// How much may be read until the end of a row.
     left_bytes: u64,
+    /// What was yielded from the current row on, since the CSV reader does not tell where its quotes were.
+    raw: Vec<u8>,
+    /// Where `raw` begins in the text.
+    raw_offset: u64,
+}
+
+impl<R> LineByLineReader<R> {
+    fn begin_row(&mut self, offset: u64) {
+        self.raw.drain(..usize::try_from(offset - self.raw_offset).expect("a row's length is bounded"));
+        self.raw_offset = offset;
+        self.left_bytes = LINE_BYTES_MAX;
+    }
+
+    /// Returns the text as it was written, from the first field of the current row on.
+    fn raw_row(&self) -> &[u8] {
+        let line_ends = self.raw.iter().take_while(|byte| matches!(**byte, b'\r' | b'\n')).count();
+        &self.raw[line_ends..]
+    }
 }
 
 impl<R: BufRead> Read for LineByLineReader<R> {
@@ -60,6 +78,7 @@ impl<R: BufRead> Read for LineByLineReader<R> {
         let end = there.iter().position(|byte| *byte == b'\n');
         let count = end.map_or(there.len(), |end| end + 1);
         buffer[..count].copy_from_slice(&there[..count]);
+        self.raw.extend_from_slice(&there[..count]);
         self.text.consume(count);
         if 0 < count {
             self.line += u64::from(self.is_over);
@@ -74,7 +93,7 @@ impl<R: BufRead> Read for LineByLineReader<R> {
 
 fn new_csv_reader<R: BufRead>(text: R, delimiter: u8) -> CsvRowReader<R> {
     let (text, left_bytes) = (text.chain(END_SENTINEL), LINE_BYTES_MAX);
-    let text = LineByLineReader { text, line: 0, is_over: true, left_bytes };
+    let text = LineByLineReader { text, line: 0, is_over: true, left_bytes, raw: Vec::new(), raw_offset: 0 };
     ReaderBuilder::new().has_headers(false).flexible(true).delimiter(delimiter).from_reader(text)
 }
 
@@ -84,7 +103,8 @@ fn read_next_row<R: BufRead>(
     row: &mut ByteRecord,
 ) -> Result<Option<u64>, ImportParseError> {
     loop {
-        rows.get_mut().left_bytes = LINE_BYTES_MAX;
+        let offset = rows.position().byte();
+        rows.get_mut().begin_row(offset);
         let read = rows.read_byte_record(row);
         let end = rows.get_ref().line;
         let more = read.map_err(|error| ImportParseError::from_io_error(end, &error.into()))?;
@@ -119,14 +139,16 @@ impl<R: BufRead> CsvKeyReader<R> {
         if self.row.iter().next_back().is_some_and(|field| field.ends_with(END_SENTINEL)) {
             return Err(ImportParseError::new(at, "a quote is opened and not closed", "close it"));
         }
+        let mut raw = self.rows.get_ref().raw_row();
+        if raw.starts_with(b"\xef\xbb\xbf") {
+            let why = "it begins with a byte order mark, as if two files were joined here";
+            return Err(ImportParseError::new(at, why, "import each file by itself, or remove the mark"));
+        }
         let mut line = Line::default();
         for (i, field) in self.row.iter().enumerate() {
-            let text = field_as_utf8(at, field)?;
-            if text.starts_with(' ') && text.trim_start().starts_with('"') {
-                let why = "a quote follows a space, so it would be part of the value";
-                return Err(ImportParseError::new(at, why, "remove the spaces after the commas"));
-            }
-            let text = if self.dialect.trims_spaces { text.trim() } else { text };
+            let (quoted_bytes, rest) = pass_raw_field(raw, field.len());
+            raw = rest;
+            let text = self.dialect.field_text(at, field_as_utf8(at, field)?, quoted_bytes)?;
             let name = self.dialect.columns.get(i).map_or("", String::as_str);
             set_column_value(&mut line, name, text).map_err(|why| ImportParseError::invalid_record(at, &why))?;
         }
@@ -135,6 +157,25 @@ impl<R: BufRead> CsvKeyReader<R> {
         line.value.take_if(|value| value.is_empty() && line.value64.is_some());
         Ok(Some((at, line)))
     }
+}
+
+/// Passes the first field of `raw`, which was read as `field_bytes` bytes. Returns how many of those stood between
+/// quotes, if it is quoted, and what follows its delimiter.
+fn pass_raw_field(raw: &[u8], field_bytes: usize) -> (Option<usize>, &[u8]) {
+    let Some(mut rest) = raw.strip_prefix(b"\"") else {
+        return (None, raw.get(field_bytes + 1..).unwrap_or_default());
+    };
+    let mut quoted_bytes = 0;
+    loop {
+        rest = match rest {
+            [b'"', b'"', ..] => &rest[2..],
+            [b'"', ..] | [] => break,
+            _ => &rest[1..],
+        };
+        quoted_bytes += 1;
+    }
+    // The closing quote and the delimiter take a byte each.
+    (Some(quoted_bytes), rest.get(field_bytes.saturating_sub(quoted_bytes) + 2..).unwrap_or_default())
 }
 
 fn set_column_value(line: &mut Line, name: &str, text: &str) -> Result<(), String> {
@@ -165,6 +206,29 @@ fn field_as_utf8(line: u64, field: &[u8]) -> Result<&str, ImportParseError> {
 }
 
 impl CsvDialect {
+    /// Returns what a field stands for, unless its quotes leave that in doubt.
+    fn field_text<'a>(
+        &self,
+        line: u64,
+        text: &'a str,
+        quoted_bytes: Option<usize>,
+    ) -> Result<&'a str, ImportParseError> {
+        let trimmed = match quoted_bytes.and_then(|bytes| text.split_at_checked(bytes)) {
+            Some((quoted, after)) if after.trim().is_empty() => quoted,
+            Some(_) => {
+                let fix =
+                    "put quotes around the whole field, and write each quote within it twice, without a backslash";
+                return Err(ImportParseError::new(line, "a field goes on after its closing quote", fix));
+            }
+            None if text.starts_with(' ') && text.trim_start().starts_with('"') => {
+                let why = "a quote follows a space, so it would be part of the value";
+                return Err(ImportParseError::new(line, why, "remove the spaces after the commas"));
+            }
+            None => text.trim(),
+        };
+        Ok(if self.trims_spaces { trimmed } else { text })
+    }
+
     /// Detects the dialect from the first rows.
     fn detect(head: &[u8], is_whole: bool) -> Result<Self, ImportParseError> {
         // Excel's `sep=` line.
