@@ -235,3 +235,10 @@ fn csv_keeps_all_that_is_between_quotes() {
         );
     }
 }
+
+#[test]
+fn import_says_how_to_make_lines_of_a_reformatted_export() {
+    for text in ["[{\"export\":{\"format\":1}}]", "{\n  \"export\": {\"format\": 1}\n}\n"] {
+        assert_rejected(text, &["'arrays[], objects | .'"]);
+    }
+}
