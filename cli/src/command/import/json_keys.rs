@@ -207,6 +207,8 @@ fn explain_json_error(line: u64, error: &serde_json::Error, text: &[u8]) -> Impo
         fields.is_none_or(|it| it.get("value").is_some_and(|it| it.is_object() || it.is_array() || it.is_f64()));
     let fix = if !error.is_data() {
         GENERAL_FIX.to_owned()
+    } else if object.as_ref().is_some_and(|it| it.pointer("/export/format").is_some()) {
+        format!("an export needs each object on a line of its own: use {}", command("."))
     } else if !has("key") && !has("key64") {
         format!("if the field names are the keys, use {}; otherwise {GENERAL_FIX}", command("to_entries[]"))
     } else if why.starts_with("unknown field") {
