@@ -295,3 +295,21 @@ fn a_consumer_that_polls_an_empty_stream_is_listed() {
         );
     });
 }
+
+#[test]
+fn a_woken_client_considers_all_its_keys() {
+    with_port(2, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        for (high, low) in [("{a}1", "{a}2"), ("{a}2", "{a}1"), ("a", "b"), ("b", "a")] {
+            let mut worker = connect_blocked(&port, &format!("BLPOP {high} {low} 0")).await;
+            client.run_inline(&format!("MULTI\r\nRPUSH {high} 1\r\nRPUSH {low} 2\r\nEXEC")).await;
+            worker.expect_bytes(&array_reply(&[high, "1"])).await;
+            assert_eq!(client.run_inline(&format!("DEL {low}")).await, ":1");
+
+            let mut reader = connect_blocked(&port, &format!("XREAD BLOCK 0 STREAMS {high} {low} $ $")).await;
+            client.run_inline(&format!("MULTI\r\nXADD {high} 1 f v\r\nXADD {low} 1 f v\r\nEXEC")).await;
+            reader.expect_bytes(b"*2\r\n").await;
+            assert_eq!(client.run_inline(&format!("DEL {high} {low}")).await, ":2");
+        }
+    });
+}
