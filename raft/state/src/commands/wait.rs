@@ -1,7 +1,7 @@
 //! What blocking commands (`BLPOP`, `XREAD` and similar) wait for.
 //!
 //! In the log these are ordinary pops and reads, which return at once, with nil if there is nothing. The serving node
-//! waits, and retries when a key has data: on that key only, since another may have changed meanwhile.
+//! waits, and retries when a key has data. If another key then fails the call, it retries on that key only.
 
 use std::time::Duration;
 

@@ -131,13 +131,13 @@ impl BlockingCall {
         turn: WakeReason,
     ) -> BoxFuture<'a, Result<Option<RedisReply>, RequestError>> {
         Box::pin(async move {
-            let call = match turn {
-                WakeReason::Key(key) => self.call.restrict_to_key(&key),
+            let key = match turn {
+                WakeReason::Key(key) => key,
                 WakeReason::Timeout if self.saw_nothing => return Ok(Some(RedisReply::Nil)),
                 // Other clients always came first, or the checks failed.
                 WakeReason::Timeout => return Ok(self.try_pop(self.call.clone()).await?.or(Some(RedisReply::Nil))),
             };
-            match place.start_pop_then_wake_next(self.try_pop(call)).await {
+            match place.start_pop_then_wake_next(self.try_pop_woken_by(&key)).await {
                 Ok(None) => self.saw_nothing |= self.wait.keys.len() == 1,
                 Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
                 ended => return ended,
@@ -145,6 +145,24 @@ impl BlockingCall {
             place.end_turn();
             Ok(None)
         })
+    }
+
+    /// Runs the call after `key` has got an item. Its other keys may have got some at the same instant.
+    async fn try_pop_woken_by(&mut self, key: &Bytes) -> Result<Option<RedisReply>, RequestError> {
+        let is_decisive = self.wait.keys.len() == 1 || (self.takes_from_one_key() && self.wait.keys[0].key == *key);
+        if !is_decisive {
+            let taken = self.try_pop(self.call.clone()).await;
+            // Another key may have changed its type, or be unavailable. That must not keep the client from this one.
+            if !matches!(taken, Ok(Some(RedisReply::Failed(_))) | Err(RequestError::NotApplied(_))) {
+                return taken;
+            }
+        }
+        self.try_pop(self.call.restrict_to_key(key)).await
+    }
+
+    /// Whether the call ends at its first key that has an item, unlike a read of streams.
+    fn takes_from_one_key(&self) -> bool {
+        self.call.name().starts_with('B')
     }
 
     /// Replaces each `$` of an `XREAD` by its stream's last id, after which the client waits for new entries.
@@ -188,7 +206,7 @@ impl BlockingCall {
             return Ok(None);
         }
         // If the first key has an item, the others and their shards do not matter.
-        let takes_one = self.call.name().starts_with('B') && 1 < self.wait.keys.len();
+        let takes_one = self.takes_from_one_key() && 1 < self.wait.keys.len();
         if takes_one
             && awaited == self.wait.keys[0]
             && let Some(taken) = self.try_pop(self.call.restrict_to_key(&awaited.key)).await?
