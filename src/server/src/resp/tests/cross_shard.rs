@@ -132,3 +132,17 @@ fn the_slow_log_marks_what_crosses_shards_unless_it_is_split() {
         }
     });
 }
+
+#[test]
+fn storing_an_empty_result_revokes_only_the_miss_lease_of_the_destination() {
+    with_port(2, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline("MISSLEASE a 60000").await;
+        for store in ["BITOP OR b a", "SORT a STORE b", "SUNIONSTORE b a", "ZRANGESTORE b a 0 -1"] {
+            let lease = client.run_inline("MISSLEASE b 60000").await.split_off(1);
+            let replies = client.run_inline(&format!("{store}\r\nMC.SET b outdated CAS {lease}")).await;
+            assert_eq!(replies, ":0 $-1", "{store}");
+        }
+        assert!(client.run_inline("MISSLEASE a 60000").await.starts_with(":-"));
+    });
+}
