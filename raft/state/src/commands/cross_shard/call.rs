@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{LogTime, Revision, ShardId};
 
 use super::keyspace::{CrossShardKeyspace, Interruption, too_large_to_copy};
 use super::split::ReplyMerge;
@@ -28,6 +28,7 @@ use crate::entry::request::{BatchExecutionContext, WriteRequest};
 use crate::failure::Failure;
 use crate::keyspace::AppliedKeyChanges;
 use crate::keyspace::event::{KeyEffect, KeyEvent};
+use crate::keyspace::stored::StoredKeyValue;
 
 impl CrossShardKeyspace {
     /// Runs a call that is no script. A call that fails has changed nothing.
@@ -189,6 +190,11 @@ impl CrossShardKeyspace {
         for stored in self.gather(named)?.iter() {
             copies.store(stored.clone());
         }
+        // Miss leases are not copied, and removing one has no event. Stand-ins show which the call would revoke.
+        let missing: Vec<_> = call.stored_keys().filter(|key| call.is_write() && copies.get(key).is_none()).collect();
+        for key in &missing {
+            copies.store(StoredKeyValue::new_miss_lease(key, Revision(0), LogTime(copies.now().0 + 1)));
+        }
         copies.limit_trial_growth(self.budget.copied_bytes);
         let mut changes = AppliedKeyChanges::default();
         let output = run_call(call, &mut copies, &mut changes, context);
@@ -208,6 +214,11 @@ impl CrossShardKeyspace {
             {
                 return Err(Failure::from(&violation));
             }
+        }
+        for key in missing.into_iter().filter(|key| copies.key_or_miss_lease_revision(key).is_none()) {
+            let shard = self.owner_of(key.as_bytes());
+            let revoke = PartWrite::Store { key, value: None, operation: call.operation };
+            self.run_writes(shard, vec![revoke], usize::MAX)?;
         }
         Ok(output)
     }
