@@ -109,6 +109,19 @@ mod tests {
     }
 
     #[test]
+    fn a_waiter_takes_over_a_refresh_when_its_lease_or_the_value_ends() {
+        with_node(1, async |node| {
+            for (name, ttl_s, wait_s_max) in [("abandoned", 60, 6), ("expiring", 2, 3)] {
+                put(&node, name, ttl_s, None).await;
+                assert!(request_lease(&node, name, [0, 100]).await.lease.is_some());
+                let began = Instant::now();
+                assert!(request_lease(&node, name, [0, 100]).await.lease.is_some());
+                assert!(began.elapsed() < wait_s_max * SECOND, "{name}: {:?}", began.elapsed());
+            }
+        });
+    }
+
+    #[test]
     fn a_stale_value_is_served_while_one_caller_refreshes_it() {
         with_node(1, async |node| {
             put(&node, "old", 60, None).await;
