@@ -216,6 +216,12 @@ impl KeyWaiter for FillWaiter<'_> {
         if let Some((lease, stale)) = self.times.lease_and_staleness_if_usable(key, &read, is_last) {
             return Ok(Some(FillRead { read, lease, stale }));
         }
+        if let Some(TtlMs(left_ms)) = read.body.as_ref().and_then(|found| found.expires_in) {
+            // Another client refreshes the value. Neither the end of its lease nor that of the value wakes anybody.
+            let lease_end = REFRESH_LEASES.lock().get(key).map_or(began, |(_, until)| *until);
+            self.reader.next_read = Some(lease_end.min(Instant::now() + Duration::from_millis(left_ms)));
+            return Ok(None);
+        }
         if read.body.is_none() && self.other_lease_ends_at.is_none_or(|end| end <= began) {
             let asked = request_cache_fill_lease(self.reader.node, key, self.times.lease, began + timeout);
             let Some(number) = asked.await? else {
