@@ -88,3 +88,15 @@ fn scores_are_summed_from_the_smallest_set_on_as_in_redis() {
         }
     });
 }
+
+#[test]
+fn default_takes_any_password_while_there_are_no_logins() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        assert_eq!(client.run_inline("AUTH default any").await, "+OK");
+        assert!(client.run_inline("HELLO 3 AUTH default any").await.contains(" proto :3 "));
+        for refused in ["AUTH any", "AUTH ada any"] {
+            assert!(client.run_inline(refused).await.starts_with("-ERR AUTH "));
+        }
+    });
+}
