@@ -109,6 +109,14 @@ pub(super) async fn auth(it: ConnectionCommandContext<'_>) -> RespHandlerResult 
 async fn authenticate(session: &mut RedisSession, user: Option<&[u8]>, secret: &[u8]) -> RespHandlerResult {
     let (port, source) = (&session.port, session.client.address().ip());
     if access::has_no_token_or_users(&port.node) {
+        // As in Redis, `default` takes any password until it has one. While the users are unknown, the secret may be
+        // the token of one, whose client must not go on as an administrator.
+        if user == Some(access::DEFAULT_USER.as_bytes())
+            && !session.needs_login()
+            && port.node.settings().users().is_ok()
+        {
+            return Ok(RedisReply::Done);
+        }
         return Err("AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into());
     }
     let login = port.authenticator.log_in(&port.node, source, user, secret).await;
