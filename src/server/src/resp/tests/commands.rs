@@ -100,3 +100,17 @@ fn default_takes_any_password_while_there_are_no_logins() {
         }
     });
 }
+
+#[test]
+fn descriptions_of_a_client_have_the_numbers_that_libraries_parse() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline("ACL SETUSER ada on >pw ~app:* +@all\r\nAUTH ada pw\r\nGET other").await;
+        for command in ["CLIENT INFO", "CLIENT LIST", "ACL LOG"] {
+            let reply = RespTestClient::connect(&port).run_inline(command).await;
+            for field in "id age idle db sub psub multi qbuf qbuf-free argv-mem obl oll omem tot-mem".split(' ') {
+                assert!(reply.contains(&format!(" {field}=")), "{field}: {reply}");
+            }
+        }
+    });
+}
