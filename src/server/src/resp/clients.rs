@@ -33,6 +33,10 @@ pub(crate) struct RedisClientDisconnected;
 /// For how long after its last `INFO` or `PING` a client counts as watching the node.
 const POLLING_GAP_MAX_MS: u64 = 2_000;
 
+/// Fields of a client's description that are not measured here, but without which libraries cannot parse it.
+pub(super) const PLACEHOLDER_FIELDS: &str =
+    "fd=-1 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 obl=0 oll=0 omem=0 tot-mem=0 events=r";
+
 type ClientFilter = Box<dyn Fn(&RedisClientInfo) -> bool>;
 
 #[derive(Debug)]
@@ -433,7 +437,8 @@ impl RedisClientInfo {
         writeln!(
             out,
             "id={id} addr={address} laddr={local} name={} age={} idle={} flags={flag} db={db} sub={sub} psub={psub} \
-             ssub={ssub} cmd={} user={user} redir={redirect} resp={protocol} lib-name={} lib-ver={}",
+             ssub={ssub} {PLACEHOLDER_FIELDS} cmd={} user={user} redir={redirect} resp={protocol} \
+             lib-name={} lib-ver={}",
             name.escape_ascii(),
             age / 1_000,
             idle / 1_000,

@@ -17,6 +17,7 @@ use steadfast_state::permissions::{AccessDenied, CommandPermission, ImpliedPermi
 use crate::access::audit::DenialRecord;
 use crate::access::edit::{self, AclChange, AclChangeError, AclUserEdit};
 use crate::access::{DEFAULT_USER, secret};
+use crate::resp::clients::PLACEHOLDER_FIELDS;
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
 use crate::resp::command::{
@@ -410,6 +411,7 @@ fn getuser_reply(users: &UserDirectory, user: &UserRecord) -> RedisReply {
 
 fn acl_log_entry(refused: &DenialRecord, now_ms: u64) -> RedisReply {
     let age_ms = now_ms.saturating_sub(refused.time_ms);
+    let client = format!("id=0 addr={} age=0 idle=0 db=0 sub=0 psub=0 {PLACEHOLDER_FIELDS}", refused.actor.source);
     map_reply([
         ("count", count_reply(1)),
         ("reason", text_reply(refused.reason)),
@@ -417,7 +419,7 @@ fn acl_log_entry(refused: &DenialRecord, now_ms: u64) -> RedisReply {
         ("object", text_reply(refused.action)),
         ("username", text_reply(refused.actor.user.as_deref().unwrap_or_default())),
         ("age-seconds", RedisReply::Number(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
-        ("client-info", text_reply(&format!("addr={}", refused.actor.source))),
+        ("client-info", text_reply(&client)),
     ])
 }
 
