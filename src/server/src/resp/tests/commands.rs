@@ -114,3 +114,16 @@ fn descriptions_of_a_client_have_the_numbers_that_libraries_parse() {
         }
     });
 }
+
+#[test]
+fn command_shows_that_georadius_may_store() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        for (name, centre) in [("GEORADIUS", "1 1"), ("GEORADIUSBYMEMBER", "m")] {
+            assert!(client.run_inline(&format!("COMMAND INFO {name}")).await.contains(" *2 +write +movablekeys "));
+            assert!(client.run_inline(&format!("COMMAND INFO {name}_RO")).await.contains(" *1 +readonly "));
+            let keys = client.run_inline(&format!("COMMAND GETKEYS {name} a {centre} 5 km STORE b")).await;
+            assert_eq!(keys, "*2 $1 a $1 b");
+        }
+    });
+}
