@@ -4,7 +4,7 @@ use bytes::Bytes;
 use steadfast_state::commands::args::{CommandArity, SYNTAX_ERROR, subcommand_arity_error, unknown_subcommand};
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
-use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
 
@@ -140,8 +140,15 @@ impl KnownCommand {
         matches!(self, Self::Connection(own) if own.access.0 == AclCategory::PubSub || matches!(own.handler, Subscription(_)))
     }
 
+    /// Whether the command is a read that runs as `GEOSEARCHSTORE` if an option names a destination.
+    fn may_store(self) -> bool {
+        matches!(self.name(), "GEORADIUS" | "GEORADIUSBYMEMBER")
+    }
+
     fn is_write(self) -> bool {
-        matches!(self, Self::Operation(it) if it.is_write()) || self.permission("").access == RequiredAccess::Write
+        self.may_store()
+            || matches!(self, Self::Operation(it) if it.is_write())
+            || self.permission("").access == RequiredAccess::Write
     }
 
     fn flags(self, permission: CommandPermission) -> RedisReply {
@@ -155,7 +162,7 @@ impl KnownCommand {
             ("no_auth", permission.access == RequiredAccess::Nothing),
             ("blocking", synopsis.contains("timeout") && keys != KeySpec::NONE || synopsis.contains("BLOCK ")),
             // Clients then use the key specifications, or COMMAND GETKEYS.
-            ("movablekeys", 0 < keys.numkeys_at || keys.has_sort_options || keys.after_streams),
+            ("movablekeys", 0 < keys.numkeys_at || keys.has_sort_options || keys.after_streams || self.may_store()),
         ];
         status_set(flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)))
     }
@@ -189,7 +196,7 @@ impl KnownCommand {
             RedisReply::Integer(if keys.first == 0 { 0 } else { keys.step.into() }),
             RedisReply::Set(categories.map(|it| RedisReply::Status(it.into())).collect()),
             RedisReply::Set(tips.collect()),
-            RedisReply::List(key_specs(keys, self.key_flags())),
+            RedisReply::List(key_specs(keys, self.may_store(), self.key_flags())),
             RedisReply::List(subcommands.into_iter().map(|it| self.info_reply(Some(it))).collect()),
         ])
     }
@@ -273,12 +280,13 @@ fn command_list(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerRes
 
 /// Returns the operation that these words call, and its keys.
 fn find_keys(words: &[Bytes]) -> Result<(&'static CommandSpec, Vec<RedisReply>), Failure> {
-    let (_, operation) = CommandSpec::by_name(&words[0]).ok_or("Invalid command specified")?;
+    let (number, operation) = CommandSpec::by_name(&words[0]).ok_or("Invalid command specified")?;
     let args = &words[1..];
     if operation.keys != KeySpec::NONE && !CommandArity::from_synopsis(operation.synopsis).accepts(args.len()) {
         return Err("Invalid number of arguments specified for command".into());
     }
-    let keys: Vec<_> = operation.key_args(args).cloned().map(RedisReply::Bytes).collect();
+    let destination = RedisCall::new(number, args.to_vec()).geosearchstore_args().and_then(|it| it.into_iter().next());
+    let keys: Vec<_> = operation.key_args(args).cloned().chain(destination).map(RedisReply::Bytes).collect();
     if keys.is_empty() {
         return Err("The command has no key arguments".into());
     }
@@ -302,7 +310,7 @@ fn status_set(words: impl Iterator<Item = &'static str>) -> RedisReply {
 }
 
 /// Returns Redis's key specifications: for each run of keys, where it begins and how it goes on.
-fn key_specs(keys: KeySpec, flags: &'static [&'static str]) -> Vec<RedisReply> {
+fn key_specs(keys: KeySpec, may_store: bool, flags: &'static [&'static str]) -> Vec<RedisReply> {
     let number = |number: i16| RedisReply::Integer(number.into());
     let step = |kind: &str, spec: RedisReply| map_reply([("type", text_reply(kind)), ("spec", spec)]);
     let index = |at: u8| step("index", map_reply([("index", number(at.into()))]));
@@ -327,7 +335,7 @@ fn key_specs(keys: KeySpec, flags: &'static [&'static str]) -> Vec<RedisReply> {
         let keyword = map_reply([("keyword", text_reply("STREAMS")), ("startfrom", number(1))]);
         runs.push((step("keyword", keyword), range(-1, 1, 2)));
     }
-    if keys.has_sort_options {
+    if keys.has_sort_options || may_store {
         runs.push((step("unknown", map_reply([])), step("unknown", map_reply([]))));
     }
     let spec = |(begin, find)| {
