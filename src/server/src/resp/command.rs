@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_service::events::pubsub::SubscriptionKind;
 use steadfast_state::commands::args::{
-    ECHOED_BYTES_MAX, SYNTAX_ERROR, subcommand_arity_error, truncate_for_error, wrong_arity_error,
+    ECHOED_BYTES_MAX, SYNTAX_ERROR, subcommand_arity_error, truncate_for_error, unknown_subcommand, wrong_arity_error,
 };
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
@@ -179,6 +179,19 @@ impl ConnectionCommandSpec {
 
     fn subcommand(&self, name: &[u8]) -> Option<&'static RedisSubcommandSpec> {
         self.subcommands.iter().find(|it| is_keyword(name, it.0))
+    }
+
+    /// Refuses a subcommand that Redis would not queue in a transaction. `args` begin with the command's name.
+    pub(super) fn check_subcommand(&self, args: &[Bytes]) -> Result<(), Failure> {
+        let [_, name, rest @ ..] = args else { return Ok(()) };
+        if self.subcommands.is_empty() || is_keyword(name, "HELP") {
+            return Ok(());
+        }
+        let arity = &self.subcommand(name).ok_or_else(|| unknown_subcommand(self.name, name))?.1;
+        // Redis finds too many optional arguments only when the command runs.
+        let is_fixed = arity.start() == arity.end();
+        let is_accepted = if is_fixed { arity.contains(&rest.len()) } else { *arity.start() <= rest.len() };
+        if is_accepted { Ok(()) } else { Err(subcommand_arity_error(self.name, name)) }
     }
 
     /// Whether the command's permission differs by subcommand, and it has no subcommand of this name.

@@ -569,7 +569,7 @@ impl RedisSession {
                 }
             }
             if command.has_flag(ConnectionCommandFlag::DeferredInMulti) && command.accepts_arg_count(args) {
-                return Ok(None);
+                return command.check_subcommand(args).map(|()| None);
             }
             if CommandArity::from_synopsis(command.synopsis).accepts(args.len() - 1) {
                 let name = command.name.to_ascii_lowercase();
