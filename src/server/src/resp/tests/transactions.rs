@@ -129,3 +129,12 @@ fn a_malformed_subcommand_aborts_the_transaction() {
         assert!(client.run_inline("MULTI\r\nCLIENT HELP\r\nEXEC").await.starts_with("+OK +QUEUED *1 "));
     });
 }
+
+#[test]
+fn exec_with_arguments_discards_the_transaction() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let replies = client.run_inline("MULTI\r\nINCR a\r\nEXEC now\r\nINCR a\r\nDISCARD").await;
+        assert!(replies.contains("-EXECABORT") && replies.ends_with(":1 -ERR DISCARD without MULTI"), "{replies}");
+    });
+}
