@@ -510,6 +510,11 @@ impl RedisSession {
             self.port.authenticator.audit.record_denial(&stranger, "auth", name.unwrap_or("none"));
             return Failure::custom("NOAUTH Authentication required.").into();
         }
+        let is_exec = command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::RunsTransaction));
+        if is_exec && runnable.is_none() && self.transaction.discard().is_ok() {
+            let why = "Transaction discarded because of: wrong number of arguments for 'exec' command";
+            return Failure::from_static(FailureKind::Discarded, why).into();
+        }
         if self.transaction.is_open()
             && !runnable.is_some_and(|it| it.has_flag(ConnectionCommandFlag::ImmediateInMulti))
         {
