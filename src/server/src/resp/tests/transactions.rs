@@ -138,3 +138,12 @@ fn exec_with_arguments_discards_the_transaction() {
         assert!(replies.contains("-EXECABORT") && replies.ends_with(":1 -ERR DISCARD without MULTI"), "{replies}");
     });
 }
+
+#[test]
+fn memory_stats_can_be_part_of_a_transaction() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let replies = client.run_inline("MULTI\r\nINCR a\r\nMEMORY STATS\r\nEXEC").await;
+        assert!(replies.contains(" *2 :1 ") && replies.contains(" keys.count "), "{replies}");
+    });
+}
