@@ -561,6 +561,9 @@ impl RedisSession {
         command: Option<&ConnectionCommandSpec>,
         args: &[Bytes],
     ) -> Result<Option<RedisCall>, Failure> {
+        if is_memory_stats(args) {
+            return Ok(None);
+        }
         if let Some(command) = command {
             let is_long = args.get(1).is_some_and(|it| limits::CHANNEL_BYTES_MAX < it.len());
             if is_long && command.has_flag(ConnectionCommandFlag::Publishes) {

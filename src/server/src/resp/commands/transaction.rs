@@ -6,6 +6,7 @@ use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::FailureKind;
 use tokio::time::Instant;
 
+use super::info::{is_memory_stats, memory_stats};
 use crate::resp::command::{ConnectionCommandContext, ConnectionCommandFlag, RespHandlerResult};
 use crate::resp::publish::{PendingPublish, is_publish};
 use crate::resp::reply::report_reply;
@@ -68,6 +69,7 @@ pub(super) async fn handle_exec(
         }
         // Rights may have changed since it was queued.
         let reply = match table.check_acl_for_command(session, &args) {
+            Ok(()) if is_memory_stats(&args) => memory_stats(&session.port),
             Ok(()) => table.run(session, &args).await,
             Err(why) => why.into(),
         };
