@@ -255,3 +255,25 @@ fn name_script_by_hash(command: &mut KeyCommand) {
         ((call.operation, _), call.args[0]) = (CommandSpec::by_name(name).expect("it is listed"), hash.into());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use steadfast_codec::types::Database;
+    use steadfast_lua::library::{build_call_script, load_library};
+    use steadfast_state::entry::call::RedisCall;
+
+    use super::*;
+
+    #[test]
+    fn a_function_has_the_hash_that_release_0_4_recorded() {
+        let code = "#!lua name=l\nredis.register_function('f', function() error('x') end)";
+        let (_, library) = load_library(&code.into()).unwrap();
+        let (operation, _) = CommandSpec::by_name(b"FCALL").unwrap();
+        let args = vec![build_call_script(&library, &library.functions[0]), "0".into()];
+        let mut command = KeyCommand::Call(RedisCall { operation, db: Database::ZERO, args });
+        name_script_by_hash(&mut command);
+        let KeyCommand::Call(call) = command else { panic!("it is no longer a call") };
+        // Release 0.4 shows this hash in the function's error.
+        assert_eq!(call.args[0], "11c917d1c1aa1c5fc99eca4dd941358e1114df8e");
+    }
+}
