@@ -27,6 +27,9 @@ const LIST_FUNCTIONS: &str = "local all = {} for at, it in ipairs(_registered) d
 /// What follows the function's name in the script that calls it.
 const CALL_END: &str = "' then rawset(_G, '_callback', it.callback) return it.callback(KEYS, ARGV) end end \
     error('the library did not register this function again', 0)";
+/// What releases up to 0.4 had in place of [`CALL_END`].
+const RECORDED_CALL_END: &str = "' then return it.callback(KEYS, ARGV) end end \
+    error('the library did not register this function again', 0)";
 const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// Runs a library's code without access to keys, and returns the library's name and the functions that it registers.
@@ -80,6 +83,15 @@ pub fn build_call_script(library: &FunctionLibrary, function: &LibraryFunction) 
 pub fn called_function(call: &RedisCall) -> Option<Bytes> {
     let script = call.args.first().filter(|_| call.name().starts_with("FCALL"))?;
     script.strip_suffix(CALL_END.as_bytes())?.rsplit(|byte| *byte == b'\'').next().map(Bytes::copy_from_slice)
+}
+
+/// Returns the hash by which idempotency records know a script. Records outlast upgrades, so a function's script is
+/// hashed as releases up to 0.4 built it.
+pub fn recorded_hash(text: &[u8]) -> String {
+    match text.strip_suffix(CALL_END.as_bytes()) {
+        Some(start) => super::sha1_hex(&[start, RECORDED_CALL_END.as_bytes()].concat()),
+        None => super::sha1_hex(text),
+    }
 }
 
 pub(crate) fn is_library_script(text: &[u8]) -> bool {
