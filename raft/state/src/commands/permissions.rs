@@ -144,6 +144,15 @@ mod tests {
     }
 
     #[test]
+    fn a_fence_needs_read_access_to_its_lock_and_no_command_rule() {
+        for commands in ["+@write", "+@string +lock +@transaction", "+@all -@keyspace"] {
+            let rights = UserRights(vec![test_grant("a:", "b:", commands)]);
+            let may_fence = |lock: &str| rights.check_access(&CommandPermission::FENCE, [lock.as_bytes()]).is_ok();
+            assert_eq!(["a:1", "b:1", "c:1"].map(may_fence), [true, true, false], "{commands}");
+        }
+    }
+
+    #[test]
     fn http_requests_need_the_acl_rights_of_their_redis_commands() {
         use CommandPermission as P;
         for permission in [P::GET, P::SET, P::INCRBY, P::DEL, P::DUMP] {
