@@ -134,7 +134,7 @@ impl CommandPermission {
     const SELECT: Self = Self::new("SELECT", AclCategory::Connection, RequiredAccess::Login);
     pub const LOCK: Self = Self::new("LOCK", AclCategory::Keyspace, RequiredAccess::Write);
     pub const LOCKINFO: Self = Self::new("LOCKINFO", AclCategory::Keyspace, RequiredAccess::Read);
-    pub const FENCE: Self = Self::new("FENCE", AclCategory::Keyspace, RequiredAccess::Read);
+    pub const FENCE: Self = Self::new("FENCE", AclCategory::Transaction, RequiredAccess::Read);
     pub const PUBLISH: Self = Self::new("PUBLISH", AclCategory::PubSub, RequiredAccess::Channel);
     pub const SUBSCRIBE: Self = Self::new("SUBSCRIBE", AclCategory::PubSub, RequiredAccess::Channel);
     pub const WATCH: Self = Self::new("WATCH", AclCategory::Watch, RequiredAccess::Watch);
@@ -159,7 +159,9 @@ impl CommandPermission {
 impl RolePermissions {
     fn allows_command(&self, permission: &CommandPermission) -> bool {
         let mut rules = self.commands.iter().rev().filter_map(|rule| rule.split_at_checked(1));
-        rules.find(|(_, name)| permission.matches_rule(name)).is_some_and(|(sign, _)| sign == "+")
+        let is_allowed = rules.find(|(_, name)| permission.matches_rule(name)).is_some_and(|(sign, _)| sign == "+");
+        // A fence only guards a write, so as with `WATCH`, prefixes limit it and rules do not.
+        is_allowed || *permission == CommandPermission::FENCE
     }
 
     fn allowed_prefixes(&self, need: RequiredAccess) -> impl Iterator<Item = &[u8]> {
