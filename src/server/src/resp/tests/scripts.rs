@@ -147,3 +147,20 @@ fn scripts_can_ask_about_commands() {
         assert_eq!(RespTestClient::connect(&port).run_inline(script).await, "*2 $1 a $1 b");
     });
 }
+
+#[test]
+fn exec_heeds_the_revocation_of_a_command_that_runs_as_another() {
+    with_port(1, async |port| {
+        let (mut admin, mut ada) = (RespTestClient::connect(&port), RespTestClient::connect(&port));
+        assert_eq!(admin.run_inline("EVAL \"return 1\" 0\r\nACL SETUSER ada on >pw ~* +@all").await, ":1 +OK");
+        assert_eq!(ada.run_inline("AUTH ada pw").await, "+OK");
+        let by_hash = format!("{} 1 k", steadfast_lua::sha1_hex(b"return 1"));
+        for (name, args) in [("EVALSHA", by_hash.as_str()), ("SORT", "k"), ("GEORADIUS", "k 1 1 9 km STORE k")] {
+            ada.send(format!("MULTI\r\n{name} {args}\r\n")).await;
+            ada.expect_bytes(b"+OK\r\n+QUEUED\r\n").await;
+            assert_eq!(admin.run_inline(&format!("ACL SETUSER ada -{name}")).await, "+OK");
+            let reply = ada.run_inline("EXEC").await;
+            assert!(reply.starts_with("-NOPERM"), "{name}: {reply}");
+        }
+    });
+}
