@@ -14,10 +14,12 @@ use steadfast_service::commands::CROSSSLOT;
 use steadfast_service::modifiers::WriteModifiers;
 use steadfast_state::commands::args::parse_db;
 use steadfast_state::commands::key::keyspace::{KeyspaceCommand, is_info_section_asked};
+use steadfast_state::commands::{CommandSpec, KeySpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{Condition, Predicate};
 use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::permissions::CommandPermission;
 
 use super::parser::args_memory_bytes;
 use super::port::RedisPortState;
@@ -67,6 +69,8 @@ struct MultiQueue {
     calls: Vec<RedisCall>,
     /// The name and function of each `FCALL`, with its index in `calls`: it runs the code as of `EXEC`.
     functions: Vec<(usize, Vec<Bytes>)>,
+    /// The permission, database and keys of each command that parsing has rewritten into another.
+    rewritten: Vec<(CommandPermission, Database, Vec<Bytes>)>,
     deferred: CommandsDeferredAfterExec,
     /// The words of each `INFO` among `calls`, with its index there: the node adds the sections not about keys.
     reports: Vec<(usize, Vec<Bytes>)>,
@@ -290,6 +294,15 @@ impl MultiState {
             queue.functions.push((queue.calls.len(), deep_copy_args(&args[..2])));
             queue.memory_bytes += args_memory_bytes(&args[..2]);
         }
+        if let Some(call) = &call
+            && let Some((number, sent)) = CommandSpec::by_name(&args[0])
+            && number != call.operation
+            && sent.keys != KeySpec::NONE
+        {
+            let keys: Vec<Bytes> = sent.key_args(&args[1..]).map(|key| Bytes::copy_from_slice(key)).collect();
+            queue.memory_bytes += args_memory_bytes(&keys);
+            queue.rewritten.push((CommandPermission::for_command(number), call.db, keys));
+        }
         if let [name, db] = args
             && name.eq_ignore_ascii_case(b"SELECT")
         {
@@ -320,7 +333,7 @@ impl MultiState {
         port: &RedisPortState,
         node: &Node,
     ) -> Result<Option<(Vec<RedisReply>, CommandsDeferredAfterExec)>, Failure> {
-        let MultiQueue { mut calls, functions, deferred, modifiers, aborted, .. } =
+        let MultiQueue { mut calls, functions, rewritten, deferred, modifiers, aborted, .. } =
             self.queue.take().ok_or("EXEC without MULTI")?;
         let is_unguarded = self.failed_watches != WatchCommandErrors::None;
         let calls_bytes_max = self.calls_bytes_max(node);
@@ -333,6 +346,10 @@ impl MultiState {
         }
         if calls.is_empty() && watched.is_empty() && modifiers.as_ref().is_none_or(|it| it.fence.is_none()) {
             return Ok(Some((Vec::new(), deferred)));
+        }
+        // Rights may have changed since they were queued, and the node checks only the calls that they have become.
+        for (permission, db, keys) in rewritten {
+            node.authorize(|rights| rights.in_db(db).check_access(&permission, keys.iter().map(|key| &key[..])))?;
         }
         if !functions.is_empty() {
             port.sync_libraries().await?;
