@@ -185,7 +185,7 @@ impl CliCommand {
             Self::Do(command) => command.run(&client).await,
             Self::Lock(command) => command.run(&client, globals).await,
             Self::Elect(command) => command.run(&client, globals).await,
-            Self::Register(command) => command.run(&client, globals).await,
+            Self::Register(command) => command.run(globals).await,
             Self::Session(command) => command.run(&client).await,
             Self::Export(command) => command.run(&client, globals.db, globals.quiet).await,
             Self::Import(command) => command.into_database(globals.db).run(&client, globals.quiet).await,
