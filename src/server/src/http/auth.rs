@@ -152,11 +152,12 @@ pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Box<Problem>> {
 mod tests {
     use http_body_util::BodyExt;
     use serde_json::Value;
+    use steadfast_io::transport::token::ClusterToken;
     use steadfast_service::events::pubsub::notifications::NotifyFlags;
 
     use super::*;
     use crate::access::edit::{AclChange, AclUserEdit};
-    use crate::access::tests::{CALLERS, allowed_callers, change_acl, check_permissions_doc, set_user_change};
+    use crate::access::tests::{CALLERS, TOKEN, allowed_callers, change_acl, check_permissions_doc, set_user_change};
     use crate::http::fixture::{HttpTestConnection, run_test_on_in_memory_http};
     use crate::http::router::respond;
     use crate::http::routes::ROUTES;
@@ -269,6 +270,22 @@ mod tests {
             assert_eq!(refused.headers().get_all(WWW_AUTHENTICATE).iter().count(), 2, "Bearer and Basic");
             let mistyped = connection.send_request(Some("admin"), "POST /v1/users/raeder", r#"{"enabled": false}"#);
             assert_eq!(mistyped.await.status(), 404);
+        });
+    }
+
+    #[test]
+    fn a_removed_cluster_token_is_refused_on_an_open_connection() {
+        run_test_on_in_memory_http(1, async |connection| {
+            let new = "the-next-token-of-the-nodes";
+            for (file, status) in [(TOKEN.to_owned(), 200_u16), (format!("{new}\n{TOKEN}"), 200), (new.to_owned(), 401)]
+            {
+                connection.app.node.token().replace(&ClusterToken::new(file.as_bytes()).unwrap());
+                assert_eq!(
+                    connection.send_request(Some(TOKEN), "GET /v1/version", "").await.status(),
+                    status,
+                    "{file}"
+                );
+            }
         });
     }
 
