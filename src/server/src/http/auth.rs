@@ -44,6 +44,7 @@ pub(super) async fn authenticate(
     if let Some((last, login)) = &*caller.last_login.lock()
         && bool::from(last.ct_eq(header))
         && login.is_valid()
+        && (login.actor.user.as_deref() != Some(DEFAULT_USER) || has_cluster_token(&app.node, header))
     {
         return Ok(Some(Arc::clone(login)));
     }
@@ -64,6 +65,12 @@ pub(super) async fn authenticate(
     })?);
     *caller.last_login.lock() = Some((header.to_vec(), Arc::clone(&login)));
     Ok(Some(login))
+}
+
+/// Whether an `Authorization` header has a cluster token that the node accepts now. The usual spelling is not copied.
+fn has_cluster_token(node: &Node, header: &[u8]) -> bool {
+    header.strip_prefix(b"Bearer ").is_some_and(|secret| node.token().matches(secret))
+        || parse_authorization(header).is_some_and(|(_, secret)| node.token().matches(&secret))
 }
 
 /// Returns the name, if there is one, and the secret of an `Authorization` header.
