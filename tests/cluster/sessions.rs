@@ -205,4 +205,13 @@ fn command_and_its_children_end_when_the_lock_is_released_or_its_wrapper_is_kill
     assert_eq!(read_line(&mut holder), "signalled");
     holder.kill().expect("it runs");
     assert_eq!(exit_code(holder), None);
+
+    // At a terminal, the command has no process group of its own.
+    let terminal = std::fs::File::open("/dev/ptmx").expect("a terminal");
+    let script = Some("(trap '' TERM; sleep 600 & echo up; wait) & wait");
+    let mut holder = piped_command(&cluster, "lock typed", script).stdin(terminal).spawn().expect("it starts");
+    read_line(&mut holder);
+    let claim = send("GET", "/v1/locks/typed").expect("it answers").json()["holders"][0].clone();
+    send("DELETE", &format!("/v1/locks/typed?session={}", claim["session"])).expect("it answers");
+    assert_eq!(exit_code(holder), Some(7));
 }
