@@ -3,7 +3,7 @@
 use std::io;
 use std::process::Command;
 
-use rustix::process::{self, Signal};
+use rustix::process::{self, Pid, Signal};
 
 /// The kernel does it, and SIGKILL ends even a stopped process.
 #[cfg(target_os = "linux")]
@@ -37,3 +37,33 @@ pub(crate) fn kill_when_parent_dies(command: &mut Command) {
 /// Other systems have no such call.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn kill_when_parent_dies(_command: &mut Command) {}
+
+/// Finds the descendants that a process has now. Returns a function that signals them, even once they are orphans.
+#[cfg(target_os = "linux")]
+pub(crate) fn descendants_signaller(ancestor: Pid) -> impl Fn(Signal) {
+    let (mut parents, mut handles) = (vec![ancestor], Vec::new());
+    while let Some(parent) = parents.pop() {
+        let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())) else { continue };
+        for thread in threads.flatten() {
+            let children = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            for child in children.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)) {
+                // Unlike an id, a handle cannot pass to another process.
+                handles.extend(process::pidfd_open(child, process::PidfdFlags::empty()).ok());
+                parents.push(child);
+            }
+        }
+    }
+    move |signal| {
+        for handle in &handles {
+            if let Err(error) = process::pidfd_send_signal(handle, signal) {
+                tracing::debug!(%error, "a descendant has ended, or is another user's");
+            }
+        }
+    }
+}
+
+/// Other systems do not list a process's children.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn descendants_signaller(_ancestor: Pid) -> impl Fn(Signal) {
+    |_signal| {}
+}

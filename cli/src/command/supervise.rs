@@ -126,11 +126,8 @@ pub(super) async fn run_in_session(
             },
         }
     }
-    child.signal(Signal::TERM);
     let grace = session.time_left().saturating_sub(ttl / KILL_DIVISOR).min(ttl / TERMINATE_DIVISOR);
-    timeout(grace, child.wait_until_ended()).await.unwrap_or(());
-    child.signal(Signal::KILL);
-    child.reap();
+    child.stop(grace).await;
     Err(CliError::SessionLost)
 }
 
@@ -187,6 +184,22 @@ impl SupervisedChild {
         if let Err(error) = send(Pid::from_child(&self.child), signal) {
             tracing::warn!(%error, "the command cannot be sent a signal");
         }
+    }
+
+    /// Asks the child and its descendants to end, and kills them once the child has ended or `grace` has passed.
+    async fn stop(&mut self, grace: Duration) {
+        let mut signallers = Vec::new();
+        for signal in [Signal::TERM, Signal::KILL] {
+            if !self.has_own_group {
+                signallers.push(crate::sys::descendants_signaller(Pid::from_child(&self.child)));
+            }
+            self.signal(signal);
+            for signal_descendants in &signallers {
+                signal_descendants(signal);
+            }
+            timeout(grace, self.wait_until_ended()).await.unwrap_or(());
+        }
+        self.reap();
     }
 
     /// Waits until the child has ended, but does not reap it, so that its id cannot be given to another process.
