@@ -214,4 +214,9 @@ fn command_and_its_children_end_when_the_lock_is_released_or_its_wrapper_is_kill
     let claim = send("GET", "/v1/locks/typed").expect("it answers").json()["holders"][0].clone();
     send("DELETE", &format!("/v1/locks/typed?session={}", claim["session"])).expect("it answers");
     assert_eq!(exit_code(holder), Some(7));
+
+    let mut immune = Command::new("nohup");
+    immune.env("STEADFAST_ENDPOINTS", cluster.nodes[0].http.to_string());
+    immune.arg(PROGRAM).args(["lock", "detached", "--", "sh", "-c", "kill -s HUP $PPID $$; exit 42"]);
+    assert_eq!(immune.output().expect("it starts").status.code(), Some(42), "under nohup, a hangup ends neither");
 }
