@@ -67,3 +67,12 @@ pub(crate) fn descendants_signaller(ancestor: Pid) -> impl Fn(Signal) {
 pub(crate) fn descendants_signaller(_ancestor: Pid) -> impl Fn(Signal) {
     |_signal| {}
 }
+
+/// Whether this process ignores SIGHUP, as under `nohup`. Listening for the signal would undo that, for its children
+/// too. Only Linux tells.
+pub fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    // SIGHUP has the lowest bit.
+    mask.is_some_and(|mask| mask & 1 == 1)
+}

@@ -1,6 +1,8 @@
 //! The signals that dev listens to.
 
 use anyhow::Context;
+use futures_util::future::OptionFuture;
+use steadfast_cli::launch::is_hangup_ignored;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 pub(super) struct DevSignals {
@@ -12,7 +14,8 @@ pub(super) struct DevSignals {
 pub(super) struct DevShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
-    hangup: Signal,
+    /// `None` under `nohup`.
+    hangup: Option<Signal>,
     quit: Signal,
 }
 
@@ -22,7 +25,7 @@ impl DevSignals {
         let shutdown = DevShutdownSignals {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
-            hangup: listen(SignalKind::hangup())?,
+            hangup: if is_hangup_ignored() { None } else { Some(listen(SignalKind::hangup())?) },
             quit: listen(SignalKind::quit())?,
         };
         Ok(Self { shutdown, child: listen(SignalKind::child())? })
@@ -34,7 +37,7 @@ impl DevShutdownSignals {
         tokio::select! {
             _ = self.interrupt.recv() => "SIGINT",
             _ = self.terminate.recv() => "SIGTERM",
-            _ = self.hangup.recv() => "SIGHUP",
+            Some(_) = OptionFuture::from(self.hangup.as_mut().map(Signal::recv)) => "SIGHUP",
             _ = self.quit.recv() => "SIGQUIT",
         }
     }

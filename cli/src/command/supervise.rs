@@ -40,7 +40,8 @@ pub(super) struct StopSignals(Vec<(Signal, unix::Signal)>);
 impl StopSignals {
     pub(super) fn listen() -> Self {
         let signals = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
-        Self(signals.map(|signal| (signal, listen_for(signal))).into())
+        let signals = signals.into_iter().filter(|signal| *signal != Signal::HUP || !crate::sys::is_hangup_ignored());
+        Self(signals.map(|signal| (signal, listen_for(signal))).collect())
     }
 
     pub(super) async fn next(&mut self) -> Signal {

@@ -14,3 +14,5 @@ pub use ports::{claim_port, find_free_port_range, is_port_free};
 pub use process::ServerProcess;
 pub use ready::{ServerStartupWaitError, block_until_ready, wait_until_ready};
 pub use scratch::ScratchDir;
+
+pub use crate::sys::is_hangup_ignored;
