@@ -298,4 +298,22 @@ mod tests {
             assert_eq!(mode & 0o777, expected, "{name}");
         }
     }
+
+    #[test]
+    fn ca_key_without_its_certificate_is_neither_replaced_nor_used() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (own, other) = (root.path().join("own"), root.path().join("other"));
+        for dir in [&own, &other] {
+            create_certificates_from_args(dir, &["db1"]).expect("a first node");
+        }
+        let key = fs::read(own.join("ca.key")).expect("it is there");
+        fs::rename(own.join("ca.pem"), other.join("ca.pem")).expect("it can be moved");
+        for dir in [&own, &other] {
+            assert!(create_certificates_from_args(dir, &["db2"]).is_err(), "{}", dir.display());
+            assert!(!dir.join("db2.pem").exists());
+        }
+        assert_eq!(fs::read(own.join("ca.key")).expect("it is there"), key);
+        create_certificates_from_args(&other, &["db1", "--new-ca"]).expect("a new CA");
+        create_certificates_from_args(&other, &["db2"]).expect("the new CA signs");
+    }
 }
