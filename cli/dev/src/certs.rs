@@ -21,6 +21,9 @@ use anyhow::Context;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use steadfast_client::tls::without_byte_order_marks;
 use steadfast_sys::clock::{Clock, SystemClock};
 use time::{Duration, OffsetDateTime};
 
@@ -181,12 +184,26 @@ fn load_or_create_ca(dir: &Path, is_new: bool) -> anyhow::Result<Issuer<'static,
             return Err(error).with_context(|| format!("{} cannot be read", certificate.display()));
         }
     };
-    if !is_new && before.is_some() {
+    if !is_new && let Some(trusted) = &before {
         let key = fs::read_to_string(&secret)
             .with_context(|| format!("{} cannot be read; the CA needs it to sign certificates", secret.display()))?;
         let key = KeyPair::from_pem(&key).with_context(|| format!("{} is not a private key", secret.display()))?;
+        anyhow::ensure!(
+            has_ca_of(trusted, &key),
+            "{} has no CA that this command made with {}, so nodes would refuse the certificates; put the right \
+             files back, sign with your own CA's tools, or replace the CA with --new-ca. Nothing was created",
+            certificate.display(),
+            secret.display()
+        );
         return Ok(Issuer::new(ca_params(&key)?, key));
     }
+    anyhow::ensure!(
+        is_new || !secret.exists(),
+        "{} is missing, and a new CA would overwrite {}; copy the certificate back from a node, or move the key \
+         away. Nothing was created",
+        certificate.display(),
+        secret.display()
+    );
     let key = generate_key()?;
     let params = ca_params(&key)?;
     let text = params.self_signed(&key)?.pem() + &before.unwrap_or_default();
@@ -200,10 +217,22 @@ fn generate_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
+fn ca_name(key: &KeyPair) -> String {
+    let id: String =
+        CertificateParams::default().key_identifier(key).iter().take(4).map(|it| format!("{it:02x}")).collect();
+    format!("steadfast CA {id}")
+}
+
+/// Whether a certificate in `pem` has the name under which `key` signs.
+fn has_ca_of(pem: &str, key: &KeyPair) -> bool {
+    let (pem, name) = (without_byte_order_marks(pem.as_bytes()), ca_name(key));
+    let mut certificates = CertificateDer::pem_slice_iter(&pem).map_while(Result::ok);
+    certificates.any(|der| der.windows(name.len()).any(|bytes| bytes == name.as_bytes()))
+}
+
 fn ca_params(key: &KeyPair) -> anyhow::Result<CertificateParams> {
     let mut params = params_valid_for(CA_DAYS, Vec::new())?;
-    let id: String = params.key_identifier(key).iter().take(4).map(|it| format!("{it:02x}")).collect();
-    params.distinguished_name.push(DnType::CommonName, format!("steadfast CA {id}"));
+    params.distinguished_name.push(DnType::CommonName, ca_name(key));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
