@@ -169,3 +169,18 @@ fn choose(
         advice,
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_of_the_hourly_jobs_directory_names_its_latest_backup() {
+        let place = tempfile::tempdir().unwrap();
+        for name in ["2027-01-01T100000Z.backup", "2027-01-01T110000Z.backup", "empty-0a.backup"] {
+            File::create(place.path().join(name)).unwrap();
+        }
+        let text = open(place.path(), ArchiveChoice { at_ms: None, cluster: None }, None).unwrap_err().to_text();
+        assert!(text.contains("2027-01-01T110000Z.backup"), "{text}");
+    }
+}
