@@ -130,6 +130,22 @@ fn files_of_one_cluster(
     ))
 }
 
+/// The error for a place without an archive's files. It may have single backups, such as those of the hourly job.
+fn not_an_archive(place: &Path) -> CliError {
+    let files = place.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let backups = files.filter(|path| path.extension().is_some_and(|it| it == "backup"));
+    match backups.max_by_key(|path| (path.to_string_lossy().ends_with("Z.backup"), path.clone())) {
+        Some(backup) => CliError::usage(
+            format!("the backups in {} were not stored with --to, so none can be chosen for you", place.display()),
+            format!("name one of them, such as {}", backup.display()),
+        ),
+        None => CliError::usage(
+            format!("{} has no backup or stream", place.display()),
+            "name the place that `steadfast stream --to` or `backup --to` was given, or a file",
+        ),
+    }
+}
+
 /// Chooses among a cluster's `files`. A stream of release 0.4 may have continued those of another among `all`.
 fn choose(
     place: &Path,
@@ -138,11 +154,7 @@ fn choose(
     at_ms: Option<u64>,
 ) -> Result<Vec<ArchivedName>, CliError> {
     let Some(latest) = files.last() else {
-        let what = format!("{} has no backup or stream", place.display());
-        return Err(CliError::usage(
-            what,
-            "name the place that `steadfast stream --to` or `backup --to` was given, or a file",
-        ));
+        return Err(not_an_archive(place));
     };
     let at_ms = at_ms.unwrap_or(latest.at_ms);
     let why = match chain::file_at(files, at_ms).map(|last| chain::chain_to(all, last)) {
