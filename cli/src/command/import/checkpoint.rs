@@ -172,6 +172,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn import_resumes_into_its_database_and_overwrites_no_more_than_before() {
+        let path = std::env::temp_dir().join(format!("steadfast-import-flags-{}", std::process::id()));
+        let text =
+            |db: u8, if_absent: bool| format!(r#"{{"lines":7,"file_bytes":9,"db":{db},"if_absent":{if_absent}}}"#);
+        for (kept, now, refusal) in [
+            (text(3, true), text(3, true), None),
+            (text(0, false), text(0, true), None),
+            (r#"{"lines":7,"file_bytes":9}"#.to_owned(), text(3, false), None),
+            (text(3, false), text(0, false), Some("--db 3")),
+            (text(0, true), text(0, false), Some("--if-absent")),
+        ] {
+            fs::write(path.with_added_extension("import"), &kept).unwrap();
+            let keeper = ImportCheckpointFile::new(&path, serde_json::from_str(&now).unwrap());
+            let begun = keeper.load_checkpoint_or_start_new("f", true);
+            keeper.remove();
+            match refusal {
+                Some(flag) => assert!(begun.is_err_and(|error| error.to_text().contains(flag)), "{kept} {now}"),
+                None => assert!(begun.is_ok(), "{kept} {now}"),
+            }
+        }
+    }
+
+    #[test]
     fn import_resumes_only_if_nothing_changed() {
         let folder = std::env::temp_dir().join(format!("steadfast-import-{}", std::process::id()));
         fs::create_dir_all(&folder).expect("a temporary directory");
