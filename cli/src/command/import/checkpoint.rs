@@ -24,6 +24,11 @@ pub(super) struct ImportCheckpoint {
     pub(super) file_bytes: u64,
     /// The destination cluster.
     pub(super) cluster: Option<String>,
+    /// Where the keys of database 0 go. The checkpoints of earlier releases do not say.
+    pub(super) db: Option<u8>,
+    /// Whether existing keys are left unchanged.
+    #[serde(default)]
+    pub(super) if_absent: bool,
     /// The scan position in a live server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) place: Option<RedisScanPosition>,
@@ -75,9 +80,24 @@ impl ImportCheckpointFile {
             }
             Some(kept) => match self.why_cannot_resume(&kept) {
                 Some(why) => Err(unusable_source_error(name, why, &format!("to start over, remove {shown}"))),
-                None => Ok(kept),
+                None => match self.missing_flag(&kept) {
+                    Some(flag) => {
+                        let why = format!("the interrupted import ran with {flag}");
+                        let advice = format!("repeat the command with {flag}; to start over, remove {shown}");
+                        Err(unusable_source_error(name, &why, &advice))
+                    }
+                    None => Ok(kept),
+                },
             },
         }
+    }
+
+    /// Returns a flag of the interrupted import without which this one would overwrite other keys.
+    fn missing_flag(&self, kept: &ImportCheckpoint) -> Option<String> {
+        if let Some(db) = kept.db.filter(|db| Some(*db) != self.current.db) {
+            return Some(format!("--db {db}"));
+        }
+        (kept.if_absent && !self.current.if_absent).then(|| "--if-absent".to_owned())
     }
 
     fn why_cannot_resume(&self, kept: &ImportCheckpoint) -> Option<&'static str> {

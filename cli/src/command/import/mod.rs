@@ -128,8 +128,7 @@ impl ImportCliArgs {
         let bar = progress_bar(FILE_BAR_TEMPLATE, quiet);
         let (mut source, file_bytes) = self.validate_and_open_source_file(&path, &bar)?;
         print_source_caveat(&source, quiet);
-        let now =
-            ImportCheckpoint { file_bytes, cluster: target_cluster_id(client).await?, ..ImportCheckpoint::default() };
+        let now = ImportCheckpoint { file_bytes, ..self.first_checkpoint(client).await? };
         let mut keeper = ImportCheckpointFile::new(&path, now);
         let ImportCheckpoint { mut lines, passed_over_at, unfinished, .. } =
             keeper.load_checkpoint_or_start_new(&source.name, self.resume)?;
@@ -162,6 +161,13 @@ impl ImportCliArgs {
         self.send_remaining_lines(client, &mut source, &bar, &keeper).await
     }
 
+    /// Returns a checkpoint that says where and how this import writes.
+    async fn first_checkpoint(&self, client: &Client) -> Result<ImportCheckpoint, CliError> {
+        let cluster = client.cluster_id().await.map_err(|error| CliError::Import { error, lines: 0 })?;
+        let db = Some(self.db.unwrap_or(0));
+        Ok(ImportCheckpoint { cluster, db, if_absent: self.if_absent, ..ImportCheckpoint::default() })
+    }
+
     async fn import_from_redis_server(
         &self,
         client: &Client,
@@ -169,11 +175,7 @@ impl ImportCliArgs {
         quiet: bool,
     ) -> Result<CliCommandResult, CliError> {
         let mut server = RedisServerScanner::connect(url)?;
-        let now = ImportCheckpoint {
-            cluster: target_cluster_id(client).await?,
-            place: Some(server.start_position()),
-            ..ImportCheckpoint::default()
-        };
+        let now = ImportCheckpoint { place: Some(server.start_position()), ..self.first_checkpoint(client).await? };
         let keeper = ImportCheckpointFile::new(&checkpoint_name_for_server(&server.name), now);
         let ImportCheckpoint { lines, place, unfinished, .. } =
             keeper.load_checkpoint_or_start_new(&server.name, self.resume)?;
@@ -195,7 +197,7 @@ impl ImportCliArgs {
     ) -> Result<CliCommandResult, CliError> {
         let server = MemcachedServer::connect(url)?;
         let name = checkpoint_name_for_server(server.name());
-        let now = ImportCheckpoint { cluster: target_cluster_id(client).await?, ..ImportCheckpoint::default() };
+        let now = self.first_checkpoint(client).await?;
         let keeper = ImportCheckpointFile::new(&name, now);
         let ImportCheckpoint { lines, skipped, .. } =
             keeper.load_checkpoint_or_start_new(server.name(), self.resume)?;
@@ -347,10 +349,6 @@ fn is_memcached_url(typed: &str) -> bool {
 /// Names the checkpoint of an import from a server, which has no input file to keep a checkpoint beside.
 fn checkpoint_name_for_server(name: &str) -> PathBuf {
     name.replace("://", "-").replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-").into()
-}
-
-async fn target_cluster_id(client: &Client) -> Result<Option<String>, CliError> {
-    client.cluster_id().await.map_err(|error| CliError::Import { error, lines: 0 })
 }
 
 /// Prints what the user should know of how the source is read, such as that a CSV file has no header.
