@@ -383,6 +383,7 @@ fn mock_reply(args: &[&str], keys: &[MockRedisKey], knows_when: bool) -> Vec<u8>
         ["AUTH", "me", "secret"] | ["SELECT", "0" | "5"] => b"+OK\r\n".to_vec(),
         ["SELECT", _] => b"-NOPERM No permissions to access a database\r\n".to_vec(),
         ["FUNCTION", "DUMP"] => bulk(&steadfast_rdb::functions::encode_libraries([&b"code"[..]])),
+        ["INFO"] if keys.is_empty() => bulk(b"run_id:abc\r\nrole:slave\r\nmaster_link_status:down\r\n"),
         ["INFO"] if keys.len() == 1 => bulk(b"run_id:abc\r\ndb0:keys=1,expires=0\r\ndb5:keys=1,expires=0\r\n"),
         ["INFO"] => bulk(b"run_id:abc\r\ncluster_enabled:0\r\ndb0:keys=7,expires=1\r\ndb2:keys=3,expires=0\r\n"),
         ["SCAN", cursor, "COUNT", _] => {
@@ -475,4 +476,12 @@ fn import_from_live_redis_scans_in_pages_and_resumes_from_one() {
     assert!(read[2].ends_with("\",\"ttl_ms\":500}"), "it does not say when, but how long");
     drop(old);
     serving.join().expect("it was asked nothing else");
+}
+
+#[test]
+fn import_from_a_replica_without_its_master_says_so() {
+    let (url, serving) = spawn_mock_redis(Vec::new(), true, 1);
+    let caveat = ImportSource::from_redis_server(RedisServerScanner::connect(&url).unwrap(), 0).source_caveat();
+    serving.join().unwrap();
+    assert!(caveat.is_some_and(|it| it.contains("replica")), "{caveat:?}");
 }
