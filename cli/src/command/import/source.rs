@@ -153,6 +153,11 @@ impl ImportSource {
         {
             return Some("is a cluster node and has only some of the keys: import from each master");
         }
+        if let ImportFormatReader::Server(server) = &self.input
+            && server.is_cut_off
+        {
+            return Some("is a replica that has lost its master, so its keys may be old: import from the master");
+        }
         if let ImportFormatReader::Memcached(server) = &self.input
             && server.list.may_be_incomplete
         {

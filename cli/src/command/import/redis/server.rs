@@ -47,6 +47,8 @@ pub(crate) struct RedisServerScanner {
     pub(crate) estimated_keys: u64,
     /// Whether the server is a cluster node, and so has only some of the keys.
     pub(crate) is_cluster_node: bool,
+    /// Whether the server is a replica without a link to its master.
+    pub(crate) is_cut_off: bool,
     /// The command for a key's expiry time, or its TTL on older servers.
     expiry_command: &'static [u8],
     bar: ProgressBar,
@@ -106,6 +108,7 @@ impl RedisServerScanner {
             run_id: told("run_id:").unwrap_or_default().to_owned(),
             estimated_keys: 0,
             is_cluster_node: told("cluster_enabled:") == Some("1"),
+            is_cut_off: told("master_link_status:") == Some("down"),
             expiry_command: if tells_when { b"PEXPIRETIME" } else { b"PTTL" },
             bar: ProgressBar::hidden(),
             databases: VecDeque::new(),
