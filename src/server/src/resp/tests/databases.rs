@@ -109,3 +109,16 @@ fn swapdb_swaps_the_keys_of_all_shards_with_their_deadlines_and_wakes_readers() 
         client.expect_bytes(b"*2\r\n$4\r\njobs\r\n$1\r\n1\r\n").await;
     });
 }
+
+#[test]
+fn a_flush_that_fails_in_a_transaction_is_not_audited_as_applied() {
+    with_port(2, async |port| {
+        let (queue, lines) = std::sync::mpsc::sync_channel(9);
+        let mut port = super::nodes::open_port(&port.node, None);
+        port.authenticator = Authenticator::new(AuditLog::to_queue(queue)).into();
+        let mut client = RespTestClient::connect(&Arc::new(port));
+        client.run_inline("MULTI\r\nPING\r\nSET k v\r\nFLUSHDB oops\r\nFLUSHDB\r\nEXEC").await;
+        let outcome = |line: String| serde_json::from_str::<serde_json::Value>(&line).unwrap()["outcome"].take();
+        assert_eq!(lines.try_iter().map(outcome).collect::<Vec<_>>(), ["not_applied", "applied"]);
+    });
+}
