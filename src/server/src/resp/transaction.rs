@@ -74,8 +74,8 @@ struct MultiQueue {
     deferred: CommandsDeferredAfterExec,
     /// The words of each `INFO` among `calls`, with its index there: the node adds the sections not about keys.
     reports: Vec<(usize, Vec<Bytes>)>,
-    /// The transaction's flushes and swaps with their arguments, for the audit log.
-    audited: Vec<(&'static str, String)>,
+    /// The transaction's flushes and swaps with their indexes in `calls` and their arguments, for the audit log.
+    audited: Vec<(usize, &'static str, String)>,
     /// What the transaction's last `SELECT` chose. The connection follows only when that deferred `SELECT` runs.
     db: Option<Database>,
     modifiers: Option<Box<WriteModifiers>>,
@@ -114,8 +114,8 @@ impl MultiState {
         self.queue.as_ref().is_some_and(|queue| !queue.audited.is_empty())
     }
 
-    /// Takes the names and arguments of the queued commands that the audit log records.
-    pub(super) fn take_audited(&mut self) -> Vec<(&'static str, String)> {
+    /// Takes the indexes, names and arguments of the queued calls that the audit log records.
+    pub(super) fn take_audited(&mut self) -> Vec<(usize, &'static str, String)> {
         self.queue.as_mut().map(|queue| std::mem::take(&mut queue.audited)).unwrap_or_default()
     }
 
@@ -314,7 +314,8 @@ impl MultiState {
                 queue.memory_bytes += args_memory_bytes(args);
             }
             Some(command @ (KeyspaceCommand::FlushAll | KeyspaceCommand::FlushDb | KeyspaceCommand::SwapDb)) => {
-                queue.audited.push((command.name(), args[1..].join(&b' ').escape_ascii().to_string()));
+                let detail = args[1..].join(&b' ').escape_ascii().to_string();
+                queue.audited.push((queue.calls.len(), command.name(), detail));
                 queue.memory_bytes += args_memory_bytes(args);
             }
             Some(_) | None => {}

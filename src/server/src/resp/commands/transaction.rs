@@ -32,7 +32,8 @@ pub(super) async fn handle_exec(
     let audit = Arc::clone(&session.port.authenticator.audit);
     let actor = session.login.actor.clone();
     let audited = session.transaction.take_audited().into_iter();
-    let mut changes: Vec<_> = audited.map(|(name, args)| (audit.begin_change(&actor, name.to_owned()), args)).collect();
+    let mut changes: Vec<_> =
+        audited.map(|(index, name, args)| (index, audit.begin_change(&actor, name.to_owned()), args)).collect();
     let reports = session.transaction.take_reports();
     let (started, port) = (Instant::now(), &session.port);
     let crosses_shards = session.transaction.crosses_shards(port);
@@ -41,12 +42,14 @@ pub(super) async fn handle_exec(
     if crosses_shards {
         port.slow_commands().record_cross_shard_exec(&session.client, port.node.wall_ms(), started.elapsed());
     }
-    for (change, args) in &mut changes {
+    for (index, change, args) in &mut changes {
         change.detail = Some(std::mem::take(args)).filter(|args| !args.is_empty());
         change.outcome = match &executed {
-            Ok(Some(_)) => "applied",
+            Ok(Some((outputs, _))) if !matches!(outputs[*index], RedisReply::Failed(_) | RedisReply::Error(_)) => {
+                "applied"
+            }
             Err(why) if why.kind() == FailureKind::OutcomeUnknown => "unknown",
-            Ok(None) | Err(_) => "not_applied",
+            Ok(_) | Err(_) => "not_applied",
         };
     }
     let Some((mut outputs, deferred)) = executed? else { return Ok(RedisReply::NilList) };
