@@ -72,7 +72,7 @@ type BoxedTextReader = Box<dyn BufRead>;
 enum ImportFormatReader {
     Export(BoxedTextReader),
     Json(JsonRecordStreamReader<BoxedTextReader>),
-    Csv(CsvKeyReader<BoxedTextReader>),
+    Csv(Box<CsvKeyReader<BoxedTextReader>>),
     Rdb(Box<RdbImportSource>),
     Server(Box<RedisServerScanner>),
     Memcached(Box<MemcachedServerReader>),
@@ -102,7 +102,7 @@ impl ImportSource {
             ImportFormatReader::Json(JsonRecordStreamReader::new(text))
         } else {
             let table = CsvKeyReader::new(text, &head, is_whole);
-            ImportFormatReader::Csv(table.map_err(|misread| misread.into_command_error(name))?)
+            ImportFormatReader::Csv(Box::new(table.map_err(|misread| misread.into_command_error(name))?))
         };
         Ok(Self::from_input(name, form, 0))
     }
