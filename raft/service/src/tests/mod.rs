@@ -41,6 +41,7 @@ mod admission;
 mod backup;
 mod bootstrap;
 mod channels;
+mod compaction;
 mod cross_shard;
 mod deferral;
 mod direct_commits;

@@ -108,7 +108,9 @@ pub(crate) async fn run_compaction(
             continue;
         }
         let is_due = asker.is_some() || pressure.borrow().due.contains(&group);
-        if !is_due && shard.trigger_log_purge_if_pending().await {
+        // Only a leader's purge ends by itself. If one that has postponed it is deposed, openraft takes it up again
+        // only after a newer snapshot.
+        if !is_due && shard.is_leader() && shard.trigger_log_purge_if_pending().await {
             drop(permit);
             tokio::time::sleep(SNAPSHOT_INTERVAL_MIN).await;
             continue;
