@@ -322,6 +322,9 @@ fn operation_outcome(
             (!leads(*node)).then_some(None)
         }
         MembershipRequest::SetReplicas { count } if map.replica_count() == usize::from(*count) => {
+            if map.nodes().len() < map.replica_count() && map.pending_changes().is_empty() {
+                return Some(Some(format!("the cluster has fewer than {count} nodes; add some, or set a lower count")));
+            }
             (policy::has_replica_count(map) && map.pending_changes().is_empty()).then_some(None)
         }
         MembershipRequest::SetReplicas { .. } => Some(Some("another count was set".into())),
