@@ -273,6 +273,13 @@ fn rdb_import_resumes_and_skips_a_multi_line_list_as_a_unit() {
 }
 
 #[test]
+fn each_line_of_a_collection_has_its_expiry() {
+    let file = build_rdb_file("REDIS0011", &[b"\xfc", TIME, b"\x01\x01l\x67\x10", &b"\x01a".repeat(10_000)]);
+    let expiry = |line: &String| serde_json::from_str::<Line>(line).unwrap().expires_at_ms;
+    assert_eq!(read_rdb_file(&file).lines.iter().map(expiry).collect::<Vec<_>>(), [Some(100); 3]);
+}
+
+#[test]
 fn a_checkpoint_names_the_collection_that_has_arrived_in_part() {
     let file = build_rdb_file("REDIS0011", &[b"\xfe\x03", b"\x01\x01l\x67\x10", &b"\x01a".repeat(10_000)]);
     let path = std::env::temp_dir().join(format!("steadfast-unfinished-{}", std::process::id()));
