@@ -70,11 +70,16 @@ fn build_import_lines(db: u8, name: &StringHead, value: RedisValue, expiry: Redi
         }
         RedisValue::Unimportable(why) => return Err(why),
     };
-    let first = lines.first_mut().ok_or("without items")?;
-    match expiry {
-        RedisExpiry::Never => {}
-        RedisExpiry::TtlMs(ms) => first.ttl_ms = Some(ms),
-        RedisExpiry::UnixMs(ms) => first.expires_at_ms = Some(ms),
+    if lines.is_empty() {
+        return Err("without items".to_owned());
+    }
+    // Any line may begin a request, and find that all before it has expired.
+    for line in &mut lines {
+        match expiry {
+            RedisExpiry::Never => {}
+            RedisExpiry::TtlMs(ms) => line.ttl_ms = Some(ms),
+            RedisExpiry::UnixMs(ms) => line.expires_at_ms = Some(ms),
+        }
     }
     Ok(lines)
 }
