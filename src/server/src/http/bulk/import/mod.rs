@@ -728,6 +728,18 @@ mod tests {
     }
 
     #[test]
+    fn later_key_replaces_a_continued_collection_of_its_name() {
+        let line = br#"{"key": "a", "type": "list", "items": ["1"], "more": true}"#;
+        let Ok(ImportLine::MoreItems(key, items, expiry)) = parse_line(line) else { panic!("it is more") };
+        let later = parse_record(r#"{"key": "a", "type": "list", "items": ["2"]}"#);
+        let mut window = ImportLineBatch::default();
+        window.add_more_items(OpenImportCollection { key, expiry, result: Some(ImportLineOutcome::Stored) }, items, 5);
+        window.add_record(later.clone(), 6, false, 1_000);
+        let latest = window.puts.into_values().next().expect("one key");
+        assert_eq!((latest.put, latest.more, latest.others.len()), (later, false, 0));
+    }
+
+    #[test]
     fn a_partial_import_is_not_marked_retryable() {
         let done = |stored| ImportAnswer { lines: 9, stored, ..ImportAnswer::default() };
         let busy = || *ErrorCode::NoLeader.with_detail("shard 2 has none");
