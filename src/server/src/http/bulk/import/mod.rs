@@ -405,6 +405,10 @@ impl ImportLineBatch {
             (true, true) if if_absent => ImportLineOutcome::Kept,
             (lived, true) => {
                 (latest.put, latest.open) = (put, true);
+                if std::mem::take(&mut latest.more) {
+                    // The collection that it replaces was counted with its first line.
+                    return;
+                }
                 if lived { ImportLineOutcome::Stored } else { ImportLineOutcome::Expired }
             }
         };
