@@ -196,12 +196,16 @@ mod tests {
         let path = std::env::temp_dir().join(format!("steadfast-import-flags-{}", std::process::id()));
         let text =
             |db: u8, if_absent: bool| format!(r#"{{"lines":7,"file_bytes":9,"db":{db},"if_absent":{if_absent}}}"#);
+        let of_content = |sum: u32| format!(r#"{{"lines":7,"file_bytes":9,"db":0,"file_checksum":{sum}}}"#);
         for (kept, now, refusal) in [
             (text(3, true), text(3, true), None),
             (text(0, false), text(0, true), None),
             (r#"{"lines":7,"file_bytes":9}"#.to_owned(), text(3, false), None),
             (text(3, false), text(0, false), Some("--db 3")),
             (text(0, true), text(0, false), Some("--if-absent")),
+            (of_content(1), of_content(1), None),
+            (text(0, false), of_content(1), None),
+            (of_content(1), of_content(2), Some("content has changed")),
         ] {
             fs::write(path.with_added_extension("import"), &kept).unwrap();
             let keeper = ImportCheckpointFile::new(&path, serde_json::from_str(&now).unwrap());
