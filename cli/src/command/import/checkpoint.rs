@@ -22,6 +22,8 @@ pub(super) struct ImportCheckpoint {
     pub(super) lines: u64,
     /// The length of the imported file, to detect a different file.
     pub(super) file_bytes: u64,
+    /// The CRC-32 of the file's lines, or of an export's manifest. The checkpoints of earlier releases have none.
+    pub(super) file_checksum: Option<u32>,
     /// The destination cluster.
     pub(super) cluster: Option<String>,
     /// Where the keys of database 0 go. The checkpoints of earlier releases do not say.
@@ -106,6 +108,8 @@ impl ImportCheckpointFile {
             Some("the interrupted import went to another cluster")
         } else if kept.file_bytes != self.current.file_bytes {
             Some("its size has changed since the import was interrupted")
+        } else if kept.file_checksum.is_some() && kept.file_checksum != self.current.file_checksum {
+            Some("its content has changed since the import was interrupted")
         } else if !self.current.place.as_ref().zip(kept.place.as_ref()).is_none_or(is_of) {
             Some("it has restarted since the import was interrupted, so its key order has changed")
         } else {

@@ -10,6 +10,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use flate2::Crc;
 use indicatif::ProgressBar;
 
 use self::checkpoint::{ImportCheckpoint, ImportCheckpointFile};
@@ -126,9 +127,10 @@ impl ImportCliArgs {
             return self.import_from_pipe(client, pipe, &path.display().to_string(), quiet).await;
         }
         let bar = progress_bar(FILE_BAR_TEMPLATE, quiet);
-        let (mut source, file_bytes) = self.validate_and_open_source_file(&path, &bar)?;
+        let (mut source, file_bytes, checksum) = self.validate_and_open_source_file(&path, &bar)?;
         print_source_caveat(&source, quiet);
-        let now = ImportCheckpoint { file_bytes, ..self.first_checkpoint(client).await? };
+        let now =
+            ImportCheckpoint { file_bytes, file_checksum: Some(checksum), ..self.first_checkpoint(client).await? };
         let mut keeper = ImportCheckpointFile::new(&path, now);
         let ImportCheckpoint { mut lines, passed_over_at, unfinished, .. } =
             keeper.load_checkpoint_or_start_new(&source.name, self.resume)?;
@@ -238,8 +240,12 @@ impl ImportCliArgs {
         self.send_remaining_lines(client, &mut source, &ProgressBar::hidden(), &ImportCheckpointFile::disabled()).await
     }
 
-    /// Opens a file that can be imported whole, and returns how long it is.
-    fn validate_and_open_source_file(&self, path: &Path, bar: &ProgressBar) -> Result<(ImportSource, u64), CliError> {
+    /// Opens a file that can be imported whole, and returns its length and checksum.
+    fn validate_and_open_source_file(
+        &self,
+        path: &Path,
+        bar: &ProgressBar,
+    ) -> Result<(ImportSource, u64, u32), CliError> {
         let unreadable = |error: io::Error| unreadable_file_error(path, &error);
         let name = path.display().to_string();
         let mut file = File::open(path).map_err(unreadable)?;
@@ -247,12 +253,8 @@ impl ImportCliArgs {
         bar.set_length(file_bytes);
         bar.set_prefix("checking  ");
         let mut source = ImportSource::new(bar.wrap_read(file.try_clone().map_err(unreadable)?), &name)?;
+        let checksum = validate_and_sum_lines(&mut source)?;
         if !source.is_export() {
-            // Validate the whole file before sending anything.
-            let mut line = Vec::new();
-            while source.append_next_line(&mut line)? {
-                line.clear();
-            }
             if let Some(why) = source.truncation_reason().filter(|_| !self.partial) {
                 let advice = "get a new copy, or import from the server with --from; --partial \
                               imports what can be read";
@@ -266,7 +268,7 @@ impl ImportCliArgs {
         bar.reset();
         bar.set_prefix("importing ");
         let file = File::open(path).map_err(unreadable)?;
-        Ok((ImportSource::new(bar.wrap_read(file), &name)?, file_bytes))
+        Ok((ImportSource::new(bar.wrap_read(file), &name)?, file_bytes, checksum))
     }
 
     /// Imports what is left of a source.
@@ -371,6 +373,20 @@ fn checkpoint_and_wrap_error(
         Ok(()) => CliError::Import { error, lines },
         Err(unkept) => unkept,
     }
+}
+
+/// Reads a whole file before anything is sent. Of an export it reads only the manifest, which has its time, so that a
+/// line that the cluster refuses can be repaired.
+fn validate_and_sum_lines(source: &mut ImportSource) -> Result<u32, CliError> {
+    let (mut line, mut checksum) = (Vec::new(), Crc::new());
+    while source.append_next_line(&mut line)? {
+        checksum.update(&line);
+        line.clear();
+        if source.is_export() {
+            break;
+        }
+    }
+    Ok(checksum.sum())
 }
 
 fn has_end_marker(file: &mut File, file_bytes: u64) -> io::Result<bool> {
