@@ -438,6 +438,23 @@ fn a_key_that_changes_shards_keeps_its_times_whatever_their_clocks_say() {
 }
 
 #[test]
+fn a_deadline_that_has_passed_revokes_a_miss_lease_since_release_0_5() {
+    let revokes = |command: &str, release: ReleaseVersion| {
+        let mut cluster = Cluster { release, ..Cluster::new() };
+        cluster.commit("MISSLEASE a 5000");
+        cluster.commit(command);
+        cluster.commit("MISSLEASE a 5000")[0] != RedisReply::Integer(-5_000)
+    };
+    for command in ["EXPIRE a 0", "PEXPIREAT a 1", "GETEX a PXAT 1", "MC.TOUCH a EXAT 1", "MC.GAT a EXAT 1"] {
+        assert!(revokes(command, ReleaseVersion::V0_5), "{command}");
+        assert!(!revokes(command, ReleaseVersion::V0_4), "{command}");
+    }
+    for command in ["EXPIRE a 9", "GETEX a", "GETEX a PERSIST", "GETEX a EX 9", "MC.GAT a EX 9"] {
+        assert!(!revokes(command, ReleaseVersion::V0_5), "{command}");
+    }
+}
+
+#[test]
 fn locked_keys_neither_expire_nor_are_evicted() {
     for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileTtl] {
         let mut cluster = Cluster::new();
