@@ -4,6 +4,7 @@ use steadfast_codec::types::{Key, LogTime};
 
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, truncate_for_error};
 use crate::commands::cost::CommandCost;
+use crate::commands::key::lease::revoke_lease_if_past;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
@@ -114,6 +115,8 @@ fn parse_expire(args: &mut RedisArgParser<'_>, unit_ms: i64, of: fn(i64) -> Expi
         let may = before.is_some_and(|before| only.allows(before, deadline));
         if may {
             set_deadline(edit, &key, Some(deadline));
+        } else {
+            revoke_lease_if_past(edit, &key, Some(deadline));
         }
         Ok(RedisReply::Integer(may.into()))
     })

@@ -7,11 +7,12 @@
 //! ```
 
 use steadfast_codec::limits;
-use steadfast_codec::types::TtlMs;
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, TtlMs};
 
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
+use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
 
@@ -40,3 +41,11 @@ pub const MISSLEASE: CommandSpec = CommandSpec {
         })
     }),
 };
+
+/// Revokes the lease on a missing key that is given a deadline in the past, since that is a way to delete a key.
+pub(crate) fn revoke_lease_if_past(edit: &mut KeyspaceWriteView<'_>, key: &Key, deadline: Option<LogTime>) {
+    let is_past = deadline.is_some_and(|deadline| deadline <= edit.now());
+    if is_past && ReleaseVersion::V0_5 <= edit.release() && edit.miss_lease(key).is_some() {
+        edit.remove(key);
+    }
+}

@@ -3,6 +3,7 @@
 use crate::commands::args::SYNTAX_ERROR;
 use crate::commands::cost::CommandCost;
 use crate::commands::key::expire::set_deadline;
+use crate::commands::key::lease::revoke_lease_if_past;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
@@ -24,7 +25,11 @@ pub(crate) const GETEX: CommandSpec = CommandSpec {
         };
         args.expect_at_most(0)?;
         args.write(|edit| {
-            let Some(stored) = edit.get_string(&key)? else { return Ok(RedisReply::Nil) };
+            let Some(stored) = edit.get_string(&key)? else {
+                let deadline = moment.flatten().map(|moment| moment.to_deadline(edit.now()));
+                revoke_lease_if_past(edit, &key, deadline);
+                return Ok(RedisReply::Nil);
+            };
             let (value, before) = (stored.value().into_bytes(), stored.deadline());
             if let Some(moment) = moment {
                 let deadline = moment.map(|moment| moment.to_deadline(edit.now()));

@@ -17,6 +17,7 @@ use steadfast_codec::{ByteSource, Encode, limits};
 use super::{put_keeping_flags, write_at};
 use crate::commands::args::{ExpiryTime, NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
+use crate::commands::key::lease::revoke_lease_if_past;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -243,7 +244,11 @@ fn get_and_touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options)
 }
 
 fn touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<ItemOutcome, Failure> {
-    let Some(string) = edit.get_string(key)? else { return Ok(lease_outcome(edit.miss_lease(key), edit.now())) };
+    let Some(string) = edit.get_string(key)? else {
+        let deadline = options.deadline(edit.now(), None);
+        revoke_lease_if_past(edit, key, deadline);
+        return Ok(lease_outcome(edit.miss_lease(key), edit.now()));
+    };
     let (before, now) = (string.deadline(), edit.now());
     let deadline = options.deadline(now, before);
     let item = Item {
