@@ -330,6 +330,13 @@ fn a_script_with_many_calls_for_other_nodes_takes_few_round_trips() {
 }
 
 #[test]
+fn time_stands_still_in_a_script_that_reaches_a_shard_with_a_later_clock() {
+    let mut cluster = Cluster { skew_ms: 20, ..Cluster::new() };
+    let replies = commit_script(&mut cluster, ["TIME", "SET a 1", "TIME"].into_iter().map(str::to_owned));
+    assert_eq!(replies[0], replies[2]);
+}
+
+#[test]
 fn a_script_that_a_mirror_has_misled_runs_again_and_counts_once() {
     use steadfast_state::entry::meta::MetaCommand;
     use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
