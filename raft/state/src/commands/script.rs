@@ -178,6 +178,8 @@ pub struct ScriptScratchKeyspace {
     key_scope: ScriptKeyScope,
     /// The database of the running script. Its `SELECT` does not outlast it.
     db: Database,
+    /// What `TIME` has told the running script. A shard that the script reaches afterwards may have a later time.
+    reported_time: Option<LogTime>,
     is_read_only: bool,
     is_brief: bool,
     limits: ScriptLimits,
@@ -601,7 +603,8 @@ impl ScriptScratchKeyspace {
             (b"WAIT", [_, _]) => self.host().wait(args),
             (b"COMMAND", _) => self.host().command(args),
             (b"TIME", []) => {
-                let ms = self.now().0;
+                let now = self.now();
+                let ms = self.reported_time.get_or_insert(now).0;
                 let parts = [ms / 1_000, ms % 1_000 * 1_000];
                 Ok(RedisReply::List(parts.map(|it| RedisReply::Bytes(it.to_string().into())).to_vec()))
             }
@@ -735,7 +738,7 @@ impl ScriptScratchKeyspace {
     ) -> Result<RedisReply, Failure> {
         let Some(script) = call.as_script() else { return Ok(self.execute_and_record(call)) };
         (self.key_scope, self.is_read_only, self.largest_grown_key_size) = (key_scope, script.is_read_only, 0);
-        self.db = script.db;
+        (self.db, self.reported_time) = (script.db, None);
         // Each script draws its own random numbers.
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
         let (result, after) = run(&script, std::mem::take(self));
