@@ -85,6 +85,19 @@ fn blocking_xread_waits_for_new_entries() {
 }
 
 #[test]
+fn a_blocked_consumer_learns_that_its_stream_has_expired() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        assert_eq!(client.run_inline("XGROUP CREATE s g $ MKSTREAM").await, "+OK");
+        let mut consumer = connect_blocked(&port, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >").await;
+        assert_eq!(client.run_inline("PEXPIRE s 500").await, ":1");
+        let started = Instant::now();
+        consumer.expect_bytes(b"-NOGROUP").await;
+        assert!(started.elapsed() < Duration::from_secs(5));
+    });
+}
+
+#[test]
 fn blocking_xread_wakes_on_any_stream_though_another_is_large() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
