@@ -297,6 +297,7 @@ impl SharedReplicaState {
             self.history.reset(content.position);
         } else {
             self.waits.wake(&changes.keys);
+            self.waits.wake_expired(&changes.events);
             self.history.append_entry_events(committed.position().index, &changes.events);
         }
         self.waits.wake(&changes.wakeups);

@@ -6,9 +6,9 @@
 //!
 //! Any replica will do: a woken waiter reads the key linearizably, on whichever node, so spurious
 //! wakeups are harmless. None is missed: a waiter registers first and then reads the key, so any later
-//! change wakes it. Expiry is not a write, so the waiter must time that itself.
+//! change wakes it. Expiry wakes it only once an entry removes the key, so a waiter that must be prompt times that itself.
 //!
-//! The queues are the node's, so a waiter keeps its place when its shard is split or merged. Without waiters, an entry costs one atomic load.
+//! The queues are the node's, so a waiter keeps its place when its shard is split or merged. Without waiters, an entry costs only atomic loads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use steadfast_codec::types::{Key, Slot};
+use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 use tokio::sync::Notify;
 
 use super::Shard;
@@ -50,6 +51,14 @@ impl KeyWaitQueues {
         let lines = self.0.by_key.lock();
         let woken = changed.into_iter().filter_map(|key| lines.get(key)).flatten();
         woken.for_each(|it| it.notify_one());
+    }
+
+    /// Wakes the waiters of the keys that have expired, such as the consumers of a stream.
+    pub(crate) fn wake_expired(&self, events: &[KeyEvent]) {
+        if 0 < self.0.count.load(Ordering::Acquire) {
+            let expired = events.iter().filter(|event| event.effect == KeyEffect::Expired);
+            self.wake(&expired.map(|event| event.key.clone()).collect::<Vec<_>>());
+        }
     }
 
     /// Returns how many waiters are single requests.
