@@ -127,3 +127,18 @@ fn command_shows_that_georadius_may_store() {
         }
     });
 }
+
+#[test]
+fn a_malformed_subcommand_aborts_its_transaction() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        for command in ["XGROUP CREATE s g", "XINFO GROUPS s more", "XINFO NOSUCH s", "OBJECT NOSUCH s"] {
+            let replies = client.run_inline(&format!("MULTI\r\nSET s 1\r\n{command}\r\nEXEC")).await;
+            assert!(replies.contains("-EXECABORT "), "{replies}");
+        }
+        for command in ["XGROUP CREATE s g 0 NOSUCH", "OBJECT FREQ s"] {
+            let replies = client.run_inline(&format!("MULTI\r\nSET s 1\r\n{command}\r\nEXEC")).await;
+            assert!(replies.contains(" *2 +OK -"), "{replies}");
+        }
+    });
+}
