@@ -589,7 +589,7 @@ impl RedisSession {
             return Err(COMMANDS.unhandled_command_error(self, args));
         };
         match self.port.node.commands().validate_call(self.db_for_next_command(), number, deep_copy_args(&args[1..])) {
-            Err(why) if is_error_deferred_to_exec(operation, args.len() - 1, &why) => Ok(None),
+            Err(why) if is_error_deferred_to_exec(operation, &args[1..], &why) => Ok(None),
             Err(why) => Err(why),
             // Some clients follow only the redirect of a queued command, and not that of `EXEC`.
             Ok(call) => self.port.check_led_here(&call).map(|()| Some(call)),
@@ -617,10 +617,17 @@ fn check_size(command: Option<&ConnectionCommandSpec>, args: &[Bytes], node: &No
 
 /// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is
 /// refused here, as for a limit, must abort the transaction instead: its client counts on all of it.
-fn is_error_deferred_to_exec(operation: &CommandSpec, args: usize, why: &Failure) -> bool {
+fn is_error_deferred_to_exec(operation: &CommandSpec, args: &[Bytes], why: &Failure) -> bool {
+    // A subcommand precedes the key. Redis checks its name and arity at once, and also knows `OBJECT FREQ`.
+    if (operation.keys.first, operation.keys.last) == (2, 2) {
+        let is_asked = |name: &str| args.first().is_some_and(|arg| is_keyword(arg, name));
+        let is_freq = operation.name == "OBJECT" && is_asked("FREQ");
+        let mut names = operation.synopsis.split(' ').next().unwrap_or_default().split('|');
+        return why.kind() == FailureKind::InvalidArgument && (is_freq || names.any(is_asked));
+    }
     matches!(why.kind(), FailureKind::InvalidArgument | FailureKind::WrongArity)
         && operation.keys != KeySpec::NONE
-        && CommandArity::from_synopsis(operation.synopsis).accepts(args)
+        && CommandArity::from_synopsis(operation.synopsis).accepts(args.len())
 }
 
 /// Returns how many of a command's words monitors see; the rest may be secrets. They see nothing of administrators'
