@@ -33,7 +33,11 @@ fn command_info_reports_key_positions() {
         assert_eq!(ask("LIST FILTERBY PATTERN GETD*").await, "*1 $6 getdel");
         assert!(ask("LIST FILTERBY ACLCAT hyperloglog").await.starts_with("*3 "));
         assert_eq!(ask("GETKEYS MSET a 1 b 2").await, "*2 $1 a $1 b");
-        assert_eq!(ask("GETKEYS PING").await, "-ERR Invalid command specified");
+        assert_eq!(ask("GETKEYS NOSUCH").await, "-ERR Invalid command specified");
+        assert_eq!(ask("GETKEYS SPUBLISH a b").await, "-ERR The command has no key arguments");
+        assert_eq!(ask("GETKEYS PING").await, "-ERR The command has no key arguments");
+        assert_eq!(ask("GETKEYS WATCH a b").await, "*2 $1 a $1 b");
+        assert_eq!(ask("GETKEYS EVAL return 0").await, "*0");
         assert_eq!(ask("NOSUCH").await, "-ERR unknown subcommand 'NOSUCH'. Try COMMAND HELP.");
         let count = ask("COUNT").await;
         assert!(ask("").await.starts_with(&format!("*{} ", &count[1..])));
