@@ -19,8 +19,8 @@ use crate::resp::reply::{count_reply, map_reply, text_reply};
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("COUNT", 0..=0, &[], Stateless(|table, _| Ok(count_reply(KnownCommand::all(table).count())))),
     RedisSubcommandSpec("DOCS", 0..=UNLIMITED_ARGS, &[], Stateless(command_docs)),
-    RedisSubcommandSpec("GETKEYS", 1..=UNLIMITED_ARGS, &[], Stateless(|_, args| Ok(RedisReply::List(find_keys(args)?.1)))),
-    RedisSubcommandSpec("GETKEYSANDFLAGS", 1..=UNLIMITED_ARGS, &[], Stateless(|_, args| command_getkeysandflags(args))),
+    RedisSubcommandSpec("GETKEYS", 1..=UNLIMITED_ARGS, &[], Stateless(|table, args| Ok(RedisReply::List(find_keys(table, args)?.1)))),
+    RedisSubcommandSpec("GETKEYSANDFLAGS", 1..=UNLIMITED_ARGS, &[], Stateless(command_getkeysandflags)),
     RedisSubcommandSpec("INFO", 0..=UNLIMITED_ARGS, &[], Stateless(command_info)),
     RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[], Stateless(command_list)),
 ];
@@ -278,24 +278,33 @@ fn command_list(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerRes
     Ok(RedisReply::List(commands.into_iter().map(KnownCommand::lowercase_name).collect()))
 }
 
-/// Returns the operation that these words call, and its keys.
-fn find_keys(words: &[Bytes]) -> Result<(&'static CommandSpec, Vec<RedisReply>), Failure> {
-    let (number, operation) = CommandSpec::by_name(&words[0]).ok_or("Invalid command specified")?;
+/// Returns the command that these words call, and its keys.
+fn find_keys(table: ConnectionCommandTable, words: &[Bytes]) -> Result<(KnownCommand, Vec<RedisReply>), Failure> {
+    const NO_KEYS: &str = "The command has no key arguments";
+    let command = KnownCommand::find(table, &words[0]).ok_or("Invalid command specified")?;
+    let (synopsis, spec) = command.synopsis_and_keys();
     let args = &words[1..];
-    if operation.keys != KeySpec::NONE && !CommandArity::from_synopsis(operation.synopsis).accepts(args.len()) {
+    if spec == KeySpec::NONE || command.is_pubsub() {
+        return Err(NO_KEYS.into());
+    }
+    if !CommandArity::from_synopsis(synopsis).accepts(args.len()) {
         return Err("Invalid number of arguments specified for command".into());
     }
+    let Some((number, operation)) = CommandSpec::by_name(&words[0]) else {
+        // Only `WATCH` is left, whose arguments are all keys.
+        return Ok((command, args.iter().cloned().map(RedisReply::Bytes).collect()));
+    };
     let destination = RedisCall::new(number, args.to_vec()).geosearchstore_args().and_then(|it| it.into_iter().next());
     let keys: Vec<_> = operation.key_args(args).cloned().chain(destination).map(RedisReply::Bytes).collect();
-    if keys.is_empty() {
-        return Err("The command has no key arguments".into());
+    if keys.is_empty() && operation.category != AclCategory::Scripting {
+        return Err(NO_KEYS.into());
     }
-    Ok((operation, keys))
+    Ok((command, keys))
 }
 
-fn command_getkeysandflags(args: &[Bytes]) -> RespHandlerResult {
-    let (operation, keys) = find_keys(args)?;
-    let flags = status_set(KnownCommand::Operation(operation).key_flags().iter().copied());
+fn command_getkeysandflags(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerResult {
+    let (command, keys) = find_keys(table, args)?;
+    let flags = status_set(command.key_flags().iter().copied());
     Ok(RedisReply::List(keys.into_iter().map(|key| RedisReply::List(vec![key, flags.clone()])).collect()))
 }
 
