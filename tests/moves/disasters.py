@@ -37,6 +37,7 @@ def new_cluster_at_the_address(bed: Testbed) -> None:
         stream.kill()
     first, second = re.findall(r"--cluster \w+", bed.expect(new, ["restore", str(archive)], 2, "2 clusters"))
     bed.expect(new, ["restore", str(archive), *second.split()], 2, "has no keys")
+    bed.expect(new, ["restore", str(archive), "--check"], says="has no keys")
     [advice] = re.findall(r"`steadfast ([^`]*)`", stream.log.read_text())
     assert advice.endswith(first)
     bed.expect(new, advice.split())

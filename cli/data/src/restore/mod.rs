@@ -304,3 +304,31 @@ fn not_started(error: ClientError) -> CliError {
         exit: Exit::Refused,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, io};
+
+    use clap::{Args, FromArgMatches};
+
+    use super::RestoreFlags;
+
+    #[test]
+    fn only_a_check_takes_the_latest_of_several_clusters() {
+        let place = tempfile::tempdir().unwrap();
+        for (hour, cluster) in [(10, "c"), (11, "a"), (12, "b")] {
+            fs::write(place.path().join(format!("20270101T{hour}0000.000Z_0000000{cluster}.backup")), cluster).unwrap();
+        }
+        for (words, expected) in [
+            ("restore place", None),
+            ("restore place --check", Some("b")),
+            ("restore place --check --at 2027-01-01T11:30:00Z", Some("a")),
+            ("restore place --check --cluster 0000000c", Some("c")),
+        ] {
+            let command = RestoreFlags::augment_args(clap::Command::new("restore"));
+            let matches = command.try_get_matches_from(words.split(' ')).unwrap();
+            let input = RestoreFlags::from_arg_matches(&matches).unwrap().open(place.path());
+            assert_eq!(input.ok().map(|it| io::read_to_string(it.0).unwrap()).as_deref(), expected, "{words}");
+        }
+    }
+}
