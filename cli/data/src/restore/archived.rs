@@ -13,7 +13,7 @@ use steadfast_sys::mutant::Mutant;
 use super::compose::compose;
 use crate::archive::name::{ArchivedName, format_instant, parse_instant};
 use crate::archive::{Archive, chain, check_place, is_in_s3};
-use crate::environment::wall_ms;
+use crate::environment::{say, wall_ms};
 
 /// How many stretches of restorable times an error lists: those nearest to what was asked for.
 const STRETCHES_SHOWN: usize = 6;
@@ -41,6 +41,8 @@ pub(super) fn parse_cluster(text: &str) -> Result<u32, &'static str> {
 pub(super) struct ArchiveChoice {
     pub(super) at_ms: Option<u64>,
     pub(super) cluster: Option<u32>,
+    /// Nothing will be written, so a doubtful choice only gets a warning.
+    pub(super) is_check: bool,
 }
 
 /// Returns the backup that `place` has of an instant, or its latest. `None`: `place` is an ordinary file.
@@ -75,9 +77,15 @@ pub(super) fn open(place: &Path, choice: ArchiveChoice, key: Option<&Path>) -> R
     if let ([first, .., last], None) = (&own[..], choice.at_ms)
         && !has_keys(&mut backup).map_err(unusable)?
     {
+        let what = format!("the latest instant in {} has no keys, and there are earlier ones", place.display());
+        if choice.is_check {
+            say(&format!("warning: {what}, so a restore needs --at"));
+            backup.rewind().map_err(unusable)?;
+            return Ok(Some(backup));
+        }
         let [first, last] = [first, last].map(|it| format_instant(it.at_ms));
         return Err(CliError::usage(
-            format!("the latest instant in {} has no keys, and there are earlier ones", place.display()),
+            what,
             format!(
                 "choose one from {first} on with --at, which --check describes; `--at {last}` restores the empty one"
             ),
@@ -97,7 +105,8 @@ fn has_keys(backup: &mut File) -> io::Result<bool> {
     reader.finish().map(|_| false)
 }
 
-/// Returns the files of the cluster that was named, or else of the only one that had stored any by that time.
+/// Returns the files of the cluster that was named, or else of the only one that had stored any by that time. Of
+/// several, a check takes the one that stored last.
 fn files_of_one_cluster(
     place: &Path,
     files: &[ArchivedName],
@@ -112,11 +121,20 @@ fn files_of_one_cluster(
     let is_meant =
         |id, first_ms| choice.cluster.map_or(choice.at_ms.is_none_or(|at_ms| first_ms <= at_ms), |it| it == id);
     let meant = clusters.iter().filter(|(id, (first_ms, _))| is_meant(*id, *first_ms));
+    let files_of = |id: Option<u32>| {
+        files.iter().filter(|it| it.cluster.is_none() || it.cluster == id).copied().collect::<Vec<_>>()
+    };
     let why = match (&Vec::from_iter(meant)[..], choice.cluster) {
         _ if Mutant::ArchiveMixesClusters.is_enabled() => return Ok(files.to_vec()),
         ([], None) => return Ok(files.to_vec()),
-        ([(only, _)], _) => {
-            return Ok(files.iter().filter(|it| it.cluster.is_none_or(|id| id == *only)).copied().collect());
+        ([(only, _)], _) => return Ok(files_of(Some(*only))),
+        (_, None) if choice.is_check => {
+            say(&format!(
+                "warning: {} has the files of several clusters, so a restore needs --cluster",
+                place.display()
+            ));
+            let stored = files.iter().filter(|it| choice.at_ms.is_none_or(|at_ms| it.at_ms <= at_ms));
+            return Ok(files_of(stored.rev().find_map(|it| it.cluster)));
         }
         ([], Some(id)) => format!("no file of cluster {id:08x}"),
         (several, _) => format!("the files of {} clusters", several.len()),
@@ -192,7 +210,9 @@ mod tests {
         for name in ["2027-01-01T100000Z.backup", "2027-01-01T110000Z.backup", "empty-0a.backup"] {
             File::create(place.path().join(name)).unwrap();
         }
-        let text = open(place.path(), ArchiveChoice { at_ms: None, cluster: None }, None).unwrap_err().to_text();
+        let text = open(place.path(), ArchiveChoice { at_ms: None, cluster: None, is_check: false }, None)
+            .unwrap_err()
+            .to_text();
         assert!(text.contains("2027-01-01T110000Z.backup"), "{text}");
     }
 }

@@ -140,9 +140,8 @@ impl RestoreFlags {
     }
 
     fn open(&self, place: &Path) -> Result<BackupInput, CliError> {
-        let archived =
-            archived::open(place, ArchiveChoice { at_ms: self.at, cluster: self.cluster }, self.key.as_deref())?
-                .map(BackupInput);
+        let choice = ArchiveChoice { at_ms: self.at, cluster: self.cluster, is_check: self.check };
+        let archived = archived::open(place, choice, self.key.as_deref())?.map(BackupInput);
         archived.map_or_else(|| BackupInput::open(place), Ok).map_err(|error| unreadable(place, &error))
     }
 
