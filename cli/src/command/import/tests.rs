@@ -224,6 +224,13 @@ fn csv_with_stray_quotes_or_byte_order_marks_is_refused() {
 }
 
 #[test]
+fn csv_may_begin_with_two_byte_order_marks() {
+    for rows in ["a,1\n", "\"a\",\"1\"\n"] {
+        assert_eq!(converted_lines(format!("\u{feff}\u{feff}{rows}").as_bytes()).as_deref(), Ok(KEY), "{rows}");
+    }
+}
+
+#[test]
 fn csv_keeps_all_that_is_between_quotes() {
     for end in ["\n", "\r\n", "\r"] {
         let text = ["key, value", "a, 5\" disk", "", ",", r#""b""" ," ""x"" ""#, r#"c,"""#].join(end);
