@@ -11,6 +11,7 @@ use super::error::{ImportParseError, LINE_BYTES_MAX};
 use crate::api::bulk::Line;
 use crate::api::units::parse_ms;
 
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const DELIMITERS: &[u8] = b",;\t";
 /// How many rows of a CSV file are looked at to detect its dialect.
 const SAMPLE_ROWS: usize = 100;
@@ -66,8 +67,10 @@ impl<R> LineByLineReader<R> {
 
     /// Returns the text as it was written, from the first field of the current row on.
     fn raw_row(&self) -> &[u8] {
-        let line_ends = self.raw.iter().take_while(|byte| matches!(**byte, b'\r' | b'\n')).count();
-        &self.raw[line_ends..]
+        // The CSV reader skips a mark at the start of the text.
+        let raw = self.raw.strip_prefix(BYTE_ORDER_MARK).filter(|_| self.raw_offset == 0).unwrap_or(&self.raw[..]);
+        let line_ends = raw.iter().take_while(|byte| matches!(**byte, b'\r' | b'\n')).count();
+        &raw[line_ends..]
     }
 }
 
@@ -140,7 +143,7 @@ impl<R: BufRead> CsvKeyReader<R> {
             return Err(ImportParseError::new(at, "a quote is opened and not closed", "close it"));
         }
         let mut raw = self.rows.get_ref().raw_row();
-        if raw.starts_with(b"\xef\xbb\xbf") {
+        if raw.starts_with(BYTE_ORDER_MARK) {
             let why = "it begins with a byte order mark, as if two files were joined here";
             return Err(ImportParseError::new(at, why, "import each file by itself, or remove the mark"));
         }
