@@ -454,6 +454,16 @@ mod tests {
     }
 
     #[test]
+    fn export_of_directories_takes_a_server_but_no_slots() {
+        let is_taken = |flag: &str| {
+            let command = <ExportCliArgs as clap::Args>::augment_args(clap::Command::new("export"));
+            command.try_get_matches_from(["export", "--data=n1", flag]).is_ok()
+        };
+        assert!(is_taken("--for=redis"));
+        assert!(!is_taken("--slots=0-99"));
+    }
+
+    #[test]
     fn progress_bar_template_is_valid() {
         progress_bar(KEY_PROGRESS_TEMPLATE, false).finish_and_clear();
         assert!(progress_bar(KEY_PROGRESS_TEMPLATE, true).is_hidden());
