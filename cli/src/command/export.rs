@@ -78,7 +78,7 @@ pub struct ExportCliArgs {
     pub format: ExportFormat,
 
     /// The server that is to load the RDB file, if hashes have expiring fields
-    #[arg(long = "for", value_name = "SERVER", requires = "format", conflicts_with = "data")]
+    #[arg(long = "for", value_name = "SERVER", requires = "format")]
     pub server: Option<RdbServer>,
 
     /// Put only these slots into the RDB file, such as 0-5460, for a master of Redis Cluster
