@@ -211,6 +211,16 @@ fn revoked_rights_apply_to_open_connections() {
 }
 
 #[test]
+fn deleting_users_together_with_default_deletes_nobody() {
+    with_auth_port(1, async |port| {
+        let mut root = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        let refusal = root.run_inline("ACL DELUSER other default").await;
+        assert!(refusal.starts_with("-ERR"), "{refusal}");
+        assert_eq!(root.run_inline("ACL DELUSER other").await, ":1");
+    });
+}
+
+#[test]
 fn monitors_see_no_secrets_and_end_with_their_rights() {
     with_auth_port(1, async |port| {
         let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
