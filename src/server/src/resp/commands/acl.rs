@@ -210,6 +210,9 @@ async fn set_user(
 
 async fn delete_users(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (port, login) = (&it.session.port, &it.session.login);
+    if it.args.iter().any(|name| name == DEFAULT_USER.as_bytes()) {
+        return Err("the user `default` cannot be deleted: its password is the nodes' --token-file".into());
+    }
     let mut deleted = 0;
     for name in it.args {
         let (name, deadline) = (String::from_utf8_lossy(name), port.deadline());
