@@ -57,6 +57,14 @@ fn global_options_have_defaults_and_may_follow_any_command() {
 }
 
 #[test]
+fn lock_names_that_a_url_would_lose_are_refused() {
+    for words in ["lock .", "lock .. -- true", "elect .", "elect .. value -- true"] {
+        assert!(parse_command_line(words).expect_err(words).contains("in a URL"), "{words}");
+    }
+    parse_command_line("lock ../a -- true").expect("its slash is escaped");
+}
+
+#[test]
 fn cli_accepts_a_wait_longer_than_the_request_timeout_limit() {
     parse_command_line("cluster wait --for healthy --timeout 10m").expect("ten minutes");
     assert!(parse_command_line("cluster status --timeout 10m").is_err());
