@@ -51,6 +51,7 @@ ends.";
 #[derive(Clone, Debug, clap::Args)]
 pub struct LockCliArgs {
     /// The name of the lock
+    #[arg(value_parser = parse_lock_name)]
     name: Option<String>,
 
     /// Without a name: list only the locks that begin with this
@@ -72,6 +73,7 @@ pub struct LockCliArgs {
 #[derive(Clone, Debug, clap::Args)]
 pub struct ElectCliArgs {
     /// The name of the election
+    #[arg(value_parser = parse_lock_name)]
     name: String,
 
     /// What observers see while this is the leader, such as its address
@@ -163,6 +165,13 @@ impl GuardedCommand {
         waiting.finish_and_clear();
         let lock = lock?.ok_or_else(|| CliError::LockBusy { name: name.to_owned() })?;
         run_in_session(&self.command, (session, Some(&lock)), signals, globals).await
+    }
+}
+
+fn parse_lock_name(text: &str) -> Result<String, &'static str> {
+    match text {
+        "." | ".." => Err("this name cannot be sent in a URL; choose another"),
+        _ => Ok(text.to_owned()),
     }
 }
 
