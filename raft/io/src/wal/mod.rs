@@ -24,6 +24,8 @@
 //! with a *closing batch*, for which there is always room. Each segment has a random secret that seeds its checksums;
 //! the preceding closing batch announces the secret and the head repeats it.
 //!
+//! A file that neither begins like a segment nor is named like one belongs to someone else, and is left alone.
+//!
 //! # Invariants
 //!
 //! 1. Sequences grow by one per batch, for ever; boots never decrease along the chain.

@@ -15,7 +15,7 @@ use super::group::{Wal, WalShared};
 use super::group_cache::{GroupLogCache, LogCachesByGroup, lock_or_panic};
 use super::recovery::{LastValidWalBatch, WalRecovery, read_whole_file};
 use super::secret::ChecksumSeed;
-use super::segment::{LiveWalSegment, SegmentFilePool, map_io_error, open_segment_file};
+use super::segment::{LiveWalSegment, SegmentFilePool, is_segment_file, map_io_error, open_segment_file};
 use super::space::{GroupsDueForSnapshot, WalSegmentCountLimits, WalSharedCounters};
 use super::tail::WalSegmentAppender;
 use super::writer::WalWriter;
@@ -92,7 +92,9 @@ fn create_empty(place: &WalHome, config: WalConfig, align: usize) -> Result<WalS
         if beyond || head.is_some_and(|head| head.sequence != WalSequence(1)) {
             return Err(WalError::Orphaned { path });
         }
-        place.disk.remove_file(&path).map_err(map_io_error("remove", &path))?;
+        if is_segment_file(&path, &bytes) {
+            place.disk.remove_file(&path).map_err(map_io_error("remove", &path))?;
+        }
     }
     for directory in [Some(directory.as_path()), directory.parent()].into_iter().flatten() {
         place.disk.sync_dir(directory).map_err(map_io_error("sync", directory))?;

@@ -12,8 +12,12 @@ use steadfast_codec::limits;
 use steadfast_sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full, is_disk_full_or_out_of_fds};
 use tokio::time::Instant;
 
+use super::batch::MAGIC;
 use super::secret::ChecksumSeed;
 use super::{WalError, WalHome};
+
+/// The number in a file's name is padded to this length.
+const NAME_DIGITS: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct SegmentFile {
@@ -198,7 +202,7 @@ impl SegmentFilePool {
 
     fn create_file(&mut self) -> io::Result<PreallocatingFile> {
         loop {
-            let path = self.directory.join(format!("{:08}.log", self.name_next));
+            let path = self.directory.join(format!("{:0NAME_DIGITS$}.log", self.name_next));
             self.name_next += 1;
             match self.disk.create(&path) {
                 Ok(file) => return Ok(PreallocatingFile { path, file, filled: 0 }),
@@ -223,6 +227,13 @@ pub(super) struct LiveWalSegment {
 pub(super) fn map_io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
     let path = path.to_owned();
     move |source| WalError::Io { action, path, source }
+}
+
+/// Whether a log has made the file that begins with `start`. A spare or damaged one is known only by its name.
+pub(super) fn is_segment_file(path: &Path, start: &[u8]) -> bool {
+    let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log")).unwrap_or_default();
+    let has_segment_name = NAME_DIGITS <= number.len() && number.bytes().all(|byte| byte.is_ascii_digit());
+    has_segment_name || start.starts_with(&MAGIC)
 }
 
 pub(super) fn open_segment_file(place: &WalHome, path: PathBuf) -> Result<SegmentFile, WalError> {
