@@ -23,9 +23,14 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use steadfast_cli::command::stderr::print_stderr;
 use steadfast_client::tls::without_byte_order_marks;
 use steadfast_sys::clock::{Clock, SystemClock};
 use time::{Duration, OffsetDateTime};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
 
 pub const HELP: &str = "\
 Creates a CA and TLS certificates for nodes and clients.
@@ -40,7 +45,8 @@ Examples:
 Each file is for one host: pass it as --tls-cert on a node, or --cert on a client. Pass ca.pem as
 --tls-ca and --ca. ca.key signs new certificates: keep it off the nodes.
 
-Run the command again to renew them. Nodes reload the files within seconds, without a restart.";
+To renew them, run the command again with all their names. Nodes reload the files within seconds,
+without a restart.";
 
 /// Validity of a CA, in days.
 const CA_DAYS: u32 = 3650;
@@ -138,10 +144,46 @@ fn create_certificates(flags: &CertsFlags) -> anyhow::Result<Vec<(String, &'stat
         };
         let key = generate_key()?;
         let signed = certificate_params(holder, flags.days)?.signed_by(&key, &ca)?;
-        write_atomically(&dir.join(&name), &(signed.pem() + &key.serialize_pem()), SECRET_MODE)?;
+        let path = dir.join(&name);
+        let before = read_host_names(&path);
+        write_atomically(&path, &(signed.pem() + &key.serialize_pem()), SECRET_MODE)?;
+        if let (CertificateSubjectKind::Node(names), Some(before)) = (holder, before) {
+            warn_of_lost_names(&path, names, &before);
+        }
         made.push((name, flag));
     }
     Ok(made)
+}
+
+fn warn_of_lost_names(path: &Path, given: &[&str], before: &BTreeSet<String>) {
+    let Some(now) = read_host_names(path) else { return };
+    let lost = before.difference(&now).map(String::as_str).collect::<Vec<_>>().join(",");
+    if !lost.is_empty() {
+        print_stderr(&format!(
+            "warning: {} is no longer valid for {lost}, so clients that use such a name will refuse the node; \
+             to keep all names, repeat the command with '{},{lost}'",
+            path.display(),
+            given.join(",")
+        ));
+    }
+}
+
+/// Returns the names and IP addresses that the certificate at `path` is valid for, if there is one.
+fn read_host_names(path: &Path) -> Option<BTreeSet<String>> {
+    let der = CertificateDer::from_pem_slice(&fs::read(path).ok()?).ok()?;
+    let certificate = Certificate::from_der(&der).ok()?;
+    let (_is_critical, names) = certificate.tbs_certificate().get_extension::<SubjectAltName>().ok()??;
+    Some(names.0.iter().filter_map(format_host_name).collect())
+}
+
+fn format_host_name(name: &GeneralName) -> Option<String> {
+    if let GeneralName::DnsName(name) = name {
+        return Some(name.to_string().to_ascii_lowercase());
+    }
+    let GeneralName::IpAddress(octets) = name else { return None };
+    let v4 = <[u8; 4]>::try_from(octets.as_bytes()).map(IpAddr::from);
+    let v6 = <[u8; 16]>::try_from(octets.as_bytes()).map(IpAddr::from);
+    Some(v4.or(v6).ok()?.to_string())
 }
 
 fn file_stem(host: &str) -> String {
