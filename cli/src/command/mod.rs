@@ -153,8 +153,22 @@ impl CliCommand {
         Err(CliError::usage(what, "leave out --db"))
     }
 
+    fn warn_of_ignored_database(&self, db: Option<u8>) {
+        let why = match (self, db) {
+            (Self::Lock(_) | Self::Elect(_), Some(1..)) => {
+                "all databases share the locks, and a command after -- needs a --db of its own"
+            }
+            (Self::Keys(_), Some(_)) => "the keys of all databases are ranked together",
+            _ => return,
+        };
+        print_stderr(&format!("warning: --db has no effect here: {why}"));
+    }
+
     async fn execute(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         self.check_database(globals.db)?;
+        if !globals.quiet {
+            self.warn_of_ignored_database(globals.db);
+        }
         let client = globals.build_client()?;
         let is_bulk = matches!(&self, Self::Import(_)) || matches!(&self, Self::Del(del) if del.is_by_prefix());
         if is_bulk && (globals.session.is_some() || globals.idempotency_key.is_some()) {
