@@ -119,6 +119,9 @@ fn scheduled_backups_of_an_empty_new_or_half_restored_cluster_displace_no_others
         &format!("{old}; {back_up}; mv kept/2*T*Z.backup kept/2002Z.backup; echo kept/*"),
         (0, "\nkept/2001-03Z.backup kept/2002Z.backup\n"),
     );
+    let later = "mkdir -p later/kept; cd later
+        for name in 2001 2999 saved-2001; do cp ../kept/2002Z.backup kept/${name}Z.backup; done";
+    expect(&cluster, 0, &format!("({later}; {back_up}; echo files: $(ls kept | wc -l))"), (0, "files: 4\n"));
     expect(&cluster, 0, &format!("steadfast del key; {back_up}"), (0, "the cluster is empty"));
     expect(&cluster, new, &back_up, (0, "the cluster is empty"));
     interrupt_restore(&cluster, new, "kept/2002Z.backup");
