@@ -208,12 +208,17 @@ fn command_and_its_children_end_when_the_lock_is_released_or_its_wrapper_is_kill
 
     // At a terminal, the command has no process group of its own.
     let terminal = std::fs::File::open("/dev/ptmx").expect("a terminal");
-    let script = Some("(trap '' TERM; sleep 600 & echo up; wait) & wait");
-    let mut holder = piped_command(&cluster, "lock typed", script).stdin(terminal).spawn().expect("it starts");
-    read_line(&mut holder);
-    let claim = send("GET", "/v1/locks/typed").expect("it answers").json()["holders"][0].clone();
-    send("DELETE", &format!("/v1/locks/typed?session={}", claim["session"])).expect("it answers");
-    assert_eq!(exit_code(holder), Some(7));
+    for (input, script) in [
+        (Stdio::from(terminal), "(trap '' TERM; sleep 600 & echo up; wait) & wait"),
+        // `timeout` leaves the command's group.
+        (Stdio::null(), "timeout 600 sh -c 'echo up; exec sleep 600' & wait"),
+    ] {
+        let mut holder = piped_command(&cluster, "lock typed", Some(script)).stdin(input).spawn().expect("it starts");
+        read_line(&mut holder);
+        let claim = send("GET", "/v1/locks/typed").expect("it answers").json()["holders"][0].clone();
+        send("DELETE", &format!("/v1/locks/typed?session={}", claim["session"])).expect("it answers");
+        assert_eq!(exit_code(holder), Some(7));
+    }
 
     let mut immune = Command::new("nohup");
     immune.env("STEADFAST_ENDPOINTS", cluster.nodes[0].http.to_string());
