@@ -38,17 +38,20 @@ pub(crate) fn kill_when_parent_dies(command: &mut Command) {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn kill_when_parent_dies(_command: &mut Command) {}
 
-/// Finds the descendants that a process has now. Returns a function that signals them, even once they are orphans.
+/// Finds the descendants that a process has now, outside `spared_group`. Returns a function that signals them, even once
+/// they are orphans.
 #[cfg(target_os = "linux")]
-pub(crate) fn descendants_signaller(ancestor: Pid) -> impl Fn(Signal) {
+pub(crate) fn descendants_signaller(ancestor: Pid, spared_group: Option<Pid>) -> impl Fn(Signal) {
     let (mut parents, mut handles) = (vec![ancestor], Vec::new());
     while let Some(parent) = parents.pop() {
         let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())) else { continue };
         for thread in threads.flatten() {
             let children = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
             for child in children.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)) {
-                // Unlike an id, a handle cannot pass to another process.
-                handles.extend(process::pidfd_open(child, process::PidfdFlags::empty()).ok());
+                if spared_group.is_none_or(|group| process::getpgid(Some(child)) != Ok(group)) {
+                    // Unlike an id, a handle cannot pass to another process.
+                    handles.extend(process::pidfd_open(child, process::PidfdFlags::empty()).ok());
+                }
                 parents.push(child);
             }
         }
@@ -64,7 +67,7 @@ pub(crate) fn descendants_signaller(ancestor: Pid) -> impl Fn(Signal) {
 
 /// Other systems do not list a process's children.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn descendants_signaller(_ancestor: Pid) -> impl Fn(Signal) {
+pub(crate) fn descendants_signaller(_ancestor: Pid, _spared_group: Option<Pid>) -> impl Fn(Signal) {
     |_signal| {}
 }
 

@@ -191,9 +191,9 @@ impl SupervisedChild {
     async fn stop(&mut self, grace: Duration) {
         let mut signallers = Vec::new();
         for signal in [Signal::TERM, Signal::KILL] {
-            if !self.has_own_group {
-                signallers.push(crate::sys::descendants_signaller(Pid::from_child(&self.child)));
-            }
+            let child = Pid::from_child(&self.child);
+            // The group's members must not be asked twice: many programs then end without cleaning up.
+            signallers.push(crate::sys::descendants_signaller(child, self.has_own_group.then_some(child)));
             self.signal(signal);
             for signal_descendants in &signallers {
                 signal_descendants(signal);
