@@ -1,6 +1,6 @@
 //! What clients learn of other nodes: the slot map, and the counts of subscribers and keys.
 
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::events::pubsub::SubscriptionKind::Channel;
 use tokio::time::sleep;
@@ -102,6 +102,34 @@ fn lease_reads_need_no_peer_until_the_lease_ends() {
         let replies = by_command.run_inline("CLIENT CONSISTENCY LINEARIZABLE\r\nGET k").await;
         assert!(replies.starts_with("+OK -"), "{replies}");
         assert!(by_setting.run_inline("GET k").await.starts_with('-'));
+    });
+}
+
+#[test]
+fn a_woken_client_does_not_wait_out_the_unavailable_shard_of_another_key() {
+    with_nodes(5, 5, async |nodes| {
+        let routes = nodes.ports[0].node.status().shard_routes();
+        let hosts_of = |key: &str| -> Vec<usize> {
+            let slot = Slot::for_key_bytes(key.as_bytes());
+            let route = routes.iter().find(|it| it.slots.iter().any(|range| range.contains(&slot))).unwrap();
+            route.replicas.iter().map(|node| node.0 as usize - 1).collect()
+        };
+        let down = hosts_of("lost").split_off(1);
+        let survivors =
+            |key: &str| -> Vec<usize> { hosts_of(key).into_iter().filter(|at| !down.contains(at)).collect() };
+        let kept = ('a'..='z').map(String::from).find(|key| 1 < survivors(key).len()).unwrap();
+        let at = survivors(&kept)[0];
+        let mut worker = RespTestClient::connect(&nodes.ports[at]);
+        worker.send(format!("BLPOP lost {kept} 0\r\n")).await;
+        sleep(Duration::from_secs(1)).await;
+        for host in &down {
+            nodes.cut_off(*host);
+        }
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(nodes.ask(at, &format!("RPUSH {kept} x")).await, ":1");
+        let pushed = Instant::now();
+        worker.expect_bytes(b"*2\r\n").await;
+        assert!(pushed.elapsed() < Duration::from_secs(2), "{:?}", pushed.elapsed());
     });
 }
 
