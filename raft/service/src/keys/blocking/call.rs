@@ -13,12 +13,14 @@
 //! certainly not applied is retried. So each item is delivered at most once; if a client never saw one, it was popped
 //! just before the client disconnected, or the client got `UNKNOWN`.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
+use steadfast_codec::types::Slot;
 use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
@@ -32,6 +34,9 @@ use crate::waiter::is_transient;
 
 /// Pause before a rejected pop is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// A woken client waits for the shards of its other keys for 1/N of a command's timeout.
+const OTHER_SHARDS_TIMEOUT_DIVISOR: u32 = 8;
 
 /// The local replica's state is a free hint.
 const HINT: ReadConsistency = ReadConsistency::Stale { max_staleness: None, min_applied: None };
@@ -150,7 +155,7 @@ impl BlockingCall {
     /// Runs the call after `key` has got an item. Its other keys may have got some at the same instant.
     async fn try_pop_woken_by(&mut self, key: &Bytes) -> Result<Option<RedisReply>, RequestError> {
         let is_decisive = self.wait.keys.len() == 1 || (self.takes_from_one_key() && self.wait.keys[0].key == *key);
-        if !is_decisive {
+        if !is_decisive && self.other_shards_answer(key).await {
             let taken = self.try_pop(self.call.clone()).await;
             // Another key may have changed its type, or be unavailable. That must not keep the client from this one.
             if !matches!(taken, Ok(Some(RedisReply::Failed(_))) | Err(RequestError::NotApplied(_))) {
@@ -158,6 +163,27 @@ impl BlockingCall {
             }
         }
         self.try_pop(self.call.restrict_to_key(key)).await
+    }
+
+    /// Whether the call's shards besides that of `key` answer soon. Unlike a pop, a read can give up early without
+    /// losing an item.
+    async fn other_shards_answer(&self, key: &[u8]) -> bool {
+        let deadline = Instant::now() + self.queues.timeout / OTHER_SHARDS_TIMEOUT_DIVISOR;
+        let mut probes = self.probes_of_other_shards(key);
+        let mut reads = Vec::new();
+        for calls in &mut probes {
+            reads.push(self.queues.node.keys().run_calls(calls, ReadConsistency::Linearizable, deadline));
+        }
+        join_all(reads).await.iter().all(Result::is_ok)
+    }
+
+    /// Returns a batch of one probe for each of the call's shards besides that of `key`.
+    fn probes_of_other_shards(&self, key: &[u8]) -> Vec<Vec<RedisCall>> {
+        let shard_of = self.node.commands().slot_to_shard_fn();
+        let mut probes: BTreeMap<_, _> =
+            self.wait.keys.iter().map(|it| (shard_of(Slot::for_key_bytes(&it.key)), &it.probe)).collect();
+        probes.remove(&shard_of(Slot::for_key_bytes(key)));
+        probes.into_values().map(|probe| vec![probe.clone()]).collect()
     }
 
     /// Whether the call ends at its first key that has an item, unlike a read of streams.
