@@ -122,7 +122,15 @@ fn fcall_is_known_by_its_function_to_a_repeat_and_in_the_slow_log() {
 fn a_malformed_subcommand_aborts_the_transaction() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
-        for malformed in ["CLIENT NOSUCH", "CLIENT SETNAME", "CLIENT ID 1", "CONFIG GET"] {
+        for malformed in [
+            "CLIENT NOSUCH",
+            "CLIENT SETNAME",
+            "CLIENT ID 1",
+            "CONFIG GET",
+            "CLIENT KILL",
+            "CLIENT NO-TOUCH",
+            "CLIENT UNBLOCK",
+        ] {
             let replies = client.run_inline(&format!("MULTI\r\nINCR a\r\n{malformed}\r\nEXEC\r\nEXISTS a")).await;
             assert!(replies.contains("-EXECABORT") && replies.ends_with(":0"), "{replies}");
         }
