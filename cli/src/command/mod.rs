@@ -144,7 +144,7 @@ impl CliCommand {
     /// Refuses a `--db` that would seem to confine a quota or a permission, while that reaches other keys.
     fn check_database(&self, db: Option<u8>) -> Result<(), CliError> {
         let what = match (self, db) {
-            (Self::Namespace(cache::NamespaceSubcommand::Set { .. }), Some(1..)) => {
+            (Self::Namespace(cache::NamespaceSubcommand::Set { prefix, .. }), Some(1..)) if prefix != "*" => {
                 "a namespace is in database 0, or with the prefix * in all databases"
             }
             (Self::Role(users::RoleSubcommand::Set { .. }), Some(1..)) => "a role's prefixes hold in all databases",

@@ -154,6 +154,7 @@ fn namespaces_and_roles_refuse_a_database_that_they_would_ignore() {
     for (words, is_taken) in [
         ("namespace set n --prefix p --db 3", false),
         ("namespace set n --prefix p --db 0", true),
+        ("namespace set n --prefix * --db 3", true),
         ("namespace list --db 3", true),
         ("role set r --write p --db 3", false),
         ("role set r --write p", true),
