@@ -231,6 +231,16 @@ fn csv_may_begin_with_two_byte_order_marks() {
 }
 
 #[test]
+fn csv_goes_on_after_a_row_of_one_nul() {
+    // A NUL among the bytes that tell the format would have the file refused.
+    let long = "v".repeat(70_000);
+    for rows in ["\0\n", "\0\n\0\n", "\"\0\"\r\n"] {
+        let lines = converted_lines(format!("key,value\nlong,{long}\n{rows}a,1\n{rows}").as_bytes()).unwrap();
+        assert!(lines.ends_with(KEY), "{rows:?}");
+    }
+}
+
+#[test]
 fn csv_keeps_all_that_is_between_quotes() {
     for end in ["\n", "\r\n", "\r"] {
         let text = ["key, value", "a, 5\" disk", "", ",", r#""b""" ," ""x"" ""#, r#"c,"""#].join(end);
