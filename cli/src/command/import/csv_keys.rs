@@ -18,7 +18,7 @@ const SAMPLE_ROWS: usize = 100;
 const HEADER: &str = "add a header line: key,value";
 /// What columns may be called. Those without a name are left out.
 const COLUMN_NAMES: [&str; 8] = ["key", "value", "key64", "value64", "ttl", "ttl_ms", "expires_at_ms", ""];
-/// A sentinel appended to the table: alone in a row it marks the end, inside a field it reveals an
+/// A sentinel appended to the table: alone in a row it is skipped, inside a field it reveals an
 /// unclosed quote.
 const END_SENTINEL: &[u8] = b"\n\0";
 
@@ -111,10 +111,12 @@ fn read_next_row<R: BufRead>(
         let read = rows.read_byte_record(row);
         let end = rows.get_ref().line;
         let more = read.map_err(|error| ImportParseError::from_io_error(end, &error.into()))?;
-        if !more || (row.len() == 1 && row[0] == END_SENTINEL[1..]) {
+        if !more {
             return Ok(None);
         }
-        if row.iter().any(|field| !field.trim_ascii().is_empty()) {
+        // The table itself may have such a row, so it does not prove the end.
+        let is_sentinel = row.len() == 1 && row[0] == END_SENTINEL[1..];
+        if !is_sentinel && row.iter().any(|field| !field.trim_ascii().is_empty()) {
             let ends = row.as_slice().iter().filter(|byte| **byte == b'\n').count();
             return Ok(Some(end - ends as u64));
         }
