@@ -109,6 +109,20 @@ fn node_of_a_former_cluster_removes_nobody_from_the_one_at_its_peers_addresses()
 
 #[test]
 #[ignore = "slow"]
+fn replacement_of_the_only_node_is_followed_to_its_end() {
+    let mut cluster =
+        ProcessCluster::start_with_nodes(|root| ["n1", "n2"].map(|name| NodeProcess::new(root, name, SMALL)).into());
+    let new = cluster.nodes.remove(1);
+    let cluster = cluster.into_bootstrapped(1);
+    let old = &cluster.nodes[0];
+    let words = format!("node replace 1 --with {} --yes --wait --endpoint {},{}", new.peer, old.http, new.http);
+    let replaced = run_at(old, &words);
+    drop(new);
+    assert!(replaced.status.success(), "{replaced:?}");
+}
+
+#[test]
+#[ignore = "slow"]
 fn redis_is_served_at_a_unix_socket_that_survives_a_kill() {
     let mut cluster = ProcessCluster::start_with_nodes(|root| {
         let mut nodes = forming_nodes(root, 1, 1);
