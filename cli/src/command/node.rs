@@ -88,7 +88,8 @@ Examples:
   steadfast node replace 2 --with b:7401 --yes   after disk loss, at the same address
 
 Start the new node first, with an empty data directory. The old node may be dead or running. The new
-node gets a new ID: IDs are never reused.";
+node gets a new ID: IDs are never reused. To wait for the replacement of a cluster's only node, name
+the old node and then the new one in --endpoint.";
 
 const DRAIN_HELP: &str = "\
 Moves leadership off a node and gives it no new replicas, so it can stop without disruption.
@@ -181,10 +182,12 @@ impl NodeSubcommand {
             Self::Drain(NodeChangeArgs { node, options }) => (Change::Drain { node }, options),
             Self::Undrain(NodeChangeArgs { node, options }) => (Change::Undrain { node }, options),
         };
+        // Of a single node's replacement only the new node sees the end, and that is no member yet.
         if let Change::Remove { node } | Change::Replace { node, .. } = change
             && options.wait
             && let Ok(view) = client.nodes().await
             && view.node == Some(node)
+            && 1 < view.nodes.len()
         {
             let client = removal::client_of_staying_nodes(globals, client, &view, &[node]).await?;
             return options.plan_and_execute(change, &client, globals.quiet).await;
