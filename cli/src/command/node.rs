@@ -78,7 +78,8 @@ Examples:
   steadfast node shrink --keep a:7401,b:7401,c:7401 --yes
 
 The nodes that go may be dead. At least three must stay. With nothing to remove, the command succeeds
-even without a quorum, and if some listed nodes have yet to join, so it can run before every change.";
+even without a quorum, and if some listed nodes have yet to join, so it can run before every change.
+Listing a node that is already leaving does not keep it.";
 
 const REPLACE_HELP: &str = "\
 Moves a node's replicas to a new node, then removes the old one.
@@ -100,7 +101,7 @@ Examples:
 
 The node keeps its replicas, votes, and serves requests. Drain a node that will return; remove one
 that will not. If a warning says another node is unreachable, start that node before stopping this
-one.";
+one. While fewer than five nodes are undrained, shard 0 has three voters instead of five.";
 
 const UNDRAIN_HELP: &str = "\
 Returns a drained node to service: it can lead and receive replicas again.
