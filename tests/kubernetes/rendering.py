@@ -168,6 +168,11 @@ class Checks:
         for wrong in 6379, "0.0.0.0:0", "0.0.0.0:65536":
             assert_refused("must be an address with a port", settings={"redis": wrong})
         assert_refused("settings.http and settings.redis both", settings={"redis": "0.0.0.0:7301"})
+        objects = render(settings={"memcached": "", "redis_cluster": ""})
+        assert {it["name"] for it in objects["Service/shop"]["spec"]["ports"]} == {"http", "redis", "sentinel"}
+        assert not re.search(r"\b7[67]01\b", json.dumps(objects))
+        for needed in "http", "peer":
+            assert_refused("must be an address with a port", settings={needed: ""})
 
     def placement(self) -> None:
         rule, rack, zone = "requiredDuringSchedulingIgnoredDuringExecution", {"topologyKey": "rack"}, {"topologyKey": "topology.kubernetes.io/zone"}
