@@ -63,13 +63,14 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 {{- end }}
 
-{{/* The numbers of all ports by name, as the settings have them. */}}
+{{/* The numbers of the open ports by name, as the settings have them. An empty address closes a port. */}}
 {{- define "steadfast.ports" -}}
 {{- $settings := include "steadfast.settings" . | fromJson }}
 {{- $ports := dict }}
 {{- $taken := dict }}
 {{- range $setting, $usual := dict "http" 7301 "peer" 7401 "redis" 7501 "redis_cluster" 7601 "memcached" 7701 "sentinel" 7801 }}
 {{- $address := dig $setting (print "0.0.0.0:" $usual) $settings }}
+{{- if or $address (has $setting (list "http" "peer")) }}
 {{- $number := splitList ":" $address | last | atoi }}
 {{- if not (and (regexMatch `^.+:\d+$` $address) (le 1 $number) (le $number 65535)) }}
 {{- fail (printf "settings.%s is %q, but must be an address with a port, such as 0.0.0.0:%d" $setting $address $usual) }}
@@ -79,6 +80,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 {{- $_ := set $taken (toString $number) $setting }}
 {{- $_ := set $ports (replace "_" "-" $setting) (toString $number) }}
+{{- end }}
 {{- end }}
 {{- toJson $ports }}
 {{- end }}
