@@ -223,10 +223,11 @@ mod tests {
 
     /// clap waives a required flag if one that conflicts with it is present.
     #[test]
-    fn flags_are_refused_beside_the_rival_of_one_that_they_require() {
+    fn a_switch_is_taken_wherever_earlier_releases_took_it() {
         let is_refused = |typed: &str| build_cli().try_get_matches_from(typed.split(' ')).is_err();
         assert!(!is_refused("steadfast follow redis://a --cut-over --switch true"));
-        assert!(is_refused("steadfast follow redis://a --from-start --switch true"));
+        assert!(!is_refused("steadfast follow redis://a --from-start --switch true"));
+        assert!(is_refused("steadfast follow redis://a --switch true"));
     }
 
     #[test]
