@@ -83,7 +83,7 @@ pub struct FollowFlags {
     resync: bool,
 
     /// Disregard the checkpoint, and copy all keys anew; also into a promoted cluster that has been emptied
-    #[arg(long, conflicts_with_all = ["cut_over", "switch"])]
+    #[arg(long, conflicts_with = "cut_over")]
     from_start: bool,
 
     /// Stop the source's writers, and open the cluster to them
@@ -98,6 +98,9 @@ pub struct FollowFlags {
 impl FollowFlags {
     pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let url = RedisUrl::parse(&self.url)?;
+        if self.from_start && self.switch.is_some() {
+            say("warning: --switch has no effect with --from-start; give it to the later --cut-over");
+        }
         if globals.db.is_some() || url.database.is_some_and(|db| 0 < db) {
             return Err(CliError::usage(
                 "a replicator copies all databases",
