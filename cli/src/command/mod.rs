@@ -147,7 +147,11 @@ impl CliCommand {
             (Self::Namespace(cache::NamespaceSubcommand::Set { prefix, .. }), Some(1..)) if prefix != "*" => {
                 "a namespace is in database 0, or with the prefix * in all databases"
             }
-            (Self::Role(users::RoleSubcommand::Set { .. }), Some(1..)) => "a role's prefixes hold in all databases",
+            (Self::Role(users::RoleSubcommand::Set { read, write, watch, admin, .. }), Some(1..))
+                if *admin || !read.is_empty() || !write.is_empty() || !watch.is_empty() =>
+            {
+                "a role's prefixes hold in all databases"
+            }
             _ => return Ok(()),
         };
         Err(CliError::usage(what, "leave out --db"))
