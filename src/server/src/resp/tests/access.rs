@@ -221,6 +221,17 @@ fn deleting_users_together_with_default_deletes_nobody() {
 }
 
 #[test]
+fn an_administrator_can_delete_itself_together_with_others() {
+    with_auth_port(1, async |port| {
+        let admin = RespTestClient::connect_and_log_in(&port, "admin").await;
+        let replies = admin.run_and_quit("ACL DELUSER admin other admin").await;
+        assert!(replies.starts_with(":2"), "{replies}");
+        let mut root = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        assert_eq!(root.run_inline("ACL DELUSER admin other").await, ":0");
+    });
+}
+
+#[test]
 fn monitors_see_no_secrets_and_end_with_their_rights() {
     with_auth_port(1, async |port| {
         let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
