@@ -213,8 +213,12 @@ async fn delete_users(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     if it.args.iter().any(|name| name == DEFAULT_USER.as_bytes()) {
         return Err("the user `default` cannot be deleted: its password is the nodes' --token-file".into());
     }
+    // The caller goes last, because a deleted user may delete no more.
+    let caller = login.actor.user.as_deref().map(str::as_bytes);
+    let (own, mut names): (Vec<&Bytes>, Vec<&Bytes>) = it.args.iter().partition(|name| caller == Some(&name[..]));
+    names.extend(own.first().copied());
     let mut deleted = 0;
-    for name in it.args {
+    for name in names {
         let (name, deadline) = (String::from_utf8_lossy(name), port.deadline());
         match port.authenticator.change_acl(&login.node, &AclChange::DeleteUser(&name), deadline).await {
             Ok(_) => deleted += 1,
