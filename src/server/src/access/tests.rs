@@ -10,7 +10,7 @@ use tokio::time::{Instant, advance};
 
 use super::edit::{AclChange, AclChangeError, AclUserEdit};
 use super::*;
-use crate::resp::tests::with_node_and_token;
+use crate::resp::tests::{start_node, with_node_and_token};
 
 /// The token of the node.
 pub(crate) const TOKEN: &str = "the-token-of-the-nodes";
@@ -113,6 +113,25 @@ fn a_rotated_token_stays_valid_for_the_overlap() {
         assert_eq!(gate.audit.recent_denials()[0].actor.token.as_deref(), Some("main"), "who was left behind");
         change_acl(&gate, &node, &AclChange::RevokeToken { user: "writer", token: "main" }).await.unwrap();
         assert!(!new.is_valid());
+    });
+}
+
+#[test]
+fn a_node_without_a_cluster_judges_only_the_cluster_token() {
+    steadfast_sim::simulate(7, async {
+        let node = Box::pin(start_node(ClusterToken::new(TOKEN.as_bytes()).unwrap())).await;
+        let gate = Authenticator::new(AuditLog::default());
+        let user_token = secret::new_token();
+        let not_ready = Some(LoginError::NotReady(RequestRefusal::NoCluster));
+        for (name, sent, expected) in [
+            (None, TOKEN, None),
+            (Some(DEFAULT_USER), "the-token-of-other-nodes", Some(LoginError::WrongCredentials)),
+            (None, user_token.as_str(), not_ready.clone()),
+            (Some("ada"), "password", not_ready),
+        ] {
+            let login = gate.log_in(&node, SOURCE, name.map(str::as_bytes), sent.as_bytes()).await;
+            assert_eq!(login.err(), expected, "{sent}");
+        }
     });
 }
 

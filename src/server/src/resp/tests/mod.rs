@@ -109,7 +109,7 @@ fn with_port_and_memory(shards: u32, memory: &ClientMemoryPools, test: impl Asyn
     });
 }
 
-async fn start_node(token: ClusterToken) -> Node {
+pub(crate) async fn start_node(token: ClusterToken) -> Node {
     start_node_on(token, &SimNetwork::new(7), "m1").await
 }
 
