@@ -109,9 +109,11 @@ impl Authenticator {
         if name.is_none() && node.token().is_set() && node.token().matches(secret) {
             return Ok(ClientLogin::as_default_user(node, source));
         }
+        // A node that has lost its disk still gets the cluster's clients, which must learn to ask another.
+        let is_of_user = name.is_some() || secret.starts_with(secret::TOKEN_PREFIX.as_bytes());
         let users = match node.settings().users() {
             Ok(users) => users,
-            Err(why) if node.cluster_id().is_some() => return Err(LoginError::NotReady(why)),
+            Err(why) if is_of_user || node.cluster_id().is_some() => return Err(LoginError::NotReady(why)),
             Err(_no_cluster) => Arc::default(),
         };
         // Tokens cannot be guessed, so a valid one is never throttled for other clients' failures.

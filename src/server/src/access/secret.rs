@@ -20,6 +20,8 @@ const PASSES: u32 = 2;
 const CONCURRENT_HASHES_MAX: usize = 1;
 /// Maximum cached hashes of correct passwords.
 const CACHED_MAX: usize = 10_000;
+/// How every token of a user begins.
+pub(super) const TOKEN_PREFIX: &str = "sft_";
 
 /// Hashes passwords and caches the correct ones, for clients that connect per request.
 #[derive(Debug)]
@@ -66,7 +68,7 @@ impl PasswordHasher {
 
 /// Returns a new token: 256 random bits, with a prefix that secret scanners can detect.
 pub(crate) fn new_token() -> String {
-    format!("sft_{}", URL_SAFE_NO_PAD.encode(random_bytes::<32>()))
+    format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(random_bytes::<32>()))
 }
 
 /// Hashes a token. It is random, so a quick hash will do.

@@ -58,10 +58,13 @@ pub(super) async fn authenticate(
     };
     *caller.last_login.lock() = None;
     let login = Box::pin(app.authenticator.log_in(&app.node, source, name.as_deref(), &secret)).await;
-    let login = Arc::new(login.map_err(|error| match error {
-        LoginError::WrongCredentials => ErrorCode::Unauthorized.with_detail(error.to_string()),
-        LoginError::Throttled => ErrorCode::TooManyLogins.with_detail(error.to_string()),
-        LoginError::NotReady(_) => ErrorCode::NotReady.with_hint(error.to_string(), "retry, or use another node"),
+    let login = Arc::new(login.map_err(|error| {
+        match error {
+            LoginError::WrongCredentials => ErrorCode::Unauthorized.with_detail(error.to_string()),
+            LoginError::Throttled => ErrorCode::TooManyLogins.with_detail(error.to_string()),
+            LoginError::NotReady(_) => ErrorCode::NotReady
+                .with_hint(error.to_string(), "retry, use another node, or log in with the cluster token"),
+        }
     })?);
     *caller.last_login.lock() = Some((header.to_vec(), Arc::clone(&login)));
     Ok(Some(login))
