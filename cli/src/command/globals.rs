@@ -130,3 +130,27 @@ fn parse_idempotency_key(text: &str) -> Result<String, &'static str> {
     let is_valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
     is_valid.then(|| text.to_owned()).ok_or("use ASCII without spaces, such as a UUID")
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::fd::AsRawFd;
+
+    use clap::{Args, FromArgMatches};
+
+    use super::GlobalCliOptions;
+
+    #[tokio::test]
+    async fn a_token_from_a_pipe_serves_several_clients() {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(b"secret").unwrap();
+        drop(writer);
+        let flag = format!("--token-file=/dev/fd/{}", reader.as_raw_fd());
+        let command = GlobalCliOptions::augment_args(clap::Command::new("steadfast"));
+        let matches = command.try_get_matches_from(["steadfast", flag.as_str()]).unwrap();
+        let globals = GlobalCliOptions::from_arg_matches(&matches).unwrap();
+        for _ in 0..2 {
+            assert!(globals.build_client().is_ok());
+        }
+    }
+}
