@@ -1,8 +1,11 @@
 //! The options that every command takes.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::args::parse_timeout;
 use super::error::CliError;
@@ -17,6 +20,12 @@ use crate::output::style::OutputFormat;
 pub(super) const ENDPOINTS_ENV: &str = "STEADFAST_ENDPOINTS";
 /// The environment variable in which `steadfast lock` passes the lock's name and fencing token to its command.
 pub(super) const FENCE_ENV: &str = "STEADFAST_FENCE";
+
+/// What was read from pipes, by their paths. A pipe gives its content once, but a command may build several clients.
+type PipeContents<T> = Mutex<BTreeMap<Vec<PathBuf>, T>>;
+
+static PIPED_TOKENS: PipeContents<Token> = Mutex::new(BTreeMap::new());
+static PIPED_TLS: PipeContents<Tls> = Mutex::new(BTreeMap::new());
 
 /// What every command of the client takes.
 #[derive(Clone, Debug, clap::Args)]
@@ -85,7 +94,7 @@ impl GlobalCliOptions {
     pub fn build_client(&self) -> Result<Client, CliError> {
         let mut client = self.build_base_client()?;
         if let Some(path) = &self.token_file {
-            client = client.with_token(Token::read(path)?);
+            client = client.with_token(read_or_recall(&PIPED_TOKENS, vec![path.clone()], || Token::read(path))?);
         }
         if let Some(db) = self.db {
             client = client.with_db(db);
@@ -122,8 +131,27 @@ impl GlobalCliOptions {
         let usual = ENDPOINTS_DEFAULT.map(|endpoint| endpoint.trim_start_matches("http://").to_owned());
         let is_usual = self.endpoints == ENDPOINTS_DEFAULT;
         let endpoints = if is_usual { &usual[..] } else { &self.endpoints };
-        Ok(Client::encrypted(endpoints, self.timeout, Tls::read(ca, cert)?)?)
+        let paths = ca.into_iter().chain(cert).map(Path::to_path_buf).collect();
+        let tls = read_or_recall(&PIPED_TLS, paths, || Tls::read(ca, cert))?;
+        Ok(Client::encrypted(endpoints, self.timeout, tls)?)
     }
+}
+
+/// Reads regular files each time, and anything else only the first time.
+fn read_or_recall<T: Clone, E>(
+    piped: &PipeContents<T>,
+    paths: Vec<PathBuf>,
+    read: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
+    if paths.iter().all(|path| path.is_file()) {
+        return read();
+    }
+    if let Some(content) = piped.lock().get(&paths) {
+        return Ok(content.clone());
+    }
+    let content = read()?;
+    piped.lock().insert(paths, content.clone());
+    Ok(content)
 }
 
 fn parse_idempotency_key(text: &str) -> Result<String, &'static str> {
