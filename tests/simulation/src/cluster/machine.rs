@@ -119,6 +119,10 @@ impl ServerMachine {
         }
     }
 
+    pub(crate) fn is_seed(&self) -> bool {
+        self.setup.settings.formation().is_some_and(|formation| self.index < formation.size)
+    }
+
     pub(crate) fn forms_by_itself(&self) -> bool {
         self.setup.settings.formation().is_some()
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `kill M`, `power-cut M` | The process dies, and may start again at once. A power cut also loses what was not synced. |
 //! | `crash-writing M`, `crash-all` | Either happens in the middle of a change to the disk, or to all machines. |
-//! | `lose-disk M` | The process dies, and its disk is emptied, unless the last node that lost one is still a member. |
+//! | `lose-disk M` | The process dies, and its disk is emptied, unless the last node that lost one is still a member, or no other seed stays one. |
 //! | `stop M` | The process hands over and ends. |
 //! | `cut M N`, `sever M N` | One link is cut one way, or both ways. |
 //! | `reset M N` | The connections between two machines break. |
@@ -26,7 +26,9 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_cluster::membership::changes::MembershipChangeRequest;
+use steadfast_raft::node::api::NodeReachability;
 use steadfast_sim::disk::TornWriteMode;
+use steadfast_state::machine::meta::NodePhase;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::SimCluster;
@@ -159,6 +161,12 @@ impl FaultInjector {
         let (members, lost) = (self.cluster.members(), *self.cluster.lost.lock());
         let maps: Vec<_> = members.iter().map(|(_, node)| node.status().cluster()).collect();
         let Some(id) = members.iter().find(|(it, _)| it.index == machine).map(|(_, node)| node.id()) else { return };
+        // Spares are no seeds, so the emptied node could not find a cluster that has only those left.
+        let is_leaving = |it: &&NodeReachability| matches!(it.phase, NodePhase::Leaving { .. });
+        let stays = |node| maps.iter().flat_map(|map| &map.nodes).filter(is_leaving).all(|it| it.node != node);
+        if !members.iter().any(|(it, node)| it.index != machine && it.is_seed() && stays(node.id())) {
+            return;
+        }
         drop(members);
         let is_redundant = |nodes: Vec<_>| 3 <= nodes.len() && lost.is_none_or(|lost| !nodes.contains(&lost));
         if maps.iter().all(|map| is_redundant(map.nodes.iter().map(|it| it.node).collect())) {
