@@ -102,6 +102,8 @@ func lockRenewal(s setup) {
 func cacheAside(s setup) {
 	var clients []rueidisaside.CacheAsideClient
 	for _, option := range []rueidis.ClientOption{s.option, s.otherOption} {
+		// rueidis dials all addresses and soon closes all but one, and any close makes it give up its loads.
+		option.InitAddress = option.InitAddress[:1]
 		client := Must(rueidisaside.NewClient(rueidisaside.ClientOption{ClientOption: option}))
 		defer client.Close()
 		clients = append(clients, client)
