@@ -223,9 +223,11 @@ fn deleting_users_together_with_default_deletes_nobody() {
 #[test]
 fn an_administrator_can_delete_itself_together_with_others() {
     with_auth_port(1, async |port| {
-        let admin = RespTestClient::connect_and_log_in(&port, "admin").await;
-        let replies = admin.run_and_quit("ACL DELUSER admin other admin").await;
-        assert!(replies.starts_with(":2"), "{replies}");
+        let (mut admin, mut reply) = (RespTestClient::connect_and_log_in(&port, "admin").await, [0; 4]);
+        // Anything behind it would be refused.
+        admin.send("ACL DELUSER admin other admin\r\n").await;
+        admin.stream.read_exact(&mut reply).await.expect("it answers");
+        assert_eq!(&reply, b":2\r\n");
         let mut root = RespTestClient::connect_and_log_in(&port, TOKEN).await;
         assert_eq!(root.run_inline("ACL DELUSER admin other").await, ":0");
     });
