@@ -20,7 +20,7 @@ use crate::commands::key::sort;
 use crate::commands::list::pop::{LPOP, RPOP};
 use crate::commands::list::push::{LPUSH, RPUSH};
 use crate::commands::set::change::{SADD, SREM};
-use crate::commands::set::get::SCARD;
+use crate::commands::set::get::{SCARD, SISMEMBER};
 use crate::commands::{CommandSpec, KeySplit, check_reply_size, run_call};
 use crate::context::CommandContext;
 use crate::entry::call::{RedisCall, RedisReply};
@@ -175,10 +175,10 @@ impl CrossShardKeyspace {
         if self.run_step(call, &SCARD, &[from], context)? == NO {
             return Ok(NO);
         }
-        // The destination's type is checked even if nothing moves.
-        self.run_step(call, &SCARD, &[to], context)?;
+        // The destination's type is checked even if nothing moves. A needless `SADD` would hand it to the session.
+        let is_new = self.run_step(call, &SISMEMBER, &[to, member], context)? == NO;
         let removed = self.run_step(call, &SREM, &[from, member], context)?;
-        if removed != NO {
+        if removed != NO && is_new {
             self.run_step(call, &SADD, &[to, member], context)?;
         }
         Ok(removed)
