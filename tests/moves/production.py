@@ -150,7 +150,8 @@ def quick_sentinel(bed: Testbed) -> None:
 
 def valkey_cluster(bed: Testbed) -> None:
     """It has several databases, and its users have only the rights that the manual lists."""
-    to_follow, to_cut_over = (" ".join(it.split()) for it in re.findall(r"`(\+[^`]*)`", MANUAL.read_text()))
+    [rights] = [it for it in MANUAL.read_text().split("\n\n") if "`+psync" in it]
+    to_follow, to_cut_over = (" ".join(it.split()) for it in re.findall(r"`(\+[^`]*)`", rights))
     users = [f"user mover on >secret {to_follow}", f"user closer on >secret {to_follow} {to_cut_over}", "user few on >secret +info"]
     ours = bed.cluster(1, 2)
     settings = ["cluster-databases 4", "repl-diskless-sync-delay 0", *users]
