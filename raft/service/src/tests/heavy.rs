@@ -126,3 +126,34 @@ fn full_hash_tag_is_evicted_for_new_keys_of_other_shards() {
         }
     });
 }
+
+#[test]
+fn writes_that_pad_a_string_leave_time_for_small_ones() {
+    const MS: Duration = Duration::from_millis(1);
+    with_hosts(3, |hosts, fabric| async move {
+        let host = &hosts[bootstrap_one_shard(&hosts).await.0];
+        for (commands, is_paced) in [
+            (["SETRANGE a 2000000 x", "SETRANGE b 2000000 x"], true),
+            (["SETBIT c 16000000 1", "SETBIT d 16000000 1"], true),
+            // These strings are long enough already.
+            (["SETRANGE a 2000000 y", "SETBIT c 16000000 0"], false),
+        ] {
+            sleep(Duration::from_secs(3)).await;
+            let small_writes = futures_util::future::join_all((1..100_u32).map(|number| async move {
+                sleep(MS * 10 * number).await;
+                run_command(host, "INCR small").await;
+            }));
+            let time_of = async |command: &str, one_way: Duration| {
+                fabric.set_latency(one_way, one_way);
+                let began = Instant::now();
+                let reply = run_command(host, command).await;
+                assert!(reply.failure().is_none(), "{command}: {reply:?}");
+                began.elapsed()
+            };
+            // Work takes no simulated time, so the network makes the first write slow.
+            let large_writes = async { (time_of(commands[0], MS * 50).await, time_of(commands[1], MS).await) };
+            let (first, second) = tokio::join!(large_writes, small_writes).0;
+            assert_eq!(first * 2 <= second, is_paced, "{commands:?} took {first:?} and {second:?}");
+        }
+    });
+}
