@@ -62,8 +62,10 @@ const SCRIPT_NAME: &str = "@user_script";
 const NO_MEMORY: &str = "not enough memory";
 /// Most native stack frames between an error and the script.
 const NATIVE_FRAMES_MAX: usize = 8;
-/// Lua instructions between checks of a script's time limit.
+/// Lua instructions between checks of a script's time limit and growth.
 const INSTRUCTIONS_PER_CHECK: u32 = 200;
+/// What a script may take however large the process is. It needs room in the process for each further step of this size.
+pub const GROWTH_STEP_BYTES: usize = 4 << 20;
 /// Longest line that a script writes into the log, as in Redis.
 const LOGGED_BYTES_MAX: usize = 1_024;
 /// The memory that a script's argument takes in Lua besides its bytes.
@@ -147,6 +149,8 @@ struct ScriptRunState {
     /// The limits of `stage`, which is borrowed during a Redis call.
     limits: Cell<ScriptLimits>,
     budget: Cell<CpuTimeBudget>,
+    /// The memory that Lua may have in use before the process is measured again.
+    granted_bytes: Cell<usize>,
     interrupt: RefCell<Option<Arc<ScriptInterrupt>>>,
     /// Whether the script's time is up, or it was killed.
     is_timed_out: Cell<bool>,
@@ -214,6 +218,18 @@ impl ScriptRunState {
         Ok(())
     }
 
+    /// Aborts a growing script if other work has taken the memory that was free when it began.
+    fn check_growth(&self, used_bytes: usize) -> mlua::Result<()> {
+        if self.granted_bytes.get() < used_bytes {
+            self.granted_bytes.set(used_bytes + GROWTH_STEP_BYTES);
+            if !self.stage.borrow().process_has_room_for(GROWTH_STEP_BYTES as u64) {
+                self.set_limit_error(Failure::limit_exceeded(NO_MEMORY));
+                return Err(Error::MemoryError(NO_MEMORY.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the failure of a script that was interrupted.
     fn interruption(&self) -> Failure {
         match () {
@@ -250,6 +266,7 @@ impl LuaInterpreter {
             stage: RefCell::default(),
             limits: Cell::default(),
             budget: Cell::new(CpuTimeBudget::new(Duration::ZERO)),
+            granted_bytes: Cell::new(usize::MAX),
             interrupt: RefCell::default(),
             is_timed_out: Cell::new(false),
             limit_error: RefCell::default(),
@@ -269,7 +286,10 @@ impl LuaInterpreter {
         let enter = prelude.call(native)?;
         let watch = Rc::clone(&running);
         let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
-        lua.set_global_hook(triggers, move |_, _| watch.check_limits(0).map(|()| VmState::Continue))?;
+        lua.set_global_hook(triggers, move |lua, _| {
+            watch.check_growth(lua.used_memory())?;
+            watch.check_limits(0).map(|()| VmState::Continue)
+        })?;
         lua.set_memory_limit(COMPILING_BYTES_MAX)?;
         Ok(Self { lua, running, enter, compiled: BTreeMap::new() })
     }
@@ -311,8 +331,9 @@ impl LuaInterpreter {
         // The arguments do not count, nor does one copy of them: they may be as large as the limit.
         let input_bytes: usize = script.keys.iter().chain(script.args).map(|arg| LUA_ARG_BYTES + arg.len()).sum();
         // Nor does what earlier scripts have left.
-        let free_bytes = self.running.limits.get().bytes_max + 2 * input_bytes;
-        let limited = self.lua.set_memory_limit(self.lua.used_memory() + free_bytes);
+        let uncounted_bytes = self.lua.used_memory() + 2 * input_bytes;
+        self.running.granted_bytes.set(uncounted_bytes + GROWTH_STEP_BYTES);
+        let limited = self.lua.set_memory_limit(uncounted_bytes + self.running.limits.get().bytes_max);
         limited.map_err(|error| error.to_string())?;
         // One at a time: mlua can hold only a few thousand references at once.
         let list = |words: &[Bytes]| {

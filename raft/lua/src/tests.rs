@@ -2,6 +2,7 @@ use proptest::prelude::*;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch};
 use steadfast_state::commands::CommandSpec;
+use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::call::{RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
@@ -227,12 +228,36 @@ fn time_limit_interrupts_the_conversion_of_a_long_reply() {
 }
 
 fn run_within(text: &str, limits: ScriptLimits, interrupt: Option<ScriptInterrupt>) -> Result<RedisReply, Failure> {
+    run_prepared(text, |stage| stage.set_script_limits(limits), interrupt)
+}
+
+fn run_prepared(
+    text: &str,
+    prepare: impl FnOnce(&mut ScriptScratchKeyspace),
+    interrupt: Option<ScriptInterrupt>,
+) -> Result<RedisReply, Failure> {
     let LogCommand::Write(batch) = eval_command(text, &["0"]) else { unreachable!("scripts are calls") };
     let script = batch.calls().next().and_then(RedisCall::as_script).expect("it is one");
     let keyspace = state_with_all_slots().keyspace().clone();
     let mut stage = ScriptScratchKeyspace::new(keyspace, batch.batch_options().expect("it is a batch"));
-    stage.set_script_limits(limits);
+    prepare(&mut stage);
     run_interruptible_script(&script, stage, interrupt.map(Arc::new)).0
+}
+
+#[test]
+fn script_within_its_own_limit_stops_growing_in_a_full_process() {
+    for (has_room, megabytes, fits) in [(true, 12, true), (false, 12, false), (false, 3, true)] {
+        let mut host = ScriptHost::default();
+        host.has_room_for = Box::new(move |_| has_room);
+        let text = format!(
+            "local all, long = {{}}, string.rep('x', 10000) \
+             for n = 1, {megabytes} * 100 do pcall(function() all[n] = n .. long end) end return #all"
+        );
+        match run_prepared(&text, |stage| stage.set_host(&Arc::new(host)), None) {
+            Ok(reply) => assert_eq!((reply, fits), (RedisReply::Integer(megabytes * 100), true)),
+            Err(why) => assert!(!fits && why.to_string().contains(NO_MEMORY), "{megabytes} MB: {why}"),
+        }
+    }
 }
 
 #[test]

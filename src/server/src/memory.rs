@@ -50,8 +50,11 @@ const MESSAGES_DIVISOR: u64 = 8;
 const RELEASE_DIVISOR: u64 = 4;
 /// What the shards leave free for requests and replies that are on their way, which do not wait for the process to shrink.
 const ARRIVING_BYTES: u64 = 40 << 20;
-/// With less than this left of the memory limit, large values take turns on their way in and out.
-const TIGHT_BELOW_BYTES: u64 = 72 << 20;
+/// Within the last 1/N of the memory limit, which has room for four of the largest values, large values take turns on
+/// their way in and out.
+const TIGHT_DIVISOR: u64 = 8;
+const TIGHT_BELOW_BYTES_MIN: u64 = 72 << 20;
+const TIGHT_BELOW_BYTES_MAX: u64 = 4 * limits::VALUE_BYTES_DEFAULT as u64;
 const TIGHT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// With less than this left of the memory limit, freed pages are released at once: large writes can free as much between
 /// two checks.
@@ -163,15 +166,12 @@ impl ClientMemoryPools {
 
     /// Keeps the budgets tight for as long as the process is near its limit.
     pub(crate) async fn tighten_near_limit(self, limit_bytes: u64) {
+        let tight_below_bytes = (limit_bytes / TIGHT_DIVISOR).clamp(TIGHT_BELOW_BYTES_MIN, TIGHT_BELOW_BYTES_MAX);
         loop {
             let left_bytes = limit_bytes.saturating_sub(resident_bytes());
-            self.set_tight(left_bytes < TIGHT_BELOW_BYTES);
-            tokio::time::sleep(if left_bytes < 2 * TIGHT_BELOW_BYTES {
-                TIGHT_CHECK_INTERVAL
-            } else {
-                RELEASE_INTERVAL
-            })
-            .await;
+            self.set_tight(left_bytes < tight_below_bytes);
+            let is_near = left_bytes < tight_below_bytes + TIGHT_BELOW_BYTES_MIN;
+            tokio::time::sleep(if is_near { TIGHT_CHECK_INTERVAL } else { RELEASE_INTERVAL }).await;
         }
     }
 

@@ -31,8 +31,6 @@ const COPIED_BYTES_PER_COMMAND: usize = 2 << 10;
 const SMALL_WRITE_BYTES: u64 = limits::ENTRY_BYTES_MAX as u64;
 /// How often what a write adds may be in a node's memory at once: staged or tried, applied, and retained by a view.
 const COPIES: u64 = 3;
-/// What a script may take however large the process is.
-const SCRIPT_BYTES_MIN: usize = 4 << 20;
 /// A write whose size is not known counts as at most 1/N of the process's memory limit.
 const UNKNOWN_WRITE_DIVISOR: u64 = 8;
 /// The most bytes that one estimated step of a write stores.
@@ -82,7 +80,7 @@ impl MemoryHeadroom {
     /// Returns how much a script may take if what is left of the process's memory is divided into so many `shares`.
     pub(crate) fn script_bytes_max(self, shares: usize) -> usize {
         let share = |memory| usize::try_from(usable_bytes(memory)).unwrap_or(usize::MAX) / shares;
-        self.0.map_or(usize::MAX, |memory| share(memory).max(SCRIPT_BYTES_MIN))
+        self.0.map_or(usize::MAX, |memory| share(memory).max(steadfast_lua::GROWTH_STEP_BYTES))
     }
 
     /// Returns this headroom, or none if `data_bytes_max` alone can take the process to its limit: whoever has set

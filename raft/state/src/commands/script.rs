@@ -225,6 +225,11 @@ impl ScriptScratchKeyspace {
         self.host.get_or_insert_with(|| Arc::clone(host));
     }
 
+    /// Whether `bytes` more fit within the process's memory limit.
+    pub fn process_has_room_for(&self, bytes: u64) -> bool {
+        (self.host().has_room_for)(bytes)
+    }
+
     fn host(&self) -> Arc<ScriptHost> {
         self.host.clone().unwrap_or_default()
     }
@@ -511,7 +516,7 @@ impl ScriptScratchKeyspace {
             Some(shards) => shards.local_bytes_of(dbs)?,
             None => self.keyspace.bytes_of(dbs),
         };
-        if (self.host().has_room_for)(bytes) { Ok(()) } else { Err(Failure::limit_exceeded(rename::NO_ROOM_FOR_SWAP)) }
+        if self.process_has_room_for(bytes) { Ok(()) } else { Err(Failure::limit_exceeded(rename::NO_ROOM_FOR_SWAP)) }
     }
 
     fn flush(&mut self, args: &[Bytes], dbs: impl IntoIterator<Item = Database>) -> Result<RedisReply, Failure> {
