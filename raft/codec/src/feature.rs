@@ -134,6 +134,8 @@ features! {
     V0_5: [
         /// A mark says that only the changes since the one before are wanted.
         IncrementalMarks,
+        /// The reply to memcached's `gat` has a large value apart from its header.
+        ItemPairs,
         /// Restores send patches, and large keys are staged.
         PatchLoads,
         /// Shards' shares of a quota follow their use.

@@ -1,6 +1,7 @@
 //! Commands do no more work, and build no more, than their results need.
 
 use steadfast_codec::types::{LogTime, ReleaseVersion};
+use steadfast_state::commands::string::memcached::{Item, ItemOutcome};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::reply::{LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
@@ -23,7 +24,7 @@ fn batch(release: ReleaseVersion, command: &str) -> LogCommand {
 fn run(state: &mut ShardStateMachine, release: ReleaseVersion, command: &str) -> RedisReply {
     let commands = vec![batch(release, command)];
     let mut applied =
-        state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        state.apply(&TimestampedLogCommands { stamp: LogTime(2_000), expired_max: 0, eviction: None, commands });
     let LogCommandResult::Write(result) = applied.replies.remove(0).result else { panic!("{command} was refused") };
     if let WriteResult::Undone(why) = result { why.into() } else { result.into_call_replies().unwrap().remove(0) }
 }
@@ -63,6 +64,24 @@ fn large_results_are_refused_before_they_are_built() {
     let sort = batch(release, "SORT {t}ids GET {t}* STORE {t}sorted");
     assert_eq!(state.measure_growth_by_dry_run(&sort, 1 << 20).bytes, u64::MAX);
     assert!(run(&mut state, release, "MC.GAT {t}1 EX 10").is_too_large());
+}
+
+#[test]
+fn touching_and_returning_a_large_item_copies_nothing() {
+    let (mut state, release) = (state_filled_by(&[]), ReleaseVersion::LATEST);
+    run(&mut state, release, "SETRANGE k 2000000 x");
+    let mut address_after = |command| {
+        let outcome = run(&mut state, release, command).try_into();
+        let Ok(ItemOutcome::Found(Item { value: Some(value), .. })) = outcome else { panic!("{command}: {outcome:?}") };
+        assert_eq!((value.len(), value.last()), (2_000_001, Some(&b'x')), "{command}");
+        let is_stored =
+            matches!(run(&mut state, release, "GET k"), RedisReply::Bytes(it) if it.as_ptr() == value.as_ptr());
+        is_stored.then(|| value.as_ptr())
+    };
+    let address = address_after("MC.GAT k PAIR EX 10").expect("the reply shares the stored value");
+    assert_eq!(address_after("MC.GAT k PAIR EX 20"), Some(address));
+    assert_eq!(address_after("MC.GAT k EX 30"), None);
+    assert_eq!(address_after("MC.GAT k PAIR EXAT 1"), None);
 }
 
 #[test]

@@ -139,7 +139,7 @@ impl MemcachedSession {
         } else if request.command == MemcachedCommand::Noop {
             Some(MemcachedResponse::Done)
         } else if self.login_deadline.is_none()
-            && let Some(call) = request.take_call()
+            && let Some(call) = request.take_call(|feature| self.port.node.cluster_has(feature))
         {
             self.check_call(call).map(|call| self.pipeline.push_call(call)).err().map(MemcachedResponse::from)
         } else {

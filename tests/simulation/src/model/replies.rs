@@ -2,7 +2,7 @@
 //! named here must give the very same reply.
 
 use steadfast_codec::types::Key;
-use steadfast_state::commands::string::memcached::Item;
+use steadfast_state::commands::string::memcached::{Item, ItemOutcome};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 
 use crate::names::LONG_TTL_MS;
@@ -94,6 +94,11 @@ pub(super) fn expected_reply(call: &RedisCall, reply: &RedisReply, dialect: Dial
         (Likeness::Revisions, Value::Int(ms)) => time(ms, 1),
         (Likeness::Revisions, Value::Text(bytes)) if matches!(reply, RedisReply::Bytes(_)) => {
             item_pattern(Item::from_reply(bytes).expect("it is an item"), key())
+        }
+        // The header of a large item has its revision.
+        (Likeness::Revisions, Value::List(mut pair)) if ItemOutcome::try_from(reply.clone()).is_ok() => {
+            pair[0] = Value::AnyText;
+            Value::List(pair)
         }
         (Likeness::AnyOrder, Value::List(items)) => Value::Unordered(items),
         (Likeness::Unlike, _) => Value::Any,

@@ -4,7 +4,8 @@
 //! [lease](crate::commands::key::lease) looks like an item without a value. Events are named as those of Redis
 //! where it has the like.
 //!
-//! An item's reply is one string, which is cheaper to build and to forward than a list.
+//! An item's reply is one string, which is cheaper to build and to forward than a list. Every replica builds the
+//! reply of a write, though, so `MC.GAT PAIR` shares a large value with the data, in a list after its header.
 //!
 //! ```text
 //!   flags u32 | is stale | is claimed | CAS u64 | TTL in seconds i64 | has a value | value
@@ -51,10 +52,13 @@ pub const MC_GET: CommandSpec = CommandSpec {
 
 pub const MC_GAT: CommandSpec = CommandSpec {
     name: "MC.GAT",
-    synopsis: "key [OLDTTL] [EX seconds|EXAT unix-time-seconds|PERSIST]",
-    summary: "Sets an item's TTL without changing its CAS value, and returns the item, with OLDTTL as it was before.",
+    synopsis: "key [OLDTTL] [PAIR] [EX seconds|EXAT unix-time-seconds|PERSIST]",
+    summary: "Sets an item's TTL without changing its CAS value, and returns the item, with OLDTTL as it was before. With PAIR, a value over 1 MiB comes in a list, after its header.",
     cost: CommandCost::STRINGS.value_reply(),
-    handler: CommandHandler::Write(|args| parse_write(args, &["OLDTTL"], get_and_touch)),
+    handler: CommandHandler::Write(|args| {
+        let (key, options) = (args.next_key()?, Options::parse(args, &["OLDTTL", "PAIR"])?);
+        args.write(|edit| get_and_touch(edit, &key, &options))
+    }),
     ..MC_GET
 };
 
@@ -162,6 +166,7 @@ struct Options {
     creates: bool,
     renews: bool,
     returns_old_ttl: bool,
+    allows_pair: bool,
     decrements: bool,
     delta: u64,
     initial: u64,
@@ -191,6 +196,10 @@ impl Options {
                 "OLDTTL" => {
                     args.raise_required_release(ReleaseVersion::V0_4);
                     options.returns_old_ttl = true;
+                }
+                "PAIR" => {
+                    args.raise_required_release(ReleaseVersion::V0_5);
+                    options.allows_pair = true;
                 }
                 "DOWN" => options.decrements = true,
                 "FLAGS" => options.flags = next_unsigned(args)?.try_into().or(Err(NOT_AN_INTEGER))?,
@@ -229,18 +238,24 @@ fn parse_counter(text: &[u8]) -> Option<u64> {
     str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }
 
-fn get_and_touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<ItemOutcome, Failure> {
-    let value = edit.get_string(key)?.map(|string| string.value().into_bytes());
-    // The reply is a copy, so a large one must wait for its turn.
+fn get_and_touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<RedisReply, Failure> {
+    let read = |edit: &KeyspaceWriteView<'_>| edit.get_string(key).map(|it| it.map(|it| it.value().into_bytes()));
+    let value = read(edit)?;
+    // A large reply must wait for its turn.
     let bytes_max = limits::VALUE_BYTES_MAX.max(edit.reply_budget().remaining_bytes());
     if ReleaseVersion::V0_5 <= edit.release() && value.as_ref().is_some_and(|value| bytes_max < value.len()) {
         return Err(limit::REPLIES_TOO_LARGE);
     }
-    let mut outcome = touch(edit, key, options)?;
-    if let ItemOutcome::Found(item) = &mut outcome {
-        item.value = value;
-    }
-    Ok(outcome)
+    // A value that is shared would be copied to change its deadline, so it is read again unless it expires now.
+    let expiring = value.filter(|_| options.deadline(edit.now(), None).is_some_and(|deadline| deadline <= edit.now()));
+    let outcome = touch(edit, key, options)?;
+    let ItemOutcome::Found(item) = outcome else { return Ok(outcome.into()) };
+    Ok(match expiring.or(read(edit)?) {
+        Some(value) if options.allows_pair && limits::VALUE_BYTES_MAX < value.len() => {
+            RedisReply::List(vec![item.to_reply(Some(&[])), RedisReply::Bytes(value)])
+        }
+        value => item.to_reply(value.as_deref()),
+    })
 }
 
 fn touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<ItemOutcome, Failure> {
@@ -414,6 +429,12 @@ impl TryFrom<RedisReply> for ItemOutcome {
     fn try_from(reply: RedisReply) -> Result<Self, Failure> {
         let outcome = match reply {
             RedisReply::Bytes(reply) => Item::from_reply(reply).map(Self::Found),
+            RedisReply::List(pair) => match <[_; 2]>::try_from(pair) {
+                Ok([RedisReply::Bytes(header), RedisReply::Bytes(value)]) => {
+                    Item::from_reply(header).map(|item| Self::Found(Item { value: Some(value), ..item }))
+                }
+                _ => None,
+            },
             RedisReply::Integer(cas) => Some(Self::Stored(Revision(cas.cast_unsigned()))),
             RedisReply::Done => Some(Self::Deleted),
             RedisReply::Nil => Some(Self::NotFound),
