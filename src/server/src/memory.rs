@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use steadfast_client::api::units::format_size;
@@ -16,11 +16,13 @@ use steadfast_config::memory::{
     BASE_BYTES, CLIENTS_BYTES_MAX, available_data_bytes, bytes_for_clients, client_budget_bytes,
 };
 use steadfast_raft::node::NodeTuning;
+use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_service::Node;
 use steadfast_service::events::pubsub::PubSubMemoryBudget;
 use steadfast_sys::memory::ProcessMemory;
 use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::allocator;
 use crate::sys::resident_bytes;
@@ -55,12 +57,19 @@ const ARRIVING_BYTES: u64 = 40 << 20;
 const TIGHT_DIVISOR: u64 = 8;
 const TIGHT_BELOW_BYTES_MIN: u64 = 72 << 20;
 const TIGHT_BELOW_BYTES_MAX: u64 = 4 * limits::VALUE_BYTES_DEFAULT as u64;
+/// What four of the largest values take under the smallest memory limit. `ARRIVING_BYTES` covers that much.
+const COVERED_VALUES_BYTES: u64 = 32 << 20;
+/// How long the shards leave room for larger values too, after the process has used up its memory for writes.
+const MARGIN_TIME: Duration = Duration::from_secs(10);
 const TIGHT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// With less than this left of the memory limit, freed pages are released at once: large writes can free as much between
 /// two checks.
 const PROMPT_RELEASE_BYTES: u64 = 384 << 20;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What the shards leave free for now, besides `ARRIVING_BYTES`.
+static MARGIN_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// What clients may take of a node's memory. Clones share it.
 #[derive(Clone, Debug)]
@@ -164,11 +173,20 @@ impl ClientMemoryPools {
         budgets.into_iter().for_each(|it| it.is_tight.store(is_tight, Relaxed));
     }
 
-    /// Keeps the budgets tight for as long as the process is near its limit.
+    /// Keeps the budgets tight for as long as the process is near its limit, and sets the shards' margin.
     pub(crate) async fn tighten_near_limit(self, limit_bytes: u64) {
-        let tight_below_bytes = (limit_bytes / TIGHT_DIVISOR).clamp(TIGHT_BELOW_BYTES_MIN, TIGHT_BELOW_BYTES_MAX);
+        let values_bytes = (limit_bytes / TIGHT_DIVISOR).min(TIGHT_BELOW_BYTES_MAX);
+        let tight_below_bytes = values_bytes.max(TIGHT_BELOW_BYTES_MIN);
+        let headroom = MemoryHeadroom(Some(process_memory(limit_bytes)));
+        let mut margin_end = Instant::now();
         loop {
-            let left_bytes = limit_bytes.saturating_sub(resident_bytes());
+            if headroom.is_used_up() {
+                margin_end = Instant::now() + MARGIN_TIME;
+            }
+            let margin_bytes =
+                if Instant::now() < margin_end { values_bytes.saturating_sub(COVERED_VALUES_BYTES) } else { 0 };
+            MARGIN_BYTES.store(margin_bytes, Relaxed);
+            let left_bytes = limit_bytes.saturating_sub(resident_bytes() + margin_bytes);
             self.set_tight(left_bytes < tight_below_bytes);
             let is_near = left_bytes < tight_below_bytes + TIGHT_BELOW_BYTES_MIN;
             tokio::time::sleep(if is_near { TIGHT_CHECK_INTERVAL } else { RELEASE_INTERVAL }).await;
@@ -218,7 +236,11 @@ pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Opt
 
 /// Returns the limit by which shards hold back large writes and scripts.
 pub(crate) fn process_memory(limit_bytes: u64) -> ProcessMemory {
-    ProcessMemory { limit_bytes: limit_bytes.saturating_sub(ARRIVING_BYTES), resident_bytes }
+    ProcessMemory {
+        limit_bytes: limit_bytes.saturating_sub(ARRIVING_BYTES),
+        resident_bytes,
+        margin_bytes: || MARGIN_BYTES.load(Relaxed),
+    }
 }
 
 /// Keeps freed memory from counting against the limit: under load, a second of it is hundreds of MiB.

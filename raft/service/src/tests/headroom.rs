@@ -26,7 +26,7 @@ fn measure_memory() -> u64 {
 }
 
 async fn start_limited_hosts(fabric: &SimNetwork) -> Vec<SimHost> {
-    let memory = Some(ProcessMemory { limit_bytes: LIMIT_BYTES, resident_bytes: measure_memory });
+    let memory = Some(ProcessMemory::new(LIMIT_BYTES, measure_memory));
     let mut hosts = Vec::new();
     for host in 0..3 {
         hosts.push(start_fresh_host(fabric, host, SimHostOptions { memory, ..SimHostOptions::default() }).await);
@@ -36,7 +36,7 @@ async fn start_limited_hosts(fabric: &SimNetwork) -> Vec<SimHost> {
 
 /// Starts nodes with eight times the usual memory limit, and a limit on their data.
 async fn start_hosts_with_data_limit(fabric: &SimNetwork) -> Vec<SimHost> {
-    let memory = Some(ProcessMemory { limit_bytes: 8 * LIMIT_BYTES, resident_bytes: measure_memory });
+    let memory = Some(ProcessMemory::new(8 * LIMIT_BYTES, measure_memory));
     let mut hosts = Vec::new();
     for host in 0..3 {
         let options = SimHostOptions { memory, memory_bytes_max: Some(2 * LIMIT_BYTES), ..SimHostOptions::default() };

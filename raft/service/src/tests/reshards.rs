@@ -288,7 +288,7 @@ fn impossible_splits_and_merges_are_refused_or_cancelled_and_change_nothing() {
 fn split_is_cancelled_if_a_node_has_no_memory_for_the_draft() {
     with_hosts(0, |_, fabric| async move {
         // That leaves 64 KiB before the reserve.
-        let memory = Some(ProcessMemory { limit_bytes: 16 << 20, resident_bytes: || (15 << 20) - (64 << 10) });
+        let memory = Some(ProcessMemory::new(16 << 20, || (15 << 20) - (64 << 10)));
         let hosts = start_fresh_hosts(&fabric, 3, SimHostOptions { memory, ..SimHostOptions::default() }).await;
         bootstrap_shards(&hosts, 1).await;
         put_keys(&hosts[0], "k", 3_000).await;

@@ -53,10 +53,15 @@ impl MemoryHeadroom {
         self.0.map_or(0, |memory| (memory.resident_bytes)())
     }
 
+    /// Whether the process has no memory left for writes, even without its margin.
+    pub fn is_used_up(self) -> bool {
+        self.0.is_some_and(|memory| usable_bytes(ProcessMemory::new(memory.limit_bytes, memory.resident_bytes)) == 0)
+    }
+
     /// If the process has no memory left for writes, returns a resident size: the views that were opened when it had at
     /// most that much must go. A process that is large for another reason can so still be backed up.
     pub fn resident_bytes_to_blame(self) -> Option<u64> {
-        let memory = self.0.filter(|memory| usable_bytes(*memory) == 0)?;
+        let memory = self.0.filter(|_| self.is_used_up())?;
         Some(self.resident_bytes().saturating_sub(memory.limit_bytes / BLAMED_GROWTH_DIVISOR))
     }
 
@@ -133,5 +138,19 @@ pub(crate) async fn wait_while(lacks_room: impl Fn() -> bool) {
 }
 
 fn usable_bytes(memory: ProcessMemory) -> u64 {
-    (memory.limit_bytes - memory.limit_bytes / RESERVE_DIVISOR).saturating_sub((memory.resident_bytes)())
+    let taken_bytes = (memory.resident_bytes)() + (memory.margin_bytes)();
+    (memory.limit_bytes - memory.limit_bytes / RESERVE_DIVISOR).saturating_sub(taken_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn margin_holds_back_large_writes_but_ends_no_view() {
+        let memory = ProcessMemory::new(160 << 20, || 120 << 20);
+        assert_eq!(MemoryHeadroom(Some(memory)).growth_max(0), 10 << 20);
+        let headroom = MemoryHeadroom(Some(ProcessMemory { margin_bytes: || 40 << 20, ..memory }));
+        assert_eq!((headroom.growth_max(0), headroom.resident_bytes_to_blame()), (SMALL_WRITE_BYTES, None));
+    }
 }
