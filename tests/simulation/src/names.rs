@@ -6,7 +6,7 @@ pub(crate) const KEYS: [&str; 9] = ["k1", "k2", "k3", "k4", "{t}k5", "{t}k6", "{
 pub(crate) const NAMESPACE_PREFIX: &str = "kn:";
 /// The one key that the restricted user's prefixes do not cover.
 pub(crate) const HIDDEN_KEY: &str = "hidden9";
-/// A key that is never in database 0.
+/// A key that only `SWAPDB` brings into database 0.
 pub(crate) const OTHER_DATABASE_KEY: &str = "kelsewhere";
 /// These two keys hold real times, which the model does not know. So only the commands that write them name them.
 pub(crate) const RATE_KEY: &str = "krate";

@@ -84,7 +84,7 @@ pub(crate) struct Clients {
     pub(crate) history: Mutex<Vec<Exchange>>,
     /// The first form of each line with an idempotency key: a repeat must not differ.
     keyed: Mutex<BTreeMap<String, Vec<SentRequest>>>,
-    /// Whether the restricted user is confined to database 0.
+    /// Whether the restricted user is confined to the keys that were written to database 0.
     is_app_confined: bool,
 }
 
