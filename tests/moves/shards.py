@@ -15,6 +15,9 @@ from resp import Client, ask
 from testbed import Testbed, redis_port, split_a_shard
 
 CHANGES = 200
+# The allocator keeps 10 to 30 MiB more after many changes, whether they were 200 or 1,000. A replica that is never freed
+# takes about 1 MiB for each change.
+RETAINED_MIB_MAX = 50
 SPLIT_WAIT_S = 200
 WAKE_UP_S_MAX = 2
 PAGES = 800
@@ -41,6 +44,7 @@ def many_changes(bed: Testbed) -> None:
             ours.cli("shard", "merge", *(shard["id"] for shard in ours.data_shards()), "--yes", "--wait")
         taken.append(resources(ours))
     print(f"after 10 changes {taken[0]}, after {CHANGES} {taken[1]}")
+    assert taken[1]["MiB"] - taken[0].pop("MiB") <= RETAINED_MIB_MAX
     assert all(taken[1][name] <= 1.2 * first for name, first in taken[0].items())
 
 
