@@ -172,6 +172,10 @@ impl<'a> Translator<'a> {
         let is_routed = self.client.options.has("cluster_port") || self.text.contains("Steadfast-Route");
         let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
         let (fate, is_excused) = match text.split(' ').next().unwrap_or_default() {
+            // A command that runs slot by slot may find room for only some of its keys.
+            "UNKNOWN" if self.rules.splits_multi_key && self.rules.has_limits && has(&["written: OOM"]) => {
+                (Fate::Unknown, true)
+            }
             "UNKNOWN" => (Fate::Unknown, !self.rules.is_calm || has(&["too large to be kept"])),
             // The response to `HEAD` has no body that would say that a lease lacks the memory.
             "TRYAGAIN" if self.rules.has_limits && self.text.starts_with("HEAD") && self.text.contains("=lease") => {
