@@ -24,6 +24,11 @@ def url(port: int) -> str:
     return f"redis://{HOST}:{port}"
 
 
+def takes_a_write(port: int) -> bool:
+    """Changes a key, trying several for the sake of a master that has only some slots."""
+    return any(isinstance(reply_of(port, "INCR", f"written:{number}"), int) for number in range(20))
+
+
 def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_source: Callable[[], None]) -> Cluster:
     """Follows through each kind of fault, with a comparison after each, and cuts over."""
     ours, writer = bed.cluster(3, 2), Writer(bed.rng, masters, random_commands)
@@ -40,6 +45,8 @@ def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_so
         copies = replicator.log.read_text().count("copying anew")
         with writer.running():
             fault()
+        # A master that has taken no write since its restart looks copied before its new copy has begun.
+        await_condition("a write to each master", lambda: all(takes_a_write(port) for port in masters()))
         await_equal(lambda: contents(*masters()), copied)
         # A new copy would hide a change that was lost or applied twice.
         assert fault == kill_source or copies == replicator.log.read_text().count("copying anew"), replicator.log.read_text()
