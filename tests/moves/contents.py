@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from launcher import WAIT_S
-from resp import Client, Refusal
+from resp import Client, Refusal, RefusedError
 
 Contents = dict[tuple[int, str], object]
 
@@ -55,11 +55,22 @@ def contents(*ports: int) -> Contents:
     return found
 
 
+def read_while_changing(read: Callable[[], Contents]) -> Contents:
+    """Reads again if a key was removed or replaced between two of the commands that read it."""
+    deadline = time.monotonic() + WAIT_S / 2
+    while True:
+        try:
+            return read()
+        except RefusedError as error:
+            if deadline < time.monotonic() or not any(it in str(error) for it in ("NOGROUP", "WRONGTYPE", "no such key")):
+                raise
+
+
 def await_equal(expected: Callable[[], Contents], found: Callable[[], Contents]) -> int:
     """Waits for as long as what is found keeps changing. Returns the number of keys."""
     before = None
     while True:
-        one, other = expected(), found()
+        one, other = expected(), read_while_changing(found)
         if other != before:
             before, deadline = other, time.monotonic() + WAIT_S / 2
         differing = [key for key in one.keys() | other.keys() if one.get(key) != other.get(key)]
