@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 
 use super::LimitedCluster;
 use super::clients::{Ports, connect_and_send, run_pipeline};
-use super::commands::{Amplifier, declared};
+use super::commands::{Amplifier, Words, declared, words};
 use crate::redis::RedisTextClient;
 use crate::test_seed;
 
@@ -86,10 +86,35 @@ fn no_small_write_waits_a_second_beside_any_client() {
         // The rate depends on how many cores are left beside a client that keeps the nodes busy, so it is only shown.
         let halved = results.iter().filter(|(share, _)| *share < 0.5).count();
         let longest = results.iter().map(|(_, wait)| *wait).max().expect("there are clients");
+        let least = results.iter().map(|(share, _)| *share).fold(f64::INFINITY, f64::min);
         println!(
-            "{shards} shards: under half the rate beside {halved} of {} clients; longest wait {longest:.0?}",
+            "{shards} shards: under half the rate beside {halved} of {} clients; least {least:.2}; longest wait {longest:.0?}",
             results.len()
         );
         assert!(longest < WAIT_MAX);
     }
+}
+
+#[test]
+#[ignore = "needs an optimised server: .ci/all neighbours"]
+fn small_writes_keep_a_quarter_of_their_rate_beside_large_commands() {
+    let limited = LimitedCluster::start(1_024, 1, "noeviction");
+    let mut client = RedisTextClient::connect(limited.ports.redis.port());
+    let set = |bytes| (format!("SET of {bytes} bytes"), format!("SET large {}", "v".repeat(bytes)));
+    let wide = |head: &str, count: u32| {
+        let numbers: Words = (0..count).map(|number| number.to_string()).collect();
+        (format!("{head} with {count} arguments"), format!("{head} {}", numbers.join(" ")))
+    };
+    let commands = [set(100_000), set(300_000), set(2_000_000), wide("SADD wide", 5_000), wide("MSET", 20_000)];
+    let shares = commands.map(|(name, line)| {
+        let pipeline = [words(&line)];
+        let mut shares = [(); 3].map(|()| {
+            let alone = measure_beside(limited.ports, || thread::park_timeout(TURN)).0;
+            measure_beside(limited.ports, || run_pipeline(&mut client, &pipeline)).0 / alone
+        });
+        shares.sort_by(f64::total_cmp);
+        println!("{name}: {shares:.2?}");
+        shares[1]
+    });
+    assert!(shares.iter().all(|median| 0.25 <= *median), "{shares:.2?}");
 }

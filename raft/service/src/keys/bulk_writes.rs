@@ -17,6 +17,11 @@ use super::KeysHandle;
 
 /// A request is a bulk write if it makes keys of others that have this many bytes, or pads strings with so many.
 const WORK_BYTES_MIN: u64 = 128 << 10;
+/// A request is also a bulk write if its commands have this many bytes on average. A long pipeline of small commands is
+/// not: it may carry the small writes of a whole application.
+const COMMAND_BYTES_MIN: usize = 64 << 10;
+/// An argument takes about as long to apply as this many bytes take to replicate.
+const BYTES_PER_ARGUMENT: usize = 64;
 /// The pause is longer than the write, which goes on costing afterwards: followers apply it, and snapshots come sooner.
 const PAUSE_FACTOR: u32 = 2;
 /// A bulk write waits no longer once no small write has come for this long.
@@ -81,8 +86,14 @@ impl KeysHandle<'_> {
         // A restore or a replicator has the cluster to itself.
         request.modifiers().restore_attempt.is_none()
             && (limits::ENTRY_BYTES_MAX < bytes
+                || has_large_commands(request, bytes)
                 || WORK_BYTES_MIN <= sources.filter_map(stored_bytes).chain(padding).sum())
     }
+}
+
+fn has_large_commands(request: &WriteRequest, bytes: usize) -> bool {
+    let arguments: usize = request.calls().map(|call| call.args.len()).sum();
+    COMMAND_BYTES_MIN * request.commands.len().max(1) <= bytes + BYTES_PER_ARGUMENT * arguments
 }
 
 #[cfg(test)]

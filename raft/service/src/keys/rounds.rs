@@ -360,6 +360,8 @@ impl<'a> RoundRunner<'a> {
 
     async fn write(mut self, first_member: &Node) {
         let (opened, shard) = (Instant::now(), self.round.kind.shard);
+        // The round may have to wait for a bulk write, which must notice that before it ends.
+        first_member.inner.bulk_writes.count_small_write();
         let turn = self.round.replica.wait_for_next_entry().await;
         self.close();
         let (deadline, gathering) =
