@@ -88,7 +88,8 @@ fn no_small_write_waits_a_second_beside_any_client() {
         let longest = results.iter().map(|(_, wait)| *wait).max().expect("there are clients");
         let least = results.iter().map(|(share, _)| *share).fold(f64::INFINITY, f64::min);
         println!(
-            "{shards} shards: under half the rate beside {halved} of {} clients; least {least:.2}; longest wait {longest:.0?}",
+            "{shards} shards: under half the rate beside {halved} of {} clients; least {least:.2}; \
+             longest wait {longest:.0?}",
             results.len()
         );
         assert!(longest < WAIT_MAX);

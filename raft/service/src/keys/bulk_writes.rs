@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::request::WriteRequest;
 use tokio::time::{Instant, sleep_until};
 
@@ -22,6 +23,9 @@ const WORK_BYTES_MIN: u64 = 128 << 10;
 const COMMAND_BYTES_MIN: usize = 64 << 10;
 /// An argument takes about as long to apply as this many bytes take to replicate.
 const BYTES_PER_ARGUMENT: usize = 64;
+/// A write that fits one entry waits in proportion to its size at most. On a slow link or disk, most of its time is
+/// latency that a small write has too.
+const WAIT_NS_PER_BYTE_MAX: u64 = 40;
 /// The pause is longer than the write, which goes on costing afterwards: followers apply it, and snapshots come sooner.
 const PAUSE_FACTOR: u32 = 2;
 /// A bulk write waits no longer once no small write has come for this long.
@@ -48,9 +52,9 @@ impl BulkWritePacer {
         self.small_writes.fetch_add(1, Relaxed);
     }
 
-    pub(super) async fn wait_for_turn(&self, deadline: Instant) -> BulkWriteTurn<'_> {
+    pub(super) async fn wait_for_turn(&self, wait_max: Duration, deadline: Instant) -> BulkWriteTurn<'_> {
         let now = Instant::now();
-        let until = self.paused_until.lock().unwrap_or(now).min(now + (deadline - now) / TIMEOUT_DIVISOR);
+        let until = self.paused_until.lock().unwrap_or(now).min(now + wait_max.min((deadline - now) / TIMEOUT_DIVISOR));
         let mut seen = None;
         loop {
             let (began, small_writes_before) = (Instant::now(), self.small_writes.load(Relaxed));
@@ -71,8 +75,13 @@ impl BulkWriteTurn<'_> {
 }
 
 impl KeysHandle<'_> {
-    /// Whether a request of so many `bytes` is a bulk write, as far as the replicas on this node show.
-    pub(super) fn is_bulk_write(self, request: &WriteRequest, bytes: usize) -> bool {
+    /// Returns how long a request of so many `bytes` may be held back. `None`: it is no bulk write, as far as the
+    /// replicas on this node show.
+    pub(super) fn bulk_wait_max(self, request: &WriteRequest, bytes: usize) -> Option<Duration> {
+        // A restore or a replicator has the cluster to itself.
+        if request.modifiers().restore_attempt.is_some() {
+            return None;
+        }
         let stored_bytes = |(db, key)| {
             let shard = self.inner.ctx.with_routing_table(|table| table.shard_for_slot(Slot::for_key_bytes(key)))?;
             Some(self.inner.replicas.get(shard)?.read_applied_state().state.keyspace().key_and_value_size(db, key))
@@ -83,17 +92,23 @@ impl KeysHandle<'_> {
             let padded = Some(call.padded_bytes_max()).filter(|bytes| 0 < *bytes)?;
             padded.checked_sub(stored_bytes((call.db, call.only_key()?))?)
         });
-        // A restore or a replicator has the cluster to itself.
-        request.modifiers().restore_attempt.is_none()
-            && (limits::ENTRY_BYTES_MAX < bytes
-                || has_large_commands(request, bytes)
-                || WORK_BYTES_MIN <= sources.filter_map(stored_bytes).chain(padding).sum())
+        if limits::ENTRY_BYTES_MAX < bytes || WORK_BYTES_MIN <= sources.filter_map(stored_bytes).chain(padding).sum() {
+            return Some(Duration::MAX);
+        }
+        let cost_bytes = cost_bytes(request.calls(), bytes);
+        // A script's bytes include its source, or its whole library, and so say little about what it writes.
+        (COMMAND_BYTES_MIN * request.commands.len().max(1) <= cost_bytes && !request.has_scripts())
+            .then(|| Duration::from_nanos(WAIT_NS_PER_BYTE_MAX * cost_bytes as u64))
     }
 }
 
-fn has_large_commands(request: &WriteRequest, bytes: usize) -> bool {
-    let arguments: usize = request.calls().map(|call| call.args.len()).sum();
-    COMMAND_BYTES_MIN * request.commands.len().max(1) <= bytes + BYTES_PER_ARGUMENT * arguments
+/// Whether these calls, of so many `bytes`, could make a request a bulk write by their size.
+pub(super) fn are_large(calls: &[RedisCall], bytes: usize) -> bool {
+    COMMAND_BYTES_MIN <= cost_bytes(calls.iter(), bytes)
+}
+
+fn cost_bytes<'a>(calls: impl Iterator<Item = &'a RedisCall>, bytes: usize) -> usize {
+    bytes + BYTES_PER_ARGUMENT * calls.map(|call| call.args.len()).sum::<usize>()
 }
 
 #[cfg(test)]
@@ -103,14 +118,14 @@ mod tests {
     use super::*;
 
     /// Returns how long a bulk write waits after one of 100 ms, if small writes come for `small_ms` from its start.
-    async fn wait_ms(small_ms: u64, timeout_ms: u64) -> u128 {
+    async fn wait_ms(small_ms: u64, wait_max: Duration, timeout_ms: u64) -> u128 {
         let pacer = BulkWritePacer::default();
         let bulk = async {
-            let first = pacer.wait_for_turn(Instant::now()).await;
+            let first = pacer.wait_for_turn(wait_max, Instant::now()).await;
             sleep(Duration::from_millis(100)).await;
             first.finish();
             let sent = Instant::now();
-            pacer.wait_for_turn(sent + Duration::from_millis(timeout_ms)).await;
+            pacer.wait_for_turn(wait_max, sent + Duration::from_millis(timeout_ms)).await;
             sent.elapsed().as_millis()
         };
         let small = async {
@@ -124,9 +139,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_bulk_write_waits_only_while_small_writes_use_the_time() {
-        assert_eq!(wait_ms(0, 4_000).await, 0);
-        assert_eq!(wait_ms(50, 4_000).await, 20);
-        assert_eq!(wait_ms(500, 4_000).await, 200);
-        assert_eq!(wait_ms(500, 400).await, 50);
+        assert_eq!(wait_ms(0, Duration::MAX, 4_000).await, 0);
+        assert_eq!(wait_ms(50, Duration::MAX, 4_000).await, 20);
+        assert_eq!(wait_ms(500, Duration::MAX, 4_000).await, 200);
+        assert_eq!(wait_ms(500, Duration::MAX, 400).await, 50);
+        assert_eq!(wait_ms(500, Duration::from_millis(3), 4_000).await, 3);
     }
 }

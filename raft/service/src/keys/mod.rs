@@ -201,8 +201,8 @@ impl<'a> KeysHandle<'a> {
         }
         let mut spans_shards = is_placed_across_shards;
         let bytes = request.encoded_len();
-        let bulk_turn = if self.is_bulk_write(request, bytes) {
-            Some(Box::pin(self.inner.bulk_writes.wait_for_turn(deadline)).await)
+        let bulk_turn = if let Some(wait_max) = self.bulk_wait_max(request, bytes) {
+            Some(Box::pin(self.inner.bulk_writes.wait_for_turn(wait_max, deadline)).await)
         } else {
             self.inner.bulk_writes.count_small_write();
             None

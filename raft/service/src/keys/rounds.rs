@@ -41,7 +41,7 @@ use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::quota_loans::may_borrow_for;
-use super::{KeysHandle, LargeReply};
+use super::{KeysHandle, LargeReply, bulk_writes};
 use crate::Node;
 
 /// Most bytes of a round's calls, which so fit into one log entry.
@@ -192,6 +192,8 @@ impl<'a> KeysHandle<'a> {
         let is_ordinary = client.summaries.iter().all(|it| it.is_ordinary && it.is_write == first.is_write)
             && (first.is_write || consistency == ReadConsistency::Linearizable)
             && fits_round(MEMBERS_MIN * client.calls.len(), MEMBERS_MIN * bytes)
+            // The others would be paced with it.
+            && !(first.is_write && bulk_writes::are_large(&client.calls, bytes))
             && self.node.modifiers.is_none();
         if !is_ordinary || self.node.caller.is_some() && !self.is_allowed(&client.calls) {
             return None;
