@@ -11,6 +11,8 @@ from launcher import Cluster
 MAY_FAIL = re.compile("|".join([
     # Spring intersects sets of several slots by asking the nodes itself, and there it does not follow MOVED.
     r"(lettuce|jedis) cluster (collections|repository queries): \S+ClusterCommandExecutionFailureException",
+    # With Jedis, it does the same for every command on keys of several slots.
+    r"jedis cluster [^:]+: \S+ClusterCommandExecutionFailureException: Redirect",
     # The check looks for its blocked client at the nodes that Lettuce last knew as masters.
     r"lettuce cluster blocking pop: \S+ got false",
     # A node may refuse the cursor of another. `scan all keys` begins just after a move, and must pass.
