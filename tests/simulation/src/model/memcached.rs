@@ -89,8 +89,10 @@ impl Translator<'_> {
         let (fate, value) = (self.fate(response), value.unwrap_or_default());
         let is_miss = matches!(&fate, Fate::Answered(it) if to_reply(it.clone(), words[0]) == Value::Nil);
         let command = match words[..] {
-            // These show no miss lease.
-            ["gat" | "gats", _, key] | ["touch", key, _] if is_miss => format!("GET {key}"),
+            // These show no miss lease, and leave it alone unless their expiry is in the past.
+            ["gat" | "gats", seconds, key] | ["touch", key, seconds] if is_miss && seconds != "-1" => {
+                format!("GET {key}")
+            }
             ["get" | "gets", ref keys @ ..] => return self.add_gets(keys, &fate),
             ["mg", key, ref flags @ ..] => return self.add_meta_get(key, flags, fate),
             ["flush_all", "0"] => "KEYSPACE FLUSHDB".to_owned(),
