@@ -399,7 +399,7 @@ impl RedisSession {
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             if runs_now.is_some_and(|it| it.name == "KEYS") && reply.is_too_large() {
                 let deadline = Instant::now() + limits::TIMEOUT_MAX;
-                let node = self.node_for_listings();
+                let node = self.node_for_keys();
                 let open = node.keys().stream_keys(self.db, args[1].clone(), deadline);
                 Box::pin(send_streamed(open, self.protocol, 0, wire)).await?;
                 RedisReply::Done

@@ -26,6 +26,21 @@ pub(super) enum SlotsSeen {
     Asked(Instant),
 }
 
+impl SlotsSeen {
+    pub(super) fn time(self) -> Instant {
+        let (Self::Connected(time) | Self::Asked(time)) = self;
+        time
+    }
+
+    /// Returns the earliest time that the client's slot map is taken to be from. `None`: before the clock began.
+    pub(super) fn earliest_map_time(self) -> Option<Instant> {
+        match self {
+            Self::Connected(time) => time.checked_sub(SLOT_MAP_AGE_MAX),
+            Self::Asked(time) => Some(time),
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct LedSlots(Mutex<LeadershipHistory>);
 
@@ -66,10 +81,7 @@ impl LedSlots {
 
     /// Returns the slots that a client may flush only at this node, which has run since `began`.
     pub(super) fn for_flush(&self, node: &Node, seen: SlotsSeen, began: Instant) -> Vec<RangeInclusive<Slot>> {
-        let time = match seen {
-            SlotsSeen::Connected(time) => time.checked_sub(SLOT_MAP_AGE_MAX),
-            SlotsSeen::Asked(time) => Some(time),
-        };
+        let time = seen.earliest_map_time();
         let mut slots = self.expected_here(node, time, time);
         if BootNumber(1) < node.boot() && time < Some(began) && began.elapsed() < SLOT_MAP_AGE_MAX {
             // What the node led before its restart is forgotten. Most likely it was the shards that prefer it.
@@ -79,12 +91,15 @@ impl LedSlots {
         slots
     }
 
-    /// Returns the slots that a client may list only at this node. A new connection gets none that have moved, so that
-    /// tools see each key once.
-    pub(super) fn for_listing(&self, node: &Node, seen: SlotsSeen, reads_replicas: bool) -> Vec<RangeInclusive<Slot>> {
-        let (SlotsSeen::Connected(time) | SlotsSeen::Asked(time)) = seen;
-        let held_since = Some(time).max(Instant::now().checked_sub(SLOT_MAP_AGE_MAX));
-        let mut slots = self.expected_here(node, Some(time), held_since);
+    /// Returns the slots that a client may list only at this node, if its slot map is from `time` or later.
+    pub(super) fn for_listing(
+        &self,
+        node: &Node,
+        time: Option<Instant>,
+        reads_replicas: bool,
+    ) -> Vec<RangeInclusive<Slot>> {
+        let held_since = time.max(Instant::now().checked_sub(SLOT_MAP_AGE_MAX));
+        let mut slots = self.expected_here(node, time, held_since);
         if reads_replicas {
             let history = self.0.lock();
             let followed = history.last_followed.iter().filter(|(_, last)| held_since <= Some(**last));

@@ -90,11 +90,22 @@ impl RedisSession {
         self.tracking.on.as_ref().map_or(&self.login.node, |on| &on.node)
     }
 
+    /// Returns the node handle for `KEYS`. A new connection gets no shard that has moved, so tools see each key once.
+    pub(super) fn node_for_keys(&self) -> Node {
+        self.node_for_listings(|seen| Some(seen.time()))
+    }
+
+    /// Returns the node handle for `SCAN`, which may repeat a key but must miss none. A client such as Lettuce opens new
+    /// connections for it, with its old slot map.
+    pub(super) fn node_for_scan(&self) -> Node {
+        self.node_for_listings(SlotsSeen::earliest_map_time)
+    }
+
     /// Returns the node handle that acts for the client's user, and lists the keys that the client expects here.
-    pub(super) fn node_for_listings(&self) -> Node {
+    fn node_for_listings(&self, map_time: fn(SlotsSeen) -> Option<Instant>) -> Node {
         let node = &self.login.node;
         let Some(seen) = self.slots_seen else { return node.clone() };
-        node.with_extra_slots(self.port.led_slots.for_listing(&self.port.node, seen, self.allows_stale_reads))
+        node.with_extra_slots(self.port.led_slots.for_listing(&self.port.node, map_time(seen), self.allows_stale_reads))
     }
 
     pub(super) fn id(&self) -> u64 {

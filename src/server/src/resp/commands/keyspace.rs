@@ -75,7 +75,7 @@ fn check_flushed(port: &RedisPortState, flushed: Result<DeletePrefixResult, Dele
 }
 
 pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (node, scan) = (it.session.node_for_listings(), KeyScanArgs::parse(it.args)?);
+    let (node, scan) = (it.session.node_for_scan(), KeyScanArgs::parse(it.args)?);
     // The pattern's literal prefix bounds the search.
     let (keys, next) =
         match node.keys().scan(it.session.db, scan.cursor, literal_prefix(scan.pattern), scan.count).await {
@@ -90,7 +90,7 @@ pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult 
 }
 
 pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (node, pattern) = (&it.session.node_for_listings(), &it.args[0]);
+    let (node, pattern) = (&it.session.node_for_keys(), &it.args[0]);
     let (mut keys, mut bytes) = (Vec::new(), 0);
     let walked = for_each_key(node, it.session.db, literal_prefix(pattern), |key| {
         if glob_matches(pattern, key) {

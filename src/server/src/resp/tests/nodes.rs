@@ -432,6 +432,20 @@ fn a_listing_covers_what_the_node_held_while_the_connection_was_open() {
 }
 
 #[test]
+fn a_scan_on_a_new_connection_follows_a_shard_to_a_new_master() {
+    with_one_master(async |nodes| {
+        let port = open_cluster_port(&nodes.ports[0].node);
+        RespTestClient::connect(&port).run_inline("CLUSTER NODES").await;
+        make_leader(&nodes.ports[1].node, ShardId(2)).await;
+        sleep(Duration::from_secs(11)).await;
+        let [mut outdated, mut informed] = [&port, &port].map(RespTestClient::connect);
+        assert_eq!(outdated.run_inline("SCAN 0").await, "*2 $1 0 *3 $1 b $1 c $1 a");
+        informed.run_inline("CLUSTER SLOTS").await;
+        assert_eq!(informed.run_inline("SCAN 0").await, "*2 $1 0 *2 $1 b $1 c");
+    });
+}
+
+#[test]
 fn a_flush_follows_a_shard_that_left_an_unused_port_even_after_cluster_nodes() {
     with_one_master(async |nodes| {
         let port = open_cluster_port(&nodes.ports[0].node);
