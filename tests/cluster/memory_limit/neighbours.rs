@@ -109,13 +109,14 @@ fn small_writes_keep_a_quarter_of_their_rate_beside_large_commands() {
     let commands = [set(100_000), set(300_000), set(2_000_000), wide("SADD wide", 5_000), wide("MSET", 20_000)];
     let shares = commands.map(|(name, line)| {
         let pipeline = [words(&line)];
-        let mut shares = [(); 3].map(|()| {
-            let alone = measure_beside(limited.ports, || thread::park_timeout(TURN)).0;
-            measure_beside(limited.ports, || run_pipeline(&mut client, &pipeline)).0 / alone
-        });
-        shares.sort_by(f64::total_cmp);
-        println!("{name}: {shares:.2?}");
-        shares[1]
+        // The stalls that large writes cause hit only some turns, and a median would leave them out.
+        let (mut alone, mut beside) = (0.0, 0.0);
+        for _ in 0..10 {
+            alone += measure_beside(limited.ports, || thread::park_timeout(TURN)).0;
+            beside += measure_beside(limited.ports, || run_pipeline(&mut client, &pipeline)).0;
+        }
+        println!("{name}: {:.2}", beside / alone);
+        beside / alone
     });
-    assert!(shares.iter().all(|median| 0.25 <= *median), "{shares:.2?}");
+    assert!(shares.iter().all(|share| 0.25 <= *share), "{shares:.2?}");
 }
