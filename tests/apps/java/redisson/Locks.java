@@ -126,7 +126,13 @@ final class Locks {
         expect(mine.writeLock().tryLock(), false);
         theirs.readLock().unlock();
         holding(mine.writeLock(), () -> expect(theirs.readLock().tryLock(), false));
-        expect(contend((client, section) -> holding(client.getReadWriteLock(name).writeLock(), section)), 1);
+        expect(contend((client, section) -> {
+            var lock = client.getReadWriteLock(name).writeLock();
+            // Redisson drops this lock's unlock message if the waiter is not parked yet, with Redis too.
+            expect(lock.tryLock(WAIT_S / 2, SECONDS) || lock.tryLock(WAIT_S / 2, SECONDS), true);
+            section.run();
+            lock.unlock();
+        }), 1);
     }
 
     void fenced() throws Exception {
