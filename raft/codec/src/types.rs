@@ -155,8 +155,9 @@ impl ReleaseVersion {
     pub const V0_3: Self = Self { major: 0, minor: 3 };
     pub const V0_4: Self = Self { major: 0, minor: 4 };
     pub const V0_5: Self = Self { major: 0, minor: 5 };
+    pub const V0_6: Self = Self { major: 0, minor: 6 };
     /// The release of this build.
-    pub const LATEST: Self = Self::V0_5;
+    pub const LATEST: Self = Self::V0_6;
 
     /// Parses the release from a version like `0.2.1`.
     pub fn parse(version: &str) -> Option<Self> {
