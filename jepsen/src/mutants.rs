@@ -336,12 +336,27 @@ pub(crate) const CAUGHT_BY_CHANGE_SEEDS: &[&str] = &[
     "poll-outlives-replica",
 ];
 
+/// The mutants that the simulation's seeds of lasting faults catch.
+pub(crate) const CAUGHT_BY_PROGRESS_SEEDS: &[&str] = &[
+    "only-finished-syncs",
+    "unfit-leader-stays",
+    "blocked-replica-trusted",
+    "unfit-node-keeps-clients",
+    "slow-link-unnoticed",
+    "leader-blocks-election",
+    "late-heartbeats-ignored",
+    "fixed-reply-timeouts",
+    "fixed-vote-timeout",
+    "elections-overlap",
+];
+
 pub fn mutant_names() -> BTreeSet<&'static str> {
     let hunted = MUTANT_SCENARIOS.iter().map(|cell| cell.mutant);
     let unit_tested = CAUGHT_BY_UNIT_TEST.iter().map(|(name, ..)| *name);
     hunted
         .chain(unit_tested)
         .chain(CAUGHT_BY_SIMULATION.iter().chain(CAUGHT_BY_TOOL_DRILLS).chain(CAUGHT_BY_CHANGE_SEEDS).copied())
+        .chain(CAUGHT_BY_PROGRESS_SEEDS.iter().copied())
         .collect()
 }
 

@@ -84,6 +84,11 @@ fn change_diagnostics(facts: &mut HealthFacts, change: impl Fn(&mut Diagnostics)
     facts.nodes.iter_mut().for_each(|node| change(node.diagnostics.as_mut().unwrap()));
 }
 
+fn warn_of_node_2(facts: &mut HealthFacts, code: &str) {
+    let warning = Warning { code: code.to_owned(), nodes: vec![2], what: String::new(), next: String::new() };
+    change_views(facts, |view| view.warnings = vec![warning.clone()]);
+}
+
 fn change_views(facts: &mut HealthFacts, change: impl Fn(&mut ClusterView)) {
     facts.nodes.iter_mut().for_each(|node| change(&mut node.view));
     facts.status = merge_views(&facts.nodes);
@@ -178,6 +183,9 @@ const PROVOCATIONS: &[Provocation] = &[
         change_views(it, |view| view.cluster = view.node.map(|id| id.to_string()))
     }),
     ("cluster-unhealthy", Serious, "no node responded", |it| keep_nodes(it, 0)),
+    ("disk-stalled", Serious, "the disk of n2 has stalled", |it| warn_of_node_2(it, Warning::DISK_STALLED)),
+    ("link-slow", Serious, "the link of n2", |it| warn_of_node_2(it, Warning::LINK_SLOW)),
+    ("replica-stuck", Serious, "a replica on n2", |it| warn_of_node_2(it, Warning::REPLICA_STUCK)),
     ("probe-violation", Serious, "the probe of n2 saw", |it| it.probe_violations = [(2, "why".into())].into()),
     ("restore-unfinished", Warn, "a restore", |it| it.is_restoring = true),
     ("following", Warn, "follows there, and takes no writes; it has no whole copy", |it| {

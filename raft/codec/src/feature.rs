@@ -157,6 +157,10 @@ features! {
         /// An idempotency record knows an `FCALL` by its function's name, instead of its code.
         FunctionFingerprints,
     ],
+    V0_6: [
+        /// Nodes ping each other to judge their own fitness, and decline to lead while they are unfit.
+        Fitness,
+    ],
 }
 
 impl ReleaseVersion {

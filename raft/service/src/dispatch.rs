@@ -14,6 +14,7 @@ use steadfast_io::transport::exchange::{LeaderEligibility, PeerStatusMessage};
 use steadfast_io::transport::frame::{PeerRefusalReason as Reason, PeerRequestKind as Kind, PeerRequestRefusal};
 use steadfast_io::transport::{IncomingPeerRequest, TransportCallbacks};
 use steadfast_io::wal::WalReservation;
+use steadfast_raft::node::fitness::PING;
 use steadfast_raft::node::leaders::transfer::OPERATOR_TRANSFER;
 use steadfast_raft::node::replicas::children::CHILD_PROGRESS;
 use steadfast_raft::node::replicas::memory::MEMORY_BUDGET;
@@ -112,6 +113,7 @@ impl NodeInner {
             Kind::ConfirmLeadership => {
                 CONFIRM_LEADERSHIP.serve(body, move |questions| ready(Ok(self.router.confirm_leadership(&questions))))
             }
+            Kind::Ping => PING.serve(body, move |()| ready(Ok(self.monitor.fitness.own_vitals()))),
             Kind::OperatorTransfer => OPERATOR_TRANSFER
                 .serve(body, async move |request| Ok(self.leaders.handle_transfer(group, request).await)),
             Kind::Claim => CLAIM.serve(body, async move |claim| self.bootstrap.handle_claim(claim).await),

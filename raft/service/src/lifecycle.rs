@@ -19,6 +19,7 @@ use steadfast_io::transport::refusal::ConnectionRefusalCode;
 use steadfast_io::wal::WalWriter;
 use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::directory::{self, DataDirectory};
+use steadfast_raft::node::fitness::FitnessMonitor;
 use steadfast_raft::node::leaders::LeaderBalancer;
 use steadfast_raft::node::replicas::{LocalReplicas, LogOwnerReplicaByGroup};
 use steadfast_raft::node::{NodeConfig, NodeIo, NodeStartError};
@@ -196,9 +197,10 @@ impl NodeInner {
         let ctx = || Arc::clone(&shared);
         let shared = Arc::new(LocalReplicas::new(ctx(), log_owners));
         let replicas = || Arc::clone(&shared);
-        let leaders = Arc::new(LeaderBalancer::new(ctx(), replicas()));
+        let fitness = Arc::new(FitnessMonitor::new(ctx(), replicas()));
+        let leaders = Arc::new(LeaderBalancer::new(ctx(), replicas(), Arc::clone(&fitness)));
         let router = Arc::new(RequestRouter::new(ctx(), replicas(), Arc::clone(&leaders)));
-        let monitor = Arc::new(StatusMonitor::new(ctx(), replicas(), Arc::clone(&leaders)));
+        let monitor = Arc::new(StatusMonitor::new(ctx(), replicas(), Arc::clone(&leaders), fitness));
         let membership = Arc::new(LocalMembershipReconciler::new(
             ctx(),
             replicas(),
@@ -236,15 +238,13 @@ impl NodeInner {
 
     fn spawn_wal_writer(self: &Arc<Self>, writer: WalWriter) {
         let disk = Arc::clone(&self.ctx.io.disk);
-        let task = if disk.simulated_sync_latency().is_none() {
+        let task = if disk.simulated_latencies().is_none() {
             WalWriterHandle::Thread(writer.spawn_thread())
         } else {
             let inner = Arc::downgrade(self);
-            let latency = move || disk.simulated_sync_latency().unwrap_or_default();
+            let latencies = move || disk.simulated_latencies().unwrap_or_default();
             WalWriterHandle::Task(runtime::spawn(async move {
-                if let (Err(error), Some(inner)) =
-                    (writer.run_async_with_simulated_sync(latency).await, inner.upgrade())
-                {
+                if let (Err(error), Some(inner)) = (writer.run_simulated(latencies).await, inner.upgrade()) {
                     inner.ctx.tasks.signal_fatal_node_error(format!("the log cannot be written: {error}"));
                 }
             }))
@@ -292,6 +292,7 @@ impl NodeInner {
         self.spawn(async |inner| Node::new(inner).sessions().run_key_pruning().await);
         self.spawn(super::status::sentinel::run_master_choice);
         self.spawn(super::keys::flush::run_scheduled_flushes);
+        self.spawn(async |inner| inner.monitor.fitness.run().await);
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {

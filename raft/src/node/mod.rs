@@ -6,6 +6,7 @@
 //! | [`directory`] | the data directory: identity, memory of peers, log |
 //! | [`context`] | configuration, transport, routing table, background tasks |
 //! | [`replicas`] | the open replicas and what they share |
+//! | [`fitness`] | what the node measures of its disk, links and replicas, and its verdict on itself |
 //! | [`leaders`] | leader balancing and transfers |
 
 use std::path::PathBuf;
@@ -28,6 +29,7 @@ use crate::replica::RaftTimers;
 pub mod api;
 pub mod context;
 pub mod directory;
+pub mod fitness;
 pub mod leaders;
 pub mod replicas;
 

@@ -55,7 +55,9 @@ impl StateMachineAdapter {
                     tokio::task::yield_now().await;
                 }
                 match self.apply_fast_entries(&mut batch, &mut steps)? {
-                    Some(Interruption::SlowEntry(slow)) => Box::pin(self.apply_slow_entry(*slow)).await?,
+                    Some(Interruption::SlowEntry(slow)) => {
+                        self.do_long_work(Box::pin(self.apply_slow_entry(*slow))).await?
+                    }
                     Some(Interruption::Pause(pause)) => Box::pin(tokio::time::sleep(pause)).await,
                     None => {}
                 }

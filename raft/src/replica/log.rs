@@ -18,6 +18,7 @@ use steadfast_io::wal::{GroupLog, LogEntry, WalEntryPayload};
 use tokio::sync::oneshot;
 
 use super::election::campaign::honours_earlier_leases;
+use super::election::gate::ElectionGate;
 use super::rpc::{PayloadKind, join_entry, split_entry};
 use super::types::{
     EncodedEntry, OpenraftTypeConfig, RaftEntry, RaftLogId, RaftVote, from_raft_vote, to_log_position, to_raft_log_id,
@@ -26,7 +27,11 @@ use super::types::{
 
 /// One group's log, given to openraft.
 #[derive(Clone, Debug)]
-pub struct RaftLogStore(pub GroupLog);
+pub struct RaftLogStore {
+    pub log: GroupLog,
+    /// Is told when a vote is saved.
+    pub gate: ElectionGate,
+}
 
 const READ_BYTES_MAX: u64 = limits::APPEND_BYTES_MAX as u64;
 
@@ -36,7 +41,7 @@ const LEFT_IN_LOG: EncodedEntry = EncodedEntry(Bytes::new());
 
 impl RaftLogStore {
     fn read_in_pieces(&self, range: Range<u64>) -> impl Stream<Item = io::Result<RaftEntry>> + use<> {
-        let pieces = stream::try_unfold((self.0.clone(), range), async |(log, range)| {
+        let pieces = stream::try_unfold((self.log.clone(), range), async |(log, range)| {
             let entries = log.entries(range.clone(), READ_BYTES_MAX).await?;
             let Some(last) = entries.last() else { return Ok::<_, io::Error>(None) };
             let rest = last.position.index + 1..range.end;
@@ -58,7 +63,7 @@ impl RaftLogStore {
                 let mut whole = piece.find(is_wanted);
                 if whole.is_none() {
                     let end = position.index + 1 + entries.size_hint().0 as u64;
-                    piece = self.0.entries(position.index..end, READ_BYTES_MAX).await?.into_iter();
+                    piece = self.log.entries(position.index..end, READ_BYTES_MAX).await?.into_iter();
                     whole = piece.find(is_wanted);
                 }
                 let missing = || io::Error::other(format!("entry {position} left the log before it was applied"));
@@ -92,7 +97,7 @@ impl RaftLogReader<OpenraftTypeConfig> for RaftLogStore {
     }
 
     async fn limited_get_log_entries(&mut self, first: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
-        let entries = self.0.entries(first..end, READ_BYTES_MAX).await?;
+        let entries = self.log.entries(first..end, READ_BYTES_MAX).await?;
         // Entries after a gap must not be mistaken for contiguous ones.
         let is_purged = entries.first().is_some_and(|entry| first < entry.position.index);
         if is_purged {
@@ -103,7 +108,7 @@ impl RaftLogReader<OpenraftTypeConfig> for RaftLogStore {
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
         // openraft renews the lease of a committed vote.
-        let vote = self.0.state().vote.map(|it| Vote { committed: it.committed && honours_earlier_leases(), ..it });
+        let vote = self.log.state().vote.map(|it| Vote { committed: it.committed && honours_earlier_leases(), ..it });
         Ok(vote.map(to_raft_vote))
     }
 }
@@ -112,7 +117,7 @@ impl RaftLogStorage<OpenraftTypeConfig> for RaftLogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<OpenraftTypeConfig>> {
-        let state = self.0.state();
+        let state = self.log.state();
         Ok(LogState {
             last_purged_log_id: state.purged.map(to_raft_log_id),
             last_log_id: state.last.map(to_raft_log_id),
@@ -126,16 +131,19 @@ impl RaftLogStorage<OpenraftTypeConfig> for RaftLogStore {
     /// Returns once the vote is on disk.
     async fn save_vote(&mut self, new: &RaftVote) -> io::Result<()> {
         let (done, synced) = oneshot::channel();
-        self.0.save_vote(from_raft_vote(new), completion_callback(done)).await?;
-        synced.await.map_err(|_closed| io::Error::other("the log was closed while saving a vote"))
+        self.gate.begin_saving_vote();
+        self.log.save_vote(from_raft_vote(new), completion_callback(done)).await?;
+        synced.await.map_err(|_closed| io::Error::other("the log was closed while saving a vote"))?;
+        self.gate.end_saving_vote();
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> io::Result<()> {
-        Ok(self.0.save_committed(committed.as_ref().map(to_log_position)).await?)
+        Ok(self.log.save_committed(committed.as_ref().map(to_log_position)).await?)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<RaftLogId>> {
-        Ok(self.0.state().committed.map(to_raft_log_id))
+        Ok(self.log.state().committed.map(to_raft_log_id))
     }
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<OpenraftTypeConfig>) -> io::Result<()>
@@ -144,15 +152,15 @@ impl RaftLogStorage<OpenraftTypeConfig> for RaftLogStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(|entry| from_raft_entry(&entry)).collect();
-        Ok(self.0.append(entries, Box::new(move || flushed.io_completed(Ok(())))).await?)
+        Ok(self.log.append(entries, Box::new(move || flushed.io_completed(Ok(())))).await?)
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
-        Ok(self.0.truncate_after(last.map(|id| id.index)).await?)
+        Ok(self.log.truncate_after(last.map(|id| id.index)).await?)
     }
 
     async fn purge(&mut self, upto: RaftLogId) -> io::Result<()> {
-        Ok(self.0.purge(to_log_position(&upto)).await?)
+        Ok(self.log.purge(to_log_position(&upto)).await?)
     }
 }
 

@@ -81,6 +81,8 @@ pub struct SharedReplicaState {
     halted: OnceLock<String>,
     /// Whether the replica was told to stop.
     pub(super) is_stopped: AtomicBool,
+    /// Whether a slow entry or a snapshot is being applied, which takes any replica long.
+    pub(super) is_in_long_work: AtomicBool,
     pub(super) hashes: StateHashes,
     marks: KeptMarks,
     journal: Mutex<Option<WriteJournal>>,
@@ -146,6 +148,7 @@ impl SharedReplicaState {
             expired: AtomicU64::new(0),
             halted: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
+            is_in_long_work: AtomicBool::new(false),
             hashes: StateHashes::default(),
             thread,
             waits: KeyWaitQueues::default(),
@@ -396,6 +399,26 @@ pub struct StateMachineAdapter {
 }
 
 impl StateMachineAdapter {
+    /// Runs work that holds up the next entries, and is no sign of a fault.
+    pub(super) async fn do_long_work<T>(&self, work: impl Future<Output = T>) -> T {
+        self.replica.is_in_long_work.store(true, Ordering::Relaxed);
+        let result = work.await;
+        self.replica.is_in_long_work.store(false, Ordering::Relaxed);
+        result
+    }
+
+    async fn replace_state_by(&self, snapshot: SnapshotData) -> io::Result<()> {
+        // With a limit, one shard at a time has a second version.
+        let is_limited = self.replica.headroom.is_limited();
+        let _turn = if is_limited { Some(self.snapshot_queue.acquire_for_log_pressure().await) } else { None };
+        self.replica.make_room_for_snapshot(snapshot.manifest().bytes).await?;
+        let install = || self.snapshots.install(snapshot.clone()).map_err(into_io_error);
+        let content = self.outlast_shortage(install).await?;
+        self.time.observe_applied(content.state.now());
+        self.replica.thread.drop_in_background(self.replica.replace_content(content));
+        Ok(())
+    }
+
     /// Repeats `attempt` while it lacks disk space or file descriptors: such shortages pass, but to openraft every
     /// error is fatal.
     async fn outlast_shortage<T, F>(&self, attempt: impl Fn() -> F) -> io::Result<T>
@@ -444,15 +467,7 @@ impl RaftStateMachine<OpenraftTypeConfig> for StateMachineAdapter {
     }
 
     async fn install_snapshot(&mut self, _meta: &MachineSnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
-        // With a limit, one shard at a time has a second version.
-        let is_limited = self.replica.headroom.is_limited();
-        let _turn = if is_limited { Some(self.snapshot_queue.acquire_for_log_pressure().await) } else { None };
-        self.replica.make_room_for_snapshot(snapshot.manifest().bytes).await?;
-        let install = || self.snapshots.install(snapshot.clone()).map_err(into_io_error);
-        let content = self.outlast_shortage(install).await?;
-        self.time.observe_applied(content.state.now());
-        self.replica.thread.drop_in_background(self.replica.replace_content(content));
-        Ok(())
+        self.do_long_work(self.replace_state_by(snapshot)).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<MachineSnapshot>> {

@@ -20,7 +20,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use futures_util::future::{BoxFuture, join_all};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::InitializeError;
 use openraft::impls::EmptyNode;
-use openraft::metrics::{RaftMetrics, RaftServerMetrics};
+use openraft::metrics::RaftMetrics;
 use openraft::{Config, Raft, SnapshotPolicy};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
@@ -36,6 +36,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 
 mod apply;
 pub mod arrivals;
+pub mod condition;
 pub mod content;
 pub mod counts;
 pub mod election;
@@ -92,7 +93,7 @@ use self::snapshots::compaction::SnapshotQueue;
 use self::snapshots::receive::IncomingSnapshotSlot;
 use self::snapshots::snapshot_data::SnapshotData;
 use self::time::ShardClock;
-use self::types::OpenraftTypeConfig;
+use self::types::{OpenraftTypeConfig, RaftServerMetricsReceiver};
 use self::waits::KeyWaitQueues;
 use self::write::capacity::NodeMemoryCapacity;
 use self::write::eviction::EvictionTracker;
@@ -102,8 +103,6 @@ use self::write::propose::Proposer;
 
 type RaftMetricsReceiver =
     openraft::type_config::alias::WatchReceiverOf<OpenraftTypeConfig, RaftMetrics<OpenraftTypeConfig>>;
-type RaftServerMetricsReceiver =
-    openraft::type_config::alias::WatchReceiverOf<OpenraftTypeConfig, RaftServerMetrics<OpenraftTypeConfig>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTimers {
@@ -115,8 +114,7 @@ pub struct RaftTimers {
 }
 
 impl RaftTimers {
-    /// Returns the timeout for a peer's reply to a heartbeat or another immediate request: a round
-    /// trip and a sync.
+    /// Returns the timeout for a peer's reply to a heartbeat or another immediate request, on quick links.
     pub fn reply_timeout(self) -> Duration {
         self.election_min / 2
     }
@@ -200,6 +198,8 @@ struct ShardInner {
     /// Notified when the leader's process seems to be gone.
     lost_leader: Notify,
     heartbeat_due: Notify,
+    /// See [`Shard::is_blocked`].
+    is_blocked: AtomicBool,
     leadership_changes: watch::LatestValueSender<()>,
     snapshot_requests: mpsc::Sender<snapshots::compaction::SnapshotRequestWaiter>,
     snapshot_queue: SnapshotQueue,
@@ -234,17 +234,19 @@ impl Shard {
         let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history).with_waits(parts.waits);
         let replica = replica.with_marks(parts.marks);
         let replica = Arc::new(replica.with_scripts(parts.script_runner, parts.cursors).with_headroom(parts.headroom));
+        let store = RaftLogStore { log: log.clone(), gate: network.gate.clone() };
         let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),
-            log: RaftLogStore(log.clone()),
+            log: store.clone(),
             snapshots: snapshots.clone(),
             time: Arc::clone(&time),
             snapshot_queue: parts.snapshot_queue.clone(),
         };
         let config = Arc::new(openraft_config(timers, restart_guard)?);
-        let starting = Box::pin(Raft::new(me.0, config, network.clone(), RaftLogStore(log.clone()), machine));
+        let starting = Box::pin(Raft::new(me.0, config, network.clone(), store, machine));
         let started = parts.load.tasks.clone().watch(starting).await;
         let raft = started.map_err(|fatal| ShardStartError::Refused { group, why: fatal.to_string() })?;
+        network.gate.follow_voters_of(raft.server_metrics());
         let counts = Arc::new(ShardCounters::default());
         let (snapshot_requests, askers) = mpsc::channel(limits::SNAPSHOT_WAITERS_MAX);
         let eviction = Arc::new(EvictionTracker::new(Arc::clone(&replica)));
@@ -284,6 +286,7 @@ impl Shard {
                 timers,
                 lost_leader: Notify::new(),
                 heartbeat_due: Notify::new(),
+                is_blocked: AtomicBool::new(false),
                 leadership_changes: watch::LatestValueSender::default(),
                 snapshot_requests,
                 snapshot_queue: parts.snapshot_queue.clone(),
@@ -377,6 +380,18 @@ impl Shard {
 
     pub fn watch_progress(&self) -> watch::LatestValueReceiver<ApplyProgress> {
         self.inner.replica.watch_progress()
+    }
+
+    /// Returns the index of the last applied entry, if later ones are committed, and no long work explains their wait.
+    pub(crate) fn applied_index_if_behind(&self) -> Option<u64> {
+        let applied = self.inner.replica.applied_position().map_or(0, |position| position.index);
+        let is_behind = self.inner.log.state().committed.is_some_and(|committed| applied < committed.index);
+        (is_behind && !self.inner.replica.is_in_long_work.load(Ordering::Relaxed)).then_some(applied)
+    }
+
+    /// Lengthens a timeout for a quorum check by what the node has measured.
+    pub(crate) fn allow_for_round_trips(&self, timeout: Duration) -> Duration {
+        self.inner.network.gate.condition().allow_for_round_trips(timeout)
     }
 
     pub fn stats(&self) -> ShardStats {

@@ -84,7 +84,7 @@ impl Shard {
     }
 
     async fn ask_for_hash(&self, transport: &PeerTransport, node: NodeId, position: LogPosition) -> Option<u128> {
-        let call = STATE_HASH.timeout(self.inner.timers.election_max);
+        let call = STATE_HASH.timeout(self.allow_for_round_trips(self.inner.timers.election_max));
         transport.peer(node)?.call(call, self.group(), &position).await.ok()?
     }
 

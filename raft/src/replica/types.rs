@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::impls::{BoxedErrorSource, EmptyNode, InlineBatch};
+use openraft::metrics::RaftServerMetrics;
 use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftTypeConfig};
@@ -76,6 +77,8 @@ pub type OpenraftLeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type RaftLogId = openraft::type_config::alias::LogIdOf<OpenraftTypeConfig>;
 pub type RaftVote = openraft::type_config::alias::VoteOf<OpenraftTypeConfig>;
 pub(crate) type RaftEntry = openraft::type_config::alias::EntryOf<OpenraftTypeConfig>;
+pub(super) type RaftServerMetricsReceiver =
+    openraft::type_config::alias::WatchReceiverOf<OpenraftTypeConfig, RaftServerMetrics<OpenraftTypeConfig>>;
 pub type RaftMembership = openraft::Membership<u64, EmptyNode>;
 
 pub(crate) fn to_log_position(id: &RaftLogId) -> LogPosition {

@@ -109,7 +109,8 @@ type VoteConfirmRequests = Vec<VoteConfirmRequest>;
 
 impl ReadConfirmRound {
     fn new(router: &RequestRouter, taken: Vec<ReadBatch>) -> Self {
-        let deadline = Instant::now() + router.ctx.config.settings.timers().reply_timeout();
+        let deadline =
+            Instant::now() + router.ctx.allow_for_round_trips(router.ctx.config.settings.timers().reply_timeout());
         let (needs_fallback, unsent, unanswered, confirmed_by) = Default::default();
         let undecided = Vec::with_capacity(taken.len());
         let mut round = Self { undecided, needs_fallback, unsent, unanswered, confirmed_by, deadline };

@@ -77,7 +77,8 @@ impl RequestRouter {
             *asked_at = now;
         }
         let nodes = self.ctx.other_nodes(&target.table.cluster_map().current_and_pending_replicas(group.shard));
-        let answer = Box::pin(self.ask_majority_for_leader(group, &nodes, deadline.min(now + QUERY_TIMEOUT))).await?;
+        let deadline = deadline.min(now + self.ctx.allow_for_round_trips(QUERY_TIMEOUT));
+        let answer = Box::pin(self.ask_majority_for_leader(group, &nodes, deadline)).await?;
         let mut known = self.remote_leaders.0.lock();
         let (position, _) = known.entry(group).or_insert((answer, now));
         *position = answer.max(*position);

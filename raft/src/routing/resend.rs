@@ -179,7 +179,8 @@ impl RequestRouter {
         let query = OutcomeQuery { shard, id: pending.tag.id, sent_after };
         let outcome = match self.send(&query, ForwardingMode::Proxy, deadline).await {
             Ok(WriteOutcome::Forgotten) => {
-                let soon = deadline.min(Instant::now() + self.ctx.config.settings.election_min);
+                let patience = self.ctx.allow_for_round_trips(self.ctx.config.settings.election_min);
+                let soon = deadline.min(Instant::now() + patience);
                 Box::pin(self.ask_all_replicas(query, soon)).await.or(Some(WriteOutcome::Forgotten))
             }
             Ok(outcome) => Some(outcome),

@@ -8,7 +8,8 @@
 //!      +---- retry -----+   only what was certainly not applied, until the deadline
 //! ```
 //!
-//! The local replica says who leads. Without one, the shard's nodes are tried in turn.
+//! The local replica says who leads. Without one, or while it is [blocked](Shard::is_blocked), the shard's nodes are
+//! tried in turn.
 //!
 //! A leader whose disk is full refuses a write before it is proposed, and hands over. The write waits
 //! for the next leader, as long as a majority has room. At a full log it waits for a snapshot to make room.
@@ -157,7 +158,7 @@ impl RequestRouter {
             ShardDestination::OwnerOf(slot) => table.shard_for_slot(slot),
             ShardDestination::Shard(shard) => Some(shard),
         };
-        let local_replica = shard.and_then(|shard| self.replicas.get(shard));
+        let local_replica = shard.and_then(|shard| self.replicas.get(shard)).filter(|it| !it.is_blocked());
         RequestRoute { table, shard, local_replica, is_for_key: matches!(destination, ShardDestination::OwnerOf(_)) }
     }
 
@@ -167,8 +168,10 @@ impl RequestRouter {
         let led_anew = async {
             match (&target.local_replica, target.shard) {
                 (Some(shard), _) => shard.wait_leadership_change().await,
-                (None, Some(shard)) => drop(self.replicas.wait_until_open(shard).await),
-                (None, None) => std::future::pending().await,
+                (None, Some(shard)) if self.replicas.get(shard).is_none_or(|it| !it.is_blocked()) => {
+                    drop(self.replicas.wait_until_open(shard).await);
+                }
+                (None, _) => std::future::pending().await,
             }
         };
         tokio::select! {

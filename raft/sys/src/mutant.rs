@@ -104,6 +104,17 @@ mutants! {
     LoadIgnoresCheckpoint "load-ignores-checkpoint" "a partial restore's batch is applied whenever it arrives"
     ArchiveMixesClusters "archive-mixes-clusters" "a restore takes the latest file of a place, whichever cluster's it is"
     BackupOfHalfAMark "backup-of-half-a-mark" "a standby is backed up while it applies a mark"
+    // Faults that release 0.5 had.
+    OnlyFinishedSyncs "only-finished-syncs" "a disk is judged only by the syncs that it has finished"
+    UnfitLeaderStays "unfit-leader-stays" "a node keeps its leaderships although its disk has stalled"
+    BlockedReplicaTrusted "blocked-replica-trusted" "a node routes by a replica that waits for a stalled disk"
+    UnfitNodeKeepsClients "unfit-node-keeps-clients" "Sentinel names a node that is unfit"
+    SlowLinkUnnoticed "slow-link-unnoticed" "a node counts as fit however slow its links are"
+    LeaderBlocksElection "leader-blocks-election" "a leader that hears no majority in time keeps sending heartbeats"
+    LateHeartbeatsIgnored "late-heartbeats-ignored" "the reply to a heartbeat counts only if it comes at once"
+    FixedReplyTimeouts "fixed-reply-timeouts" "confirmations wait no longer where links are slower"
+    FixedVoteTimeout "fixed-vote-timeout" "a vote counts only if it comes within a fixed time"
+    ElectionsOverlap "elections-overlap" "an election begins while slow disks still store the votes of the last"
 }
 
 /// Why a process cannot run as the requested mutant. It must not start then: the caller would mistake a correct node

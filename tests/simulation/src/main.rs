@@ -24,6 +24,7 @@ mod growth;
 mod mistakes;
 mod model;
 mod names;
+mod progress;
 mod registers;
 mod removals;
 mod run;

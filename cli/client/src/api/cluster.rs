@@ -142,6 +142,12 @@ impl Warning {
     pub const UNEVEN_MEMORY: &str = "uneven-memory";
     /// The code for an eviction policy without a limit to enforce.
     pub const NO_MEMORY_LIMIT: &str = "no-memory-limit";
+    /// The code for a node whose disk has stalled, or is far slower than those of the others.
+    pub const DISK_STALLED: &str = "disk-stalled";
+    /// The code for a node whose round trips to a majority are far longer than those of the others.
+    pub const LINK_SLOW: &str = "link-slow";
+    /// The code for a node with a replica that does not apply its committed entries.
+    pub const REPLICA_STUCK: &str = "replica-stuck";
     /// The code for a node that waits to form or join a cluster by itself.
     pub const FORMATION_WAITS: &str = "formation-waits";
     /// What to do about such a node.

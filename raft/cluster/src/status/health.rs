@@ -10,8 +10,10 @@ use steadfast_codec::CollectMap;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
 use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport};
+use steadfast_raft::node::fitness::{Fitness, Impairment};
 use steadfast_raft::replica::Shard;
 use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::StatusMonitor;
@@ -39,6 +41,8 @@ pub struct FollowingLag {
 pub struct ClusterConditions {
     /// The nodes that are not ready, and why. Nodes before release 0.3 do not tell their peers.
     pub unready: BTreeMap<NodeId, String>,
+    /// The nodes that are unfit or have a stalled disk, of this one and those that share shards with it.
+    pub impaired: BTreeMap<NodeId, Impairment>,
     /// The members that have reported lately.
     pub reports: BTreeMap<NodeId, (NodeHealthReport, NodeHazards)>,
     /// The sets of nodes that host a data shard together.
@@ -132,7 +136,13 @@ impl StatusMonitor {
     }
 
     pub(super) fn wants_redis_clients(&self) -> bool {
-        !self.ctx.tasks.is_stopping() && !self.is_cut_off.load(Relaxed)
+        !self.ctx.tasks.is_stopping() && !self.sends_clients_away()
+    }
+
+    /// Whether this node's Redis clients are better off elsewhere: it has lost its majority, or is unfit.
+    pub fn sends_clients_away(&self) -> bool {
+        self.is_cut_off.load(Relaxed)
+            || matches!(self.fitness.fitness(), Fitness::Unfit(_)) && !Mutant::UnfitNodeKeepsClients.is_enabled()
     }
 
     /// Returns the health of the members that have reported lately.
@@ -172,6 +182,7 @@ impl StatusMonitor {
         };
         ClusterConditions {
             unready: peers.chain(self.why_not_ready().map(|why| (me, why))).collect_map(),
+            impaired: self.fitness.impaired_nodes(),
             reports: self
                 .health_of_nodes()
                 .into_iter()

@@ -7,10 +7,11 @@ use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use steadfast_io::transport::peer::PeerHandle;
+use steadfast_raft::node::fitness::Impairment;
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::snapshots::SnapshotMetrics;
 use steadfast_state::sessions::SessionTable;
@@ -58,6 +59,16 @@ impl EncodeMetric for PerShardTotals {
 }
 
 impl StatusMonitor {
+    pub fn register_fitness_metrics(&self, registry: &mut Registry) {
+        let (vitals, impaired) = (self.fitness.own_vitals(), Family::<OneMetricLabel, Gauge>::default());
+        for part in Impairment::ALL {
+            impaired.get_or_create(&[("part", part.to_string())]).set((vitals.impairment() == Some(part)).into());
+        }
+        registry.register("impaired", "1 for the part that makes this node unfit, and for a stalled disk", impaired);
+        let help = "The time of the log's last sync, or the age of an older open call to the disk";
+        registry.register("disk_wait_seconds", help, ConstGauge::new(vitals.latest_disk_wait.as_secs_f64()));
+    }
+
     pub fn register_log_metrics(&self, registry: &mut Registry) {
         let counts = self.ctx.directory.wal().stats();
         let mut counter = |name: &str, help: &str, value: u64| {

@@ -13,6 +13,7 @@ use steadfast_io::transport::exchange::ClientPorts;
 use steadfast_io::transport::peer::PeerHandle;
 use steadfast_raft::node::api::{LocalShardStatus, NodeReachability, ShardRoute};
 use steadfast_raft::node::context::NodeContext;
+use steadfast_raft::node::fitness::{Fitness, FitnessMonitor, Impairment};
 use steadfast_raft::node::leaders::LeaderBalancer;
 use steadfast_raft::node::replicas::LocalReplicas;
 use steadfast_raft::node::{DISPLACED_SUFFIX, is_age_within};
@@ -38,6 +39,7 @@ pub struct StatusMonitor {
     pub(crate) ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
     leaders: Arc<LeaderBalancer>,
+    pub fitness: Arc<FitnessMonitor>,
     pub peer_reports: PeerReports,
     pub ports: OnceLock<ClientPorts>,
     pub redis_address: OnceLock<String>,
@@ -53,13 +55,19 @@ pub struct StatusMonitor {
 }
 
 impl StatusMonitor {
-    pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
+    pub fn new(
+        ctx: Arc<NodeContext>,
+        replicas: Arc<LocalReplicas>,
+        leaders: Arc<LeaderBalancer>,
+        fitness: Arc<FitnessMonitor>,
+    ) -> Self {
         let (peer_reports, ports, redis_address, is_cut_off, imports, outages, formation_wait) = Default::default();
         Self {
             was_not_removed_at_start: ctx.directory.current_claim().is_none().into(),
             ctx,
             replicas,
             leaders,
+            fitness,
             peer_reports,
             ports,
             redis_address,
@@ -88,6 +96,9 @@ impl StatusMonitor {
         if !table.has_cluster_map() {
             return Some("it has not received the cluster map yet".into());
         }
+        if let Some(why) = self.why_unfit() {
+            return Some(why);
+        }
         // An orchestrator that saw it ready would stop the next node, while the shards still lack a replica.
         if let Some(why) = self.ctx.config.formation.and_then(|_| why_shards_wait_for(me, table.cluster_map())) {
             return Some(why.into());
@@ -102,6 +113,22 @@ impl StatusMonitor {
             .or_else(|| self.why_catching_up(needed))
             .or_else(|| self.why_cut_off(table.cluster_map()))
             .or_else(|| self.why_unconfirmed())
+    }
+
+    fn why_unfit(&self) -> Option<String> {
+        let vitals = self.fitness.own_vitals();
+        let Fitness::Unfit(part) = vitals.fitness else { return None };
+        let (what, wait) = match part {
+            _ if !self.fitness.has_complaint() => {
+                return Some(format!("its {part} was slow a moment ago, and must stay well for a while"));
+            }
+            Impairment::Disk => ("its disk is stalled or slow: a call to it takes", vitals.lasting_disk_wait),
+            Impairment::Link => {
+                return Some("its link to the other nodes is slow or loses packets, or it lacks CPU time".into());
+            }
+            Impairment::Replica => ("one of its replicas is stuck: it has applied nothing for", vitals.apply_wait),
+        };
+        Some(format!("{what} {:.1} s", wait.as_secs_f64()))
     }
 
     /// A node without data forwards every request. One shard's outage must not take all such nodes out of service.

@@ -180,6 +180,8 @@ pub enum LeaderEligibility {
     DiskFull = 2,
     /// The node cannot reach a node that most others reach. Only once all nodes run 0.4.
     BrokenLink = 3,
+    /// The node's disk, links or replicas are far slower than those of the others. Only once all nodes run 0.6.
+    Unfit = 4,
 }
 
 /// A requested leadership transfer. A new leader must know of earlier ones: transfers of a shard are rate-limited, and
@@ -234,7 +236,9 @@ layout!(struct ReplicaReport {
     group, replica, role, is_confirmed_leader, log_time, last, applied, bytes, keys,
     behind: LengthPrefixedListCodec::U32(limits::NODES_MAX, "number of lagging replicas"),
 });
-layout!(enum LeaderEligibility as u8, "node's eligibility", [Self::Ready, Self::Draining, Self::DiskFull, Self::BrokenLink]);
+layout!(enum LeaderEligibility as u8, "node's eligibility", [
+    Self::Ready, Self::Draining, Self::DiskFull, Self::BrokenLink, Self::Unfit,
+]);
 layout!(struct LeaderTransferRecord { group, to, term, cause, age_ms });
 layout!(enum LeaderTransferCause as u8, "transfer's cause", [Self::Preference, Self::Operator]);
 layout!(struct GossipedAddress { node, boot, address });

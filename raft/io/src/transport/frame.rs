@@ -136,10 +136,12 @@ pub enum PeerRequestKind {
     SlotSamples = 59,
     /// Asks when the consumers of a group last read at a node.
     ConsumerPolls = 60,
+    /// Measures a round trip, and asks how long the receiver waits for its disk and its links.
+    Ping = 61,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -182,6 +184,7 @@ impl PeerRequestKind {
         Self::MemoryLimit,
         Self::Join,
         Self::IsAbandoned,
+        Self::Ping,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

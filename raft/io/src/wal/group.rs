@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, Vote, WalSequence};
-use steadfast_sys::disk::DiskIoThreadMode;
+use steadfast_sys::disk::{Disk, simulate_latency};
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime::watch;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -20,7 +20,7 @@ use super::index::{SnapshotCoverage, index_after};
 use super::record::WalRecord;
 use super::space::{AppendOrigin, GroupsDueForSnapshot, WalFullError, WalReservation, WalSharedCounters, WalStats};
 use super::writer::{WalWriterRequest, WalWriterWakeup};
-use super::{GroupLogStatus, LogEntry, SyncCallback, WalClosedError};
+use super::{DiskWaits, GroupLogStatus, LogEntry, SyncCallback, WalClosedError};
 
 /// The log of a node. Cheap to clone.
 ///
@@ -50,8 +50,8 @@ pub(super) struct WalShared {
     pub(super) pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
     pub(super) append_bytes_max: usize,
     pub(super) archive: Arc<Mutex<WalContents>>,
-    /// Where old entries are read, and the limit on concurrent reads.
-    pub(super) thread: DiskIoThreadMode,
+    pub(super) disk: Arc<dyn Disk>,
+    /// The limit on concurrent reads of old entries.
     pub(super) readers: Semaphore,
 }
 
@@ -121,7 +121,7 @@ impl Wal {
     pub fn verify(&self) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             let (archive, synced) = (Arc::clone(&self.shared.archive), self.last_synced());
-            self.shared.thread.run(move || archive::verify_segments(&archive, synced)).await
+            self.shared.disk.io_thread_mode().run(move || archive::verify_segments(&archive, synced)).await
         })
     }
 
@@ -142,6 +142,10 @@ impl Wal {
     /// Returns the histogram of sync durations, in seconds. Clones share it.
     pub fn fsync_latency_histogram(&self) -> &Histogram {
         &self.shared.gauges.sync_seconds
+    }
+
+    pub fn disk_waits(&self) -> DiskWaits {
+        self.shared.gauges.disk_calls.waits()
     }
 
     pub fn recent_sync_durations(&self) -> Vec<Duration> {
@@ -195,6 +199,11 @@ impl GroupLog {
         self.lock_cache().tail_bytes(entries)
     }
 
+    /// Returns whether the next change must wait until the log's writer has taken earlier ones.
+    pub fn is_queue_full(&self) -> bool {
+        self.shared.queue.capacity() == 0
+    }
+
     /// Returns whether the node's log is low on space, so that purges must not be delayed.
     pub fn is_low_on_space(&self) -> bool {
         self.shared.gauges.is_low_on_space.load(Ordering::Relaxed)
@@ -217,8 +226,10 @@ impl GroupLog {
             let (archive, id) = (Arc::clone(&self.shared.archive), self.id);
             let read = move || archive::read_entries(&archive, id, wanted, bytes_max);
             let turn = self.shared.readers.acquire().await.map_err(io::Error::other)?;
-            let entries = self.shared.thread.run::<_, io::Error, _>(read).await?;
-            drop(turn);
+            let (disk, call) = (&self.shared.disk, self.shared.gauges.disk_calls.begin());
+            Box::pin(simulate_latency(|| disk.simulated_latencies().unwrap_or_default().read)).await;
+            let entries = disk.io_thread_mode().run::<_, io::Error, _>(read).await?;
+            drop((turn, call));
             let cache = self.lock_cache();
             match cache.recheck_unless_truncated(&entries, cuts) {
                 Some(true) if !entries.is_empty() => return Ok(entries),

@@ -52,6 +52,7 @@
 
 mod archive;
 mod batch;
+mod disk_waits;
 mod group;
 mod group_cache;
 mod index;
@@ -73,6 +74,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub use disk_waits::DiskWaits;
 pub use group::{GroupLog, Wal};
 pub use opening::open_wal;
 pub use read_only::ReadOnlyWal;

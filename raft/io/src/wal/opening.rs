@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use steadfast_codec::types::WalSequence;
 use steadfast_codec::{CollectMap, limits};
-use steadfast_sys::disk::DiskIoThreadMode;
+use steadfast_sys::disk::Disk;
 use steadfast_sys::runtime::watch;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -48,13 +48,13 @@ pub fn open_wal(place: &WalHome, start: WalOpenMode, config: WalConfig) -> Resul
         WalOpenMode::Reopen => recover_existing(place, config, align)?,
     };
     let pressure = tail.update_gauges_get_snapshot_due().map_err(failed("examine"))?;
-    Ok(create_wal_and_writer(tail, pressure, place.disk.io_thread_mode()))
+    Ok(create_wal_and_writer(tail, pressure, Arc::clone(&place.disk)))
 }
 
 fn create_wal_and_writer(
     tail: WalSegmentAppender,
     pressure: GroupsDueForSnapshot,
-    thread: DiskIoThreadMode,
+    disk: Arc<dyn Disk>,
 ) -> (Wal, WalWriter) {
     let (queue, queued) = mpsc::channel(limits::LOG_QUEUE_MAX);
     let (pressure, watched) = watch::channel(pressure);
@@ -75,7 +75,7 @@ fn create_wal_and_writer(
         pressure: watched,
         append_bytes_max: tail.batch_bytes_max(),
         archive: Arc::clone(&tail.archive),
-        thread,
+        disk,
         readers: Semaphore::new(limits::LOG_READERS_MAX),
     });
     (wal, writer)

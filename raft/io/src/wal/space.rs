@@ -39,6 +39,7 @@ use tokio::time::Instant;
 
 use super::WalConfig;
 use super::batch::SegmentId;
+use super::disk_waits::DiskCalls;
 use super::index::WalIndex;
 
 /// How many of the latest syncs have their durations kept for diagnostics: the histogram never forgets, so it hides a
@@ -158,6 +159,7 @@ pub(super) struct WalSharedCounters {
     paused_until: Mutex<Instant>,
     pub(super) sync_seconds: Histogram,
     recent_syncs: Mutex<VecDeque<Duration>>,
+    pub(super) disk_calls: DiskCalls,
     reserved_bytes: AtomicU64,
     synced: AtomicU64,
     pub(super) is_refresh_pending: AtomicBool,
@@ -189,6 +191,7 @@ impl WalSharedCounters {
             // From 0.05 ms, doubling, to 1.6 s.
             sync_seconds: Histogram::new(exponential_buckets(0.000_05, 2.0, 16)),
             recent_syncs: Mutex::default(),
+            disk_calls: DiskCalls::default(),
             reserved_bytes: 0.into(),
             synced: 0.into(),
             is_refresh_pending: false.into(),

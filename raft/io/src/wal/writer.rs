@@ -9,13 +9,14 @@ use std::{fmt, io};
 
 use steadfast_codec::limits;
 use steadfast_codec::types::GroupId;
-use steadfast_sys::disk::{is_disk_full, is_disk_full_or_out_of_fds};
+use steadfast_sys::disk::{DiskLatencies, is_disk_full, is_disk_full_or_out_of_fds, simulate_latency};
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime::watch;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::SyncCallback;
+use super::disk_waits::OpenDiskCall;
 use super::group_cache::{LogCachesByGroup, lock_or_panic};
 use super::index::SnapshotCoverage;
 use super::record::WalRecord;
@@ -131,10 +132,12 @@ impl WalWriter {
             self.wakeup.is_signalled.store(false, Ordering::SeqCst);
             let drains_queue = matches!(item, WalWriterRequest::Record(..));
             self.handle_request(item);
+            let mut call = self.begin_disk_call();
             while !self.try_write_gathered_batch()? {
                 sleep_before_retry();
+                call = self.begin_disk_call();
             }
-            if self.sync_and_notify()? {
+            if self.sync_and_notify(call)? {
                 // The marker and commit hints would each cost a write, so both go with the next entries.
                 if drains_queue && self.carried_over.is_none() {
                     self.wakeup.wait(limits::LOG_LINGER);
@@ -144,13 +147,13 @@ impl WalWriter {
         }
     }
 
-    /// Runs the writer as a task. `sync_latency` passes between each write that is synced and its sync, so that a
-    /// simulated crash can fall between.
+    /// Runs the writer as a task. A sync's latency passes between the write and the sync, so that a simulated crash can
+    /// fall between.
     ///
     /// # Errors
     ///
     /// If a write or sync fails: the simulated node dies of it. No callback runs after that.
-    pub async fn run_async_with_simulated_sync(mut self, sync_latency: impl Fn() -> Duration) -> io::Result<()> {
+    pub async fn run_simulated(mut self, latencies: impl Fn() -> DiskLatencies) -> io::Result<()> {
         loop {
             let item = match self.next_request_or_preallocate()? {
                 Some(item) => item,
@@ -160,16 +163,24 @@ impl WalWriter {
                 },
             };
             self.handle_request(item);
+            let mut call = self.begin_disk_call();
+            simulate_latency(|| latencies().write).await;
             while !self.try_write_gathered_batch()? {
                 tokio::time::sleep(limits::LOG_RETRY_INTERVAL).await;
+                call = self.begin_disk_call();
             }
             if !self.callbacks.is_empty() {
-                tokio::time::sleep(sync_latency()).await;
+                tokio::task::yield_now().await;
+                simulate_latency(|| latencies().sync).await;
             }
-            if self.sync_and_notify()? {
+            if self.sync_and_notify(call)? {
                 self.write_sync_marker_if_idle()?;
             }
         }
+    }
+
+    fn begin_disk_call(&self) -> OpenDiskCall {
+        self.tail.gauges.disk_calls.begin()
     }
 
     /// Returns the next request, if there is one. While there is none, preallocates a spare segment file.
@@ -181,6 +192,7 @@ impl WalWriter {
             if let Ok(item) = self.queue.try_recv() {
                 return Ok(Some(item));
             }
+            let _call = self.begin_disk_call();
             if !self.tail.segments.preallocate_step()? {
                 self.publish_space_and_snapshot_due()?;
                 return Ok(None);
@@ -277,11 +289,12 @@ impl WalWriter {
         }
     }
 
-    /// Syncs if callers wait for durability, calls them back, and publishes the log's state. Returns whether it synced.
+    /// Syncs if callers wait for durability, calls them back, and publishes the log's state. `call` began with the
+    /// write. Returns whether it synced.
     ///
     /// Unneeded segments count as waiters too (invariant 4): at the bound nothing can be appended, so nothing else
     /// would trigger a sync.
-    fn sync_and_notify(&mut self) -> io::Result<bool> {
+    fn sync_and_notify(&mut self, call: OpenDiskCall) -> io::Result<bool> {
         let mut has_synced = false;
         self.tail.gauges.throttle_after(self.written_bytes);
         if Mutant::AckBeforeFsync.is_enabled() {
@@ -291,9 +304,11 @@ impl WalWriter {
             }
         } else if !self.callbacks.is_empty() || self.tail.has_segments_to_release() {
             self.tail.fsync_and_retire_old_segments()?;
+            call.end_as_sync();
             self.callbacks.drain(..).for_each(|done| done());
             has_synced = true;
         }
+        let _call = self.begin_disk_call();
         self.preallocate_ahead()?;
         self.publish_space_and_snapshot_due()?;
         self.tail.gauges.subtract_queued_bytes(std::mem::take(&mut self.written_bytes));
@@ -340,6 +355,7 @@ impl WalWriter {
 
     /// Records in the log what was synced. If there is no space now, the next write writes this empty batch first.
     fn write_sync_marker(&mut self) -> io::Result<()> {
+        let _call = self.begin_disk_call();
         match self.tail.write_sync_marker() {
             Err(error) if is_disk_full_or_out_of_fds(&error) => Ok(()),
             marked => marked,

@@ -45,7 +45,7 @@ impl StatusHandle<'_> {
 
     /// Whether the node runs in a simulation, to which the real machine's figures do not belong.
     pub fn is_simulated(self) -> bool {
-        self.inner.ctx.io.disk.simulated_sync_latency().is_some()
+        self.inner.ctx.io.disk.simulated_latencies().is_some()
     }
 
     pub fn measurements(self) -> NodeMeasurements {

@@ -19,6 +19,7 @@ use steadfast_io::transport::exchange::ClientPorts;
 use steadfast_raft::node::api::{
     ClientRoutingTable, LocalClusterStatus, NodeReport, RedisNode, ShardReport, ShardRoute,
 };
+use steadfast_raft::node::fitness::Fitness;
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::namespaces::NamespaceCacheStats;
 use steadfast_state::keyspace::access_stats::key_hash;
@@ -76,6 +77,10 @@ impl<'a> StatusHandle<'a> {
                 || self.node.local_data_shards().iter().any(is_closed)
         };
         self.inner.monitor.why_not_ready().or_else(|| is_restoring().then(|| RESTORING_REASON.to_owned()))
+    }
+
+    pub fn fitness(self) -> Fitness {
+        self.inner.monitor.fitness.fitness()
     }
 
     /// Returns which shards and nodes serve which keys, as this node knows it, without asking anyone.
@@ -146,7 +151,7 @@ impl<'a> StatusHandle<'a> {
         let records = table.cluster_map().shards().values().filter(|record| !record.slots.is_empty());
         let routes = records.map(|record| {
             let mut route = monitor.shard_route(record);
-            if self.inner.replicas.get(route.shard).is_none() {
+            if self.inner.replicas.get(route.shard).is_none_or(|replica| replica.is_blocked()) {
                 route.leader = monitor.peer_reports.latest_leader(record.group);
             }
             route
@@ -309,6 +314,7 @@ impl<'a> StatusHandle<'a> {
     pub fn render_metrics(self) -> String {
         let mut registry = Registry::with_prefix("steadfast");
         self.inner.monitor.register_log_metrics(&mut registry);
+        self.inner.monitor.register_fitness_metrics(&mut registry);
         self.inner.monitor.register_shard_metrics(&mut registry);
         self.inner.monitor.register_shard_counters(&mut registry);
         self.inner.monitor.register_snapshot_counters(&mut registry);

@@ -40,6 +40,16 @@ impl StatusHandle<'_> {
         self.inner.monitor.is_cut_off.load(Relaxed)
     }
 
+    /// Whether this node's Redis clients are better off elsewhere: it has lost its majority, or is unfit.
+    pub fn sends_clients_away(self) -> bool {
+        self.inner.monitor.sends_clients_away()
+    }
+
+    /// Returns the longest election timeout, lengthened by the round trips and syncs that this node has measured.
+    pub fn election_timeout(self) -> Duration {
+        self.inner.ctx.allow_for_commit(self.node.tuning().election_max)
+    }
+
     /// Returns the next Sentinel master, if the present one has stopped serving and this node leads shard 0.
     fn next_sentinel_master(self) -> Option<SentinelMaster> {
         let (replicas, table) = (&self.inner.replicas, self.inner.ctx.routing_table());
@@ -60,7 +70,7 @@ impl StatusHandle<'_> {
     }
 
     async fn replace_sentinel_master(self) -> Result<(), RequestError> {
-        let deadline = Instant::now() + self.node.tuning().election_max;
+        let deadline = Instant::now() + self.election_timeout();
         // A leader that has just lost its majority misses every node. Its entry could be committed much later.
         self.node.settings().confirm_latest(deadline).await?;
         if let Some(master) = self.next_sentinel_master() {

@@ -35,7 +35,7 @@
 //!
 //! # What it does not model
 //!
-//! Time, except the sync latency of the log's writer; failed reads; devices that lie about a sync; spontaneous bit rot
+//! Time, except the latencies of the log's calls; failed reads; devices that lie about a sync; spontaneous bit rot
 //! (see [`SimDisk::flip_bit`] and similar); links; renames across directories, which it refuses; writes that become
 //! durable without a sync *and are then seen to be*: a state that survives one power cut is durable from then on.
 //! `kill` does not revoke a clone of the disk itself: end the dead process's tasks, or they continue as its successor.
@@ -53,7 +53,7 @@ use std::{fmt, io};
 use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
-use steadfast_sys::disk::{Disk, DiskFile, DiskSpace};
+use steadfast_sys::disk::{Disk, DiskFile, DiskLatencies, DiskSpace};
 use steadfast_sys::mutant::Mutant;
 
 use self::content::{SECTOR_BYTES, SimFileContent};
@@ -110,7 +110,7 @@ struct SimDiskState {
     sector_bytes: usize,
     tearing: TornWriteMode,
     fail_next_sync: bool,
-    sync_latency: Duration,
+    latencies: DiskLatencies,
     bytes_max: u64,
     refused: SimDiskFailureMode,
     /// Whether the disk's calls count as blocking.
@@ -197,7 +197,7 @@ impl SimDisk {
             sector_bytes: 512,
             tearing: TornWriteMode::default(),
             fail_next_sync: false,
-            sync_latency: Duration::ZERO,
+            latencies: DiskLatencies::default(),
             bytes_max: u64::MAX,
             refused: SimDiskFailureMode::default(),
             is_blocking: false,
@@ -263,7 +263,12 @@ impl SimDisk {
 
     /// Sets how long each sync of the log takes from now on. At first they take no time.
     pub fn set_sync_latency(&self, latency: Duration) {
-        self.machine.lock().sync_latency = latency;
+        self.machine.lock().latencies.sync = latency;
+    }
+
+    /// Sets how long the log's calls take, also those that have begun.
+    pub fn set_latencies(&self, latencies: DiskLatencies) {
+        self.machine.lock().latencies = latencies;
     }
 
     /// Sets the unit that the device claims to write without tearing: a power of two, at least
@@ -318,9 +323,11 @@ impl fmt::Debug for SimDisk {
 }
 
 impl Disk for SimDisk {
-    fn simulated_sync_latency(&self) -> Option<Duration> {
+    fn simulated_latencies(&self) -> Option<DiskLatencies> {
         let machine = self.machine.lock();
-        (!machine.is_blocking).then_some(machine.sync_latency)
+        // A dead process waits for nothing.
+        let latencies = if machine.steps_left == 0 { DiskLatencies::default() } else { machine.latencies };
+        (!machine.is_blocking).then_some(latencies)
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {

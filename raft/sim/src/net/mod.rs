@@ -9,7 +9,7 @@
 //! A connection is two pipes. Each segment has a random latency and arrives in order; a bandwidth-limited link sends
 //! them one at a time. A cut link holds segments in flight; after 15 s, connections with bytes to deliver break. New
 //! connections over a cut link hang, then time out. Acknowledgements are not modelled: a one-way cut blocks only that
-//! direction.
+//! direction. A lossy link delays a segment by TCP's retransmission timeouts, and all that are sent behind it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +29,10 @@ use tokio::time::{Instant, sleep, timeout};
 mod pipe;
 
 use pipe::{SimPipe, SimPipeReader, SimPipeWriter};
+
+/// Linux's shortest wait for an acknowledgement. It doubles with each loss of the same segment.
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
+const RETRANSMISSIONS_MAX: u32 = 6;
 
 /// The whole simulated network. Cheap to clone; clones share state.
 #[derive(Clone)]
@@ -51,6 +55,8 @@ struct SimNetworkState {
     /// Links on which segments take longer, and by how much.
     delays: BTreeMap<(String, String), Duration>,
     bandwidth_limits: BTreeMap<(String, String), SimLinkBandwidth>,
+    /// Links that lose packets, and which share of them.
+    losses: BTreeMap<(String, String), f64>,
     /// Both pipes of each connection that is not over.
     connections: Vec<[Arc<SimPipe>; 2]>,
     next_port: u16,
@@ -98,6 +104,7 @@ impl SimNetwork {
             cuts: BTreeMap::new(),
             delays: BTreeMap::new(),
             bandwidth_limits: BTreeMap::new(),
+            losses: BTreeMap::new(),
             connections: Vec::new(),
             next_port: 49_152,
         };
@@ -135,6 +142,11 @@ impl SimNetwork {
             }
             None => drop(state.bandwidth_limits.remove(&link)),
         }
+    }
+
+    /// Makes the link from one host to another lose this share of its packets, in that direction.
+    pub fn set_link_loss(&self, from: &str, to: &str, share: f64) {
+        self.0.state.lock().losses.insert((from.into(), to.into()), share);
     }
 
     pub fn cut_link(&self, from: &str, to: &str) {
@@ -193,6 +205,14 @@ impl SimNetwork {
         let (min, max) = (state.latency_min, state.latency_max);
         let delay = find_link(&state.delays, from, to).copied().unwrap_or_default();
         state.random.random_range(min..=max) + delay
+    }
+
+    /// Draws how long a segment takes until one of its transmissions is not lost.
+    fn retransmission_delay(&self, from: &str, to: &str) -> Duration {
+        let mut state = self.0.state.lock();
+        let share = find_link(&state.losses, from, to).copied().unwrap_or_default();
+        let lost = (0..RETRANSMISSIONS_MAX).take_while(|_| 0.0 < share && state.random.random_bool(share));
+        lost.map(|earlier_losses| RETRANSMISSION_TIMEOUT * (1 << earlier_losses)).sum()
     }
 
     /// Returns when a TCP segment of `bytes` that is sent now will have left its sender.

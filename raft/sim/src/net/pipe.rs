@@ -90,9 +90,14 @@ impl AsyncWrite for SimPipeWriter {
             state.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
+        let last_arrives = state.segments.back().map(|last| last.arrives);
         // Meanwhile nobody else writes, so the room can only grow.
         drop(state);
-        let arrives = self.fabric.departure_time(from, to, count) + latency;
+        let mut arrives = self.fabric.departure_time(from, to, count) + latency;
+        // What is sent behind a lost segment goes with its retransmission.
+        if last_arrives < Some(arrives) {
+            arrives += self.fabric.retransmission_delay(from, to);
+        }
         let mut state = self.pipe.state.lock();
         // Segments do not overtake each other.
         let arrives = state.segments.back().map_or(arrives, |last| last.arrives.max(arrives));

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
@@ -24,6 +25,7 @@ use self::stalls::StallDetector;
 use self::tasks::BackgroundTasks;
 use super::directory::DataDirectory;
 use super::{NodeConfig, NodeIo};
+use crate::replica::condition::SharedCondition;
 
 mod stalls;
 mod table;
@@ -37,6 +39,7 @@ pub struct NodeContext {
     pub directory: Arc<DataDirectory>,
     pub tasks: BackgroundTasks,
     pub stalls: StallDetector,
+    pub(crate) condition: SharedCondition,
     /// Set after the node's other parts exist, because the transport's callbacks lead to them.
     transport: OnceLock<PeerTransport>,
     /// The routing table, for watchers. Empty until the cluster map is known.
@@ -64,6 +67,7 @@ impl NodeContext {
             directory: Arc::new(directory),
             tasks,
             stalls,
+            condition: SharedCondition::default(),
             transport,
             table,
             current_table,
@@ -137,6 +141,16 @@ impl NodeContext {
 
     pub fn last_memory_refusal(&self) -> Option<LastOutOfMemoryRefusal> {
         *self.memory_refusal.lock()
+    }
+
+    /// Lengthens a timeout for a quorum check, or another question to peers, by the round trips that were measured.
+    pub fn allow_for_round_trips(&self, timeout: Duration) -> Duration {
+        self.condition.load().allow_for_round_trips(timeout)
+    }
+
+    /// Lengthens a timeout for a commit by the round trips and syncs that were measured.
+    pub fn allow_for_commit(&self, timeout: Duration) -> Duration {
+        self.condition.load().allow_for_commit(timeout)
     }
 
     pub fn own_addresses(&self) -> NodeAddresses {

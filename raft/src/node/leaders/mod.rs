@@ -4,7 +4,7 @@
 //! ```text
 //!   each second, balance ---> policy::next ------> Shard::transfer_to
 //!   stop, disk full, -------> policy::successor -> Shard::hand_to, for every shard led here
-//!   a broken link
+//!   a broken link, not fit
 //!   an operator ------------> transfer ----------> Shard::transfer_to, at the leader's node
 //!   a connection broke -----> Shard::leader_lost, where that node leads
 //! ```
@@ -29,14 +29,16 @@ use steadfast_io::transport::exchange::{LeaderEligibility, LeaderTransferCause, 
 use steadfast_io::transport::peer::PeerHandle;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::NodePhase;
+use steadfast_sys::mutant::Mutant;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use self::clients::ClientLocator;
 use self::policy::{
     LeaderBalancerInput, LeaderBalancerNodeInput, LeaderBalancerShardInput, Leadership, PlannedLeaderTransfer,
 };
 use super::context::NodeContext;
+use super::fitness::{Fitness, FitnessMonitor};
 use super::replicas::LocalReplicas;
 use crate::replica::Shard;
 use crate::replica::election::leadership::LocalLeaderTransferError;
@@ -57,6 +59,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub struct LeaderBalancer {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
+    fitness: Arc<FitnessMonitor>,
     state: Mutex<LeaderBalancerState>,
     /// Notified when a write is refused because the disk is full.
     disk_full: Notify,
@@ -89,8 +92,9 @@ impl LeaderBalancerState {
 }
 
 impl LeaderBalancer {
-    pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
-        Self { ctx, replicas, state: Mutex::default(), disk_full: Notify::new(), link_broken_since: Mutex::default() }
+    pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, fitness: Arc<FitnessMonitor>) -> Self {
+        let (state, disk_full, link_broken_since) = Default::default();
+        Self { ctx, replicas, fitness, state, disk_full, link_broken_since }
     }
 
     /// Triggers an immediate handover of this node's leaderships, because the disk is full.
@@ -172,6 +176,11 @@ impl LeaderBalancer {
         if self.ctx.directory.wal().is_disk_full() {
             return LeaderEligibility::DiskFull;
         }
+        if self.fitness.fitness() != Fitness::Fit && !Mutant::UnfitLeaderStays.is_enabled() {
+            // Earlier releases treat a node that drains as they should treat this one.
+            let is_understood = self.ctx.with_cluster_map(|map| map.release().has(Feature::Fitness));
+            return if is_understood { LeaderEligibility::Unfit } else { LeaderEligibility::Draining };
+        }
         // Nodes notice at different moments that another is down, or back.
         let is_link_broken =
             self.link_broken_since.lock().is_some_and(|since| limits::LEADER_STABLE_MIN <= since.elapsed());
@@ -189,7 +198,12 @@ impl LeaderBalancer {
         Box::pin(async move {
             let mut located_at = Instant::now();
             loop {
-                drop(timeout(limits::LEADER_BALANCE_INTERVAL, self.disk_full.notified()).await);
+                tokio::select! {
+                    biased;
+                    () = self.disk_full.notified() => {}
+                    () = self.fitness.wait_until_worsened() => {}
+                    () = sleep(limits::LEADER_BALANCE_INTERVAL) => {}
+                }
                 if limits::LEADER_BALANCE_INTERVAL <= located_at.elapsed() {
                     self.locate_clients(std::mem::replace(&mut located_at, Instant::now()).elapsed());
                 }
@@ -359,6 +373,7 @@ fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<Leadership>
     Some(Leadership {
         leading_for,
         joint: 1 < shard.voter_sets().len(),
+        commit_time: shard.commit_time(),
         followers: able.map(|it| (it.replica.node(), shard.can_take_over_quickly(it))).collect_map(),
     })
 }

@@ -19,10 +19,11 @@
 //!   for [`limits::LEADER_STABLE_MIN`], votes, has answered lately and is caught up.
 //! - It stays where it is for [`limits::LEADER_STABLE_MIN`] after each change of leader, and for
 //!   [`limits::MANUAL_LEADER_HOLD`] where an operator chose.
+//! - It stays while a commit takes more than [`COMMIT_TIME_MAX`].
 //! - It moves at most [`limits::TRANSFERS_MAX`] times in [`limits::TRANSFERS_WINDOW`], whoever led
 //!   it meanwhile ([`crate::node::leaders`]).
 //! - A node transfers one shard at a time, because a decision is one shard; and none while it is
-//!   about to stop, cannot write or has a broken link: then it gives away all it leads, by [`pick_successor`].
+//!   about to stop, cannot write, has a broken link or is not fit: then it gives away all it leads, by [`pick_successor`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,6 +31,10 @@ use std::time::Duration;
 use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_io::transport::exchange::LeaderEligibility;
+
+/// A transfer pauses writes for the time of four or five commits. With slower ones, that costs more than an even spread
+/// gains.
+const COMMIT_TIME_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LeaderBalancerInput {
@@ -68,6 +73,8 @@ pub(super) struct Leadership {
     pub(super) leading_for: Duration,
     /// Whether the voters are being changed.
     pub(super) joint: bool,
+    /// How long a majority of the voters needs at least to store something.
+    pub(super) commit_time: Duration,
     /// The other voters that responded recently, and whether they are caught up.
     pub(super) followers: BTreeMap<NodeId, bool>,
 }
@@ -77,7 +84,7 @@ enum PeerPresence {
     /// The peer has been connected long enough to be asked to lead.
     Stable,
     JustConnected,
-    /// The peer is not connected, is about to stop, or has a full disk.
+    /// The peer is not connected, or declines to lead.
     Unavailable,
 }
 
@@ -100,7 +107,7 @@ fn transfer_to_better_leader(
 ) -> Option<PlannedLeaderTransfer> {
     let led = shard.leader_view.as_ref()?;
     let settled = limits::LEADER_STABLE_MIN <= led.leading_for && !led.joint && !shard.is_operator_choice;
-    if !settled || limits::TRANSFERS_MAX <= shard.transfers {
+    if !settled || limits::TRANSFERS_MAX <= shard.transfers || COMMIT_TIME_MAX < led.commit_time {
         return None;
     }
     for &node in &shard.preferred {

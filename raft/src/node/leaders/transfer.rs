@@ -78,6 +78,8 @@ pub enum LeaderTransferRefusal {
     Draining,
     #[error("the node's disk is full")]
     DiskFull,
+    #[error("the node's disk or link has lately been far slower than those of the others")]
+    Unfit,
     #[error("the node has only just connected")]
     JustStarted,
 }
@@ -212,6 +214,7 @@ impl LeaderBalancer {
             LeaderEligibility::Draining => Some(LeaderTransferRefusal::Draining),
             LeaderEligibility::DiskFull => Some(LeaderTransferRefusal::DiskFull),
             LeaderEligibility::BrokenLink => Some(LeaderTransferRefusal::BrokenLink),
+            LeaderEligibility::Unfit => Some(LeaderTransferRefusal::Unfit),
             // For so long after its start it must not campaign.
             LeaderEligibility::Ready => (seen.connected_for <= self.ctx.config.settings.election_max)
                 .then_some(LeaderTransferRefusal::JustStarted),
@@ -236,6 +239,7 @@ impl Encode for LeaderTransferResponse {
             Self::Refused(LeaderTransferRefusal::Draining) => (6_u8, LeaderEligibility::Draining).put(out),
             Self::Refused(LeaderTransferRefusal::DiskFull) => (6_u8, LeaderEligibility::DiskFull).put(out),
             Self::Refused(LeaderTransferRefusal::BrokenLink) => (6_u8, LeaderEligibility::BrokenLink).put(out),
+            Self::Refused(LeaderTransferRefusal::Unfit) => (6_u8, LeaderEligibility::Unfit).put(out),
             Self::Refused(LeaderTransferRefusal::JustStarted) => 7_u8.put(out),
             Self::TimedOut(leader) => (8_u8, leader.unwrap_or_default()).put(out),
         }
@@ -255,6 +259,7 @@ impl Decode for LeaderTransferResponse {
                 1 => Self::Refused(LeaderTransferRefusal::Draining),
                 2 => Self::Refused(LeaderTransferRefusal::DiskFull),
                 3 => Self::Refused(LeaderTransferRefusal::BrokenLink),
+                4 => Self::Refused(LeaderTransferRefusal::Unfit),
                 other => return Err(DecodeError::Invalid(format!("a standing of {other}"))),
             },
             7 => Self::Refused(LeaderTransferRefusal::JustStarted),

@@ -32,6 +32,7 @@ use self::threads::ReplicaThreads;
 use super::api::RequestRefusal;
 use super::context::NodeContext;
 use super::is_age_within;
+use crate::replica::election::gate::ElectionGate;
 use crate::replica::load::ReplicaLoad;
 use crate::replica::marks::KeptMarks;
 use crate::replica::network::ReplicaNetwork;
@@ -470,7 +471,8 @@ impl LocalReplicas {
         time.observe_applied(content.state.now());
         let directory = Arc::clone(&self.ctx.directory);
         let condemn = Arc::new(move |node| directory.mark_peer_lost_data(node));
-        let network = ReplicaNetwork::new(self.ctx.transport().clone(), group, me, condemn);
+        let gate = ElectionGate::new(Arc::clone(&self.ctx.condition), self.ctx.config.settings.election_max);
+        let network = ReplicaNetwork::new(self.ctx.transport().clone(), group, me, condemn, gate);
         let (time, pressure) = (Arc::new(time), wal.watch_snapshot_demand());
         let cluster = self.ctx.directory.member().map(|member| member.cluster).unwrap_or_default();
         let load = self.assign_thread(group.shard, &parents);

@@ -22,6 +22,7 @@
 //! in-flight entry is in the successor's log, because the successor waits for it before campaigning; so it commits in
 //! the next term, and openraft, which keeps the waiters of a former leader's entries, replies to them here.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -30,6 +31,7 @@ use openraft::metrics::RaftMetrics;
 use openraft::{Instant as _, ServerState};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogPosition, NodeId, ReplicaId, ReplicaRole};
+use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, timeout_at};
 
 use crate::replica::Shard;
@@ -46,10 +48,29 @@ pub struct LeadershipView {
 impl Shard {
     pub fn leadership(&self) -> LeadershipView {
         let metrics = self.inner.server_metrics.borrow_watched();
-        LeadershipView {
-            state: metrics.state,
-            leader: metrics.current_leader.map(ReplicaId),
-            term: types::from_raft_vote(&metrics.vote).term,
+        let (state, term) = (metrics.state, types::from_raft_vote(&metrics.vote).term);
+        if self.is_blocked() {
+            let state = if state == ServerState::Leader { ServerState::Follower } else { state };
+            return LeadershipView { state, leader: None, term };
+        }
+        LeadershipView { state, leader: metrics.current_leader.map(ReplicaId), term }
+    }
+
+    /// Whether openraft's task waits for a disk that has stalled. The replica then learns of no new leader and applies
+    /// nothing, so it claims to know no leader, and its node routes as if it had no replica.
+    pub fn is_blocked(&self) -> bool {
+        self.inner.is_blocked.load(Ordering::Relaxed)
+    }
+
+    /// Looks whether the replica is [blocked](Self::is_blocked), and wakes those who must then wait elsewhere.
+    pub(crate) fn check_if_blocked(&self) {
+        let gate = &self.inner.network.gate;
+        let is_blocked = gate.condition().is_disk_stalled
+            && (gate.is_saving_vote() || self.inner.log.is_queue_full())
+            && !Mutant::BlockedReplicaTrusted.is_enabled();
+        if self.inner.is_blocked.swap(is_blocked, Ordering::Relaxed) != is_blocked {
+            self.inner.leadership_changes.send_replace(());
+            self.inner.replica.waits.wake_all();
         }
     }
 
@@ -73,8 +94,8 @@ impl Shard {
         }
     }
 
-    /// Returns the milliseconds since a majority last confirmed that this replica leads, if it does. A sole voter is
-    /// its own majority and sends nothing to be acknowledged.
+    /// Returns the milliseconds since a majority was last heard to confirm that this replica leads, if it does. A sole
+    /// voter is its own majority and sends nothing to be acknowledged.
     pub fn ms_since_quorum_ack(&self) -> Option<u64> {
         let metrics = self.inner.metrics.borrow_watched();
         let is_alone = voter_sets_from_metrics(&metrics).iter().all(|set| *set == [self.replica_id().node()]);
@@ -87,7 +108,7 @@ impl Shard {
 
     /// Returns whether the local replica leads, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        self.inner.metrics.borrow_watched().state == ServerState::Leader
+        self.inner.metrics.borrow_watched().state == ServerState::Leader && !self.is_blocked()
     }
 
     /// If this replica leads, sends heartbeats to followers whose last reply is older than half the heartbeat
@@ -258,7 +279,9 @@ impl Shard {
             if self.raft().trigger().transfer_leader(replica.0).await.is_err() {
                 return Err(LocalLeaderTransferError::Halted);
             }
-            let settled = deadline.min(Instant::now() + 2 * self.inner.timers.election_max);
+            // The successor stores two votes, and a majority one.
+            let election = 2 * self.inner.timers.election_max + 3 * self.commit_time();
+            let settled = deadline.min(Instant::now() + election);
             // The result shows in who leads.
             drop(timeout_at(settled, self.wait_for_other_leader()).await);
             let leader = self.leadership().leader;
@@ -267,6 +290,11 @@ impl Shard {
             }
             Err(LocalLeaderTransferError::TimedOut { node, leader: leader.map(ReplicaId::node) })
         })
+    }
+
+    /// Returns how long a majority of the voters needs at least to store something, by what the node has measured.
+    pub(crate) fn commit_time(&self) -> Duration {
+        self.inner.network.gate.commit_time()
     }
 
     /// Returns the progress of the shard's other replicas, if the local replica leads.
@@ -324,7 +352,7 @@ impl Shard {
 
     async fn wait_for_other_leader(&self) {
         let mut seen = self.leadership();
-        while seen.leader.is_none_or(|leader| leader == self.replica_id()) {
+        while seen.leader.is_none_or(|leader| leader == self.replica_id()) && !self.is_blocked() {
             self.wait_leadership_change_from(&seen).await;
             seen = self.leadership();
         }

@@ -1,4 +1,5 @@
 //! Who leads, and when to campaign.
 
 pub mod campaign;
+pub mod gate;
 pub mod leadership;

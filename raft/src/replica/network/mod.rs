@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::Stream;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
@@ -31,21 +32,25 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, Vote};
-use steadfast_codec::{Decode, DecodeError, Encode};
+use steadfast_codec::{Decode, DecodeError, Encode, limits};
 use steadfast_io::transport::PeerTransport;
 use steadfast_io::transport::call::PeerCallError;
 use steadfast_io::transport::link::{PeerResponseError, RequestNotSent};
 use steadfast_io::transport::peer::PeerHandle;
+use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use self::deferral::ReplicationDeferral;
+use self::heartbeat::InflightHeartbeats;
+use super::election::gate::ElectionGate;
 use super::rpc::messages::{APPEND, AppendRange, PRE_VOTE, RaftCall, RaftRequest, RaftResponse, TRANSFER_LEADER, VOTE};
 use super::snapshots::snapshot_data::SnapshotData;
-use super::types::{OpenraftTypeConfig, RaftVote};
+use super::types::{self, OpenraftTypeConfig, RaftVote};
 use crate::replica::write::pacer::ProposalPacer;
 
 mod deferral;
+mod heartbeat;
 pub mod serve;
 mod snapshot;
 mod stream;
@@ -59,6 +64,7 @@ pub(crate) struct ReplicaNetwork {
     group: GroupId,
     from: ReplicaId,
     on_data_loss: FollowerLostLogCallback,
+    pub(super) gate: ElectionGate,
     acks: FollowerAckTimes,
     deferral: ReplicationDeferral,
     /// The highest commit index sent to other replicas.
@@ -72,14 +78,28 @@ pub(crate) struct ReplicaNetwork {
 /// Called with a node that has lost entries it had acknowledged.
 pub(crate) type FollowerLostLogCallback = Arc<dyn Fn(NodeId) + Send + Sync>;
 
-#[derive(Clone)]
 pub struct ReplicaLink {
     network: ReplicaNetwork,
     to: ReplicaId,
     /// The index after the last entry that the other replica acknowledged. openraft makes a new link for each term in
     /// which this replica leads, and within a term no follower may truncate its log.
-    acked_end: Arc<AtomicU64>,
+    acked_end: AtomicU64,
+    /// Set if openraft uses this link for heartbeats.
+    heartbeats: Option<InflightHeartbeats>,
 }
+
+/// What is needed of an append or a heartbeat to take in its reply.
+struct SentAppend {
+    vote: Vote,
+    /// A moment before the request was sent.
+    created_at: SequenceNumberedInstant,
+    range: AppendRange,
+}
+
+/// Why a replica has not sent a pre-vote.
+#[derive(Debug, thiserror::Error)]
+#[error("the last election may still be won")]
+pub(super) struct ElectionUnderWay;
 
 impl ReplicaNetwork {
     pub(crate) fn new(
@@ -87,6 +107,7 @@ impl ReplicaNetwork {
         group: GroupId,
         from: ReplicaId,
         on_data_loss: FollowerLostLogCallback,
+        gate: ElectionGate,
     ) -> Self {
         let acks = FollowerAckTimes::default();
         let highest_commit_index_sent = Arc::default();
@@ -96,6 +117,7 @@ impl ReplicaNetwork {
             group,
             from,
             on_data_loss,
+            gate,
             acks,
             deferral,
             highest_commit_index_sent,
@@ -155,7 +177,7 @@ impl ReplicaNetwork {
     }
 
     pub(crate) fn link_to(&self, to: ReplicaId) -> ReplicaLink {
-        ReplicaLink { network: self.clone(), to, acked_end: Arc::default() }
+        ReplicaLink { network: self.clone(), to, acked_end: AtomicU64::default(), heartbeats: None }
     }
 }
 
@@ -164,6 +186,10 @@ impl RaftNetworkFactory<OpenraftTypeConfig> for ReplicaNetwork {
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> ReplicaLink {
         self.link_to(ReplicaId(target))
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, _node: &EmptyNode) -> ReplicaLink {
+        ReplicaLink { heartbeats: Some(InflightHeartbeats::new()), ..self.link_to(ReplicaId(target)) }
     }
 }
 
@@ -198,6 +224,32 @@ impl fmt::Debug for ReplicaLink {
 }
 
 impl ReplicaLink {
+    /// Returns the reply timeout for `request`. openraft's own is one heartbeat interval, too short for a slow disk to
+    /// store a full request.
+    fn reply_timeout(&self, request: &AppendEntriesRequest<OpenraftTypeConfig>, option: &RPCOption) -> Duration {
+        match request.entries.is_empty() {
+            true => self.network.gate.condition().allow_for_commit(option.hard_ttl()),
+            false => option.hard_ttl().max(limits::APPEND_RESPONSE_TIMEOUT),
+        }
+    }
+
+    fn encode_append(&self, request: AppendEntriesRequest<OpenraftTypeConfig>) -> (SentAppend, Bytes) {
+        self.network.record_announced_commit(&request);
+        let (vote, range) = (types::from_raft_vote(&request.vote), AppendRange::of(&request));
+        let sent = SentAppend { vote, created_at: self.network.acks.now(), range };
+        (sent, APPEND.encode_request(&RaftRequest { to: self.to, message: request }))
+    }
+
+    /// Decodes the reply to `sent`, and records it if it is an acknowledgement.
+    fn take_append_response(&self, sent: &SentAppend, body: Bytes) -> AppendEntriesStreamResult {
+        let result = APPEND.decode_response(body).and_then(|response| sent.range.result_of(response.0));
+        let result = self.track_ack_and_detect_log_loss(result.map_err(malformed_reply_error)?)?;
+        if result.is_ok() {
+            self.network.acks.record_ack(self.to, sent.vote, sent.created_at);
+        }
+        Ok(result)
+    }
+
     /// Tracks what the other replica has acknowledged, and detects if it has lost any of it.
     ///
     /// Peers learn a node's last log index once a second, so a log that lost only newer entries passes the handshake.
@@ -266,7 +318,7 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
     ) -> AppendEntriesStreamResult {
         self.network.record_announced_commit(&rpc);
         let range = AppendRange::of(&rpc);
-        let call = APPEND.timeout(stream::reply_timeout(&rpc, &option));
+        let call = APPEND.timeout(self.reply_timeout(&rpc, &option));
         let response = self.call(call, rpc).await.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
         range.result_of(response).map_err(malformed_reply_error)
     }
@@ -285,7 +337,11 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
     where
         S: Stream<Item = AppendEntriesRequest<OpenraftTypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let responses = stream::AppendPipeline::new(self, input, option).into_response_stream();
+        let responses = if self.heartbeats.is_some() {
+            Box::pin(futures_util::stream::once(self.send_heartbeat(input, option)))
+        } else {
+            stream::AppendPipeline::new(self, input, option).into_response_stream()
+        };
         Box::pin(std::future::ready(Ok(responses)))
     }
 
@@ -294,7 +350,10 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
         rpc: VoteRequest<OpenraftTypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>> {
-        self.call(VOTE.timeout(option.soft_ttl()), rpc).await.map_err(|error| self.rpc_error(RPCTypes::Vote, error))
+        // A vote counts for as long as its election runs, and its voter's disk may have become slow just now.
+        let timeout = option.soft_ttl().max(limits::APPEND_RESPONSE_TIMEOUT);
+        let timeout = if Mutant::FixedVoteTimeout.is_enabled() { option.soft_ttl() } else { timeout };
+        self.call(VOTE.timeout(timeout), rpc).await.map_err(|error| self.rpc_error(RPCTypes::Vote, error))
     }
 
     async fn pre_vote(
@@ -302,7 +361,15 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
         rpc: VoteRequest<OpenraftTypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>> {
-        self.call(PRE_VOTE.timeout(option.soft_ttl()), rpc).await.map_err(|error| self.rpc_error(RPCTypes::Vote, error))
+        let gate = &self.network.gate;
+        if let Some(head_start) = gate.head_start_of_others() {
+            sleep(head_start).await;
+        }
+        if gate.is_election_under_way() {
+            return Err(unreachable_error(&ElectionUnderWay));
+        }
+        let timeout = gate.condition().allow_for_round_trips(option.soft_ttl());
+        self.call(PRE_VOTE.timeout(timeout), rpc).await.map_err(|error| self.rpc_error(RPCTypes::Vote, error))
     }
 
     async fn transfer_leader(
@@ -310,7 +377,9 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
         req: TransferLeaderRequest<OpenraftTypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>> {
-        let response = self.call(TRANSFER_LEADER.timeout(option.soft_ttl()), req).await;
+        self.network.gate.note_transfer();
+        let timeout = self.network.gate.condition().allow_for_commit(option.soft_ttl());
+        let response = self.call(TRANSFER_LEADER.timeout(timeout), req).await;
         response.map_err(|error| self.rpc_error(RPCTypes::TransferLeader, error))
     }
 

@@ -8,6 +8,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeader
 use steadfast_codec::{Decode, Encode};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
+use super::ElectionUnderWay;
 use crate::replica::Shard;
 use crate::replica::rpc::messages::{AppendResponse, RaftCall, RaftRequest, RaftResponse, check_target};
 use crate::replica::types::OpenraftTypeConfig;
@@ -38,6 +39,10 @@ impl Shard {
         request: AppendEntriesRequest<OpenraftTypeConfig>,
         reserve: impl FnOnce() -> Result<Reservation, PeerRequestRefusal>,
     ) -> Result<AppendResponse, PeerRequestRefusal> {
+        // The requests would pile up in memory for as long as the stall lasts.
+        if self.is_blocked() {
+            return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, "the replica waits for its disk"));
+        }
         let _room = if request.entries.is_empty() { None } else { Some(reserve()?) };
         self.raft().append_entries(request).await.map(AppendResponse::from).map_err(|error| halted_refusal(&error))
     }
@@ -58,6 +63,9 @@ impl Shard {
     ) -> BoxFuture<'static, Result<VoteResponse<OpenraftTypeConfig>, PeerRequestRefusal>> {
         Box::pin(async move {
             self.check_restart_guard()?;
+            if self.inner.network.gate.is_election_under_way() {
+                return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, ElectionUnderWay.to_string()));
+            }
             self.raft().pre_vote(request).await.map_err(|error| halted_refusal(&error))
         })
     }
@@ -70,6 +78,7 @@ impl Shard {
     ) -> Result<TransferLeaderResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
         self.check_restart_guard()?;
         note_transfer();
+        self.inner.network.gate.note_transfer();
         self.raft().handle_transfer_leader(request).await.map_err(|fatal| halted_refusal(&RaftError::Fatal(fatal)))
     }
 }

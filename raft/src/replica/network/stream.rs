@@ -19,7 +19,7 @@
 //! message, which Raft allows. openraft sees nothing: no reply is faked for the dropped request, and it never
 //! counts replies, but applies each to all requests up to the matched index. Leases count only messages that were
 //! themselves acknowledged (`FollowerAckTimes`), so none relies on an unsent one. The cost: a follower may apply an
-//! entry that much later than the leader. Heartbeats, which confirm a leader, take another path and are never held.
+//! entry that much later than the leader. Heartbeats, which confirm a leader, take [another path](super::heartbeat) and are never held.
 //! A busy leader [defers](super::deferral) more.
 //!
 //! # Slow followers
@@ -40,32 +40,19 @@ use openraft::errors::{NetworkError, RPCError};
 use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::AppendEntriesRequest;
 use steadfast_codec::limits::{
-    APPEND_BYTES_MAX, APPEND_RESPONSE_TIMEOUT, APPENDS_DELAY_MAX, APPENDS_INFLIGHT_BYTES_MAX, APPENDS_INFLIGHT_MAX,
-    COMMIT_HOLD,
+    APPEND_BYTES_MAX, APPENDS_DELAY_MAX, APPENDS_INFLIGHT_BYTES_MAX, APPENDS_INFLIGHT_MAX, COMMIT_HOLD,
 };
-use steadfast_codec::types::{NodeId, ReplicaId, Vote};
+use steadfast_codec::types::{NodeId, ReplicaId};
 use steadfast_io::transport::link::{PendingPeerResponse, RequestNotSent};
 use steadfast_sys::runtime::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::{
-    AppendEntriesStreamResult, ReplicaLink, SequenceNumberedInstant, malformed_reply_error, no_response_error,
-    unreachable_error,
-};
-use crate::replica::rpc::messages::{APPEND, AppendRange, RaftRequest};
+use super::{AppendEntriesStreamResult, ReplicaLink, SentAppend, no_response_error, unreachable_error};
+use crate::replica::rpc::messages::APPEND;
 use crate::replica::types::{self, OpenraftTypeConfig, RaftLogId};
 
 /// How long an append waits before it tries a peer's full send queue again.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(10);
-
-/// Returns the reply timeout for `request`. openraft's own is one heartbeat interval, too short for a slow disk to
-/// store a full request.
-pub(super) fn reply_timeout(request: &AppendEntriesRequest<OpenraftTypeConfig>, option: &RPCOption) -> Duration {
-    match request.entries.is_empty() {
-        true => option.hard_ttl(),
-        false => option.hard_ttl().max(APPEND_RESPONSE_TIMEOUT),
-    }
-}
 
 pub(super) struct AppendPipeline<'s, S> {
     route: &'s ReplicaLink,
@@ -96,10 +83,7 @@ pub(super) struct AppendPipeline<'s, S> {
 
 struct InflightAppend {
     body: Bytes,
-    vote: Vote,
-    /// A moment before the request is sent.
-    created_at: SequenceNumberedInstant,
-    range: AppendRange,
+    sent: SentAppend,
     reply_timeout: Duration,
     /// Bytes in flight when the request was sent, including its own.
     inflight_bytes: usize,
@@ -178,12 +162,9 @@ where
             Poll::Ready(response) => {
                 let request = self.take_oldest();
                 let response = response.map_err(no_response_error);
-                let result = response.and_then(|body| request.decode_response(body));
-                let result = result.and_then(|result| self.route.track_ack_and_detect_log_loss(result));
+                let result = response.and_then(|body| self.route.take_append_response(&request.sent, body));
                 if let Ok(Ok(_)) = &result {
                     self.resize_window(&request);
-                    let support = self.route.network.ack_times();
-                    support.record_ack(self.route.to, request.vote, request.created_at);
                 }
                 Poll::Ready(Some(result))
             }
@@ -211,10 +192,10 @@ where
     fn fail_if_follower_too_slow(&self) -> Result<(), RPCError<OpenraftTypeConfig>> {
         let sent = self.sent.iter().map(|(request, _)| request);
         let mut unanswered = sent.chain(self.blocked.as_ref().map(|(request, _)| request));
-        let Some(oldest) = unanswered.find(|request| request.range.previous != request.range.last) else {
+        let Some(oldest) = unanswered.find(|request| request.sent.range.previous != request.sent.range.last) else {
             return Ok(());
         };
-        let first = oldest.range.previous.map_or(0, |before| before.index + 1);
+        let first = oldest.sent.range.previous.map_or(0, |before| before.index + 1);
         if *self.route.network.retained_from.borrow() <= first {
             return Ok(());
         }
@@ -226,7 +207,7 @@ where
     /// Sets the limit on bytes in flight to what the follower accepts in [`APPENDS_DELAY_MAX`], estimated from a
     /// request that it has just acknowledged.
     fn resize_window(&mut self, answered: &InflightAppend) {
-        let took_us = answered.created_at.at.elapsed().as_micros().max(1);
+        let took_us = answered.sent.created_at.at.elapsed().as_micros().max(1);
         let bytes = answered.inflight_bytes as u128 * APPENDS_DELAY_MAX.as_micros() / took_us;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         self.window_bytes = bytes.clamp(APPEND_BYTES_MAX, APPENDS_INFLIGHT_BYTES_MAX);
@@ -305,15 +286,9 @@ where
     }
 
     fn encode(&self, request: AppendEntriesRequest<OpenraftTypeConfig>) -> InflightAppend {
-        self.route.network.record_announced_commit(&request);
-        InflightAppend {
-            vote: types::from_raft_vote(&request.vote),
-            created_at: self.route.network.ack_times().now(),
-            range: AppendRange::of(&request),
-            reply_timeout: reply_timeout(&request, &self.option),
-            inflight_bytes: 0,
-            body: APPEND.encode_request(&RaftRequest { to: self.route.to, message: request }),
-        }
+        let reply_timeout = self.route.reply_timeout(&request, &self.option);
+        let (sent, body) = self.route.encode_append(request);
+        InflightAppend { body, sent, reply_timeout, inflight_bytes: 0 }
     }
 
     fn track_sent(&mut self, mut request: InflightAppend, waiting: PendingPeerResponse) {
@@ -339,14 +314,5 @@ where
         ready!(self.reply_timer.poll_unpin(cx));
         let reply_timeout = self.take_oldest().reply_timeout;
         Poll::Ready(Some(Err(self.route.timeout_error(RPCTypes::AppendEntries, reply_timeout))))
-    }
-}
-
-impl InflightAppend {
-    fn decode_response(&self, body: Bytes) -> AppendEntriesStreamResult {
-        APPEND
-            .decode_response(body)
-            .and_then(|response| self.range.result_of(response.0))
-            .map_err(malformed_reply_error)
     }
 }

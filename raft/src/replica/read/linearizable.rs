@@ -124,7 +124,7 @@ impl Shard {
             }
             Ok(())
         };
-        let timeout = self.inner.timers.election_max;
+        let timeout = self.allow_for_round_trips(self.inner.timers.election_max);
         tokio::time::timeout(timeout, rounds).await.unwrap_or(Err(ReadConfirmError::NotLeader))
     }
 

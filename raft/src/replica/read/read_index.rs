@@ -44,6 +44,8 @@
 //! read retries until its deadline. A replica that has not reached the index by then fails the read, as does one
 //! that has halted.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{LogTime, NodeId, Revision};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout};
@@ -188,7 +190,7 @@ impl Shard {
                 return self.local_read_index().await;
             }
             let route = self.inner.network.link_to(leader);
-            route.call(READ_INDEX.timeout(self.inner.timers.election_max), ()).await.ok()
+            route.call(READ_INDEX.timeout(self.read_index_timeout()), ()).await.ok()
         };
         tokio::select! {
             biased;
@@ -207,9 +209,13 @@ impl Shard {
         })
     }
 
+    fn read_index_timeout(&self) -> Duration {
+        self.allow_for_round_trips(self.inner.timers.election_max)
+    }
+
     /// Returns the index and time required by a read that arrived before the call.
     async fn local_read_index(&self) -> Option<ReadIndexResponse> {
-        timeout(self.inner.timers.election_max, self.confirm_and_wait_applied()).await.ok()?.ok()?;
+        timeout(self.read_index_timeout(), self.confirm_and_wait_applied()).await.ok()?.ok()?;
         let stamp = self.next_stamp()?;
         let content = self.read_applied_state();
         if content.state.next_deadline().is_some_and(|due| due <= stamp) {

@@ -560,7 +560,7 @@ mod tests {
     use steadfast_io::snapshot::PlainSnapshotStore;
     use steadfast_io::wal::{self, LogEntry, ReadOnlyWal, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
     use steadfast_sim::disk::SimDisk;
-    use steadfast_sys::disk::Disk;
+    use steadfast_sys::disk::{Disk, DiskLatencies};
     use steadfast_sys::runtime::{self, Task};
 
     use super::*;
@@ -593,7 +593,7 @@ mod tests {
             let place = WalHome { disk: Arc::clone(&shared), directory, id: DirectoryId(1), boot: BootNumber(1) };
             let config = WalConfig { segment_bytes: 1 << 20, segments_max: Some(4), memory_bytes_max: 8 << 20 };
             let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).expect("the directory is new");
-            let _writer = runtime::spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));
+            let _writer = runtime::spawn(writer.run_simulated(|| DiskLatencies::of_syncs(Duration::from_millis(1))));
             let log = wal.group_log(GROUP);
             let entries = (0..10).map(|i| LogEntry { position: position_at(i), payload: WalEntryPayload::Blank });
             log.append(entries.collect(), Box::new(|| ())).await.expect("the log is open");

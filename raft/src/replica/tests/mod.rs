@@ -23,7 +23,7 @@ use steadfast_io::wal::{self, GroupsDueForSnapshot, LogEntry, WalConfig, WalEntr
 use steadfast_sim::clock::SimClock;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::net::SimNetwork;
-use steadfast_sys::disk::Disk;
+use steadfast_sys::disk::{Disk, DiskLatencies};
 use steadfast_sys::runtime::{self, Task, watch};
 use tokio::time::{Instant, sleep};
 
@@ -81,13 +81,13 @@ impl StoreBuilder<OpenraftTypeConfig, RaftLogStore, StateMachineAdapter, Task<st
                 1 << 20,
             )),
             snapshots: ShardSnapshots::new(GROUP, store, log.clone()),
-            log: RaftLogStore(log.clone()),
+            log: RaftLogStore { log: log.clone(), gate: Default::default() },
             time,
             snapshot_queue: SnapshotQueue::default(),
         };
         Ok((
-            runtime::spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1))),
-            RaftLogStore(log),
+            runtime::spawn(writer.run_simulated(|| DiskLatencies::of_syncs(Duration::from_millis(1)))),
+            RaftLogStore { log, gate: Default::default() },
             machine,
         ))
     }

@@ -39,7 +39,7 @@ pub(super) fn wal_with_sync_latency(sync_latency: Duration) -> Wal {
     let place = WalHome { disk, directory, id: DirectoryId(1), boot: BootNumber(1) };
     let config = WalConfig { segment_bytes: 64 << 20, segments_max: Some(4), memory_bytes_max: 64 << 20 };
     let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).unwrap();
-    runtime::spawn(writer.run_async_with_simulated_sync(move || sync_latency));
+    runtime::spawn(writer.run_simulated(move || DiskLatencies::of_syncs(sync_latency)));
     wal
 }
 
@@ -92,7 +92,7 @@ pub(super) async fn open_replica(number: u32, wal: &Wal, pacer: &ProposalPacer, 
         snapshots: ShardSnapshots::new(group, store, log.clone()),
         log,
         content: AppliedReplicaState::default(),
-        network: ReplicaNetwork::new(transport, group, REPLICA, Arc::new(|_| ())),
+        network: ReplicaNetwork::new(transport, group, REPLICA, Arc::new(|_| ()), Default::default()),
         time: Arc::new(time),
         longest_lease: TIMERS.election_max,
         reads_wait: Arc::default(),

@@ -15,7 +15,7 @@ use steadfast_io::wal::{self, GroupLog, LogEntry, Wal, WalConfig, WalEntryPayloa
 use steadfast_sim::disk::SimDisk;
 use steadfast_state::entry::request::KeyCommand;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
-use steadfast_sys::disk::Disk;
+use steadfast_sys::disk::{Disk, DiskLatencies};
 use steadfast_sys::runtime;
 
 use super::GROUP;
@@ -47,7 +47,7 @@ impl SnapshotRecoveryFixture {
         let log = wal.group_log(GROUP);
         let store = PlainSnapshotStore::open(shared, Path::new("/data/snapshots")).expect("there is room");
         let snapshots = ShardSnapshots::new(GROUP, Arc::new(store), log.clone());
-        let writer = runtime::spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));
+        let writer = runtime::spawn(writer.run_simulated(|| DiskLatencies::of_syncs(Duration::from_millis(1))));
         Self { disk, wal, log, snapshots, writer }
     }
 

@@ -21,6 +21,9 @@ use crate::replica::Shard;
 use crate::replica::content::AppliedReplicaState;
 use crate::replica::types::{EncodedEntry, OpenraftTypeConfig, ProposalCallback};
 
+/// How often a write that waits looks whether its replica is [blocked](Shard::is_blocked), and so will not answer it.
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The entry that ends a pause of the leader's proposals: a step of a commit across shards, then the commands that must
 /// take effect with it.
 #[derive(Debug)]
@@ -45,12 +48,19 @@ impl Shard {
         {
             request.conditions.clear();
         }
-        let submitted = self.inner.proposer.submit(command, tag, room)?;
-        match tokio::time::timeout_at(deadline, submitted.reply).await {
-            Ok(reply) => reply.unwrap_or(Err(ProposalError::Halted)),
-            Err(_elapsed) if submitted.claim.try_claim() => Err(ProposalError::ExpiredInQueue),
-            Err(_elapsed) => Err(ProposalError::Unconfirmed),
-        }
+        let mut submitted = self.inner.proposer.submit(command, tag, room)?;
+        let (if_queued, if_proposed) = loop {
+            let until = deadline.min(Instant::now() + BLOCKED_POLL_INTERVAL);
+            match tokio::time::timeout_at(until, &mut submitted.reply).await {
+                Ok(reply) => return reply.unwrap_or(Err(ProposalError::Halted)),
+                Err(_elapsed) if until == deadline => {
+                    break (ProposalError::ExpiredInQueue, ProposalError::Unconfirmed);
+                }
+                Err(_elapsed) if self.is_blocked() => break (ProposalError::NotLeader, ProposalError::LeaderChanged),
+                Err(_elapsed) => {}
+            }
+        };
+        Err(if submitted.claim.try_claim() { if_queued } else { if_proposed })
     }
 
     /// Waits until no entry is in flight and no commit across shards is prepared in the shard, and [holds](super::hold)

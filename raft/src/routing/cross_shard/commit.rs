@@ -97,7 +97,7 @@ impl Coordinator<'_> {
         }
         self.send_away_if_unavailable(&mut batch);
         let Some(hold_time) = batch.iter().map(|it| it.plan.hold_time.min(HOLD_TIME_MAX)).max() else { return };
-        let mut executor = BatchExecutor::new(router, term, hold_time, started + hold_time + ENTRY_TIMEOUT);
+        let mut executor = BatchExecutor::new(router, term, hold_time, started + hold_time + self.entry_timeout());
         let Some(ExecutedBatch { results, shards }) =
             executor.execute(&meta, batch.iter().map(|it| Arc::clone(&it.request)).collect()).await
         else {
@@ -130,6 +130,10 @@ impl Coordinator<'_> {
         for (request, executed) in batch.into_iter().zip(results) {
             drop(request.outcome.send(attempt_outcome(executed, outcome.as_ref().err(), plan, was_alone)));
         }
+    }
+
+    fn entry_timeout(&self) -> Duration {
+        self.router.ctx.allow_for_commit(ENTRY_TIMEOUT)
     }
 
     /// Takes the requests that name an unavailable shard out of a batch. They would pause their other shards in vain,
@@ -172,7 +176,7 @@ impl Coordinator<'_> {
         if let Err(CommitFailure::InDoubt) = decided {
             return decided;
         }
-        let (router, deadline) = (self.router, Instant::now() + FINISH_TIMEOUT);
+        let (router, deadline) = (self.router, Instant::now() + self.router.ctx.allow_for_commit(FINISH_TIMEOUT));
         let finish = ParticipantStep::Log(TwoPhaseStep::Finish { id, is_committed: decided.is_ok() });
         // A participant that is not reached looks the decision up in shard 0.
         let is_awaited = |shard: &&ShardId| decided.is_ok() || !router.coordinator.unavailable_shards().contains(shard);
@@ -206,7 +210,7 @@ impl Coordinator<'_> {
         let step = TwoPhaseStep::Prepare { part: header.into(), writes: next_piece().1 };
         let mut step = ParticipantStep::Prepare { token, growth_bytes, grown_key_bytes, step };
         loop {
-            match self.router.ask_or_leave_out(shard, step, Instant::now() + ENTRY_TIMEOUT).await {
+            match self.router.ask_or_leave_out(shard, step, Instant::now() + self.entry_timeout()).await {
                 Ok(ParticipantReply::Accepted) => {}
                 Err(RequestError::NotApplied(refusal)) if is_out_of_room(&refusal) => {
                     return Err(CommitFailure::Refused(refusal));
@@ -229,7 +233,7 @@ impl Coordinator<'_> {
         writers: &[UndecidedWrite<'_>],
     ) -> Result<(), CommitFailure> {
         let step = TwoPhaseStep::Decide { id, participants };
-        let deadline = Instant::now() + ENTRY_TIMEOUT;
+        let deadline = Instant::now() + self.entry_timeout();
         let mut room_bytes = limits::TRANSACTION_BYTES_MAX - step.encoded_len();
         let tags = writers.iter().filter_map(|UndecidedWrite { queued, executed }| {
             let result = precomputed_result(executed.result.as_ref().ok()?, &mut room_bytes);

@@ -82,7 +82,7 @@ impl RequestRouter {
         let cut: Cut = join_all(shards.iter().copied().map(hold)).await.into_iter().flatten().collect();
         // The map in the backup must list the shards that are in it.
         let is_whole = cut.len() == shards.len() && shards == shards_now();
-        let deadline = Instant::now() + CONFIRM_TIMEOUT;
+        let deadline = Instant::now() + self.ctx.allow_for_commit(CONFIRM_TIMEOUT);
         let end = |(shard, HoldGrant { token, .. }): (ShardId, HoldGrant)| {
             let step = match request {
                 _ if !is_whole => ParticipantStep::Release { token, validates: false },

@@ -155,7 +155,7 @@ impl RequestRouter {
         deadline: Instant,
     ) -> Result<Result<WriteResult, RequestError>, Abort> {
         let home = shares.home;
-        let step_deadline = deadline.min(Instant::now() + STEP_TIMEOUT);
+        let step_deadline = deadline.min(Instant::now() + self.ctx.allow_for_commit(STEP_TIMEOUT));
         let route = self.resolve_target(ShardDestination::Shard(home));
         self.find_leader(&route, STEP_TIMEOUT, step_deadline).await.ok_or(Abort::NeedsCoordinator)?;
         let sequence = self.direct.last_sequence.fetch_add(1, Ordering::Relaxed) + 1;

@@ -204,7 +204,7 @@ impl<'a> BatchExecutor<'a> {
             return None;
         }
         let asked_ms = elapsed_ms(self.began);
-        let deadline = Instant::now() + HOLD_TIMEOUT;
+        let deadline = Instant::now() + self.router.ctx.allow_for_commit(HOLD_TIMEOUT);
         let reply = self.router.ask_participant(shard, ParticipantStep::Hold(self.options), deadline).await;
         let Ok(ParticipantReply::Held(grant)) = reply else {
             coordinator.unavailable_shards().insert(shard);
@@ -259,7 +259,7 @@ impl<'a> BatchExecutor<'a> {
 
     /// Asks each held shard for the step with its hold's token, and returns whether all have accepted.
     async fn ask_held(&self, step: fn(u64) -> ParticipantStep) -> bool {
-        let deadline = Instant::now() + HOLD_TIMEOUT;
+        let deadline = Instant::now() + self.router.ctx.allow_for_commit(HOLD_TIMEOUT);
         let ask =
             |(shard, grant): (&ShardId, &HoldGrant)| self.router.ask_or_leave_out(*shard, step(grant.token), deadline);
         join_all(self.held.iter().map(ask)).await.iter().all(|reply| *reply == Ok(ParticipantReply::Accepted))

@@ -247,7 +247,7 @@ async fn end_and_validate(shard: &Shard, hold: Option<Hold>, deadline: Instant) 
 /// locked for as long as its coordinator waits for this one. The answers need no disk, so a slow one does not count.
 async fn wait_for_loss_of_majority(router: &RequestRouter, shard: &Shard) -> RequestRefusal {
     let started = Instant::now();
-    let patience = router.ctx.config.settings.election_min;
+    let patience = router.ctx.allow_for_round_trips(router.ctx.config.settings.election_min);
     loop {
         sleep(MAJORITY_CHECK_INTERVAL).await;
         let confirmed = shard.confirm_majority(Instant::now() + patience).await;

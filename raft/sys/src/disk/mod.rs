@@ -26,12 +26,12 @@ pub mod protected;
 pub mod real;
 
 pub trait Disk: fmt::Debug + Send + Sync + 'static {
-    /// Returns how long a sync of the log takes now, in simulations. `None` on a real disk: its
+    /// Returns how long the log's calls take now, in simulations. `None` on a real disk: its
     /// calls take their time themselves, so the log's writer belongs on a thread of its own.
-    fn simulated_sync_latency(&self) -> Option<Duration>;
+    fn simulated_latencies(&self) -> Option<DiskLatencies>;
     /// Returns the thread for all disk calls but those of the log's writer, each of which may block on the device.
     fn io_thread_mode(&self) -> DiskIoThreadMode {
-        if self.simulated_sync_latency().is_none() { DiskIoThreadMode::Blocking } else { DiskIoThreadMode::Runtime }
+        if self.simulated_latencies().is_none() { DiskIoThreadMode::Blocking } else { DiskIoThreadMode::Runtime }
     }
     /// Creates an empty file for reading and writing. Fails if it exists.
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
@@ -52,6 +52,30 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// Returns the unit in which the device below `directory` writes without tearing, at least
     /// 512; 4096 where it cannot be learnt.
     fn sector_bytes(&self, directory: &Path) -> io::Result<usize>;
+}
+
+/// How long a simulated disk takes for each kind of call.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskLatencies {
+    pub read: Duration,
+    pub write: Duration,
+    pub sync: Duration,
+}
+
+impl DiskLatencies {
+    /// Returns the latencies of a disk on which only syncs take time.
+    pub fn of_syncs(sync: Duration) -> Self {
+        Self { sync, ..Self::default() }
+    }
+}
+
+/// Lets a simulated call take its time. It asks `latency` again while it waits, so that a stall can end.
+pub async fn simulate_latency(latency: impl Fn() -> Duration) {
+    const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+    let began = tokio::time::Instant::now();
+    while let Some(left) = latency().checked_sub(began.elapsed()).filter(|left| !left.is_zero()) {
+        tokio::time::sleep(left.min(RECHECK_INTERVAL)).await;
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,10 +3,9 @@
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::real::{RealDisk, RealFile};
-use super::{Disk, DiskFile, DiskSpace};
+use super::{Disk, DiskFile, DiskLatencies, DiskSpace};
 
 /// A disk on which nothing below one directory is changed.
 #[derive(Clone, Debug)]
@@ -29,7 +28,7 @@ impl WriteProtectedDisk {
 }
 
 impl Disk for WriteProtectedDisk {
-    fn simulated_sync_latency(&self) -> Option<Duration> {
+    fn simulated_latencies(&self) -> Option<DiskLatencies> {
         None
     }
 

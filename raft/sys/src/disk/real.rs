@@ -7,13 +7,12 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, StatVfs};
 use rustix::io::Errno;
 use steadfast_codec::limits::{self, FREED_BYTES_MAX};
 
-use super::{Disk, DiskFile, DiskSpace};
+use super::{Disk, DiskFile, DiskLatencies, DiskSpace};
 use crate::mutant::Mutant;
 
 /// The sector size assumed where the device reports none. No device in use has a larger one.
@@ -25,7 +24,7 @@ const SECTOR_BYTES_MIN: usize = 512;
 pub struct RealDisk;
 
 impl Disk for RealDisk {
-    fn simulated_sync_latency(&self) -> Option<Duration> {
+    fn simulated_latencies(&self) -> Option<DiskLatencies> {
         None
     }
 

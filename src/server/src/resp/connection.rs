@@ -40,7 +40,7 @@ where
     let mut session = RedisSession::new(Arc::clone(&port), Arc::clone(&client));
     if serve_commands(&mut wire, &mut session, &port).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");
-        if client.must_close() && port.is_cut_off() {
+        if client.must_close() && port.sends_clients_away() {
             // Closing a socket with unread bytes resets it, which can lose the last replies.
             wire.shutdown_and_discard_input().await;
         }
@@ -116,7 +116,7 @@ where
         }
         let deadline = session.login_deadline;
         if !wire.replies.is_empty() {
-            if wire.replies.has_timed_out && !session.allows_stale_reads && port.is_cut_off() {
+            if wire.replies.has_timed_out && !session.allows_stale_reads && port.sends_clients_away() {
                 wire.client.close_gracefully();
             }
             wire.unmask_errors_if_pipeline_ends(parser.is_idle()).await;

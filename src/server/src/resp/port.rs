@@ -183,9 +183,9 @@ impl RedisPortState {
         self.rates.lock().sample([self.counters.total_calls(), bytes(input_bytes), bytes(output_bytes)]);
     }
 
-    /// Whether the port sends clients away, because the node has lost its majority.
-    pub(super) fn is_cut_off(&self) -> bool {
-        self.sentinel.is_some() && self.node.status().is_cut_off()
+    /// Whether the port sends clients away, because the node has lost its majority or is unfit.
+    pub(super) fn sends_clients_away(&self) -> bool {
+        self.sentinel.is_some() && self.node.status().sends_clients_away()
     }
 
     pub(super) fn client_ids(&self) -> ClientIdRange {

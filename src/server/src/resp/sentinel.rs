@@ -5,7 +5,7 @@
 //! master, and the first shard's leader is named, as 0.3 does.
 //!
 //! Clients ask for the master again only once their connection ends, and nothing tells theirs from others. So a node
-//! that has lost its majority closes all connections that need one.
+//! that has lost its majority, or is unfit, closes all connections that need one.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use steadfast_codec::types::NodeId;
+use steadfast_raft::node::fitness::Fitness;
 use steadfast_service::Node;
 use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::failure::Failure;
@@ -107,6 +108,7 @@ impl Sentinel {
         let (was_asked, confirmed_at) = Default::default();
         let sentinel = Arc::new(Self { node: node.clone(), name: name.to_owned(), own_port, was_asked, confirmed_at });
         drop(spawn(watch_majority(Arc::downgrade(&sentinel), Arc::clone(clients))));
+        drop(spawn(close_clients_when_unfit(Arc::downgrade(&sentinel), Arc::clone(clients))));
         drop(spawn(announce_changes(Arc::downgrade(&sentinel))));
         sentinel
     }
@@ -117,7 +119,7 @@ impl Sentinel {
         let deadline = Instant::now() + TIMEOUTS_WAITED_MAX * self.node.tuning().election_max;
         loop {
             let view = self.view().unwrap_or_default();
-            let is_hopeless = self.node.status().is_cut_off() || self.node.cluster_id().is_none();
+            let is_hopeless = self.node.status().sends_clients_away() || self.node.cluster_id().is_none();
             if view.master.is_some() || is_hopeless || deadline <= Instant::now() {
                 return view;
             }
@@ -129,9 +131,14 @@ impl Sentinel {
         TIMEOUTS_UNCONFIRMED_MAX * self.node.tuning().election_max
     }
 
+    /// Returns for how long this node may miss its majority. Slow disks and links make an election take longer.
+    fn patience(&self) -> Duration {
+        self.unconfirmed_max() + 3 * (self.node.status().election_timeout() - self.node.tuning().election_max)
+    }
+
     /// Returns what this node knows as a Sentinel. `None`: this node's cluster map may be out of date.
     pub(super) fn view(&self) -> Option<SentinelView> {
-        self.confirmed_at.lock().filter(|at| at.elapsed() < self.unconfirmed_max())?;
+        self.confirmed_at.lock().filter(|at| at.elapsed() < self.patience())?;
         let route = self.node.status().first_shard_route()?;
         let nodes = self.node.status().redis_nodes();
         let instances = nodes.iter().filter_map(|it| {
@@ -180,11 +187,11 @@ async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegist
     let (mut failed_for, mut closed_at) = (Duration::ZERO, None::<Instant>);
     while let Some(sentinel) = sentinel.upgrade() {
         let (node, started) = (&sentinel.node, Instant::now());
-        let timeout = node.tuning().election_max;
+        let timeout = node.status().election_timeout();
         if node.settings().confirm_latest(started + timeout).await.is_ok() {
             (*sentinel.confirmed_at.lock(), failed_for, closed_at) = (Some(started), Duration::ZERO, None);
             node.status().set_cut_off(false);
-            sleep_until(started + timeout).await;
+            sleep_until(started + node.tuning().election_max).await;
             continue;
         }
         sleep_until(started + POLL_INTERVAL / 2).await;
@@ -192,7 +199,7 @@ async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegist
             // A process that was paused has not tried for that long.
             failed_for += started.elapsed().min(timeout);
         }
-        if sentinel.unconfirmed_max() <= failed_for && closed_at.is_none_or(|at| CLOSE_INTERVAL <= at.elapsed()) {
+        if sentinel.patience() <= failed_for && closed_at.is_none_or(|at| CLOSE_INTERVAL <= at.elapsed()) {
             node.status().set_cut_off(true);
             if closed_at.replace(Instant::now()).is_none() {
                 tracing::warn!("this node reaches no majority, so it closes the Redis connections that need one");
@@ -201,6 +208,23 @@ async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegist
                 clients.close_waiting();
             }
         }
+    }
+}
+
+/// Closes the connections once each time that this node becomes unfit. It still serves those who know no other node.
+async fn close_clients_when_unfit(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegistry>) {
+    let mut was_unfit = false;
+    while let Some(sentinel) = sentinel.upgrade() {
+        let status = sentinel.node.status();
+        let is_unfit = matches!(status.fitness(), Fitness::Unfit(_)) && status.sends_clients_away();
+        if is_unfit && !was_unfit {
+            // Until the other nodes have heard of it, they would send the clients back.
+            sleep(status.election_timeout()).await;
+            clients.close_users_of_majority();
+        }
+        was_unfit = is_unfit;
+        drop(sentinel);
+        sleep(POLL_INTERVAL).await;
     }
 }
 

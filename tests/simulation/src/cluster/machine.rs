@@ -14,7 +14,7 @@ use steadfast_server::simulated::{SimulatedPorts, SimulatedSettings};
 use steadfast_service::Node;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::machine::SimMachine;
-use steadfast_sys::disk::Disk;
+use steadfast_sys::disk::{Disk, DiskLatencies};
 use steadfast_sys::net::PeerAddress;
 use steadfast_sys::runtime::freezer::SimProcessFreezer;
 use steadfast_sys::runtime::watch;
@@ -23,6 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::network::FaultyNetwork;
 use super::trace::{SimTrace, TracedIo};
 
+/// The latency of a disk that has stalled.
+pub(crate) const STALLED: Duration = Duration::MAX;
 /// How long a process that was told to end may take.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a graceful stop may take to hand over.
@@ -150,6 +152,7 @@ impl ServerMachine {
 
     /// Starts a process. If it does not come up, nothing of it is left.
     pub(crate) async fn start(&self) -> Result<(), String> {
+        self.end_stall();
         let freezer = SimProcessFreezer::default();
         let node = freezer.clone().run(Box::pin(self.launch())).await?;
         let clients = self.network.clients.host_network(&host_name(self.index));
@@ -164,6 +167,19 @@ impl ServerMachine {
             machine: self.index,
         }));
         Ok(())
+    }
+
+    /// Makes the disk as quick as it usually is.
+    pub(crate) fn mend_disk(&self) {
+        self.hardware.disk.set_latencies(DiskLatencies::of_syncs(self.sync_latency));
+    }
+
+    /// No process starts on a disk that has stalled, and a script would wait for it.
+    fn end_stall(&self) {
+        let DiskLatencies { read, write, sync } = self.hardware.disk.simulated_latencies().unwrap_or_default();
+        if [read, write, sync].contains(&STALLED) {
+            self.mend_disk();
+        }
     }
 
     async fn launch(&self) -> Result<Node, String> {
@@ -221,6 +237,7 @@ impl ServerMachine {
         let late = timeout(STOP_TIMEOUT + END_TIMEOUT, Box::pin(ports.shutdown(&node))).await.is_err();
         self.running.send_replace(None);
         drop(node);
+        self.mend_disk();
         if late {
             return Err(format!("{} did not stop", host_name(self.index)));
         }

@@ -24,7 +24,7 @@ struct NetworkLinkFaults {
     cuts: BTreeMap<(usize, usize), u32>,
     /// When each direction was last healed.
     healed: BTreeMap<(usize, usize), Instant>,
-    /// The directions that are slow.
+    /// The directions that are slow, narrow or lossy.
     slow: BTreeSet<(usize, usize)>,
 }
 
@@ -67,9 +67,25 @@ impl FaultyNetwork {
         self.fabric.set_link_delay(&host_name(from), &host_name(to), delay);
     }
 
+    /// Limits the bandwidth of one direction.
+    pub(crate) fn narrow(&self, from: usize, to: usize, bytes_per_second: u32) {
+        self.links.lock().slow.insert((from, to));
+        self.fabric.set_link_bandwidth(&host_name(from), &host_name(to), Some(bytes_per_second));
+    }
+
+    /// Makes one direction lose this share of its packets.
+    pub(crate) fn lose_packets(&self, from: usize, to: usize, share: f64) {
+        self.links.lock().slow.insert((from, to));
+        self.fabric.set_link_loss(&host_name(from), &host_name(to), share);
+    }
+
+    /// Makes all links quick, wide and reliable again.
     pub(crate) fn clear_latency(&self) {
         for (from, to) in std::mem::take(&mut self.links.lock().slow) {
-            self.fabric.set_link_delay(&host_name(from), &host_name(to), Duration::ZERO);
+            let (from, to) = (host_name(from), host_name(to));
+            self.fabric.set_link_delay(&from, &to, Duration::ZERO);
+            self.fabric.set_link_bandwidth(&from, &to, None);
+            self.fabric.set_link_loss(&from, &to, 0.0);
         }
     }
 

@@ -7,13 +7,12 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use steadfast_sys::disk::{Disk, DiskFile, DiskSpace};
+use steadfast_sys::disk::{Disk, DiskFile, DiskLatencies, DiskSpace};
 use steadfast_sys::net::{Nonce, PeerAddress, PeerListener, PeerNetwork, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
@@ -89,8 +88,8 @@ impl<D: Disk> TracedIo<D> {
 }
 
 impl<D: Disk> Disk for TracedIo<D> {
-    fn simulated_sync_latency(&self) -> Option<Duration> {
-        self.inner.simulated_sync_latency()
+    fn simulated_latencies(&self) -> Option<DiskLatencies> {
+        self.inner.simulated_latencies()
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {

@@ -7,11 +7,12 @@ use steadfast_testkit::synopsis::{draw_words, is_keyword, parse_synopsis, tokens
 
 use super::redis::MODELLED;
 use super::{Draw, join_chosen};
+use crate::faults::lasting::draw_lasting_fault;
 use crate::names::{FUNCTION_BODY, NAMESPACE_PREFIX};
 use crate::script::{CLUSTER, FAULT, OPERATOR, SETTINGS, SETUP};
 
 const HOUR_MS: i64 = 3_600_000;
-const FAULTS: [&str; 17] = [
+const FAULTS: [&str; 18] = [
     "kill",
     "power-cut",
     "crash-writing",
@@ -27,6 +28,7 @@ const FAULTS: [&str; 17] = [
     "slow-link",
     "slow-disk",
     "fill-disk",
+    "half-alive",
     "clock",
     "transfer",
 ];
@@ -350,6 +352,8 @@ impl Draw {
     fn add_faults(&mut self) {
         let mut kinds: Vec<_> = FAULTS.into_iter().filter(|kind| self.has(kind, 25)).collect();
         kinds.push(self.pick(&FAULTS));
+        // It stands for a dozen kinds.
+        kinds.extend(["half-alive"; 2].into_iter().filter(|_| self.has("half-alive", 25)));
         kinds.extend(["lose-disk"; 3].into_iter().filter(|_| self.forms_by_itself() && 3 <= self.nodes));
         // Log time would start again from the wall clocks.
         kinds.retain(|kind| !(self.has_wrong_clocks() && *kind == "crash-all"));
@@ -372,11 +376,18 @@ impl Draw {
             "slow-link" => format!("{machine} {other} {}", self.number(20..=400)),
             "slow-disk" => format!("{machine} {}", self.number(20..=400)),
             "fill-disk" => format!("{machine} {}", self.pick(&[0, 50_000, 300_000])),
+            "half-alive" => {
+                let (kind, amount) = draw_lasting_fault(&mut self.random);
+                format!("{machine} {kind} {amount}")
+            }
             "clock" => format!("{machine} {}", self.clock_error_ms()),
             _ => machine.to_string(),
         };
         self.add(at_ms, FAULT, &format!("{kind} {arguments}"));
-        let healed_ms = at_ms + self.pick(&[30, 300, 900, 1_800, 3_000]);
+        // A node takes some seconds to find itself unfit.
+        let durations_ms =
+            if kind == "half-alive" { [900, 1_800, 3_000, 4_500, 7_000] } else { [30, 300, 900, 1_800, 3_000] };
+        let healed_ms = at_ms + self.pick(&durations_ms);
         self.add(healed_ms, FAULT, "heal");
     }
 }

@@ -12,12 +12,14 @@
 //! | `ring` | Each machine hears its predecessor and is heard by its successor. |
 //! | `freeze M` | The process stands still, or goes on again. |
 //! | `slow-link M N MS`, `slow-disk M MS`, `fill-disk M BYTES` | Messages or syncs take long, or the disk has little room. |
+//! | `half-alive M KIND AMOUNT` | The machine's disk, links or CPU get one of the [`lasting`] faults. |
 //! | `clock M MS` | The wall clock is off by so much. |
 //! | `transfer M` | An operator wants some shard led elsewhere. |
 //! | `split M`, `merge M` | An operator has some shard split, or merged with the next. That excuses no error. |
 //! | `trap`, `trap-commit` | Several of these, made for one promise: [`scenarios`], [`commits`]. |
 //! | `heal` | Dead processes start, and all else but the clocks is mended. |
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,6 +31,7 @@ use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use steadfast_raft::node::api::NodeReachability;
 use steadfast_sim::disk::TornWriteMode;
 use steadfast_state::machine::meta::NodePhase;
+use steadfast_sys::runtime::AbortOnDrop;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::SimCluster;
@@ -36,6 +39,7 @@ use crate::cluster::machine::{CrashDiskEffect, ServerMachine};
 use crate::script::Line;
 
 mod commits;
+pub(crate) mod lasting;
 mod late_messages;
 mod scenarios;
 
@@ -53,12 +57,14 @@ pub(crate) struct FaultInjector {
     random: Xoshiro256PlusPlus,
     cluster: Arc<SimCluster>,
     cuts: Vec<(usize, usize)>,
+    /// The tasks of the faults that come and go by themselves.
+    recurring: Vec<AbortOnDrop<Infallible>>,
 }
 
 impl FaultInjector {
     pub(crate) fn new(cluster: &Arc<SimCluster>) -> Self {
         let random = Xoshiro256PlusPlus::seed_from_u64(cluster.seed);
-        Self { random, cluster: Arc::clone(cluster), cuts: Vec::new() }
+        Self { random, cluster: Arc::clone(cluster), cuts: Vec::new(), recurring: Vec::new() }
     }
 
     /// Carries out the faults of a script, then heals everything.
@@ -76,8 +82,12 @@ impl FaultInjector {
     async fn inject(&mut self, words: &[String]) {
         let number = |at: usize| words.get(at).map_or(1, |word| word.parse::<i64>().expect("a fault has numbers"));
         let count = self.machine_count();
-        let [machine, other] = [1, 2].map(|at| usize::try_from(number(at) - 1).unwrap_or(0) % count);
-        let amount = number(words.len().max(2) - 1).unsigned_abs();
+        let machine_at = |at| usize::try_from(number(at) - 1).unwrap_or(0) % count;
+        let (machine, amount) = (machine_at(1), number(words.len().max(2) - 1).unsigned_abs());
+        if words[0] == "half-alive" {
+            return self.make_half_alive(machine, &words[2], amount);
+        }
+        let other = machine_at(2);
         match words[0].as_str() {
             "kill" => self.crash_machine(machine, CrashDiskEffect::Kill).await,
             "power-cut" => self.crash_machine(machine, CrashDiskEffect::PowerCut).await,
@@ -313,8 +323,9 @@ impl FaultInjector {
         self.cut_link(other, one);
     }
 
-    fn heal_all(&mut self) {
+    pub(crate) fn heal_all(&mut self) {
         self.add_note("heal");
+        self.recurring.clear();
         for (from, to) in self.cuts.drain(..) {
             self.cluster.network.heal_link(from, to);
         }
@@ -322,7 +333,7 @@ impl FaultInjector {
         for machine in self.cluster.machines.iter() {
             machine.thaw();
             machine.hardware.disk.set_free_bytes(u64::MAX);
-            machine.hardware.disk.set_sync_latency(machine.sync_latency);
+            machine.mend_disk();
         }
     }
 }

@@ -170,6 +170,16 @@ pub(super) fn per_node(facts: &HealthFacts, examine: impl Fn(&Diagnostics) -> Op
     facts.diagnosed().filter_map(|(node, diagnostics)| Some(examine(diagnostics)?.at(node))).collect()
 }
 
+/// Returns evidence against the nodes that the warnings with this code name. Only a node can tell these faults.
+pub(super) fn per_warning(facts: &HealthFacts, code: &str) -> Vec<Evidence> {
+    let warnings = facts.status.warnings.iter().filter(|it| it.code == code);
+    let nodes = warnings.flat_map(|it| &it.nodes).map(|id| {
+        let state = facts.status.nodes.iter().find(|node| node.id == *id && !node.well).map(|node| &node.state);
+        Evidence::new(state.map(|state| format!("n{id} is {state}")).unwrap_or_default()).about([*id])
+    });
+    nodes.collect()
+}
+
 /// Returns `n1, n2`.
 pub(super) fn format_nodes(nodes: impl IntoIterator<Item = u32>) -> String {
     nodes.into_iter().map(|id| format!("n{id}")).collect::<Vec<_>>().join(", ")

@@ -108,7 +108,7 @@ impl WalCrashSimulation {
             match open_wal(&test_location(&self.disk, self.boot), start, self.config) {
                 Ok((wal, writer)) => match observe_groups(&wal) {
                     Ok(shown) => {
-                        let writer = spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));
+                        let writer = spawn(writer.run_simulated(|| DiskLatencies::of_syncs(Duration::from_millis(1))));
                         return (RunningWal { wal, writer }, shown);
                     }
                     Err(error) => {

@@ -19,7 +19,7 @@ use futures_util::FutureExt;
 use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LeaderTerm, ReplicaId, ShardId, WalSequence};
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::simulate;
-use steadfast_sys::disk::Disk;
+use steadfast_sys::disk::{Disk, DiskLatencies};
 use steadfast_sys::runtime::{Task, spawn};
 
 use super::*;
@@ -46,7 +46,7 @@ struct RunningWal {
 fn start_wal(disk: &SimDisk, boot: u64, config: WalConfig) -> Result<RunningWal, WalError> {
     let start = if boot == 1 { WalOpenMode::Create } else { WalOpenMode::Reopen };
     let (wal, writer) = open_wal(&test_location(disk, boot), start, config)?;
-    let writer = spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));
+    let writer = spawn(writer.run_simulated(|| DiskLatencies::of_syncs(Duration::from_millis(1))));
     Ok(RunningWal { wal, writer })
 }
 

@@ -23,7 +23,12 @@ fn ready_node() -> LeaderBalancerNodeInput {
 
 /// Node 1 leads a shard that node 2 should lead, and then node 3.
 fn default_view() -> LeaderBalancerInput {
-    let led = Leadership { leading_for: LONG, joint: false, followers: [(NodeId(2), true), (NodeId(3), true)].into() };
+    let led = Leadership {
+        leading_for: LONG,
+        joint: false,
+        commit_time: Duration::ZERO,
+        followers: [(NodeId(2), true), (NodeId(3), true)].into(),
+    };
     let shard = LeaderBalancerShardInput {
         shard: SHARD,
         preferred: node_ids(&[2, 3, 1]),

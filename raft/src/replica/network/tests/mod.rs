@@ -69,7 +69,7 @@ async fn link_to_follower(fabric: &SimNetwork, handle: PeerRequestHandler) -> Re
     while !leader.peer(NodeId(2)).unwrap().is_connected() {
         sleep(Duration::from_millis(1)).await;
     }
-    ReplicaNetwork::new(leader, GROUP, LEADER, Arc::new(|_| ())).link_to(FOLLOWER)
+    ReplicaNetwork::new(leader, GROUP, LEADER, Arc::new(|_| ()), ElectionGate::default()).link_to(FOLLOWER)
 }
 
 type TestAppendRequest = AppendEntriesRequest<OpenraftTypeConfig>;

@@ -5,14 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
+use steadfast_client::api::cluster::Warning;
 use steadfast_client::api::health::{
-    Finding, FollowedSource, HealthFacts, NodeFacts, NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
+    ClusterReport, Finding, FollowedSource, HealthFacts, NodeFacts, NodeHealth, PortFacts, Scope, TableUsage,
+    TokenLifetimes,
 };
 use steadfast_client::api::units::duration_to_ms;
 use steadfast_cluster::status::health::{ClusterConditions, TableSizes};
 use steadfast_codec::CollectMap;
 use steadfast_codec::limits::USER_SESSIONS_BYTES_MAX;
+use steadfast_codec::types::NodeId;
 use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport};
+use steadfast_raft::node::fitness::Impairment;
 use steadfast_service::Node;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::sleep;
@@ -29,7 +33,9 @@ pub(super) fn local_facts(node: &Node, conditions: &ClusterConditions) -> Health
         conditions.tables.iter().map(|it| TableUsage { shard: it.shard.0, bytes: bytes(it), bytes_max }).collect()
     };
     let policy = Some(node.settings().eviction_policy()).filter(|policy| *policy != EvictionPolicy::NoEviction);
+    let warnings = conditions.impaired.iter().map(|(node, part)| impairment_warning(*node, *part)).collect();
     HealthFacts {
+        status: ClusterReport { warnings, ..ClusterReport::default() },
         reports: conditions
             .reports
             .iter()
@@ -48,6 +54,16 @@ pub(super) fn local_facts(node: &Node, conditions: &ClusterConditions) -> Health
         tokens: token_lifetimes(node),
         ..HealthFacts::default()
     }
+}
+
+/// Returns a warning without its texts, which the health rules add.
+fn impairment_warning(node: NodeId, part: Impairment) -> Warning {
+    let code = match part {
+        Impairment::Disk => Warning::DISK_STALLED,
+        Impairment::Link => Warning::LINK_SLOW,
+        Impairment::Replica => Warning::REPLICA_STUCK,
+    };
+    Warning { code: code.to_owned(), nodes: vec![node.0], what: String::new(), next: String::new() }
 }
 
 fn node_health(report: &NodeHealthReport, hazards: &NodeHazards) -> NodeHealth {

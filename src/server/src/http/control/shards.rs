@@ -104,7 +104,7 @@ fn transfer_problem(error: &LeaderTransferError) -> Box<Problem> {
             LeaderTransferRefusal::JointConsensus => ErrorCode::MembershipChanging,
             LeaderTransferRefusal::NotVoter { .. } => ErrorCode::NotAVoter,
             LeaderTransferRefusal::Unreachable | LeaderTransferRefusal::BrokenLink => ErrorCode::Unreachable,
-            LeaderTransferRefusal::Lagging { .. } => ErrorCode::Lagging,
+            LeaderTransferRefusal::Lagging { .. } | LeaderTransferRefusal::Unfit => ErrorCode::Lagging,
             LeaderTransferRefusal::Draining => ErrorCode::Draining,
             LeaderTransferRefusal::JustStarted => ErrorCode::JustStarted,
             LeaderTransferRefusal::DiskFull => {

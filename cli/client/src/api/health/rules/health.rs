@@ -4,7 +4,7 @@ use crate::api::cluster::{NodeState, Warning};
 use crate::api::health::facts::{FollowedSource, HealthFacts, NodeHealth, PortFacts, TableUsage};
 use crate::api::health::report::ClusterHealthVerdict::{self, Degraded, Mixed, NotFounded, Unavailable, Unreachable};
 use crate::api::health::report::{NodeSummary, format_shards};
-use crate::api::health::rule::{Check, Evidence, Rule, Scope, Severity, is_nearly_used_up};
+use crate::api::health::rule::{Check, Evidence, Rule, Scope, Severity, is_nearly_used_up, per_warning};
 use crate::api::health::verdict::{ClusterWaitGoal, LOST_QUORUM_ADVICE};
 use crate::api::units::{format_size, format_time_ago};
 
@@ -47,6 +47,16 @@ pub(super) const HEALTH: Check = Check {
                 let evidence = |(shard, node)| Evidence::default().with("shard", shard).with("node", node);
                 facts.status.halted_replicas().map(evidence).collect()
             },
+        },
+        Rule {
+            code: Warning::REPLICA_STUCK,
+            scope: Scope::Warning,
+            severity: Severity::Serious,
+            when: "a node is [unfit](operate/troubleshooting.md#a-slow-or-stalled-node), because a replica does not \
+                   apply its committed entries",
+            what: "a replica on {nodes} has stopped applying entries, so the node's leaders and clients have moved",
+            fix: "keep the output of `steadfast doctor --bundle FILE`, and restart {nodes}",
+            examine: |facts| per_warning(facts, Warning::REPLICA_STUCK),
         },
         UNHEALTHY,
         Rule {

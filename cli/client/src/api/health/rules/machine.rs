@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::api::cluster::Warning;
 use crate::api::diagnostics::{Diagnostics, MountFacts, PeerRoundTrip, SyncLatency};
 use crate::api::health::facts::{HealthFacts, NodeFacts};
-use crate::api::health::rule::{Check, Evidence, Rule, Scope, Severity, is_nearly_used_up, per_node};
+use crate::api::health::rule::{Check, Evidence, Rule, Scope, Severity, is_nearly_used_up, per_node, per_warning};
 use crate::api::units::{format_micros, format_size};
 
 /// Fewer syncs than this say little, and fewer than `SYNCS_FOR_P99_MIN` nothing about their 99th percentile.
@@ -39,33 +39,46 @@ pub(super) const ROUND_TRIPS: Check = Check {
     measure: |facts| {
         Some(format!("at most {}", format_micros(round_trips(facts).map(|(_, _, trip)| trip.round_trip_us).max()?)))
     },
-    rules: &[Rule {
-        code: "timers-too-short",
-        scope: Scope::Log,
-        severity: Severity::Warning,
-        when: "a round trip takes over 0.3 of `election_ms_min`; serious from 0.5",
-        what: "round trips are too long for the election timers, so leaders may be lost",
-        fix: "move the nodes closer, or set `heartbeat_ms = {heartbeat}`, `election_ms_min = {min}` and \
-              `election_ms_max = {max}` on all of them",
-        examine: |facts| {
-            let too_long = round_trips(facts).filter(|(_, _, trip)| trip.timers_wanted.is_some());
-            let Some(wanted) = too_long.clone().filter_map(|(_, _, trip)| trip.timers_wanted).max() else {
-                return Vec::new();
-            };
-            let evidence = too_long.map(|(node, it, trip)| {
-                let election_ms: u64 = it.settings.get("election_ms_min").and_then(|it| it.parse().ok()).unwrap_or(0);
-                let took = format_micros(trip.round_trip_us);
-                Evidence::new(format!("{took} to n{}, with election_ms_min = {election_ms}", trip.node))
-                    // A heartbeat must be answered within half of that.
-                    .serious_if(election_ms / 2 <= trip.round_trip_us / 1_000)
-                    .with("heartbeat", wanted.heartbeat_ms)
-                    .with("min", wanted.election_ms_min)
-                    .with("max", wanted.election_ms_max)
-                    .at(node)
-            });
-            evidence.collect()
+    rules: &[
+        Rule {
+            code: Warning::LINK_SLOW,
+            scope: Scope::Warning,
+            severity: Severity::Serious,
+            when: "a node is [unfit](operate/troubleshooting.md#a-slow-or-stalled-node), because its round trips to a \
+               majority are far longer than those of the others",
+            what: "the link of {nodes} to the other nodes is slow or loses packets, so its leaders and clients have moved",
+            fix: "check the network of {nodes} with `ping` or `mtr`, and that the process gets CPU time; it returns by itself",
+            examine: |facts| per_warning(facts, Warning::LINK_SLOW),
         },
-    }],
+        Rule {
+            code: "timers-too-short",
+            scope: Scope::Log,
+            severity: Severity::Warning,
+            when: "a round trip takes over 0.3 of `election_ms_min`; serious from 0.5",
+            what: "round trips are too long for the election timers, so leaders may be lost",
+            fix: "move the nodes closer, or set `heartbeat_ms = {heartbeat}`, `election_ms_min = {min}` and \
+              `election_ms_max = {max}` on all of them",
+            examine: |facts| {
+                let too_long = round_trips(facts).filter(|(_, _, trip)| trip.timers_wanted.is_some());
+                let Some(wanted) = too_long.clone().filter_map(|(_, _, trip)| trip.timers_wanted).max() else {
+                    return Vec::new();
+                };
+                let evidence = too_long.map(|(node, it, trip)| {
+                    let election_ms: u64 =
+                        it.settings.get("election_ms_min").and_then(|it| it.parse().ok()).unwrap_or(0);
+                    let took = format_micros(trip.round_trip_us);
+                    Evidence::new(format!("{took} to n{}, with election_ms_min = {election_ms}", trip.node))
+                        // A heartbeat must be answered within half of that.
+                        .serious_if(election_ms / 2 <= trip.round_trip_us / 1_000)
+                        .with("heartbeat", wanted.heartbeat_ms)
+                        .with("min", wanted.election_ms_min)
+                        .with("max", wanted.election_ms_max)
+                        .at(node)
+                });
+                evidence.collect()
+            },
+        },
+    ],
 };
 
 fn round_trips(facts: &HealthFacts) -> impl Iterator<Item = (&NodeFacts, &Diagnostics, &PeerRoundTrip)> + Clone {
@@ -79,6 +92,16 @@ pub(super) const SYNC: Check = Check {
         Some(format!("median {} on the slowest node", format_micros(slowest_us)))
     },
     rules: &[
+        Rule {
+            code: Warning::DISK_STALLED,
+            scope: Scope::Warning,
+            severity: Severity::Serious,
+            when: "a node is [unfit](operate/troubleshooting.md#a-slow-or-stalled-node), because its disk is far slower \
+                   than those of the others; or a call to its disk has taken 5 s",
+            what: "the disk of {nodes} has stalled or is very slow, so writes depend on the other nodes",
+            fix: "check the disk of {nodes} with `iostat -x 1` and `dmesg`, and stop no other node; it returns by itself",
+            examine: |facts| per_warning(facts, Warning::DISK_STALLED),
+        },
         Rule {
             code: "sync-slow",
             scope: Scope::Doctor,

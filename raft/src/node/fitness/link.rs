@@ -1,0 +1,138 @@
+//! What pings have shown of the link to one peer.
+
+use std::time::Duration;
+
+use steadfast_io::transport::peer::PeerHandle;
+use tokio::time::Instant;
+
+use super::verdict::{NodeVitals, WaitLimits};
+
+const PING_INTERVAL: Duration = Duration::from_millis(200);
+/// By how much a timely ping reduces a link's lateness. So a link that is late for over a fifth of the time is found out.
+const LATENESS_RELIEF: Duration = Duration::from_millis(50);
+/// A link that carries this much is busy rather than faulty: its pings wait behind the node's own traffic, as they would
+/// at whichever node had these clients.
+const BUSY_BYTES_PER_SECOND: f64 = 4e6;
+/// The time over which a link's traffic is measured. Connections count theirs once a second.
+const TRAFFIC_WINDOW: Duration = Duration::from_secs(2);
+
+/// One connection to a peer.
+#[derive(Debug)]
+pub(super) struct PingedLink {
+    peer: PeerHandle,
+    /// The number of the connection, since another may lead to another process.
+    connection: u64,
+    /// When the open ping was sent, and this node's vitals then.
+    open_ping: Option<(Instant, NodeVitals)>,
+    next_ping_at: Instant,
+    /// How long the last two pings took, the later one last.
+    round_trips: [Duration; 2],
+    lateness: Duration,
+    /// When the present window of traffic began, and the link's count of bytes then.
+    window: (Instant, u64),
+    was_busy: bool,
+    /// This node's vitals when it sent the last ping that was answered, and the peer's vitals in the answer.
+    pub(super) last_answer: Option<(NodeVitals, NodeVitals)>,
+}
+
+impl PingedLink {
+    pub(super) fn new(peer: PeerHandle) -> Self {
+        Self {
+            connection: peer.counters().connections.get(),
+            open_ping: None,
+            next_ping_at: Instant::now(),
+            round_trips: Default::default(),
+            lateness: Duration::ZERO,
+            window: (Instant::now(), carried_bytes(&peer)),
+            was_busy: false,
+            last_answer: None,
+            peer,
+        }
+    }
+
+    pub(super) fn peer(&self) -> &PeerHandle {
+        &self.peer
+    }
+
+    pub(super) fn connection(&self) -> u64 {
+        self.connection
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.peer.is_connected() && self.connection == self.peer.counters().connections.get()
+    }
+
+    pub(super) fn peer_vitals(&self) -> Option<&NodeVitals> {
+        self.last_answer.as_ref().map(|(_, theirs)| theirs)
+    }
+
+    /// Returns whether a ping is due, and if so takes it as sent. `slack` is the caller's precision.
+    pub(super) fn begin_ping(&mut self, own: NodeVitals, slack: Duration) -> bool {
+        let now = Instant::now();
+        let is_due = self.open_ping.is_none() && self.next_ping_at <= now + slack;
+        if is_due {
+            (self.open_ping, self.next_ping_at) = (Some((now, own)), now + PING_INTERVAL);
+        }
+        is_due
+    }
+
+    /// Ends the open ping. A ping that could not be sent, or was refused, has no `answer` and measures nothing.
+    pub(super) fn end_ping(&mut self, answer: Option<NodeVitals>, timely_max: Duration, limits: WaitLimits) {
+        let Some(((sent_at, own), theirs)) = self.open_ping.take().zip(answer) else { return };
+        let took = sent_at.elapsed();
+        self.round_trips = [self.round_trips[1], took];
+        self.last_answer = Some((own, theirs));
+        // The cap ends a complaint soon after its cause.
+        self.lateness = if took <= timely_max || self.is_busy() {
+            self.lateness.saturating_sub(LATENESS_RELIEF)
+        } else {
+            (self.lateness + took).min(limits.wait + limits.wait / 4)
+        };
+    }
+
+    /// Takes the round trip of a peer that answers no pings from the exchanges of status.
+    pub(super) fn measure_without_pings(&mut self) {
+        self.round_trips = [self.peer.min_recent_round_trip().unwrap_or_default(); 2];
+    }
+
+    /// Returns the round trip that has lasted: one slow ping is forgotten when it ends.
+    pub(super) fn lasting_round_trip(&self) -> Duration {
+        self.round_trips[0].min(self.round_trips[1])
+    }
+
+    /// Returns the lasting round trip, or the age of an older open ping. A busy link is as good as a quick one.
+    pub(super) fn round_trip(&self) -> Duration {
+        if self.is_busy() { Duration::ZERO } else { self.lasting_round_trip().max(self.open_for()) }
+    }
+
+    /// Returns for how long pings have taken more than `timely_max`, the open one included.
+    pub(super) fn lateness(&self, timely_max: Duration) -> Duration {
+        let open_for = self.open_for();
+        if open_for <= timely_max || self.is_busy() { self.lateness } else { self.lateness + open_for }
+    }
+
+    fn open_for(&self) -> Duration {
+        self.open_ping.map_or(Duration::ZERO, |(sent_at, _)| sent_at.elapsed())
+    }
+
+    pub(super) fn measure_traffic(&mut self) {
+        if TRAFFIC_WINDOW <= self.window.0.elapsed() {
+            self.was_busy = self.is_window_busy();
+            self.window = (Instant::now(), carried_bytes(&self.peer));
+        }
+    }
+
+    fn is_window_busy(&self) -> bool {
+        BUSY_BYTES_PER_SECOND * TRAFFIC_WINDOW.as_secs_f64() <= (carried_bytes(&self.peer) - self.window.1) as f64
+    }
+
+    /// Whether much has lately crossed the link, and something still arrives.
+    fn is_busy(&self) -> bool {
+        (self.was_busy || self.is_window_busy())
+            && self.peer.heard_ms_ago().is_some_and(|ms| Duration::from_millis(ms) < PING_INTERVAL)
+    }
+}
+
+fn carried_bytes(peer: &PeerHandle) -> u64 {
+    peer.counters().sent_bytes.get() + peer.counters().received_bytes.get()
+}

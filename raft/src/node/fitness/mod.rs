@@ -1,0 +1,308 @@
+//! The one judgement of a node's own fitness (decision 53), from work that has not finished.
+//!
+//! ```text
+//!   the log's oldest open call --+                 +--> Fitness: leadership, readiness, Sentinel, the health rules
+//!   replicas that do not apply --+--> own vitals --+
+//!   pings to the neighbours -----+        |        +--> NodeCondition: timeouts, elections, heartbeats, routing
+//!          +--> their  vitals ------> compared
+//! ```
+//!
+//! A node's *neighbours* are the other voters of shard 0 and of the shards that it stores. A ping needs neither disk
+//! nor replica, so it measures the link alone. Nodes before release 0.6 answer none, and never count as better off.
+//!
+//! ```text
+//!   ping     1
+//!   answer   1 | fitness u8 (and impairment u8) | five times in ms, u32 each: see NodeVitals
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use steadfast_codec::types::{GroupId, NodeId, ShardId};
+use steadfast_codec::{CollectMap, Feature};
+use steadfast_io::transport::call::PeerCall;
+use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_io::transport::peer::PeerHandle;
+use tokio::sync::Notify;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use self::link::PingedLink;
+use self::verdict::{Comparison, FitnessJudge, STALL_TIME, WaitLimits};
+pub use self::verdict::{Fitness, Impairment, NodeVitals};
+use super::context::{NodeContext, RoutingTable};
+use super::replicas::LocalReplicas;
+use crate::replica::Shard;
+use crate::replica::condition::{NodeCondition, NodeDelays};
+
+mod link;
+mod verdict;
+
+#[cfg(test)]
+mod tests;
+
+pub const PING: PeerCall<(), NodeVitals> = PeerCall::new(PeerRequestKind::Ping).version(1).needs(Feature::Fitness);
+
+const JUDGEMENT_INTERVAL: Duration = Duration::from_millis(100);
+/// The round trip to a majority that is not connected.
+const UNREACHABLE: Duration = Duration::from_secs(60);
+
+/// Measures this node, and keeps its verdict on itself.
+pub struct FitnessMonitor {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    /// The vitals of this node as of the last judgement, and those of its neighbours as of their last answers.
+    vitals: Mutex<(NodeVitals, BTreeMap<NodeId, NodeVitals>)>,
+    /// Notified when this node stops being fit.
+    has_worsened: Notify,
+}
+
+/// A ping's peer, the number of its connection, and its answer.
+type PendingPing = BoxFuture<'static, (NodeId, u64, Option<NodeVitals>)>;
+
+/// What the task that judges the node keeps between two judgements.
+struct Examination<'a> {
+    monitor: &'a FitnessMonitor,
+    limits: WaitLimits,
+    judge: FitnessJudge,
+    /// The neighbours, and the routing table that named them.
+    neighbours: (Arc<RoutingTable>, BTreeSet<NodeId>),
+    /// The links to the neighbours that are connected.
+    links: BTreeMap<NodeId, PingedLink>,
+    /// The replicas that have committed entries to apply: the last index that each has applied, and since when.
+    unapplied: BTreeMap<ShardId, (u64, Instant)>,
+    /// Whether the round trip to a majority was too long for a lease at the last judgement.
+    was_late_for_lease: bool,
+}
+
+impl FitnessMonitor {
+    pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
+        Self { ctx, replicas, vitals: Mutex::default(), has_worsened: Notify::new() }
+    }
+
+    pub fn fitness(&self) -> Fitness {
+        self.vitals.lock().0.fitness
+    }
+
+    /// Whether one of this node's waits exceeds its limit now.
+    pub fn has_complaint(&self) -> bool {
+        self.own_vitals().complaint(WaitLimits::new(self.ctx.config.settings.timers())).is_some()
+    }
+
+    /// Returns this node's vitals, of which those of the disk are measured now.
+    pub fn own_vitals(&self) -> NodeVitals {
+        let disk = self.ctx.directory.wal().disk_waits();
+        NodeVitals { latest_disk_wait: disk.latest, lasting_disk_wait: disk.lasting, ..self.vitals.lock().0 }
+    }
+
+    /// Returns what is wrong with this node and with its connected neighbours, each by its own word.
+    pub fn impaired_nodes(&self) -> BTreeMap<NodeId, Impairment> {
+        let (own, neighbours) = &*self.vitals.lock();
+        let all = neighbours.iter().map(|(node, vitals)| (*node, vitals)).chain([(self.ctx.node_id(), own)]);
+        all.filter_map(|(node, vitals)| Some((node, vitals.impairment()?))).collect_map()
+    }
+
+    /// Waits until this node stops being fit. Only one task may wait.
+    pub(super) async fn wait_until_worsened(&self) {
+        self.has_worsened.notified().await;
+    }
+
+    /// Pings the neighbours and judges this node, until the node stops.
+    pub fn run(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (mut examination, mut pings) = (Examination::new(self), FuturesUnordered::new());
+            let mut ticks = interval(JUDGEMENT_INTERVAL);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut judged_at = Instant::now();
+            loop {
+                tokio::select! {
+                    biased;
+                    Some((node, connection, answer)) = pings.next() => examination.end_ping(node, connection, answer),
+                    _now = ticks.tick() => {
+                        examination.update_links();
+                        let own = examination.judge(std::mem::replace(&mut judged_at, Instant::now()).elapsed());
+                        pings.extend(examination.send_due_pings(own));
+                    }
+                }
+            }
+        })
+    }
+
+    fn announce(&self, own: &NodeVitals) {
+        let (disk_ms, round_trip_ms) = (own.latest_disk_wait.as_millis(), own.round_trip.as_millis());
+        match own.fitness {
+            Fitness::Fit => tracing::info!("this node is fit again"),
+            Fitness::Doubtful(part) => {
+                tracing::info!(%part, disk_ms, round_trip_ms, "this node leaves leading to others")
+            }
+            Fitness::Unfit(part) => {
+                tracing::warn!(%part, disk_ms, round_trip_ms, "this node is unfit, and sends its clients elsewhere");
+            }
+        }
+        if own.fitness != Fitness::Fit {
+            self.has_worsened.notify_one();
+        }
+        self.ctx.transport().trigger_status_exchange();
+    }
+}
+
+impl<'a> Examination<'a> {
+    fn new(monitor: &'a FitnessMonitor) -> Self {
+        Self {
+            monitor,
+            limits: WaitLimits::new(monitor.ctx.config.settings.timers()),
+            judge: FitnessJudge::default(),
+            neighbours: Default::default(),
+            links: BTreeMap::new(),
+            unapplied: BTreeMap::new(),
+            was_late_for_lease: false,
+        }
+    }
+
+    /// Keeps a link for each neighbour that is connected.
+    fn update_links(&mut self) {
+        let (ctx, table) = (&self.monitor.ctx, self.monitor.ctx.routing_table());
+        if !Arc::ptr_eq(&table, &self.neighbours.0) || !table.has_cluster_map() {
+            self.neighbours = (Arc::clone(&table), neighbours_in(ctx, &table));
+        }
+        let neighbours = &self.neighbours.1;
+        self.links.retain(|node, link| neighbours.contains(node) && link.is_connected());
+        for &node in neighbours {
+            if !self.links.contains_key(&node)
+                && let Some(peer) = ctx.transport().peer(node).filter(PeerHandle::is_connected)
+            {
+                self.links.insert(node, PingedLink::new(peer));
+            }
+        }
+        self.links.values_mut().for_each(PingedLink::measure_traffic);
+    }
+
+    fn send_due_pings(&mut self, own: NodeVitals) -> Vec<PendingPing> {
+        let mut pings = Vec::new();
+        for (&node, link) in &mut self.links {
+            if !link.begin_ping(own, JUDGEMENT_INTERVAL / 2) {
+                continue;
+            }
+            if !link.peer().serves(PING) {
+                link.measure_without_pings();
+            }
+            let (connection, answer) = (link.connection(), link.peer().call(PING, GroupId::default(), &()));
+            pings.push(answer.map(move |answer| (node, connection, answer.ok())).boxed());
+        }
+        pings
+    }
+
+    fn end_ping(&mut self, node: NodeId, connection: u64, answer: Option<NodeVitals>) {
+        let timely_max = self.allow_for_best_peer(self.limits.round_trip);
+        if let Some(link) = self.links.get_mut(&node).filter(|link| link.connection() == connection) {
+            link.end_ping(answer, timely_max, self.limits);
+        }
+    }
+
+    /// Lengthens a limit on round trips by those of the best connected peer: where all are slow, none is late.
+    fn allow_for_best_peer(&self, limit: Duration) -> Duration {
+        let round_trips = self.links.values().filter_map(|link| Some(link.peer_vitals()?.round_trip));
+        limit + 2 * round_trips.min().unwrap_or(UNREACHABLE)
+    }
+
+    /// Judges the node, `interval` after the last time, and publishes the result. Returns the node's vitals.
+    fn judge(&mut self, interval: Duration) -> NodeVitals {
+        let mut own = self.measure();
+        let complaint = own.complaint(self.limits);
+        // A process that was paused has not watched its symptoms for that long.
+        let interval = interval.min(self.limits.wait / 2);
+        let symptom = self.judge.judge(&own, complaint, self.compare(complaint), interval);
+        let before = std::mem::replace(&mut own.fitness, self.judge.fitness());
+
+        let peers = self.links.iter().filter_map(|(node, link)| Some((*node, *link.peer_vitals()?)));
+        *self.monitor.vitals.lock() = (own, peers.collect_map());
+        self.publish_condition(&own, symptom);
+        if own.fitness != before {
+            self.monitor.announce(&own);
+        }
+        own
+    }
+
+    fn measure(&mut self) -> NodeVitals {
+        let timely_max = self.allow_for_best_peer(self.limits.round_trip);
+        NodeVitals {
+            apply_wait: self.measure_apply_wait(),
+            round_trip: self.of_majority(PingedLink::round_trip).unwrap_or(UNREACHABLE),
+            // Without a majority of connections there is nothing to compare, as while the node starts.
+            lateness: self.of_majority(|link| link.lateness(timely_max)).unwrap_or_default(),
+            ..self.monitor.own_vitals()
+        }
+    }
+
+    /// Returns the longest wait among the best links that make a majority with this node, if so many are connected.
+    fn of_majority(&self, wait: impl Fn(&PingedLink) -> Duration) -> Option<Duration> {
+        let mut waits: Vec<_> = self.links.values().map(wait).chain([Duration::ZERO]).collect();
+        waits.sort_unstable();
+        waits.get(self.neighbours.1.len().div_ceil(2)).copied()
+    }
+
+    fn measure_apply_wait(&mut self) -> Duration {
+        let behind = |shard: &Shard| {
+            let (id, applied) = (shard.group().shard, shard.applied_index_if_behind()?);
+            let unchanged = self.unapplied.get(&id).filter(|(before, _)| *before == applied);
+            Some((id, unchanged.copied().unwrap_or((applied, Instant::now()))))
+        };
+        self.unapplied = self.monitor.replicas.all().iter().filter_map(behind).collect_map();
+        self.unapplied.values().map(|(_, since)| since.elapsed()).max().unwrap_or_default()
+    }
+
+    fn compare(&self, complaint: Option<Impairment>) -> Comparison {
+        let answers = self.links.values().filter_map(|link| link.last_answer.as_ref());
+        let well = answers.filter(|(_, theirs)| theirs.is_well(self.limits));
+        let is_better = |(own, theirs): &&(NodeVitals, NodeVitals)| {
+            complaint.is_some_and(|part| theirs.is_far_better_than(own, part, self.limits))
+        };
+        Comparison {
+            nodes: self.neighbours.1.len() + 1,
+            better: well.clone().filter(is_better).count(),
+            well: well.count(),
+        }
+    }
+
+    fn publish_condition(&mut self, own: &NodeVitals, symptom: Option<Impairment>) {
+        let ctx = &self.monitor.ctx;
+        let lease = self.allow_for_best_peer(ctx.config.settings.election_max);
+        let is_late_for_lease = lease < own.round_trip;
+        // After a pause of this process, the answers to its pings may be waiting to be read.
+        let is_out_of_touch = std::mem::replace(&mut self.was_late_for_lease, is_late_for_lease) && is_late_for_lease;
+        let delays_of = |link: &PingedLink| NodeDelays {
+            round_trip: link.round_trip(),
+            sync: link.peer_vitals().unwrap_or(own).latest_disk_wait,
+        };
+        let own_delays = NodeDelays { round_trip: Duration::ZERO, sync: own.latest_disk_wait };
+        let delays = self.links.iter().map(|(node, link)| (*node, delays_of(link)));
+        ctx.condition.store(Arc::new(NodeCondition {
+            declines_leading: own.fitness != Fitness::Fit,
+            is_out_of_touch,
+            is_disk_stalled: symptom == Some(Impairment::Disk) || STALL_TIME <= own.lasting_disk_wait,
+            delays: delays.chain([(ctx.node_id(), own_delays)]).collect_map(),
+            slowest_round_trip: self.links.values().map(PingedLink::lasting_round_trip).max().unwrap_or_default(),
+        }));
+        self.monitor.replicas.all().iter().for_each(Shard::check_if_blocked);
+    }
+}
+
+fn neighbours_in(ctx: &NodeContext, table: &RoutingTable) -> BTreeSet<NodeId> {
+    if !table.has_cluster_map() {
+        return ctx.transport().peers().iter().map(PeerHandle::node_id).collect();
+    }
+    let (me, shards) = (ctx.node_id(), table.cluster_map().shards().values());
+    let shared = shards.filter(|it| it.id() == ShardId::META || it.replicas.iter().any(|it| it.node() == me));
+    shared.flat_map(|it| ctx.other_nodes(&it.replicas)).collect()
+}
+
+impl fmt::Debug for FitnessMonitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FitnessMonitor").finish_non_exhaustive()
+    }
+}

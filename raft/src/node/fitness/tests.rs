@@ -1,0 +1,94 @@
+use bytes::Bytes;
+use tokio::time::advance;
+
+use super::*;
+use crate::node::NodeTuning;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Both other nodes of three are well, and far better off.
+const BETTER_PEERS: Comparison = Comparison { nodes: 3, well: 2, better: 2 };
+const DOUBTFUL: Fitness = Fitness::Doubtful(Impairment::Disk);
+const UNFIT: Fitness = Fitness::Unfit(Impairment::Disk);
+
+fn limits() -> WaitLimits {
+    WaitLimits::new(NodeTuning::default().timers())
+}
+
+fn with_disk_wait(ms: u64) -> NodeVitals {
+    let wait = Duration::from_millis(ms);
+    NodeVitals { latest_disk_wait: wait, lasting_disk_wait: wait, ..NodeVitals::default() }
+}
+
+/// Judges a node once a second, and returns its last fitness.
+async fn judge_for(judge: &mut FitnessJudge, seconds: u32, disk_wait_ms: u64, peers: Comparison) -> Fitness {
+    let own = with_disk_wait(disk_wait_ms);
+    for _ in 0..seconds {
+        advance(SECOND).await;
+        judge.judge(&own, own.complaint(limits()), peers, SECOND);
+    }
+    judge.fitness()
+}
+
+#[tokio::test(start_paused = true)]
+async fn hiccup_moves_leaders_but_only_a_lasting_fault_moves_clients() {
+    let judge = &mut FitnessJudge::default();
+    assert_eq!(judge_for(judge, 60, 999, BETTER_PEERS).await, Fitness::Fit);
+    assert_eq!(judge_for(judge, 1, 1_000, BETTER_PEERS).await, DOUBTFUL);
+    assert_eq!(judge_for(judge, 4, 0, BETTER_PEERS).await, DOUBTFUL);
+    assert_eq!(judge_for(judge, 1, 0, BETTER_PEERS).await, Fitness::Fit);
+    assert_eq!(judge_for(judge, 2, 1_000, BETTER_PEERS).await, UNFIT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn probation_doubles_with_each_relapse_and_is_forgotten() {
+    let judge = &mut FitnessJudge::default();
+    let mut seconds_until_ready_and_fit = async |calm_seconds| {
+        judge_for(judge, calm_seconds, 0, BETTER_PEERS).await;
+        let mut fitnesses = vec![judge_for(judge, 3, 2_000, BETTER_PEERS).await];
+        while fitnesses.last() != Some(&Fitness::Fit) {
+            fitnesses.push(judge_for(judge, 1, 0, BETTER_PEERS).await);
+        }
+        (fitnesses.iter().filter(|it| **it == UNFIT).count(), fitnesses.len() - 1)
+    };
+    for expected in [(5, 5), (10, 10), (20, 20), (20, 40), (20, 80), (20, 80)] {
+        assert_eq!(seconds_until_ready_and_fit(10).await, expected);
+    }
+    assert_eq!(seconds_until_ready_and_fit(60).await, (5, 5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_node_stays_while_the_others_cannot_commit_without_it() {
+    let (judge, one_better) = (&mut FitnessJudge::default(), Comparison { nodes: 3, well: 1, better: 1 });
+    assert_eq!(judge_for(judge, 60, 9_000, Comparison { nodes: 3, well: 0, better: 0 }).await, Fitness::Fit);
+    assert_eq!(judge_for(judge, 60, 4_000, one_better).await, Fitness::Fit);
+    assert_eq!(judge_for(judge, 2, 5_000, one_better).await, UNFIT, "a stalled disk helps nobody");
+    let is_needed = Comparison { better: 0, ..one_better };
+    assert_eq!(judge_for(judge, 1, 0, is_needed).await, Fitness::Fit, "it needs no probation");
+}
+
+#[test]
+fn peer_is_better_only_than_a_node_that_complained_before_it_asked() {
+    let is_better = |theirs_ms, own_ms| {
+        with_disk_wait(theirs_ms).is_far_better_than(&with_disk_wait(own_ms), Impairment::Disk, limits())
+    };
+    assert_eq!([is_better(250, 1_000), is_better(251, 1_000), is_better(1, 999)], [true, false, false]);
+}
+
+#[test]
+fn ping_matches_golden_bytes() {
+    let ms = Duration::from_millis;
+    let vitals = NodeVitals {
+        fitness: Fitness::Unfit(Impairment::Link),
+        latest_disk_wait: ms(1),
+        lasting_disk_wait: ms(2),
+        apply_wait: ms(3),
+        round_trip: ms(4),
+        lateness: ms(5),
+    };
+    let bytes = Bytes::from_static(&[1, 2, 2, 0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 5]);
+    assert_eq!((PING.encode_request(&()), PING.encode_response(&vitals)), (Bytes::from_static(&[1]), bytes.clone()));
+    assert_eq!(PING.decode_response(bytes.clone()), Ok(vitals));
+    for len in 0..bytes.len() {
+        assert!(PING.decode_response(bytes.slice(..len)).is_err(), "cut at {len}");
+    }
+}

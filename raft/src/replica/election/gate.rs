@@ -1,0 +1,133 @@
+//! When a replica may send heartbeats and begin elections, where openraft's fixed timers would be wrong (decision 54).
+//!
+//! An election takes three syncs in a row, during which nobody hears a leader:
+//!
+//! ```text
+//!   candidate   stores its vote |                   | stores that it leads | heartbeats
+//!   voter                       | stores its vote |  ... its election timeout may end here ...
+//! ```
+//!
+//! So after each step of an election a replica neither sends nor grants a pre-vote for as long as the next steps take
+//! by measurement. Every campaign begins with a pre-vote, except one that a leader has asked for.
+//!
+//! All this only drops or delays messages, which Raft allows. No lease becomes shorter or longer.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::Guard;
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use steadfast_codec::types::{NodeId, ReplicaId};
+use steadfast_sys::mutant::Mutant;
+use tokio::time::Instant;
+
+use crate::replica::condition::{NodeCondition, SharedCondition};
+use crate::replica::types::RaftServerMetricsReceiver;
+
+/// How many commits' time may pass from one step of an election until a replica sees the next: a sync may have to wait
+/// for the one before it, and another voter may be slower.
+const COMMITS_PER_STEP: u32 = 3;
+
+/// Decides for one replica. Cheap to clone; clones share state. The default lets all messages pass.
+#[derive(Clone, Debug, Default)]
+pub struct ElectionGate(Arc<ElectionGateInner>);
+
+#[derive(Default)]
+struct ElectionGateInner {
+    condition: SharedCondition,
+    lease: Duration,
+    /// Names the voters, once openraft runs.
+    metrics: OnceLock<RaftServerMetricsReceiver>,
+    last_step: Mutex<ElectionStep>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum ElectionStep {
+    #[default]
+    None,
+    /// openraft's task does nothing else until the vote is on disk.
+    SavingVote,
+    EndedAt(Instant),
+}
+
+impl std::fmt::Debug for ElectionGateInner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.last_step.lock().fmt(f)
+    }
+}
+
+impl ElectionGate {
+    pub(crate) fn new(condition: SharedCondition, lease: Duration) -> Self {
+        Self(Arc::new(ElectionGateInner { condition, lease, ..ElectionGateInner::default() }))
+    }
+
+    pub(in crate::replica) fn follow_voters_of(&self, metrics: RaftServerMetricsReceiver) {
+        self.0.metrics.get_or_init(|| metrics);
+    }
+
+    pub(crate) fn condition(&self) -> Guard<Arc<NodeCondition>> {
+        self.0.condition.load()
+    }
+
+    pub(in crate::replica) fn begin_saving_vote(&self) {
+        *self.0.last_step.lock() = ElectionStep::SavingVote;
+    }
+
+    pub(in crate::replica) fn end_saving_vote(&self) {
+        *self.0.last_step.lock() = ElectionStep::EndedAt(Instant::now());
+    }
+
+    /// Notes that a leader has named its successor, which begins an election.
+    pub(in crate::replica) fn note_transfer(&self) {
+        let mut step = self.0.last_step.lock();
+        if !matches!(*step, ElectionStep::SavingVote) {
+            *step = ElectionStep::EndedAt(Instant::now());
+        }
+    }
+
+    pub(in crate::replica) fn is_saving_vote(&self) -> bool {
+        matches!(*self.0.last_step.lock(), ElectionStep::SavingVote)
+    }
+
+    /// Whether the last election may still be won, so that another would only undo it.
+    pub(in crate::replica) fn is_election_under_way(&self) -> bool {
+        let step = *self.0.last_step.lock();
+        match step {
+            _ if Mutant::ElectionsOverlap.is_enabled() => false,
+            ElectionStep::None => false,
+            ElectionStep::SavingVote => true,
+            ElectionStep::EndedAt(at) => at.elapsed() < COMMITS_PER_STEP * self.commit_time(),
+        }
+    }
+
+    /// Returns how long a majority of the voters needs at least to store something.
+    pub(in crate::replica) fn commit_time(&self) -> Duration {
+        self.condition().commit_time(self.voters().into_iter())
+    }
+
+    /// Returns how long this replica holds back its pre-votes, if a fitter one should win. It still campaigns, since it
+    /// may be the only one whose log is long enough.
+    pub(in crate::replica) fn head_start_of_others(&self) -> Option<Duration> {
+        (self.condition().declines_leading || self.must_keep_silent()).then(|| 3 * self.0.lease)
+    }
+
+    /// Whether this replica must send no heartbeats. It could serve nothing in time, but they would keep its followers
+    /// from electing another.
+    pub(in crate::replica) fn must_keep_silent(&self) -> bool {
+        let condition = self.condition();
+        condition.is_out_of_touch
+            && !condition.reaches_majority_within(self.voters().into_iter(), self.0.lease)
+            && !Mutant::LeaderBlocksElection.is_enabled()
+    }
+
+    /// Returns the age up to which an acknowledged heartbeat shows that its follower is there.
+    pub(in crate::replica) fn ack_age_max(&self) -> Duration {
+        self.condition().allow_for_commit(self.0.lease)
+    }
+
+    fn voters(&self) -> Vec<NodeId> {
+        let Some(metrics) = self.0.metrics.get() else { return Vec::new() };
+        metrics.borrow_watched().membership_config.membership().voter_ids().map(|id| ReplicaId(id).node()).collect()
+    }
+}
