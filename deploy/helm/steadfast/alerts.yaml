@@ -16,6 +16,13 @@ groups:
         annotations:
           summary: "Shard {{ $labels.shard }} has no leader, so requests to it fail. Run steadfast cluster status."
           runbook: docs/operate/runbooks.md#shardwithoutleader
+      - alert: NodeImpaired
+        expr: max_over_time(steadfast_impaired[1m]) == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The {{ $labels.part }} of {{ $labels.instance }} is stalled or slow, and another failure may stop the cluster. Run steadfast doctor."
+          runbook: docs/operate/runbooks.md#nodeimpaired
       - alert: PeerUnreachable
         expr: steadfast_peer_connected == 0
         for: 2m
