@@ -266,6 +266,11 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
         "wal_crashes_lose_nothing_durable_and_resurrect_nothing",
     ),
     (
+        "deposed-leader-keeps-log",
+        "the log must fill between a leader's deposal and the first entry of its successor",
+        "a_former_leader_purges_although_it_applies_nothing_more",
+    ),
+    (
         "sender-is-majority",
         "it needs five replicas, and the scenarios have three",
         "a_forwarded_read_needs_a_round_unless_sender_and_leader_are_a_majority",

@@ -114,6 +114,7 @@ mutants! {
     LateHeartbeatsIgnored "late-heartbeats-ignored" "the reply to a heartbeat counts only if it comes at once"
     FixedReplyTimeouts "fixed-reply-timeouts" "confirmations wait no longer where links are slower"
     FixedVoteTimeout "fixed-vote-timeout" "a vote counts only if it comes within a fixed time"
+    DeposedLeaderKeepsLog "deposed-leader-keeps-log" "a deposed leader resumes a postponed purge only after a newer snapshot"
     ElectionsOverlap "elections-overlap" "an election begins while slow disks still store the votes of the last"
 }
 

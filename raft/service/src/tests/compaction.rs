@@ -34,3 +34,41 @@ fn a_former_leader_purges_what_it_had_kept_for_a_slow_follower() {
         assert!(before.floor <= replica.log().state().purged, "{:?}", replica.log().state());
     });
 }
+
+/// A log that is full takes no entry of the next leader, so no newer snapshot can be made.
+#[test]
+fn a_former_leader_purges_although_it_applies_nothing_more() {
+    with_seeded_hosts(1, 3, |hosts, fabric| async move {
+        let [idle, busy, ..] = bootstrap(&hosts).await;
+        sleep(PATIENCE).await;
+        let (shard, value) = (shard_of(&hosts, idle), "v".repeat(200_000));
+        let [leader, slow, successor] = [0, 1, 2].map(|offset| (leader_of(&hosts, shard) + offset) % 3);
+        let transfer = |shard, to: usize| {
+            hosts[leader].node.admin().transfer_leader(shard, hosts[to].node.id(), Instant::now() + PATIENCE)
+        };
+        transfer(shard_of(&hosts, busy), leader).await.expect("all is well");
+        let replica = hosts[leader].node.inner.replicas.get(shard).expect("it leads");
+        fabric.cut_link(&format!("m{leader}"), &format!("m{slow}"));
+        for _ in 0..2 {
+            call(&hosts[leader], &["SET", idle, &value]).await.expect("a majority is left");
+            replica.request_snapshot().expect("none is queued").saved.await.expect("it runs").expect("it is saved");
+        }
+        let applied = replica.read_applied_state().position;
+        let depose = async {
+            while replica.is_leader() {
+                replica.wait_leadership_change().await;
+            }
+            fabric.heal_all();
+            fabric.cut_link(&format!("m{successor}"), &format!("m{leader}"));
+        };
+        drop(tokio::join!(tokio::time::timeout(Duration::from_millis(100), transfer(shard, successor)), depose));
+        let before = replica.log().state();
+        assert!(before.purged < before.floor, "the purge was to be postponed: {before:?}");
+        for _ in 0..55 {
+            call(&hosts[leader], &["SET", busy, &value]).await.expect("a majority is left");
+        }
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(replica.read_applied_state().position, applied, "no entry was to arrive");
+        assert!(before.floor <= replica.log().state().purged, "{:?}", replica.log().state());
+    });
+}

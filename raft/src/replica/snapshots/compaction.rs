@@ -46,6 +46,7 @@ use steadfast_codec::types::{GroupId, LogPosition};
 use steadfast_io::snapshot::SnapshotError;
 use steadfast_io::wal::GroupsDueForSnapshot;
 use steadfast_sys::disk::DiskIoThreadMode;
+use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime::{BackgroundPace, watch};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
@@ -108,9 +109,7 @@ pub(crate) async fn run_compaction(
             continue;
         }
         let is_due = asker.is_some() || pressure.borrow().due.contains(&group);
-        // Only a leader's purge ends by itself. If one that has postponed it is deposed, openraft takes it up again
-        // only after a newer snapshot.
-        if !is_due && shard.is_leader() && shard.trigger_log_purge_if_pending().await {
+        if !is_due && shard.resume_postponed_purge().await {
             drop(permit);
             tokio::time::sleep(SNAPSHOT_INTERVAL_MIN).await;
             continue;
@@ -202,6 +201,17 @@ impl Shard {
             return false;
         };
         self.raft().trigger().purge_log(floor.index).await.is_ok()
+    }
+
+    /// Has openraft go on with a purge that it has postponed for a follower. Returns whether there is one.
+    async fn resume_postponed_purge(&self) -> bool {
+        let state = self.log().state();
+        if self.is_leader() || state.floor <= state.purged || Mutant::DeposedLeaderKeepsLog.is_enabled() {
+            return self.trigger_log_purge_if_pending().await && self.is_leader();
+        }
+        // A deposed leader resumes only for a request that reaches further, and with a full log it can make no newer
+        // snapshot. openraft lowers this index to the newest snapshot, and the log still keeps what is above its floor.
+        self.raft().trigger().purge_log(u64::MAX).await.is_ok()
     }
 
     /// Ensures that a snapshot covers the applied state, then releases the permit: openraft may need a permit of its
