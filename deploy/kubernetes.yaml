@@ -101,7 +101,7 @@ spec:
             weight: 100
       containers:
         - name: steadfast
-          image: "steadfast:0.5.0"
+          image: "steadfast:0.6.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
