@@ -15,7 +15,7 @@
 //!
 //! # Invariants
 //!
-//! 1. No state carries over between scripts, except a [library]'s variables between successful calls of one function.
+//! 1. No state carries over between scripts, or between calls of a [library]'s functions.
 //! 2. A script ends within its [time limit](ScriptLimits) or when it is killed, or soon after, whatever it catches.
 //! 3. A script that exceeds any [`limit`] fails, whatever it catches.
 
@@ -78,6 +78,8 @@ const COMPILING_BYTES_MAX: usize = ScriptLimits::V0_3.bytes_max;
 const KEPT_BYTES_MAX: usize = 16 << 20;
 /// If a script leaves more garbage than this, it is collected at once: the thread may run no other script for long.
 const GARBAGE_BYTES_MAX: usize = 1 << 20;
+/// The seed of `math.random` while a library's code runs.
+const LOAD_SEED: u64 = 0;
 
 /// The failure of a script that `SCRIPT KILL` has ended.
 pub const KILLED: Failure =
@@ -162,13 +164,19 @@ struct ScriptRunState {
     error_location: RefCell<Option<(String, usize)>>,
     /// Whether replies use RESP3 types.
     is_resp3: Cell<bool>,
+    /// Whether a [library]'s code is running, and not yet its function.
+    is_loading: Cell<bool>,
     rng: Cell<SeededRng>,
+    /// What replaces `rng` after a library's load, unless that has chosen a seed.
+    rng_after_load: Cell<Option<SeededRng>>,
     json: Cell<json::JsonSettings>,
 }
 
 impl ScriptRunState {
-    fn begin_script(&self, stage: ScriptScratchKeyspace) {
-        self.rng.set(SeededRng::new(stage.seed()));
+    fn begin_script(&self, stage: ScriptScratchKeyspace, is_library: bool) {
+        self.is_loading.set(is_library);
+        self.rng.set(SeededRng::new(if is_library { LOAD_SEED } else { stage.seed() }));
+        self.rng_after_load.set(is_library.then(|| SeededRng::new(stage.seed())));
         let limits = stage.script_limits();
         let time = if stage.has_brief_time_limit() { limits.brief_time_max } else { limits.time_max };
         self.limits.set(limits);
@@ -179,6 +187,18 @@ impl ScriptRunState {
         self.is_resp3.set(false);
         self.json.take();
         self.budget.set(CpuTimeBudget::new(time));
+    }
+
+    fn end_load(&self) {
+        self.is_loading.set(false);
+        if let Some(rng) = self.rng_after_load.take() {
+            self.rng.set(rng);
+        }
+    }
+
+    /// Returns the stage that refuses `command`, if a library's load is running and may not use it.
+    fn refusing_stage(&self, command: &[Bytes]) -> Option<ScriptScratchKeyspace> {
+        self.is_loading.get().then(library::stage_for_load).filter(|stage| stage.is_permitted(command) == Ok(false))
     }
 
     /// Notes that the script must fail with the error `why`, unless it has exceeded another limit before.
@@ -254,8 +274,7 @@ struct LuaInterpreter {
 struct CompiledScript {
     text: Bytes,
     chunk: Function,
-    /// Where the prelude keeps the globals of a library's script.
-    kept: Option<Table>,
+    is_library: bool,
     is_read_only: bool,
 }
 
@@ -273,7 +292,9 @@ impl LuaInterpreter {
             failed_call: RefCell::default(),
             error_location: RefCell::default(),
             is_resp3: Cell::new(false),
+            is_loading: Cell::new(false),
             rng: Cell::new(SeededRng::new(0)),
+            rng_after_load: Cell::new(None),
             json: Cell::default(),
         });
         let native = create_prelude_helpers_table(&lua, &running)?;
@@ -306,15 +327,15 @@ impl LuaInterpreter {
         script: &ScriptInvocation<'_>,
         mut stage: ScriptScratchKeyspace,
     ) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace) {
-        let only_reads = match self.get_or_compile(script.text) {
-            Ok(ready) => ready.is_read_only,
+        let (chunk, is_library, only_reads) = match self.get_or_compile(script.text) {
+            Ok(ready) => (ready.chunk.clone(), ready.is_library, ready.is_read_only),
             Err(why) => return (Err(why), stage),
         };
         if only_reads {
             stage.set_read_only();
         }
-        self.running.begin_script(stage);
-        let result = self.call_script(script);
+        self.running.begin_script(stage, is_library);
+        let result = self.call_script(script, &chunk, is_library);
         let result = self.running.limit_error.take().map_or(result, Err);
         let place = self.running.error_location.take().filter(|_| !self.running.is_timed_out.get());
         let result = result.map_err(|why| match place {
@@ -326,8 +347,12 @@ impl LuaInterpreter {
         (result, self.running.stage.take())
     }
 
-    fn call_script(&mut self, script: &ScriptInvocation<'_>) -> Result<RedisReply, Failure> {
-        let (chunk, kept) = self.get_or_compile(script.text).map(|it| (it.chunk.clone(), it.kept.clone()))?;
+    fn call_script(
+        &self,
+        script: &ScriptInvocation<'_>,
+        chunk: &Function,
+        is_library: bool,
+    ) -> Result<RedisReply, Failure> {
         // The arguments do not count, nor does one copy of them: they may be as large as the limit.
         let input_bytes: usize = script.keys.iter().chain(script.args).map(|arg| LUA_ARG_BYTES + arg.len()).sum();
         // Nor does what earlier scripts have left.
@@ -344,13 +369,7 @@ impl LuaInterpreter {
             Ok(list)
         };
         let ran = list(script.keys).and_then(|keys| Ok((keys, list(script.args)?)));
-        let ran = ran.and_then(|(keys, args)| self.enter.call::<(bool, Value)>((chunk, keys, args, kept.as_ref())));
-        // Settings last for one run, and the library's code may be what makes them.
-        if let Some(kept) =
-            kept.filter(|_| self.running.is_resp3.get() || self.running.json.get() != Default::default())
-        {
-            kept.clear().map_err(|error| error.to_string())?;
-        }
+        let ran = ran.and_then(|(keys, args)| self.enter.call::<(bool, Value)>((chunk, keys, args, is_library)));
         let ran = ran.map(|(ended, value)| (ended, ended.then(|| value::lua_to_reply(&value, &self.running)), value));
         match ran {
             _ if self.running.is_timed_out.get() => Err(self.running.interruption()),
@@ -372,14 +391,13 @@ impl LuaInterpreter {
     fn get_or_compile(&mut self, text: &Bytes) -> Result<&CompiledScript, Failure> {
         let hash = xxhash_rust::xxh3::xxh3_64(text);
         if self.compiled.get(&hash).is_none_or(|ready| ready.text != text) {
-            let (chunk, is_read_only) = compile_with_read_only_flag(&self.lua, text)?;
+            let of_library = library::with_call_after_load(text);
+            let (chunk, is_read_only) = compile_with_read_only_flag(&self.lua, of_library.as_deref().unwrap_or(text))?;
             if COMPILED_SCRIPTS_MAX <= self.compiled.len() {
                 self.compiled.clear();
             }
             let text = Bytes::copy_from_slice(text);
-            let kept = library::is_library_script(&text).then(|| self.lua.create_table());
-            let kept = kept.transpose().map_err(|error| error.to_string())?;
-            self.compiled.insert(hash, CompiledScript { text, chunk, kept, is_read_only });
+            self.compiled.insert(hash, CompiledScript { text, chunk, is_library: of_library.is_some(), is_read_only });
         }
         Ok(&self.compiled[&hash])
     }
@@ -449,10 +467,17 @@ fn create_prelude_helpers_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua
         })
     };
     native.set("load", lua.create_function(load)?)?;
+    let loaded = Rc::clone(running);
+    let end_load = move |_: &Lua, (): ()| {
+        loaded.end_load();
+        Ok(())
+    };
+    native.set("end_load", lua.create_function(end_load)?)?;
     let (drawn, seeded) = (Rc::clone(running), Rc::clone(running));
     native.set("random", lua.create_function(move |lua, bounds| math_random(lua, &drawn, &bounds))?)?;
     let seed = move |_: &Lua, seed: f64| {
         seeded.rng.set(SeededRng::new(seed.to_bits()));
+        seeded.rng_after_load.take();
         Ok(())
     };
     native.set("randomseed", lua.create_function(seed)?)?;
@@ -487,7 +512,8 @@ fn create_redis_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<T
     let asked = Rc::clone(running);
     let allows = move |_: &Lua, args: MultiValue| {
         let args: Vec<_> = args.iter().filter_map(value::to_command_arg).collect();
-        asked.stage.borrow().is_permitted(&args).map_err(Error::external)
+        let is_permitted = asked.stage.borrow().is_permitted(&args).map_err(Error::external)?;
+        Ok(is_permitted && asked.refusing_stage(&args).is_none())
     };
     redis.set("acl_check_cmd", lua.create_function(allows)?)?;
     redis.set("log", lua.create_function(|_, args: MultiValue| redis_log(&args))?)?;
@@ -514,8 +540,12 @@ fn execute_redis_call(running: &ScriptRunState, args: &MultiValue) -> RedisReply
     if args.is_empty() {
         return failed("Please specify at least one argument for this redis lib call");
     }
+    let refusing = running.refusing_stage(&args);
     let name = args.remove(0);
-    running.stage.borrow_mut().redis_call(&name, args)
+    match refusing {
+        Some(mut stage) => stage.redis_call(&name, args),
+        None => running.stage.borrow_mut().redis_call(&name, args),
+    }
 }
 
 /// Writes a line into the node's log.

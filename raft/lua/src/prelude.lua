@@ -244,27 +244,20 @@ local function assign(env, name, value)
 end
 local globals = { __index = world, __newindex = assign, __metatable = false }
 
--- Runs a script. Its globals are new, and so is all that it may change, unless `kept` has those of a library.
-return function(chunk, keys, args, kept)
-    local env = kept and kept.env
-    local callback = env and rawget(env, "_callback")
-    local run
-    if callback then
-        -- A call that fails may leave the library's variables half changed.
-        kept.env = nil
-        run = function() return (callback(keys, args)) end
+-- Runs a script. Its globals are new, and so is all that it may change.
+return function(chunk, keys, args, is_library)
+    local env = { KEYS = keys, ARGV = args, _G = true, redis = setmetatable({}, libraries.redis) }
+    env._G = env
+    run_in, gsub_depth = setmetatable(env, globals), 0
+    setfenv(chunk, env)
+    if not is_library then
+        return base_xpcall(function() return (chunk()) end, native.failed)
+    end
+    env.KEYS, env.ARGV = {}, {}
+    local function end_load()
         rawset(env, "KEYS", keys)
         rawset(env, "ARGV", args)
-    else
-        env = { KEYS = keys, ARGV = args, _G = true, redis = setmetatable({}, libraries.redis) }
-        env._G = env
-        setfenv(chunk, setmetatable(env, globals))
-        run = function() return (chunk()) end
+        native.end_load()
     end
-    run_in, gsub_depth = env, 0
-    local ok, result = base_xpcall(run, native.failed)
-    if ok and kept then
-        kept.env = env
-    end
-    return ok, result
+    return base_xpcall(function() return (chunk(end_load)) end, native.failed)
 end

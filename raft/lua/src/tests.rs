@@ -11,7 +11,7 @@ use steadfast_state::machine::ShardStateMachine;
 
 use super::*;
 
-fn state_with_all_slots() -> ShardStateMachine {
+pub(crate) fn state_with_all_slots() -> ShardStateMachine {
     let all = [0, Slot::COUNT - 1].map(|number| Slot::new(number).expect("it is one"));
     let mut state = ShardStateMachine::default();
     let own = LogCommand::OwnSlots { slots: vec![all[0]..=all[1]], epoch: SlotMapEpoch(1) };
@@ -40,7 +40,7 @@ fn apply_on_both_replicas(state: &mut ShardStateMachine, command: LogCommand) ->
     result.into_call_replies().expect("nothing is watched").remove(0)
 }
 
-fn eval_reply(text: &str) -> RedisReply {
+pub(crate) fn eval_reply(text: &str) -> RedisReply {
     apply_on_both_replicas(&mut state_with_all_slots(), eval_command(text, &["1", "k", "a", "b"]))
 }
 
@@ -178,6 +178,28 @@ fn scripts_share_no_state() {
     }
     assert_eval("return {loadstring(string.char(27) .. 'Lua')}", "List([])");
     assert_eval("return loadstring('return KEYS[1]')()", "k");
+}
+
+/// Walks all that a script can reach, and marks each table. A later script must find no mark.
+#[test]
+fn scripts_reach_no_table_that_another_has_had() {
+    let text = "local seen, marked = {}, 0 \
+        local function visit(it) \
+            if it == nil or seen[it] then return end \
+            seen[it] = true \
+            visit(getmetatable(it)) \
+            if type(it) ~= 'table' then return end \
+            if it.mark then marked = marked + 1 end \
+            for name, value in pairs(it) do visit(name) visit(value) end \
+            rawset(it, 'mark', true) \
+        end \
+        rawset(_G, 'mark', false) \
+        local _, failure = coroutine.resume(coroutine.create(function() redis.call('nosuch') end)) \
+        visit({_G, bit, cjson, cmsgpack, coroutine, math, redis, server, string, struct, table, cjson.new(), cjson.null, \
+            failure, loadstring('return _G')(), redis.pcall('nosuch'), redis.call('ping'), type, coroutine.create(visit)}) \
+        return marked";
+    assert_eval(text, "Integer(0)");
+    assert_eval(text, "Integer(0)");
 }
 
 #[test]

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use steadfast_codec::types::{Slot, TtlMs};
 use steadfast_codec::{Encode, Feature, limits};
-use steadfast_lua::library::{called_function, recorded_hash};
+use steadfast_lua::library::called_function;
+use steadfast_lua::sha1_hex;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
@@ -249,7 +250,7 @@ fn name_script_by_hash(command: &mut KeyCommand) {
     if let KeyCommand::Call(call) = command
         && let Some(script) = call.as_script()
     {
-        let hash = if script.is_hash { script.text.to_ascii_lowercase() } else { recorded_hash(script.text).into() };
+        let hash = if script.is_hash { script.text.to_ascii_lowercase() } else { sha1_hex(script.text).into() };
         let name: &[u8] = if script.is_read_only { b"EVALSHA_RO" } else { b"EVALSHA" };
         ((call.operation, _), call.args[0]) = (CommandSpec::by_name(name).expect("it is listed"), hash.into());
     }

@@ -1,8 +1,10 @@
 //! Libraries of functions, as scripts: one that lists what a library registers, and one that calls a function of it.
 //!
-//! Both begin with the library's code, so any leader can run them. An interpreter that has run a function's script keeps
-//! the callback, and calls only that the next time. The preamble replaces the `#!lua name=...` line, so errors have the
-//! right line numbers.
+//! Both begin with the library's code, so any leader can run them. The preamble replaces the `#!lua name=...` line, so
+//! errors have the right line numbers.
+//!
+//! Each call *loads* the library again: it runs the compiled code in new globals, so it shares no variable with another
+//! call. To give each call the same library, a load has no keys, arguments or rights, and always draws the same numbers.
 
 use bytes::Bytes;
 use steadfast_codec::limits;
@@ -24,11 +26,11 @@ const REGISTER_PRELUDE: &str = "local _registered = {} rawset(_G, 'server', redi
     end); (function()";
 const LIST_FUNCTIONS: &str = "local all = {} for at, it in ipairs(_registered) do \
     all[at] = { it.function_name or '', it.description or '', unpack(it.flags or {}) } end return all";
-/// What follows the function's name in the script that calls it.
-const CALL_END: &str = "' then rawset(_G, '_callback', it.callback) return it.callback(KEYS, ARGV) end end \
-    error('the library did not register this function again', 0)";
-/// What releases up to 0.4 had in place of [`CALL_END`].
-const RECORDED_CALL_END: &str = "' then return it.callback(KEYS, ARGV) end end \
+/// What follows a library's code.
+const LOAD_END: &str = "\nend)() rawset(redis, 'register_function', nil) ";
+/// What follows the function's name in the script that calls it. Idempotency records know that script by its hash, and
+/// outlast upgrades, so no part of it may change.
+const CALL_END: &str = "' then return it.callback(KEYS, ARGV) end end \
     error('the library did not register this function again', 0)";
 const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -58,8 +60,7 @@ pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> 
         args: &[],
         operation: None,
     };
-    let no_rights = BatchExecutionContext { script_rights: Some(UserRights::default()), ..Default::default() };
-    let (listed, _) = super::run_script(&script, ScriptScratchKeyspace::new(Keyspace::default(), &no_rights));
+    let (listed, _) = super::run_script(&script, stage_for_load());
     let RedisReply::List(listed) = listed? else { return Err("No functions registered".into()) };
     if listed.is_empty() || limits::LIBRARY_FUNCTIONS_MAX < listed.len() {
         return Err(if listed.is_empty() { "No functions registered" } else { "Too many functions registered" }.into());
@@ -85,22 +86,24 @@ pub fn called_function(call: &RedisCall) -> Option<Bytes> {
     script.strip_suffix(CALL_END.as_bytes())?.rsplit(|byte| *byte == b'\'').next().map(Bytes::copy_from_slice)
 }
 
-/// Returns the hash by which idempotency records know a script. Records outlast upgrades, so a function's script is
-/// hashed as releases up to 0.4 built it.
-pub fn recorded_hash(text: &[u8]) -> String {
-    match text.strip_suffix(CALL_END.as_bytes()) {
-        Some(start) => super::sha1_hex(&[start, RECORDED_CALL_END.as_bytes()].concat()),
-        None => super::sha1_hex(text),
+/// If `text` is a library's script, returns it with a call of the chunk's argument where the load ends. That is no part
+/// of the script itself, because a leader of an earlier release passes no argument.
+pub(crate) fn with_call_after_load(text: &[u8]) -> Option<Vec<u8>> {
+    if !text.starts_with(REGISTER_PRELUDE.as_bytes()) {
+        return None;
     }
+    let (load, rest) = text.split_at(memchr::memmem::rfind(text, LOAD_END.as_bytes())? + LOAD_END.len());
+    Some([load, b";(...)() ", rest].concat())
 }
 
-pub(crate) fn is_library_script(text: &[u8]) -> bool {
-    text.starts_with(REGISTER_PRELUDE.as_bytes())
+/// Returns what a library's code runs on: no keys, and no rights.
+pub(crate) fn stage_for_load() -> ScriptScratchKeyspace {
+    let no_rights = BatchExecutionContext { script_rights: Some(UserRights::default()), ..Default::default() };
+    ScriptScratchKeyspace::new(Keyspace::default(), &no_rights)
 }
 
 fn wrap_library_code(code: &[u8], then: &str) -> Bytes {
-    let end = b"\nend)() rawset(redis, 'register_function', nil) ";
-    [REGISTER_PRELUDE.as_bytes(), split_first_line(code).1, end, then.as_bytes()].concat().into()
+    [REGISTER_PRELUDE.as_bytes(), split_first_line(code).1, LOAD_END.as_bytes(), then.as_bytes()].concat().into()
 }
 
 /// Returns the first line, and the rest from its line break on.
@@ -140,29 +143,4 @@ fn check_name(of: &str, name: &str) -> Result<(), Failure> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_library_runs_once_and_again_only_after_a_failure() {
-        let code = "#!lua name=l\nlocal calls = 0\n\
-            redis.register_function('f', function(_, args) calls = calls + 1 return calls * args[1] end)";
-        let (_, library) = load_library(&code.into()).unwrap();
-        let text = &build_call_script(&library, &library.functions[0]);
-        let replies = ["1", "10", "no number", "100"].map(|factor| {
-            let args = &[factor.into()];
-            let script = ScriptInvocation {
-                text,
-                is_hash: false,
-                is_read_only: true,
-                db: Database::ZERO,
-                keys: &[],
-                args,
-                operation: None,
-            };
-            let options = BatchExecutionContext { output_bytes_max: 1_000, ..Default::default() };
-            crate::run_script(&script, ScriptScratchKeyspace::new(Keyspace::default(), &options)).0.ok()
-        });
-        assert_eq!(replies, [Some(1), Some(20), None, Some(100)].map(|it| it.map(RedisReply::Integer)));
-    }
-}
+mod tests;
