@@ -156,6 +156,8 @@ features! {
         SharedLockIdempotencyKeys,
         /// An idempotency record knows an `FCALL` by its function's name, instead of its code.
         FunctionFingerprints,
+        /// The ordinary calls of several clients run as one request.
+        SharedRounds,
     ],
     V0_6: [
         /// Nodes ping each other to judge their own fitness, and decline to lead while they are unfit.

@@ -24,8 +24,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, poll_immediate};
 use parking_lot::Mutex;
-use steadfast_codec::limits;
-use steadfast_codec::types::{ReleaseVersion, ShardId};
+use steadfast_codec::types::ShardId;
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal, UnknownOutcomeCause};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
@@ -219,8 +219,8 @@ impl<'a> KeysHandle<'a> {
 
     fn open_round(self, kind: RoundKind, deadline: Instant) -> Option<Arc<SharedRound>> {
         let replica = self.inner.replicas.get(kind.shard).filter(Shard::is_leader)?;
-        // An earlier release may refuse some of the calls. A sole voter's reads wait for nothing.
-        if self.node.cluster_release() != ReleaseVersion::LATEST || !kind.is_write && replica.is_sole_voter() {
+        // A sole voter's reads wait for nothing.
+        if !self.node.cluster_has(Feature::SharedRounds) || !kind.is_write && replica.is_sole_voter() {
             return None;
         }
         let ticket = if kind.is_write { None } else { Some(replica.take_read_ticket()?) };
