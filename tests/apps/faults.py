@@ -1,4 +1,4 @@
-"""Job queues work through numbered jobs, all at once, while nodes are killed, frozen and cut off, or shards change."""
+"""Job queues work through numbered jobs, all at once, while nodes are killed, frozen and cut off, disks stall, or shards change."""
 
 import argparse
 import contextlib
@@ -12,12 +12,16 @@ from pathlib import Path
 from catalog import Workspace, spaced
 from launcher import Cluster, await_condition
 from queues import COLUMNS, QUEUES, Queue
-from stores import Steadfast, Store
+from stores import Steadfast, SteadfastWithDisks, Store
 
 # Longer than the 5 s after which redis-py gives up on a reply.
 FREEZE_S = 6
 # Long enough for either store to replace the node, and for its clients to follow.
 PARTITION_S = 15
+# Long enough for a node to give up its clients, and for them to go on elsewhere.
+DISK_STALL_S = 15
+# How long a queue may run no job meanwhile: 3 s for the cluster, and the rest for its library to connect again.
+PAUSE_S_MAX = 10
 # Too short for any queue to finish a batch.
 RUSH_S = 0.05
 # BullMQ takes up to a minute to hand out a job again whose worker lost it.
@@ -37,13 +41,23 @@ class Load:
         for queue in self.queues:
             queue.feed(total)
 
-    def trickle(self, duration_s: int) -> None:
-        """Spreads a batch over this time, so that there is work in every phase of a fault."""
+    def trickle(self, duration_s: int) -> dict[Queue, float]:
+        """Spreads a batch over this time, so that there is work in every phase of a fault.
+
+        Returns the longest time for which each queue had jobs to run, and ran none.
+        """
         first, total, steps = self.queues[0].offered, next(self.totals), 20 * duration_s
+        progress = {queue: (queue.runs(), time.monotonic()) for queue in self.queues}
+        pauses_s = dict.fromkeys(self.queues, 0.0)
         for step in range(1, steps + 1):
             for queue in self.queues:
                 queue.offer(first + (total - first) * step // steps)
+                runs, (runs_before, since) = queue.runs(), progress[queue]
+                pauses_s[queue] = max(pauses_s[queue], time.monotonic() - since)
+                if runs > runs_before or runs >= queue.offered:
+                    progress[queue] = runs, time.monotonic()
             time.sleep(duration_s / steps)
+        return pauses_s
 
     def rush_into(self, fault: str) -> None:
         """Offers a batch to all queues at once, so that the fault meets requests in flight."""
@@ -108,6 +122,31 @@ def inject_faults(store: Store, victims: Iterator[int], queues: list[Queue], opt
         store.await_healthy()
 
 
+def stall_each_disk(store: SteadfastWithDisks, queues: list[Queue], jobs: int) -> list[str]:
+    """Has two batches of jobs before each stall, and one with it. Returns what went wrong during the stalls."""
+    load, failures, spared = Load(queues, jobs, 3 * len(store.ids)), [], list(store.ids)
+    while spared:
+        load.feed()
+        # The node that has the clients goes first, so that as many stalls as possible hit them.
+        victim = master if (master := store.master()) in spared else spared[0]
+        spared.remove(victim)
+        store.expose(victim)
+        disk = store.disks[victim]
+        load.rush_into(f"stall the disk of node {victim}")
+        with disk.stalled():
+            pauses_s = load.trickle(DISK_STALL_S)
+            if store.is_named_by_others(victim):
+                failures.append(f"Sentinel named node {victim} after its disk had stalled for {DISK_STALL_S} s")
+        print("        longest pause:", ", ".join(f"{it.app.name} {pauses_s[it]:.1f} s" for it in queues), flush=True)
+        failures += [f"{it.app.name} ran no job for {pauses_s[it]:.0f} s while the disk of node {victim} stalled"
+                     for it in queues if pauses_s[it] > PAUSE_S_MAX]
+        if not disk.delayed_syncs:
+            failures.append(f"the stall of node {victim} held up no sync")
+        await_condition(f"node {victim} to be ready again", lambda: store.is_ready(victim))
+        store.await_healthy()
+    return failures
+
+
 def split_and_merge(cluster: Cluster, queues: list[Queue], jobs: int) -> None:
     """Goes from one shard to eight and back, with two batches of jobs before each change."""
     changes = ["split"] * 7 + ["merge"] * 7
@@ -117,7 +156,10 @@ def split_and_merge(cluster: Cluster, queues: list[Queue], jobs: int) -> None:
 
 
 def report(queues: list[Queue], failover: str | None) -> bool:
-    """A client that loses its connection may lose or repeat a job, so then only survival counts. Redis is not judged."""
+    """A client that loses its connection may lose or repeat a job, so then only survival counts.
+
+    A stalled disk kills no node, so every job must run, if perhaps twice. Redis is not judged.
+    """
     def print_row(*cells: object) -> None:
         print("|", " | ".join("-" if it is None else str(it) for it in cells), "|", flush=True)
 
@@ -126,13 +168,13 @@ def report(queues: list[Queue], failover: str | None) -> bool:
     print("|---" * (len(COLUMNS) + 1) + "|")
     all_passed = True
     for outcome in map(Queue.outcome, queues):
-        passed = outcome.has_survived() if failover == "sentinel" else outcome.is_flawless()
+        passed = {"sentinel": outcome.has_survived, "disks": outcome.has_finished}.get(failover or "", outcome.is_flawless)()
         print_row(*dataclasses.astuple(outcome), None if failover == "redis" else "passed" if passed else "FAILED")
         all_passed &= passed
     return all_passed or failover == "redis"
 
 
-def run(store: Store, folder: Path, options: argparse.Namespace) -> bool:
+def run(store: Store | SteadfastWithDisks, folder: Path, options: argparse.Namespace) -> bool:
     by_sentinel = direct = {"SENTINEL_PORTS": spaced(store.sentinel_ports)}
     victims = iter(store.master, None)
     if isinstance(store, Steadfast) and options.failover != "sentinel":
@@ -145,7 +187,10 @@ def run(store: Store, folder: Path, options: argparse.Namespace) -> bool:
         for app in options.apps:
             variables = (by_sentinel if QUEUES[app.name].always_sentinel else direct) | {"JOB_MS": str(options.job_ms)}
             queues.append(Queue(stack.enter_context(Workspace(app, folder / app.name, **variables))))
-        if options.reshard:
+        failures = []
+        if isinstance(store, SteadfastWithDisks):
+            failures = stall_each_disk(store, queues, options.jobs)
+        elif options.reshard:
             assert isinstance(store, Steadfast)
             split_and_merge(store, queues, options.jobs)
         else:
@@ -157,4 +202,7 @@ def run(store: Store, folder: Path, options: argparse.Namespace) -> bool:
         for queue in queues:
             while queue.is_alive() and time.monotonic() < deadline and queue.unfinished():
                 time.sleep(3)
-        return report(queues, options.failover)
+        passed = report(queues, options.failover)
+        for failure in failures:
+            print(f"FAILED: {failure}", flush=True)
+        return passed and not failures

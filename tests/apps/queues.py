@@ -62,8 +62,12 @@ class Outcome:
     def has_survived(self) -> bool:
         return not (self.exits or self.stalls or self.overlaps)
 
+    def has_finished(self) -> bool:
+        """Whether every job has run, if perhaps twice."""
+        return self.has_survived() and not (self.refused or self.missing or self.unfinished)
+
     def is_flawless(self) -> bool:
-        return self.has_survived() and not (self.refused or self.errors or self.missing or self.repeated or self.unfinished)
+        return self.has_finished() and not (self.errors or self.repeated)
 
 
 class Queue:

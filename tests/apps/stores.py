@@ -1,11 +1,13 @@
-"""The two stores whose nodes faults.py kills, freezes and cuts off: a cluster, and Redis with Sentinel."""
+"""The stores whose nodes faults.py kills, freezes, cuts off and stalls: a cluster, and Redis with Sentinel."""
 
 import contextlib
+import functools
 import re
 import subprocess
 from pathlib import Path
 
 import references
+from disks import Disk
 from launcher import HOST, MASTER_NAME, Cluster, await_condition
 from network import Network
 from resp import ask
@@ -20,13 +22,25 @@ def master_port(sentinel_port: int) -> int:
     return int(ask(sentinel_port, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)[1])
 
 
-class Steadfast(Cluster):
+class ClusterWithSentinel(Cluster):
+    def __init__(self, binary: Path, folder: Path, base_port: int, nodes: int, shards: int | str):
+        super().__init__(binary, folder, base_port, nodes, shards, ["sentinel"])
+        self.sentinel_ports = self.all_ports("sentinel")
+
+    def master(self) -> int:
+        return self.all_ports("redis").index(master_port(self.sentinel_ports[0])) + 1
+
+    def expose(self, node: int) -> None:
+        """Makes the node lead every shard, so that its fault hits every key."""
+        self.make_leader(node, self.shards_seen_by(node))
+
+
+class Steadfast(ClusterWithSentinel):
     """Its nodes reach each other through relays."""
 
     def __init__(self, binary: Path, folder: Path, base_port: int, nodes: int, shards: int | str):
-        super().__init__(binary, folder, base_port, nodes, shards, ["sentinel"])
+        super().__init__(binary, folder, base_port, nodes, shards)
         self.network = Network()
-        self.sentinel_ports = self.all_ports("sentinel")
 
     def advertised_peer_port(self, node: int) -> int:
         return self.base_port + 10 * len(self.port_names) + node
@@ -40,16 +54,29 @@ class Steadfast(Cluster):
         super().kill(node)
         self.network.close(node)
 
-    def master(self) -> int:
-        return self.all_ports("redis").index(master_port(self.sentinel_ports[0])) + 1
-
-    def expose(self, node: int) -> None:
-        """Makes the node lead every shard, so that its fault hits every key."""
-        self.make_leader(node, self.shards_seen_by(node))
-
     def is_replaced(self, node: int) -> bool:
         witness = next(it for it in self.ids if it != node)
         return all(shard["leader"] not in (node, None) for shard in self.shards_seen_by(witness))
+
+
+class SteadfastWithDisks(ClusterWithSentinel):
+    """The syncs of each node can be stalled."""
+
+    def __init__(self, binary: Path, folder: Path, base_port: int, nodes: int, shards: int | str):
+        super().__init__(binary, folder, base_port, nodes, shards)
+        self.disks = {node: Disk() for node in self.ids}
+
+    def start(self, node: int) -> None:
+        self.disks[node].run(functools.partial(super().start, node))
+
+    def is_ready(self, node: int) -> bool:
+        with self.http(node) as connection:
+            connection.request("GET", "/readyz")
+            return connection.getresponse().status == 200
+
+    def is_named_by_others(self, node: int) -> bool:
+        """Whether the Sentinel of any other node sends clients to this one."""
+        return any(master_port(self.ports(it)["sentinel"]) == self.ports(node)["redis"] for it in self.ids if it != node)
 
 
 class RedisWithSentinel(contextlib.ExitStack):
