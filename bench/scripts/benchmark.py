@@ -21,6 +21,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/drivers"))
 
 # The scripts import these from here, so that only this file has to find them.
+import disks as disks  # noqa: E402
 import launcher as launcher  # noqa: E402
 import references as references  # noqa: E402
 import resp as resp  # noqa: E402

@@ -169,7 +169,7 @@ class Cluster:
     def bootstrap(self) -> None:
         for node in self.ids:
             self.start(node)
-        peers = [f"--node={HOST}:{self.advertised_peer_port(node)}" for node in self.ids]
+        peers = [f"--node={self.advertised_peer(node)}" for node in self.ids]
         self.cli("--timeout=30s", "cluster", "init", f"--shards={self.shards}", *peers)
         self.await_healthy()
 
@@ -181,6 +181,9 @@ class Cluster:
 
     def advertised_peer_port(self, node: int) -> int:
         return self.ports(node)["peer"]
+
+    def advertised_peer(self, node: int) -> str:
+        return f"{HOST}:{self.advertised_peer_port(node)}"
 
     def address(self, node: int, name: str) -> str:
         return f"{HOST}:{self.ports(node)[name]}"
@@ -196,7 +199,7 @@ class Cluster:
         require_free(self.advertised_peer_port(node))
         command = [str(self.binary), "start", f"--data={self.folder}/node-{node}"]
         command += [f"--{name}={self.address(node, name)}" for name in self.port_names]
-        command.append(f"--advertise-peer={HOST}:{self.advertised_peer_port(node)}")
+        command.append(f"--advertise-peer={self.advertised_peer(node)}")
         server = Server(command, list(self.ports(node).values()), self.folder / f"node-{node}.log", self.settings)
         server.start()
         self.servers[node] = server
