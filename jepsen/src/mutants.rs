@@ -122,7 +122,7 @@ impl MutantScenario {
                     steps.iter().map(move |&(at_ms, lasts_ms, name, target)| {
                         let shape = (name == Partition).then_some(PartitionShape::Apart);
                         let (part, change, offset_ms) = (None, None, None);
-                        let fault = FaultSpec { name, target, shape, part, change, offset_ms };
+                        let fault = FaultSpec { name, target, shape, part, change, offset_ms, round_trip_ms: None };
                         ScheduledFault { at_ms: begins + at_ms, lasts_ms, fault }
                     })
                 });

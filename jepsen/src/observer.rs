@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_cli::api::cluster::{ClusterView, Role};
+use steadfast_cli::api::cluster::{ClusterView, Role, ShardSlots};
 use steadfast_cli::client::token::Token;
 use steadfast_cli::client::{Client, ClientError};
 use tokio::task::JoinSet;
@@ -66,10 +66,22 @@ impl JepsenClusterObserver {
         }
     }
 
+    async fn newest_view(&self) -> Option<ClusterView> {
+        self.fetch_views().await.into_iter().map(|(_, view)| view).max_by_key(|view| view.map_version)
+    }
+
+    pub(crate) async fn slots_by_shard(&self) -> Vec<ShardSlots> {
+        self.newest_view().await.map(|view| view.slots).unwrap_or_default()
+    }
+
+    pub(crate) async fn ready_endpoint_indexes(&self) -> Vec<usize> {
+        let views = self.fetch_views().await.into_iter();
+        views.filter(|(_, view)| view.unready.is_none()).map(|(place, _)| place).collect()
+    }
+
     /// Returns the shards that have slots, in their order, by the newest map of any node that responds.
     pub(crate) async fn data_shards(&self) -> Vec<u32> {
-        let newest = self.fetch_views().await.into_iter().map(|(_, view)| view).max_by_key(|view| view.map_version);
-        match newest {
+        match self.newest_view().await {
             // Releases before 0.4 do not name the slots.
             Some(view) if view.slots.is_empty() => view.shards.iter().map(|it| it.id).filter(|id| *id != 0).collect(),
             view => view.iter().flat_map(|view| &view.slots).map(|it| it.shard).collect(),

@@ -39,6 +39,8 @@ pub(crate) struct UnsupportedFaultReasons {
     pub(crate) netns: Option<String>,
     /// Why a fault is unsupported even where nodes have namespaces and disks of their own.
     pub(crate) faults: BTreeMap<FaultKind, String>,
+    /// Why strace cannot attach to a node, as it must to stall one that has no disk of its own.
+    pub(crate) strace: Option<String>,
 }
 
 impl UnsupportedFaultReasons {
@@ -50,6 +52,7 @@ impl UnsupportedFaultReasons {
             (JepsenEnvironmentKind::Local, _) if nemesis.needs_private_disk() => {
                 Some("needs root, and --env netns".to_owned())
             }
+            (JepsenEnvironmentKind::Local, _) if nemesis == FaultKind::DiskStall => self.strace.clone(),
             (JepsenEnvironmentKind::Local, _) => None,
             (JepsenEnvironmentKind::Netns, Some(why)) => Some(why.clone()),
             (JepsenEnvironmentKind::Netns, None) => self.faults.get(&nemesis).cloned(),
@@ -60,13 +63,22 @@ impl UnsupportedFaultReasons {
 /// Probes this machine by injecting each fault into two namespaces, two disks and a dummy process.
 /// Inside a container, installed tools prove little.
 pub(crate) fn probe_fault_support() -> UnsupportedFaultReasons {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("this machine can make an event queue and a timer");
-    let mut found = UnsupportedFaultReasons::default();
-    if let Err(error) = runtime.block_on(probe_privileged_faults(&mut found)) {
+    let mut found = probe_local_fault_support();
+    if let Err(error) = block_on(probe_privileged_faults(&mut found)) {
         found.netns = Some(error.to_string());
     }
     found
+}
+
+/// Probes only what nodes on loopback need.
+pub(crate) fn probe_local_fault_support() -> UnsupportedFaultReasons {
+    let strace = block_on(try_strace_attach()).err().map(|error| error.to_string());
+    UnsupportedFaultReasons { strace, ..UnsupportedFaultReasons::default() }
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("this machine can make an event queue and a timer").block_on(work)
 }
 
 async fn probe_privileged_faults(found: &mut UnsupportedFaultReasons) -> Result<(), TestEnvironmentError> {
@@ -90,8 +102,8 @@ async fn probe_privileged_faults(found: &mut UnsupportedFaultReasons) -> Result<
         protocols: Vec::new(),
     };
     let tried = match TestEnvironment::create(&plan).await {
-        Ok(env) => {
-            try_each_fault(&env, found).await;
+        Ok(mut env) => {
+            try_each_fault(&mut env, found).await;
             env.tear_down(false)
         }
         Err(error) => Err(error),
@@ -101,14 +113,21 @@ async fn probe_privileged_faults(found: &mut UnsupportedFaultReasons) -> Result<
     removed.map_err(|error| env_error(&format!("{shown} stays"), error))
 }
 
-async fn try_each_fault(env: &TestEnvironment, found: &mut UnsupportedFaultReasons) {
+async fn try_each_fault(env: &mut TestEnvironment, found: &mut UnsupportedFaultReasons) {
+    let strace = found.strace.as_deref().map_or(Ok(()), |why| Err(TestEnvironmentError::new(why)));
     let mut note = |nemeses: &[FaultKind], tried: Result<(), TestEnvironmentError>| {
         if let Err(error) = tried {
             let why = error.to_string();
             found.faults.extend(nemeses.iter().map(|nemesis| (*nemesis, why.clone())));
         }
     };
-    let (link, disk) = ([DirectedLink { from: 1, to: 2 }], &env.disks[0]);
+    let link = [DirectedLink { from: 1, to: 2 }];
+    let slow = async {
+        env.delay_links(&link, Duration::ZERO).await?;
+        env.end_delay_count_delayed(&link).await.map(drop)
+    };
+    note(&[FaultKind::SlowLink], slow.await);
+    let disk = &env.disks[0];
     let cut = async {
         env.cut_links(&link).await?;
         env.restore_links_count_dropped(&link).await.map(drop)
@@ -130,10 +149,10 @@ async fn try_each_fault(env: &TestEnvironment, found: &mut UnsupportedFaultReaso
     let freeze = async {
         FSFREEZE.find_path()?;
         disk.freeze().await?;
-        disk.thaw().await
+        disk.thaw()
     };
-    note(&[FaultKind::DiskFreeze], freeze.await);
-    note(&[FaultKind::SyncError, FaultKind::SlowSync], try_strace_attach().await);
+    note(&[FaultKind::DiskFreeze, FaultKind::DiskStall], freeze.await);
+    note(&[FaultKind::SyncError, FaultKind::SlowSync], strace);
 }
 
 /// Attaches strace to an idle process.

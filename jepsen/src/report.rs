@@ -97,7 +97,7 @@ fn render_checker_results(results: &CheckerResults) -> String {
         let why = match &finding.verdict {
             CheckerVerdict::Valid => String::new(),
             CheckerVerdict::Invalid(found) => found.why.clone(),
-            CheckerVerdict::Unknown(why) => why.clone(),
+            CheckerVerdict::Outage(why) | CheckerVerdict::Unknown(why) => why.clone(),
         };
         let (word, grounds) = (finding.verdict.as_str(), escape_html(&finding.evidence));
         let why = if why.is_empty() { why } else { format!("<b>{}</b><br>", escape_html(&why)) };

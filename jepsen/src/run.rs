@@ -31,6 +31,7 @@ use crate::env::node::TestNodeProcess;
 use crate::env::{self, JepsenEnvironmentKind, JepsenEnvironmentSpec, TestEnvironment, TestEnvironmentError};
 use crate::history::HistoryRecorder;
 use crate::nemesis::driver::{FaultTally, NemesisDriver};
+use crate::nemesis::half_alive::LOG_MEMORY_BYTES;
 use crate::nemesis::inject::run_leader_transfer_schedule;
 use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSchedule, SPARE_MACHINES};
@@ -276,7 +277,7 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
         driver.heal_all().await?;
         let restless = driver.wait_for_membership_settled().await?;
         let (left, observer, out) = observer_for_surviving_nodes(&driver.testbed.env, &machines)?;
-        let served = wait_healthy(&observer, out).await.filter(|_| restless.is_none());
+        let served = wait_healthy(&observer, out, recovery_timeout(&schedule)).await.filter(|_| restless.is_none());
         // Nodes being ready does not mean that every shard has served a client yet.
         tokio::time::sleep(options.fault_free_start).await;
         WorkloadKind::stop_clients(&shared, clients).await;
@@ -404,6 +405,9 @@ async fn create_environment(
     if options.workload.allows_eviction() {
         environment.push(("STEADFAST_MEMORY_MAX".to_owned(), CACHE_BYTES_MAX.to_string()));
     }
+    if schedule.fault_kinds().contains(&FaultKind::DiskStall) {
+        environment.push(("STEADFAST_LOG_MEMORY_BYTES_MAX".to_owned(), LOG_MEMORY_BYTES.to_string()));
+    }
     let plan = JepsenEnvironmentSpec {
         kind: options.setup.environment,
         nodes: options.nodes + spares,
@@ -503,6 +507,12 @@ fn write_json(path: &Path, value: &serde_json::Value) -> Result<(), TestRunError
 /// How long the nodes may take to come up, and to serve again.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A node that was half alive several times stays away on purpose, for up to half a minute.
+fn recovery_timeout(schedule: &FaultSchedule) -> Duration {
+    let was_half_alive = schedule.fault_kinds().into_iter().any(FaultKind::leaves_half_alive);
+    if was_half_alive { 2 * STARTUP_TIMEOUT } else { STARTUP_TIMEOUT }
+}
+
 /// Starts all nodes and makes a cluster of the first `count`. The others wait as spares.
 async fn start_and_init_cluster(
     env: &mut TestEnvironment,
@@ -530,17 +540,17 @@ async fn start_and_init_cluster(
         }
     }
     let observer = JepsenClusterObserver::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
-    match wait_healthy(&observer, 0).await {
+    match wait_healthy(&observer, 0, STARTUP_TIMEOUT).await {
         Some(_) => Ok(observer),
         None => Err(TestRunError::Cluster(format!("not every node served within {STARTUP_TIMEOUT:?}"))),
     }
 }
 
 /// Waits until all but `out` nodes serve. Returns how long that took, or `None` on timeout.
-async fn wait_healthy(observer: &JepsenClusterObserver, out: usize) -> Option<Duration> {
+async fn wait_healthy(observer: &JepsenClusterObserver, out: usize, patience: Duration) -> Option<Duration> {
     let began = Instant::now();
     let is_healthy = async || observer.is_healthy_with_nodes_down(out).await.then(|| began.elapsed()).ok_or(());
-    wait_until_ready(&[], STARTUP_TIMEOUT, is_healthy).await.ok()
+    wait_until_ready(&[], patience, is_healthy).await.ok()
 }
 
 fn cluster_error(error: &dyn std::error::Error) -> TestRunError {

@@ -178,7 +178,9 @@ fn jepsen_doctor_lists_every_fault_and_cleans_up() {
     let said = String::from_utf8_lossy(&ended.stdout);
     println!("{said}");
     assert!(ended.status.success(), "{}", ended.status);
-    for name in ["kill", "partition", "power-cut", "disk-freeze", "clock-jump", "netns", "local"] {
+    for name in
+        ["kill", "partition", "power-cut", "disk-freeze", "disk-stall", "slow-link", "clock-jump", "netns", "local"]
+    {
         assert!(said.lines().any(|line| line.starts_with(name)), "{name} is missing in: {said}");
     }
     assert_eq!(resources_of_run(&name), [""; 0]);

@@ -22,6 +22,7 @@
 //!   backup         each backup can be restored, and holds one instant
 //!   failover       a client of a surviving node learns the outcome of each write
 //!   replicas       those of a shard that applied the same entries have the same state
+//!   progress       while one node is half alive, the others take writes for every shard
 //!   liveness       after the last heal, every shard serves again
 //!   coverage       enough operations and effective faults for a pass to mean anything
 //!   minimise       the shortest part of a history that is still a violation
@@ -58,6 +59,7 @@ mod lists;
 mod locks;
 mod near_cache;
 mod op;
+mod progress;
 mod set;
 mod shards;
 mod solvers;
@@ -82,6 +84,8 @@ use ttl::check_ttl;
 pub enum CheckerVerdict {
     Valid,
     Invalid(CounterExample),
+    /// Nothing wrong was answered, but healthy nodes did not serve although they were a majority.
+    Outage(String),
     /// Undecided, with the reason.
     Unknown(String),
 }
@@ -107,19 +111,23 @@ pub struct CheckerFinding {
 }
 
 impl CheckerVerdict {
-    /// Returns the more severe verdict: invalid, then unknown, then valid.
+    /// Returns the more severe verdict: invalid, then outage, then unknown, then valid. Of equals, it is the first.
     #[must_use]
     pub(crate) fn most_severe(self, other: Self) -> Self {
-        match (&self, &other) {
-            (Self::Invalid(_), _) | (Self::Unknown(_), Self::Valid | Self::Unknown(_)) => self,
-            (Self::Valid, _) | (Self::Unknown(_), Self::Invalid(_)) => other,
-        }
+        let severity = |verdict: &Self| match verdict {
+            Self::Valid => 0,
+            Self::Unknown(_) => 1,
+            Self::Outage(_) => 2,
+            Self::Invalid(_) => 3,
+        };
+        if severity(&self) < severity(&other) { other } else { self }
     }
 
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Valid => "valid",
             Self::Invalid(_) => "invalid",
+            Self::Outage(_) => "outage",
             Self::Unknown(_) => "unknown",
         }
     }
@@ -170,6 +178,9 @@ pub struct CheckerSettings {
     pub(crate) clock_allowance_ms: u64,
     /// How long a shard has to serve again after the heal.
     pub(crate) patience_ms: u64,
+    /// How long a healthy node may take no write while another is half alive. The default leaves room for an
+    /// unoptimised server on a busy machine.
+    pub(crate) progress_ms: u64,
     /// Whether answers name versions, as those over HTTP do: then they are checked, too.
     pub(crate) versions: bool,
     /// Whether the cluster evicts, so any key may vanish at any time.
@@ -186,6 +197,7 @@ impl Default for CheckerSettings {
             search_bytes: 1 << 30,
             clock_allowance_ms: 20,
             patience_ms: 30_000,
+            progress_ms: 8_000,
             versions: true,
             evicts: false,
             failover: false,
@@ -240,6 +252,7 @@ pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> 
     findings.extend(backups::check_backups(history));
     findings.extend(settings.failover.then(|| failover::check_failovers(history)));
     findings.extend(check_replica_agreement(history));
+    findings.extend(progress::check_progress(history, settings.progress_ms));
     findings.extend(check_liveness(history, Duration::from_millis(settings.patience_ms)));
     findings.push(check_coverage(history, &settings.minima));
     let verdicts = findings.iter().map(|finding| finding.verdict.clone());
@@ -270,7 +283,7 @@ fn finding_json(history: &OperationHistory, finding: &CheckerFinding) -> Value {
     });
     match &finding.verdict {
         CheckerVerdict::Valid => {}
-        CheckerVerdict::Unknown(why) => json["why"] = json!(why),
+        CheckerVerdict::Outage(why) | CheckerVerdict::Unknown(why) => json["why"] = json!(why),
         CheckerVerdict::Invalid(found) => {
             let operations = found.operations.iter().map(|&place| &history.operations[place]);
             let operations = operations.map(|operation| operation_json(history, operation));

@@ -27,9 +27,9 @@ Examples:
 Checks DIR/history.jsonl with the settings in DIR/judge.json, or the defaults, and writes
 DIR/results.json and a self-contained DIR/report.html.
 
-Exits with 0 if the history is valid, 11 on a violation, and 13 if inconclusive. For a valid
-history, exits with 10 if DIR/run.json shows that a node did not recover, and 1 if a node panicked
-or exited unexpectedly.";
+Exits with 0 if the history is valid, 11 on a violation, 10 if healthy nodes stopped serving beside
+a half-alive one, and 13 if inconclusive. For a valid history, exits with 10 if DIR/run.json shows
+that a node did not recover, and 1 if a node panicked or exited unexpectedly.";
 
 /// The arguments.
 #[derive(Clone, Debug, clap::Args)]
@@ -65,7 +65,7 @@ pub(super) fn check_and_print(dir: &Path, globals: &GlobalCliOptions) -> Result<
     Ok(results)
 }
 
-/// Prints the last line of an invalid run, which may be all that a log keeps.
+/// Prints the last line of a run with a violation or an outage, which may be all that a log keeps.
 pub(super) fn print_violations(results: &CheckerResults) {
     let violations = results.findings.iter().filter_map(|finding| {
         let CheckerVerdict::Invalid(found) = &finding.verdict else { return None };
@@ -74,6 +74,8 @@ pub(super) fn print_violations(results: &CheckerResults) {
     let violations: Vec<_> = violations.collect();
     if !violations.is_empty() {
         print_stderr(&format!("invalid: {}", violations.join("; ")));
+    } else if let CheckerVerdict::Outage(why) = &results.verdict {
+        print_stderr(&format!("outage: {why}"));
     }
 }
 
@@ -108,6 +110,7 @@ pub(crate) fn verdict_exit_code(verdict: &CheckerVerdict, outcome: &run::TestRun
         CheckerVerdict::Valid if broken => Exit::Unexpected,
         CheckerVerdict::Valid => Exit::Done,
         CheckerVerdict::Invalid(_) => Exit::Violation,
+        CheckerVerdict::Outage(_) => Exit::Unhealthy,
         CheckerVerdict::Unknown(_) => Exit::Undecided,
     }
 }
@@ -187,7 +190,9 @@ pub(crate) fn format_results(history: &OperationHistory, results: &CheckerResult
         append_line(&mut text, line.trim_end());
         match &finding.verdict {
             CheckerVerdict::Valid => {}
-            CheckerVerdict::Unknown(why) => append_line(&mut text, &format!("{:23} {why}", "")),
+            CheckerVerdict::Outage(why) | CheckerVerdict::Unknown(why) => {
+                append_line(&mut text, &format!("{:23} {why}", ""))
+            }
             CheckerVerdict::Invalid(found) => append_counter_example(&mut text, history, found),
         }
     }

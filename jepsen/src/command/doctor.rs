@@ -7,7 +7,7 @@ use steadfast_cli::exit::Exit;
 use super::{JepsenError, print_stdout};
 use crate::env::JepsenEnvironmentKind;
 use crate::nemesis::FaultKind;
-use crate::probe::{HarnessSetup, UnsupportedFaultReasons, probe_fault_support};
+use crate::probe::{HarnessSetup, UnsupportedFaultReasons, probe_fault_support, probe_local_fault_support};
 
 pub(crate) const HELP: &str = "\
 Shows which faults can be injected on this machine, and what to install for the others.
@@ -16,8 +16,8 @@ Examples:
   steadfast jepsen doctor
   sudo steadfast jepsen doctor
 
-As root, it tests them: it creates two network namespaces and two small file systems, cuts a link,
-simulates a power cut, fills and freezes a disk, attaches to a process, and cleans up.
+As root, it tests them: it creates two network namespaces and two small file systems, cuts and slows a
+link, simulates a power cut, fills and freezes a disk, attaches to a process, and cleans up.
 `steadfast jepsen run` reports and skips unavailable faults, and then exits with 13 at best.";
 
 /// Says what can be broken here.
@@ -51,7 +51,7 @@ pub(super) fn detect_harness_setup(asked: Option<JepsenEnvironmentKind>) -> Resu
     if asked == Some(JepsenEnvironmentKind::Local) {
         return Ok(HarnessSetup {
             environment: JepsenEnvironmentKind::Local,
-            support: UnsupportedFaultReasons::default(),
+            support: probe_local_fault_support(),
             program,
         });
     }

@@ -231,6 +231,7 @@ mod tests {
         ] {
             assert_eq!(verdict_exit_code(&CheckerVerdict::Valid, outcome), if_valid, "{outcome:?}");
             assert_eq!(verdict_exit_code(&CheckerVerdict::Unknown(String::new()), outcome), Exit::Undecided);
+            assert_eq!(verdict_exit_code(&CheckerVerdict::Outage(String::new()), outcome), Exit::Unhealthy);
             assert_eq!(verdict_exit_code(&CheckerVerdict::Invalid(wrong.clone()), outcome), Exit::Violation);
         }
     }
@@ -306,7 +307,9 @@ mod tests {
             };
             let why = match &finding.verdict {
                 CheckerVerdict::Unknown(why) => why.as_str(),
-                CheckerVerdict::Valid | CheckerVerdict::Invalid(_) => finding.verdict.as_str(),
+                CheckerVerdict::Valid | CheckerVerdict::Invalid(_) | CheckerVerdict::Outage(_) => {
+                    finding.verdict.as_str()
+                }
             };
             let is_expected = if expected.is_empty() { why == "valid" } else { why.contains(expected) };
             assert!(is_expected, "{finding:?}");

@@ -96,7 +96,10 @@ impl MutantRunResult {
         let green = by.is_empty() && results.verdict == CheckerVerdict::Valid;
         let unknown = match results.verdict {
             CheckerVerdict::Unknown(why) if by.is_empty() => Some(why),
-            CheckerVerdict::Valid | CheckerVerdict::Invalid(_) | CheckerVerdict::Unknown(_) => None,
+            CheckerVerdict::Valid
+            | CheckerVerdict::Invalid(_)
+            | CheckerVerdict::Outage(_)
+            | CheckerVerdict::Unknown(_) => None,
         };
         Ok(Self { by, green, unknown, took_s: 0.0, folder: folder.to_owned() })
     }
@@ -107,6 +110,8 @@ fn detected_violations(results: &CheckerResults, outcome: &TestRunOutcome) -> Ve
     for finding in &results.findings {
         if let CheckerVerdict::Invalid(found) = &finding.verdict {
             by.push(format!("{}: {}", finding.checker, found.why));
+        } else if let CheckerVerdict::Outage(why) = &finding.verdict {
+            by.push(format!("{}: {why}", finding.checker));
         }
     }
     for (name, tally) in &outcome.faults {

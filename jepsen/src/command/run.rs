@@ -26,6 +26,7 @@ everything back, and checks the client history.
 Examples:
   steadfast jepsen run --workload register --nemesis kill,partition,pause --time 60s --seed 1
   sudo steadfast jepsen run --workload set --nemesis power-cut,power-cut-all
+  steadfast jepsen run --workload register --nemesis disk-stall,slow-link
   steadfast jepsen run --protocol redis --workload counter --failover
   steadfast jepsen run --workload mixed --shards 1 --nemesis kill,partition,pause,clock-jump
   steadfast jepsen run --schedule jepsen-runs/register-1-1/schedule.json
@@ -35,9 +36,12 @@ Examples:
 One directory holds the history, fault schedule, node logs, verdict and report.html. Ctrl-C undoes
 all faults; if the run is killed, the next run does.
 
-Exits with 0 if the history is valid, 11 on a violation, and 13 if inconclusive, including too few
-operations or faults, or a skipped fault. For a valid history, exits with 10 if a node did not
-recover, and 1 if a node panicked or exited unexpectedly.";
+`disk-stall` and `slow-link` leave one node half alive for about 14 s. Meanwhile, the other nodes
+must take a write for each shard at least every 8 s.
+
+Exits with 0 if the history is valid, 11 on a violation, 10 if the other nodes miss that bound, and
+13 if inconclusive, including too few operations or faults, or a skipped fault. For a valid history,
+exits with 10 if a node did not recover, and 1 if a node panicked or exited unexpectedly.";
 
 const FORWARDED_ENV_VARS: [&str; 2] = [mutants::MUTANT_ENV_VAR, mutants::ELECTION_MS_MAX];
 const DEFAULT_RUNS_FOLDER: &str = "jepsen-runs";

@@ -32,14 +32,14 @@ Examples:
   steadfast jepsen test-all
   steadfast jepsen test-all --profile nightly
 
-`ci` runs the main workloads and every fault once, in under six minutes on two cores. `nightly` runs
+`ci` runs the main workloads and every fault once, in under seven minutes on two cores. `nightly` runs
 every combination and takes hours. Each run has its own directory, next to summary.json and
 junit.xml. A run with too little activity is retried once with another seed; one that found a
 violation never is.
 
-Exits with the most severe code of any run: 11 on a violation, 1 or 10 if a node failed, 13 if
-inconclusive. Faults unavailable on this machine are listed at the end; they do not fail `ci`, but
-make `nightly` inconclusive.";
+Exits with the most severe code of any run: 11 on a violation, 1 or 10 if a node failed or
+the cluster had an outage, 13 if inconclusive. Faults unavailable on this machine are listed at the
+end; they do not fail `ci`, but make `nightly` inconclusive.";
 
 /// Maximum attempts for a run that exercised too little for a verdict.
 const ATTEMPTS_MAX: u32 = 2;
@@ -214,7 +214,9 @@ fn summarize_problems(findings: &[CheckerFinding], outcome: &TestRunOutcome) -> 
     for finding in findings {
         match &finding.verdict {
             CheckerVerdict::Valid => {}
-            CheckerVerdict::Unknown(text) => why.push(format!("{}: {text}", finding.checker)),
+            CheckerVerdict::Outage(text) | CheckerVerdict::Unknown(text) => {
+                why.push(format!("{}: {text}", finding.checker))
+            }
             CheckerVerdict::Invalid(found) => why.push(format!("{}: {}", finding.checker, found.why)),
         }
     }
@@ -228,7 +230,7 @@ fn summarize_problems(findings: &[CheckerFinding], outcome: &TestRunOutcome) -> 
 /// How much is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum JepsenSuiteProfile {
-    /// The main workloads and every fault once, within six minutes on two cores
+    /// The main workloads and every fault once, within seven minutes on two cores
     Ci,
     /// Eviction on nodes short of memory, and near caches under kills, partitions and pauses
     Cache,
@@ -290,8 +292,9 @@ impl JepsenScenario {
 impl JepsenSuiteProfile {
     fn scenarios(self) -> Vec<JepsenScenario> {
         use FaultKind::{
-            BitFlip, ClockJump, ClockStrobe, DamagedLog, DiskFreeze, DiskFull, Kill, Membership, OldDirectory,
-            Partition, Pause, PowerCut, PowerCutAll, Reshard, SlowSync, Snapshot, SyncError, Transfer, Truncate,
+            BitFlip, ClockJump, ClockStrobe, DamagedLog, DiskFreeze, DiskFull, DiskStall, Kill, Membership,
+            OldDirectory, Partition, Pause, PowerCut, PowerCutAll, Reshard, SlowLink, SlowSync, Snapshot, SyncError,
+            Transfer, Truncate,
         };
         match self {
             // Long enough for each fault to have its turn, whatever the seed.
@@ -305,6 +308,8 @@ impl JepsenSuiteProfile {
                 JepsenScenario::new(WorkloadKind::Set, &[PowerCut, PowerCutAll], 10),
                 JepsenScenario::new(WorkloadKind::Bank, &[DiskFull, DiskFreeze, SyncError], 22),
                 JepsenScenario::new(WorkloadKind::Set, &[SlowSync, OldDirectory, DamagedLog], 22),
+                // With one shard, two faults in three hit the leader of all keys.
+                JepsenScenario { shards: 1, ..JepsenScenario::new(WorkloadKind::Register, &[DiskStall, SlowLink], 32) },
                 JepsenScenario::new(WorkloadKind::Lock, &[Kill, Pause], 15),
                 JepsenScenario::new(WorkloadKind::Ephemeral, &[Kill, Partition], 15),
             ],
@@ -361,7 +366,7 @@ impl JepsenSuiteProfile {
 #[derive(Clone, Debug, Serialize)]
 struct ScenarioResult {
     cell: String,
-    /// `valid`, `invalid` or `unknown`; `skipped`; `failed`: the run did not come to its end.
+    /// `valid`, `invalid` or `unknown`; `skipped`; `failed`: the run did not end, or a node failed to serve.
     verdict: &'static str,
     /// What the scenario would exit with by itself.
     exit: u8,

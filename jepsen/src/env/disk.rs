@@ -114,8 +114,8 @@ impl LoopbackTestDisk {
         Ok(())
     }
 
-    pub(crate) async fn thaw(&self) -> Result<(), TestEnvironmentError> {
-        FSFREEZE.run(&["--unfreeze", path_to_str(&self.mount_point)]).await?;
+    pub(crate) fn thaw(&self) -> Result<(), TestEnvironmentError> {
+        FSFREEZE.run_sync(&["--unfreeze", path_to_str(&self.mount_point)])?;
         Ok(())
     }
 

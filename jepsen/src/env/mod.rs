@@ -4,7 +4,9 @@
 //!             netns (root on Linux)                 local (anybody)
 //!   network   a namespace a node, on a bridge       loopback, a proxy between peers
 //!   cut       a rule that loses packets             a proxy that holds bytes
+//!   delay     a device that returns packets late    a proxy that passes bytes late
 //!   disk      an ext4 of its own a node             a folder
+//!   stall     the file system is frozen             strace holds the node's syncs
 //!
 //!   node       the product's program: started, paused, killed
 //!   network, disk    the rows above, and damage to a node's files
@@ -15,9 +17,12 @@
 //! Nothing outlives a run, however it ends. Nodes die with the harness (`--parent`); everything
 //! else is recorded in a ledger that is undone at the end of the run or the start of the next.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::process::Child;
+use std::time::Duration;
 
 use steadfast_cli::launch::{RedisAddresses, find_free_port_range};
 use tokio::net::TcpListener;
@@ -25,6 +30,7 @@ use tokio::net::TcpListener;
 use crate::workload::WorkloadProtocol;
 
 pub(crate) mod clock;
+mod delay;
 pub(crate) mod disk;
 mod network;
 pub(crate) mod node;
@@ -38,7 +44,7 @@ use node::{TestNodeConfig, TestNodeProcess};
 use process::ProcessIdentity;
 use system::{
     CleanupLedger, HostProgramError, HostResourceToCleanUp, IP, LEDGER_DIR, LOSETUP, MKFS, MOUNT, NSENTER,
-    RequiredHostProgram, TC, UMOUNT,
+    RequiredHostProgram, TC, UMOUNT, inject_sync_stalls, kill_and_wait,
 };
 
 /// The ports of a node that has an address of its own.
@@ -104,6 +110,8 @@ pub(crate) struct TestEnvironment {
     pub(crate) nodes: Vec<TestNodeProcess>,
     /// The nodes' disks, if they have some.
     pub(crate) disks: Vec<LoopbackTestDisk>,
+    /// The nodes whose disks stall. One without a disk of its own has a tracer.
+    stalls: BTreeMap<u32, Option<Child>>,
     network: JepsenNetworkBackend,
     ledger: Option<CleanupLedger>,
 }
@@ -138,7 +146,9 @@ impl TestEnvironment {
         let mut ledger = CleanupLedger::create(Path::new(LEDGER_DIR), &name)
             .map_err(|error| env_error(&format!("{LEDGER_DIR} cannot be written"), error))?;
         match Self::create_namespace_resources(plan, &name, &mut ledger).await {
-            Ok((network, disks, nodes)) => Ok(Self { nodes, disks, network, ledger: Some(ledger) }),
+            Ok((network, disks, nodes)) => {
+                Ok(Self { nodes, disks, stalls: BTreeMap::new(), network, ledger: Some(ledger) })
+            }
             Err(error) => match ledger.undo_all_and_list_leftovers() {
                 left if left.is_empty() => Err(error),
                 left => Err(env_error(&error.to_string(), leftovers_error(&left))),
@@ -203,7 +213,8 @@ impl TestEnvironment {
                 plan.log_path(id),
             ));
         }
-        Ok(Self { nodes, disks: Vec::new(), network: JepsenNetworkBackend::Proxies(proxies), ledger: None })
+        let network = JepsenNetworkBackend::Proxies(proxies);
+        Ok(Self { nodes, disks: Vec::new(), stalls: BTreeMap::new(), network, ledger: None })
     }
 
     /// Gives each node a wall clock of its own, from its next start on.
@@ -239,7 +250,7 @@ impl TestEnvironment {
         let mut lost = 0;
         for &link in links {
             match &self.network {
-                JepsenNetworkBackend::Bridge(bridge) => lost += bridge.restore_link_count_dropped(link).await?,
+                JepsenNetworkBackend::Bridge(bridge) => lost += bridge.restore_link_count_packets(link).await?,
                 JepsenNetworkBackend::Proxies(proxies) => proxies.restore_link(link),
             }
         }
@@ -252,6 +263,52 @@ impl TestEnvironment {
             JepsenNetworkBackend::Bridge(_) => None,
             JepsenNetworkBackend::Proxies(proxies) => Some(proxies.held_back_bytes()),
         }
+    }
+
+    /// Has these links deliver everything late. Only one set of links can be slow at a time.
+    pub(crate) async fn delay_links(
+        &mut self,
+        links: &[DirectedLink],
+        delay: Duration,
+    ) -> Result<(), TestEnvironmentError> {
+        match &mut self.network {
+            JepsenNetworkBackend::Bridge(bridge) => bridge.delay_links(links, delay).await?,
+            JepsenNetworkBackend::Proxies(proxies) => proxies.delay_links(links, delay),
+        }
+        Ok(())
+    }
+
+    /// Makes slow links quick again. Returns what was delayed, `packets` or `bytes`, and how many.
+    pub(crate) async fn end_delay_count_delayed(
+        &mut self,
+        links: &[DirectedLink],
+    ) -> Result<(&'static str, u64), TestEnvironmentError> {
+        Ok(match &mut self.network {
+            JepsenNetworkBackend::Bridge(bridge) => ("packets", bridge.end_delay_count_packets(links).await?),
+            JepsenNetworkBackend::Proxies(proxies) => ("bytes", proxies.end_delay_count_bytes()),
+        })
+    }
+
+    pub(crate) async fn stall_disk(&mut self, node: u32) -> Result<(), TestEnvironmentError> {
+        if let Some(disk) = self.disks.get(node as usize - 1) {
+            // Noted first, because a signal may end the run while the disk freezes.
+            self.stalls.insert(node, None);
+            disk.freeze().await?;
+        } else if let Some(process) = self.nodes[node as usize - 1].process() {
+            self.resume_disk(node)?;
+            self.stalls.insert(node, Some(inject_sync_stalls(process.pid)?));
+        }
+        Ok(())
+    }
+
+    /// Ends the stall of a node's disk, if it has one.
+    pub(crate) fn resume_disk(&mut self, node: u32) -> Result<(), TestEnvironmentError> {
+        match self.stalls.remove(&node) {
+            Some(Some(tracer)) => kill_and_wait(tracer),
+            Some(None) => self.disks[node as usize - 1].thaw()?,
+            None => {}
+        }
+        Ok(())
     }
 
     /// Records a helper process in the run's cleanup file, so that it cannot outlive the run.
@@ -284,6 +341,10 @@ impl TestEnvironment {
     }
 
     fn kill_nodes_and_undo_changes(&mut self) -> Result<(), TestEnvironmentError> {
+        // A process that waits for its disk cannot die. The ledger reports a disk that stays frozen.
+        for node in self.stalls.keys().copied().collect::<Vec<_>>() {
+            drop(self.resume_disk(node));
+        }
         for node in &mut self.nodes {
             node.kill_and_wait();
         }

@@ -1,4 +1,4 @@
-//! The network between nodes, and partitions of it.
+//! The network between nodes, with its partitions and delays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -6,14 +6,17 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
+use crate::env::delay::{DelayDevice, FRAMES_MAX};
 use crate::env::system::{
     CleanupLedger, HostProgramError, HostResourceToCleanUp, IP, LEDGER_DIR, TC, lock_host, run_blocking,
 };
@@ -35,12 +38,16 @@ const BRIDGE_HOST_OCTET: u8 = 254;
 /// sees only silence, as with a broken cable, and the rule's packet count is the evidence. It needs
 /// no kernel features beyond those of the links.
 ///
+/// A slow link is the same rule, which redirects to a [`DelayDevice`] on the bridge instead.
+///
 /// The network of a run.
 #[derive(Debug)]
 pub(super) struct NetnsBridge {
     /// What the names of all links and namespaces begin with.
     name: String,
     network: u8,
+    /// The device of the links that are slow, and its delay.
+    slow: Option<(DelayDevice, Duration)>,
 }
 
 impl NetnsBridge {
@@ -54,7 +61,7 @@ impl NetnsBridge {
         let turn = run_blocking(|| lock_host(Path::new(LEDGER_DIR))).await;
         let turn = turn.map_err(|error| env_error(&format!("{LEDGER_DIR} cannot be locked"), error))?;
         let network = find_free_subnet().await?;
-        let bridge = Self { name: name.to_owned(), network };
+        let bridge = Self { name: name.to_owned(), network, slow: None };
         let (trunk, sink) = (bridge.bridge_device_name(), bridge.sink_device_name());
         record_host_change(ledger, &HostResourceToCleanUp::Link(trunk.clone()))?;
         IP.run(&["link", "add", &trunk, "type", "bridge"]).await?;
@@ -100,17 +107,50 @@ impl NetnsBridge {
 
     /// Drops everything that one node sends to another.
     pub(super) async fn cut_link(&self, link: DirectedLink) -> Result<(), HostProgramError> {
+        self.redirect_link(link, &self.sink_device_name()).await
+    }
+
+    pub(super) async fn delay_links(
+        &mut self,
+        links: &[DirectedLink],
+        delay: Duration,
+    ) -> Result<(), TestEnvironmentError> {
+        let name = format!("{}d", self.name);
+        let device = DelayDevice::create(&name, delay);
+        self.slow = Some((device.map_err(|error| env_error("/dev/net/tun makes no device", error))?, delay));
+        let (bridge, queue) = (self.bridge_device_name(), FRAMES_MAX.to_string());
+        IP.run(&["link", "set", &name, "master", &bridge, "txqueuelen", &queue, "up"]).await?;
+        // Otherwise the bridge would look for the senders of late frames at this port.
+        IP.run(&["link", "set", &name, "type", "bridge_slave", "learning", "off", "flood", "off"]).await?;
+        for &link in links {
+            self.redirect_link(link, &name).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn end_delay_count_packets(&mut self, links: &[DirectedLink]) -> Result<u64, HostProgramError> {
+        let mut packets = 0;
+        for &link in links {
+            packets += self.restore_link_count_packets(link).await?;
+        }
+        if let Some((_device, delay)) = self.slow.take() {
+            // What is on its way still arrives.
+            tokio::time::sleep(delay).await;
+        }
+        Ok(packets)
+    }
+
+    async fn redirect_link(&self, link: DirectedLink, device: &str) -> Result<(), HostProgramError> {
         let (port, priority) = (self.port_device_name(link.from), link.to.to_string());
         let address = format!("{}/32", self.node_address(link.to));
         let rule = ["filter", "add", "dev", &port, "ingress", "protocol", "ip", "prio", &priority];
         let matches = ["u32", "match", "ip", "dst", &address];
-        let sink = self.sink_device_name();
-        let action = ["action", "mirred", "egress", "redirect", "dev", &sink];
+        let action = ["action", "mirred", "egress", "redirect", "dev", device];
         TC.run(&[&rule[..], &matches, &action].concat()).await.map(drop)
     }
 
-    /// Restores a cut link, and returns how many packets the cut dropped.
-    pub(super) async fn restore_link_count_dropped(&self, link: DirectedLink) -> Result<u64, HostProgramError> {
+    /// Restores a cut or slow link, and returns how many packets its rule met.
+    pub(super) async fn restore_link_count_packets(&self, link: DirectedLink) -> Result<u64, HostProgramError> {
         let (port, priority) = (self.port_device_name(link.from), link.to.to_string());
         let rule = ["dev", &port, "ingress", "prio", &priority];
         let shown = TC.run(&[&["-s", "-j", "filter", "show"], &rule[..]].concat()).await?;
@@ -160,12 +200,17 @@ const HANDSHAKE_HEAD_BYTES: usize = 40;
 /// The offset of the dialling node's id in the handshake.
 const DIALLER_ID_FIELD: std::ops::Range<usize> = 28..32;
 const PROXY_BUFFER_BYTES: usize = 64 << 10;
+/// How many reads of one connection may be on their way over a slow link.
+const PROXY_CHUNKS_MAX: usize = 1024;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ProxyPartitionState {
     cut_links: watch::Sender<BTreeSet<DirectedLink>>,
     /// Bytes held back by a cut.
     held_bytes: AtomicU64,
+    slow_links: Mutex<BTreeMap<DirectedLink, Duration>>,
+    /// Bytes that the present slow links have delayed.
+    delayed_bytes: AtomicU64,
     /// The machine of each node whose id is not its machine's number. No id is used twice.
     machines: Mutex<BTreeMap<u32, u32>>,
 }
@@ -198,18 +243,10 @@ struct ProxiedLinkDirection {
 /// ```
 ///
 /// The proxies of all nodes. They end when dropped.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PartitionProxyNetwork {
     network: Arc<ProxyPartitionState>,
     tasks: JoinSet<()>,
-}
-
-impl Default for PartitionProxyNetwork {
-    fn default() -> Self {
-        let (held_bytes, machines) = (AtomicU64::new(0), Mutex::default());
-        let network = ProxyPartitionState { cut_links: watch::Sender::default(), held_bytes, machines };
-        Self { network: Arc::new(network), tasks: JoinSet::new() }
-    }
 }
 
 impl PartitionProxyNetwork {
@@ -254,6 +291,15 @@ impl PartitionProxyNetwork {
         });
     }
 
+    pub(super) fn delay_links(&self, links: &[DirectedLink], delay: Duration) {
+        *self.network.slow_links.lock() = links.iter().map(|link| (*link, delay)).collect();
+    }
+
+    pub(super) fn end_delay_count_bytes(&self) -> u64 {
+        self.network.slow_links.lock().clear();
+        self.network.delayed_bytes.swap(0, Ordering::Relaxed)
+    }
+
     /// Returns how many bytes cuts have held back so far.
     pub(super) fn held_back_bytes(&self) -> u64 {
         self.network.held_bytes.load(Ordering::Relaxed)
@@ -270,6 +316,14 @@ impl ProxyPartitionState {
         }
         // It fails only if the network is gone, and we hold it.
         drop(cut.wait_for(|cut| !cut.contains(&link)).await);
+    }
+
+    /// Returns when bytes that are sent now may arrive, if the link is slow, and counts them.
+    fn delay_bytes(&self, way: ProxiedLinkDirection, bytes: usize) -> Option<Instant> {
+        let link = self.link_of(way);
+        let delay = *self.slow_links.lock().get(&link)?;
+        self.delayed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        Some(Instant::now() + delay)
     }
 
     fn link_of(&self, ProxiedLinkDirection { node, machine, is_reverse }: ProxiedLinkDirection) -> DirectedLink {
@@ -309,15 +363,32 @@ async fn forward_bytes(
     way: ProxiedLinkDirection,
     network: &ProxyPartitionState,
 ) -> io::Result<()> {
-    let mut chunk = vec![0; PROXY_BUFFER_BYTES];
-    loop {
-        let read = from.read(&mut chunk).await?;
-        network.wait_until_link_is_up(way, read).await;
-        if read == 0 {
-            return to.shutdown().await;
+    // Reading goes on while earlier bytes wait, so that a slow link is no narrower than a quick one.
+    let (sender, mut in_flight) = mpsc::channel(PROXY_CHUNKS_MAX);
+    let take = async {
+        let mut buffer = vec![0; PROXY_BUFFER_BYTES];
+        loop {
+            let read = from.read(&mut buffer).await?;
+            network.wait_until_link_is_up(way, read).await;
+            let sent = sender.send((network.delay_bytes(way, read), buffer[..read].to_vec())).await;
+            if read == 0 || sent.is_err() {
+                return Ok(());
+            }
         }
-        to.write_all(&chunk[..read]).await?;
-    }
+    };
+    let give = async {
+        while let Some((due, chunk)) = in_flight.recv().await {
+            if let Some(due) = due {
+                tokio::time::sleep_until(due).await;
+            }
+            if chunk.is_empty() {
+                break;
+            }
+            to.write_all(&chunk).await?;
+        }
+        to.shutdown().await
+    };
+    tokio::try_join!(take, give).map(drop)
 }
 
 /// Returns the dialler's id: 0 for a node without a cluster. `None`: not a peer.
@@ -328,8 +399,6 @@ fn parse_dialler_id(head: &[u8; HANDSHAKE_HEAD_BYTES]) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -356,6 +425,33 @@ mod tests {
         assert_eq!(parse_dialler_id(&handshake_head(3, 1)), Some(3));
         assert_eq!(parse_dialler_id(&handshake_head(0, 0)), Some(0));
         assert_eq!(parse_dialler_id(&[b'x'; HANDSHAKE_HEAD_BYTES]), None);
+    }
+
+    #[tokio::test]
+    async fn slow_proxy_link_delays_writes_side_by_side_and_keeps_their_order() {
+        let listen = async || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("loopback has a port");
+        let (peer, proxy) = (listen().await, listen().await);
+        let mut near = TcpStream::connect(proxy.local_addr().expect("it listens")).await.expect("it listens");
+        let mut proxies = PartitionProxyNetwork::default();
+        proxies.add_proxy(proxy, 1, peer.local_addr().expect("it listens"));
+        near.set_nodelay(true).expect("it is TCP");
+        near.write_all(&handshake_head(2, 1)).await.expect("it is buffered");
+        let (mut far, _) = peer.accept().await.expect("the proxy dials");
+        far.read_exact(&mut [0; HANDSHAKE_HEAD_BYTES]).await.expect("the head is passed on");
+
+        let (delay, began) = (Duration::from_millis(300), Instant::now());
+        proxies.delay_links(&[DirectedLink { from: 2, to: 1 }], delay);
+        let sent: Vec<u8> = (0..20).collect();
+        for &byte in &sent {
+            near.write_u8(byte).await.expect("it is buffered");
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        let mut received = vec![far.read_u8().await.expect("it arrives")];
+        assert!(delay <= began.elapsed());
+        near.shutdown().await.expect("it is open");
+        far.read_to_end(&mut received).await.expect("all arrives");
+        assert!(began.elapsed() < 10 * delay, "the delays do not add up");
+        assert_eq!((received, proxies.end_delay_count_bytes()), (sent, 20));
     }
 
     #[tokio::test]

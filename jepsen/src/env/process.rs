@@ -1,9 +1,14 @@
 //! Processes as `/proc` shows them.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
+
+/// A thread that sleeps in the kernel for so long is not waiting for a working disk.
+const BLOCKED_AFTER: Duration = Duration::from_millis(300);
 
 /// Pids are reused, so a process is identified by its pid and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +40,25 @@ impl ProcessIdentity {
     /// Returns whether the process is stopped: state T, or t under a tracer.
     pub(crate) fn is_stopped(self) -> bool {
         self.state().is_some_and(|state| matches!(state, 'T' | 't'))
+    }
+
+    /// Counts the threads that a disk or a tracer holds, and that do not run for a while.
+    pub(crate) async fn count_blocked_threads(self) -> usize {
+        let before = self.held_threads();
+        tokio::time::sleep(BLOCKED_AFTER).await;
+        before.intersection(&self.held_threads()).count()
+    }
+
+    /// Returns the id of each thread in state D or t, with the number of times that it has gone to sleep.
+    fn held_threads(self) -> BTreeSet<(String, String)> {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten().flatten();
+        let held = threads.filter_map(|thread| {
+            let status = fs::read_to_string(thread.path().join("status")).ok()?;
+            let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(|it| it.trim().to_owned());
+            field("State:").filter(|state| state.starts_with(['D', 't']))?;
+            field("Pid:").zip(field("voluntary_ctxt_switches:"))
+        });
+        held.collect()
     }
 
     pub(crate) fn send_signal(self, signal: Signal) -> bool {
@@ -69,6 +93,14 @@ mod tests {
         assert!(own.is_alive());
         assert!(!ProcessIdentity { started: own.started + 1, ..own }.is_alive());
         assert!(!ProcessIdentity { started: own.started + 1, ..own }.send_signal(Signal::TERM));
+    }
+
+    #[tokio::test]
+    async fn idle_process_has_no_blocked_threads() {
+        let idle = std::process::Command::new("sleep").arg("60").spawn().expect("sleep runs");
+        let blocked = ProcessIdentity::from_pid(idle.id()).expect("it was just started").count_blocked_threads().await;
+        crate::env::system::kill_and_wait(idle);
+        assert_eq!(blocked, 0);
     }
 
     #[test]

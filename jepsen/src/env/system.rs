@@ -100,6 +100,11 @@ pub(crate) fn inject_sync_delays(pid: u32) -> Result<Child, TestEnvironmentError
     spawn_strace(pid, "inject=fdatasync:delay_enter=6000000")
 }
 
+/// Holds every sync of a process for a minute, or until the returned strace is killed.
+pub(super) fn inject_sync_stalls(pid: u32) -> Result<Child, TestEnvironmentError> {
+    spawn_strace(pid, "inject=fdatasync,fsync:delay_enter=60000000")
+}
+
 fn spawn_strace(pid: u32, inject: &str) -> Result<Child, TestEnvironmentError> {
     Command::new(STRACE.find_path()?)
         .args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync,fsync"])

@@ -192,6 +192,24 @@ pub struct ReplicaHashReport {
     pub(crate) hash: Option<String>,
 }
 
+/// What the writers at the healthy nodes saw while another node was half alive: the `progress` of a heal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProgressRecord {
+    pub(crate) watched_ms: u64,
+    pub(crate) writers: Vec<ProgressWriterRecord>,
+}
+
+/// The writes to one shard through one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProgressWriterRecord {
+    pub(crate) node: u32,
+    pub(crate) shard: u32,
+    /// When each write was acknowledged, counted from the start of the fault.
+    pub(crate) acknowledged_ms: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_error: Option<String>,
+}
+
 /// The actor of an event in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(untagged)]

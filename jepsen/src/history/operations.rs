@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::{
     BankAccount, HarnessActor, HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, HistoryValue,
-    JepsenOpFunction, ListStep, ReadMode,
+    JepsenOpFunction, ListStep, ProgressRecord, ReadMode,
 };
 
 /// A whole history, as operations in the order of their invocations.
@@ -361,6 +361,8 @@ pub(crate) struct FaultInterval {
     pub(crate) is_excused: bool,
     /// The completed membership change, if the fault was one.
     pub(crate) change: Option<CompletedMembershipChange>,
+    /// How the other nodes served, if the fault left one half alive.
+    pub(crate) progress: Option<ProgressRecord>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -393,7 +395,8 @@ pub(crate) fn collect_fault_intervals(history: &OperationHistory) -> Vec<FaultIn
             let name = name.unwrap_or("fault").to_owned();
             let from_ns = event.time_ns;
             let (until_ns, nodes, took_effect, is_excused, change) = (None, Vec::new(), None, false, None);
-            let mut fault = FaultInterval { name, step, from_ns, until_ns, nodes, took_effect, is_excused, change };
+            let mut fault =
+                FaultInterval { name, step, from_ns, until_ns, nodes, took_effect, is_excused, change, progress: None };
             merge_fault_event(&mut fault, event);
             faults.push(fault);
         }
@@ -423,6 +426,10 @@ fn merge_fault_event(fault: &mut FaultInterval, event: &HistoryEvent) {
     fault.is_excused |= said.get("void").is_some();
     if fault.change.is_none() && !fault.is_excused {
         fault.change = parse_membership_change(said, fault.from_ns);
+    }
+    if let Some(progress) = said.get("progress") {
+        // One that cannot be read has no writers, so it proves nothing.
+        fault.progress = Some(serde_json::from_value(progress.clone()).unwrap_or_default());
     }
     if let Some(bit) = said.get("bit").and_then(serde_json::Value::as_bool) {
         fault.took_effect = Some(fault.took_effect.unwrap_or_default() || bit);

@@ -18,6 +18,7 @@ use crate::env::{DirectedLink, TestEnvironmentError};
 use crate::history::{HistoryEventType, HistoryRecorder, JepsenOpFunction};
 use crate::nemesis::clocks::ActiveClockSkew;
 use crate::nemesis::directories::BadDataDirectoryFault;
+use crate::nemesis::half_alive::HalfAliveFault;
 use crate::nemesis::members::NemesisMembershipTask;
 use crate::nemesis::testbed::{NemesisTestbed, POLL_INTERVAL};
 use crate::nemesis::{FaultKind, FaultSchedule, FaultSpec, PartitionShape};
@@ -42,6 +43,7 @@ pub(super) enum ActiveFault {
     SyncsFailing(u32, Child),
     /// The tracers with these process ids make nodes' syncs slow.
     SyncsDelayed(Vec<u32>),
+    HalfAlive(HalfAliveFault),
     /// A node was started on a data directory that it must refuse.
     BadDirectory(BadDataDirectoryFault),
     /// The disk of this node is damaged, and it is down.
@@ -88,6 +90,9 @@ impl NemesisTestbed {
             FaultKind::DiskFreeze => self.freeze_disk(hit[0]).await,
             FaultKind::SyncError => self.fail_syncs(hit[0]).await,
             FaultKind::SlowSync => self.delay_syncs(&hit),
+            FaultKind::DiskStall | FaultKind::SlowLink => {
+                Ok(to_active_fault(ActiveFault::HalfAlive, Some(self.make_half_alive(hit[0], fault).await?)))
+            }
             FaultKind::OldDirectory => {
                 Ok(to_active_fault(ActiveFault::BadDirectory, Some(self.restart_on_stale_data_dir(hit[0]).await?)))
             }
@@ -131,7 +136,7 @@ impl NemesisTestbed {
                 Ok(json!({ "nodes": [id] }))
             }
             ActiveFault::DiskFrozen(id) => {
-                self.disk(id).thaw().await?;
+                self.env.resume_disk(id)?;
                 Ok(json!({ "nodes": [id] }))
             }
             ActiveFault::SyncsFailing(id, child) => self.heal_failing_syncs(id, child),
@@ -140,6 +145,7 @@ impl NemesisTestbed {
                 tracers.for_each(kill_and_wait);
                 Ok(Value::Null)
             }
+            ActiveFault::HalfAlive(fault) => self.heal_half_alive(fault).await,
             ActiveFault::BadDirectory(staged) => self.restore_real_directory(staged).await,
             ActiveFault::Corrupted(id) => self.restart_corrupted(id).await,
             ActiveFault::ClocksSkewed(skew) => self.reset_clocks(&skew),
@@ -237,8 +243,8 @@ impl NemesisTestbed {
         Ok((ActiveFault::DiskFull(id), json!({ "nodes": [id], "bytes": bytes, "bit": 0 < bytes })))
     }
 
-    async fn freeze_disk(&self, id: u32) -> Result<(ActiveFault, Value), TestEnvironmentError> {
-        self.disk(id).freeze().await?;
+    async fn freeze_disk(&mut self, id: u32) -> Result<(ActiveFault, Value), TestEnvironmentError> {
+        self.env.stall_disk(id).await?;
         Ok((ActiveFault::DiskFrozen(id), json!({ "nodes": [id], "bit": true })))
     }
 

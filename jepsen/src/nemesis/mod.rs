@@ -13,6 +13,8 @@
 //! | `bit-flip`, `truncate` | kill, then a bit of the log or of the newest snapshot is flipped, or its file ends early; one node a run | the bytes that are not what they were; and what the node says and does then |
 //! | `sync-error` | `fdatasync` fails with EIO | the process ended, as it must |
 //! | `slow-sync` | `fdatasync` takes seconds | strace holds the process |
+//! | `disk-stall` | one node's disk answers no write for longer than clients may wait; on loopback, no sync | threads of the node that stay blocked |
+//! | `slow-link` | delays all that one node and the others send each other, for as long | packets that met the rule, or bytes that the proxy delayed |
 //! | `old-directory` | puts a node's directory back as it was at bootstrap | the node ended, as it must |
 //! | `damaged-log` | damages the middle of a log and starts its node alone | the node ended, as it must |
 //! | `clock-jump`, `clock-strobe` | sets wall clocks ahead or back, or flips them between wrong and right | libfaketime is in the process, and a program reads the wrong time by it |
@@ -24,7 +26,7 @@
 //!   driver         executes it and records each fault and heal in the history
 //!   inject         single faults and their evidence
 //!   directories    faults of a data directory         members    membership changes
-//!   clocks         faults of wall clocks
+//!   clocks         faults of wall clocks             half_alive a stalled disk, a slow link
 //!   testbed        the cluster that all of them act on
 //! ```
 
@@ -41,6 +43,7 @@ use crate::env::disk::CorruptionTarget;
 mod clocks;
 mod directories;
 pub(crate) mod driver;
+pub(crate) mod half_alive;
 pub(crate) mod inject;
 mod members;
 pub(crate) mod testbed;
@@ -71,6 +74,10 @@ pub(crate) enum FaultKind {
     SyncError,
     /// Syncs take seconds.
     SlowSync,
+    /// The disk of one node stalls, while the others must serve.
+    DiskStall,
+    /// The round trips of one node take up to 700 ms, while the others must serve.
+    SlowLink,
     /// A node comes back on its directory as it was when the cluster was founded.
     OldDirectory,
     /// A node is started, alone, on a log that was damaged in the middle.
@@ -121,6 +128,8 @@ impl FaultKind {
             Self::DiskFreeze => of("disk-freeze", 500..4000, false, true),
             Self::SyncError => of("sync-error", 1500..2500, false, true),
             Self::SlowSync => of("slow-sync", 1000..4000, false, true),
+            Self::DiskStall => of("disk-stall", HALF_ALIVE_MS, false, false),
+            Self::SlowLink => of("slow-link", HALF_ALIVE_MS, false, false),
             Self::OldDirectory => of("old-directory", 1000..3000, false, false),
             Self::DamagedLog => of("damaged-log", 1000..3000, false, false),
             Self::BitFlip => of("bit-flip", 100..600, false, false),
@@ -154,6 +163,11 @@ impl FaultKind {
         matches!(self, Self::ClockJump | Self::ClockStrobe)
     }
 
+    /// Returns whether the other nodes must go on serving during the fault.
+    pub(crate) fn leaves_half_alive(self) -> bool {
+        matches!(self, Self::DiskStall | Self::SlowLink)
+    }
+
     pub(crate) fn node_must_exit(name: &str) -> bool {
         [Self::SyncError, Self::OldDirectory, Self::DamagedLog].iter().any(|it| it.name() == name)
     }
@@ -165,10 +179,10 @@ impl FaultKind {
         lasting && matches!(other, Self::Kill | Self::Pause) && self != other
     }
 
-    /// Returns whether the fault needs fixed membership: it uses a machine's data from bootstrap, or may leave a node
-    /// that refuses to start.
+    /// Returns whether the fault needs fixed membership: it uses a machine's data from bootstrap, may leave a node
+    /// that refuses to start, or counts on all other nodes to serve.
     pub(crate) fn needs_fixed_membership(self) -> bool {
-        self.is_bit_flip_or_truncate() || self == Self::OldDirectory
+        self.is_bit_flip_or_truncate() || self == Self::OldDirectory || self.leaves_half_alive()
     }
 
     pub(crate) fn is_bit_flip_or_truncate(self) -> bool {
@@ -189,6 +203,11 @@ const CHANGE_INTERVAL_MS: Range<u64> = 500..2000;
 const RESHARD_INTERVAL_MS: Range<u64> = 2000..2001;
 /// A wrong clock is off by two to such a power of milliseconds: from an eighth of a second to a day and a half.
 const OFFSET_POWERS: Range<u32> = 7..28;
+/// How long a node is half alive: well beyond the time for which the others may take no write.
+const HALF_ALIVE_MS: Range<u64> = 13_500..14_000;
+/// The round trip of a slow link, unless its schedule names one. It is longer than a leader's lease.
+const ROUND_TRIP_MS_DEFAULT: u16 = 700;
+const ROUND_TRIPS_MS: [u16; 4] = [250, 450, ROUND_TRIP_MS_DEFAULT, ROUND_TRIP_MS_DEFAULT];
 /// The probability that a fault begins while the one before it lasts, if their kinds may overlap.
 const OVERLAP_PROBABILITY: f64 = 0.25;
 
@@ -242,6 +261,9 @@ pub(crate) struct FaultSpec {
     /// For a wrong clock: how far it is ahead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) offset_ms: Option<i64>,
+    /// For a slow link: how long its round trips take.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) round_trip_ms: Option<u16>,
 }
 
 /// The nodes that a fault affects.
@@ -425,7 +447,8 @@ impl FaultSpec {
         // With three nodes everybody is a neighbour, so a ring cuts nothing.
         let usable = if nodes < 4 { shapes.len() - 1 } else { shapes.len() };
         let (shape, apart) = shapes[random.random_range(0..usable)];
-        let of = |target| Self { name, target, shape: None, part: None, change: None, offset_ms: None };
+        let of =
+            |target| Self { name, target, shape: None, part: None, change: None, offset_ms: None, round_trip_ms: None };
         match name {
             FaultKind::Partition => Self { shape: Some(shape), ..of(apart) },
             FaultKind::Kill | FaultKind::Pause | FaultKind::PowerCut => of(many),
@@ -447,7 +470,11 @@ impl FaultSpec {
                     Some(if random.random() { MembershipFaultKind::Split } else { MembershipFaultKind::Merge });
                 Self { change, ..of(one) }
             }
+            FaultKind::SlowLink => {
+                Self { round_trip_ms: Some(ROUND_TRIPS_MS[random.random_range(0..ROUND_TRIPS_MS.len())]), ..of(one) }
+            }
             FaultKind::DiskFull
+            | FaultKind::DiskStall
             | FaultKind::DiskFreeze
             | FaultKind::SyncError
             | FaultKind::OldDirectory
@@ -475,7 +502,7 @@ mod tests {
     use super::*;
 
     fn generate_schedule(seed: u64) -> FaultSchedule {
-        FaultSchedule::generate(FaultKind::value_variants(), 5, 6, 120_000, seed)
+        FaultSchedule::generate(FaultKind::value_variants(), 5, 6, 150_000, seed)
     }
 
     #[test]
@@ -492,7 +519,7 @@ mod tests {
                 assert!(schedule.steps.iter().any(|step| step.fault.name == *kind), "{seed} {kind:?}");
             }
             for step in &schedule.steps {
-                assert!(step.at_ms + step.lasts_ms <= 120_000, "{seed} {step:?}");
+                assert!(step.at_ms + step.lasts_ms <= 150_000, "{seed} {step:?}");
             }
         }
     }
@@ -534,6 +561,25 @@ mod tests {
             );
             assert_eq!(steps, FaultSchedule::generate(&others, 3, 6, 120_000, seed).steps);
         }
+    }
+
+    #[test]
+    fn one_node_at_a_time_is_half_alive_for_longer_than_clients_may_wait() {
+        let bound_ms = crate::checker::CheckerSettings::default().progress_ms;
+        let (mut leaders, mut others) = (0, 0);
+        for seed in 0..100 {
+            let mut steps = generate_schedule(seed).steps;
+            steps.retain(|step| !step.fault.name.is_operation());
+            for step in steps.iter().filter(|step| step.fault.name.leaves_half_alive()) {
+                let meets = |it: &&ScheduledFault| {
+                    it.at_ms <= step.at_ms + step.lasts_ms && step.at_ms <= it.at_ms + it.lasts_ms
+                };
+                assert!(bound_ms < step.lasts_ms && steps.iter().filter(meets).count() == 1, "{seed}: {step:?}");
+                assert!(matches!(step.fault.target, FaultTarget::Leader(_) | FaultTarget::Node(_)), "{seed}: {step:?}");
+                *if matches!(step.fault.target, FaultTarget::Leader(_)) { &mut leaders } else { &mut others } += 1;
+            }
+        }
+        assert!(0 < others && others < leaders, "{others}, {leaders}");
     }
 
     #[test]

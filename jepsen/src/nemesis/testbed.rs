@@ -64,6 +64,8 @@ impl NemesisTestbed {
         // A traced process dies only as fast as its tracer allows.
         self.slow_sync_tracers.drain(..).for_each(kill_and_wait);
         for &id in nodes {
+            // Nor does one die that waits for its disk. A disk that stays frozen is reported when the run ends.
+            drop(self.env.resume_disk(id));
             self.node(id).server.wait();
         }
     }

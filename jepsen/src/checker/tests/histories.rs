@@ -57,7 +57,7 @@ impl HistoryBuilder {
         let said = match &found.verdict {
             CheckerVerdict::Valid => "",
             CheckerVerdict::Invalid(found) => &found.why,
-            CheckerVerdict::Unknown(why) => why,
+            CheckerVerdict::Outage(why) | CheckerVerdict::Unknown(why) => why,
         };
         assert!(said.contains(why), "{said}");
     }
@@ -564,7 +564,7 @@ fn coverage_notices_gaps_in_a_history() {
         let coverage = found.into_iter().find(|finding| finding.checker == "coverage");
         match coverage.expect("it always says something").verdict {
             CheckerVerdict::Unknown(why) => why,
-            CheckerVerdict::Valid | CheckerVerdict::Invalid(_) => "decided".to_owned(),
+            CheckerVerdict::Valid | CheckerVerdict::Invalid(_) | CheckerVerdict::Outage(_) => "decided".to_owned(),
         }
     };
     let work = || new_history().ok_op(WRITE_1, &metadata_json(1, 1, 10)).ok_op(LEASE, &read_result_json(1, 1, 1, 10));

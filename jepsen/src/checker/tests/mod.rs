@@ -6,6 +6,7 @@ mod banks;
 mod histories;
 mod lists;
 mod near_cache;
+mod progress;
 mod registers;
 mod sessions;
 mod transactions;
