@@ -19,7 +19,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/steadfast"
-RELEASE_0_4 = "c132a9d8"
+RELEASE_COMMITS = {"0.4.0": "c132a9d8", "0.5.0": "f72ae504"}
 OPTIONS_OF_0_4: dict[str, Any] = {
     "zones": True, "monitoring": {"enabled": True}, "tls": {"certManager": {"issuerRef": {"name": "ca"}}},
     "backup": {"to": "s3://a/b", "publicKey": "age1abc"}, "podLabels": {"app.kubernetes.io/name": "mine"},
@@ -46,9 +46,9 @@ def make_application(folder: Path) -> Path:
     return chart
 
 
-def unpack_chart_0_4(folder: Path) -> Path:
+def unpack_chart(version: str, folder: Path) -> Path:
     chart = Path(tempfile.mkdtemp(dir=folder))
-    archive = subprocess.check_output(["git", "archive", RELEASE_0_4, "deploy"], cwd=ROOT)
+    archive = subprocess.check_output(["git", "archive", RELEASE_COMMITS[version], "deploy"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", chart], input=archive, check=True)
     return chart / CHART.relative_to(ROOT)
 
@@ -143,7 +143,7 @@ class Checks:
             else:
                 assert old == new, f"{path}: {old} has become {new}"
 
-        released = unpack_chart_0_4(self.folder)
+        released = unpack_chart("0.4.0", self.folder)
         # What --reuse-values renders: these templates with the defaults of 0.4.
         reused = shutil.copytree(CHART, self.folder / "reused")
         shutil.copy(released / "values.yaml", reused)

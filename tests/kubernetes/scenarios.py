@@ -276,10 +276,18 @@ def standby(it: Deployment) -> None:
     it.run("helm uninstall standby")
 
 
-def upgrade_of_chart(it: Deployment) -> None:
-    it.chart = released = rendering.unpack_chart_0_4(it.plane.folder)
+def upgrade_of_chart_0_4(it: Deployment) -> None:
+    upgrade_of_chart(it, "0.4.0", accepts_unknown_settings=True)
+
+
+def upgrade_of_chart_0_5(it: Deployment) -> None:
+    upgrade_of_chart(it, "0.5.0", accepts_unknown_settings=False)
+
+
+def upgrade_of_chart(it: Deployment, version: str, *, accepts_unknown_settings: bool) -> None:
+    it.chart = released = rendering.unpack_chart(version, it.plane.folder)
     it.helm("settings.hold_upgrade=true podLabels.team=a backup.to=s3://a/b")
-    nodes = it.await_cluster("release 0.4", 3)
+    nodes = it.await_cluster(f"release {version}", 3)
     it.chart = CHART
 
     def await_image(what: str, image: str) -> None:
@@ -291,11 +299,14 @@ def upgrade_of_chart(it: Deployment) -> None:
         it.helm("commonLabels.tier=cache serviceAccount.create=true networkPolicy.enabled=true")
         await_image("upgraded, and held", current)
         it.run("helm rollback steadfast")
-        await_image("rolled back", "steadfast:0.4.0")
-        it.run(f"helm upgrade steadfast {released} --reuse-values --set=settings.log_fromat=json")
-        await_image("with a misspelt setting", "steadfast:0.4.0")
-        it.assert_refused("", "settings.log_fromat is not a setting")
-        it.run(f"helm upgrade steadfast {CHART} --reset-then-reuse-values --set=settings.log_fromat=null,settings.hold_upgrade=false")
+        await_image("rolled back", f"steadfast:{version}")
+        changes = "settings.hold_upgrade=false"
+        if accepts_unknown_settings:
+            it.run(f"helm upgrade steadfast {released} --reuse-values --set=settings.log_fromat=json")
+            await_image("with a misspelt setting", f"steadfast:{version}")
+            it.assert_refused("", "settings.log_fromat is not a setting")
+            changes += ",settings.log_fromat=null"
+        it.run(f"helm upgrade steadfast {CHART} --reset-then-reuse-values --set={changes}")
         await_image("upgraded", current)
 
 

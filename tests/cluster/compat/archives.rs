@@ -16,7 +16,7 @@ use rustix::process::Signal;
 
 use super::contents::{self, ClusterContents};
 use super::coordination::assert_sessions_go_on;
-use super::releases::{PastRelease, V0_1, V0_2, V0_3, V0_4, run_checked};
+use super::releases::{PastRelease, V0_1, V0_2, V0_3, V0_4, V0_5, run_checked};
 use super::session::{CompatClient, enable_features};
 use super::writes::{AuthHeadersByLogin, CompatDataWriter};
 use crate::eventually;
@@ -54,6 +54,13 @@ fn data_and_backup_of_release_0_3_open_unchanged() {
 fn data_and_backup_of_release_0_4_open_unchanged() {
     check_release_archives(V0_4);
     check_backup_restores(V0_4);
+}
+
+#[test]
+#[ignore = "slow"]
+fn data_and_backup_of_release_0_5_open_unchanged() {
+    check_release_archives(V0_5);
+    check_backup_restores(V0_5);
 }
 
 fn archive_path(release: PastRelease, name: &str) -> PathBuf {

@@ -19,6 +19,7 @@ pub(super) const V0_1: PastRelease = PastRelease { version: "0.1.0", commit: "45
 pub(super) const V0_2: PastRelease = PastRelease { version: "0.2.0", commit: "d2ea9de" };
 pub(super) const V0_3: PastRelease = PastRelease { version: "0.3.0", commit: "9d04e47" };
 pub(super) const V0_4: PastRelease = PastRelease { version: "0.4.0", commit: "c132a9d" };
+pub(super) const V0_5: PastRelease = PastRelease { version: "0.5.0", commit: "f72ae50" };
 
 impl PastRelease {
     /// Returns whether it has more than strings over HTTP: the Redis port, users and namespaces.

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::archives::snapshot_shards;
-use super::releases::{PastRelease, V0_1, V0_2, V0_3, V0_4};
+use super::releases::{PastRelease, V0_1, V0_2, V0_3, V0_4, V0_5};
 use super::session::{CompatClient, enable_features, join_args};
 use super::writes::CompatDataWriter;
 use super::{across_shards, contents};
@@ -55,6 +55,12 @@ fn release_0_4_is_upgraded_under_load() {
     upgrade_under_load(V0_4);
 }
 
+#[test]
+#[ignore = "needs release 0.5.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
+fn release_0_5_is_upgraded_under_load() {
+    upgrade_under_load(V0_5);
+}
+
 fn upgrade_under_load(release: PastRelease) {
     let (old, new) = (&release.binary_path(), Path::new(PROGRAM));
     let mut cluster = ProcessCluster::start_with_binary(old, SMALL).into_bootstrapped(SHARDS);
@@ -96,13 +102,14 @@ fn upgrade_under_load(release: PastRelease) {
 #[test]
 #[ignore = "needs release 0.2.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
 fn release_0_2_and_this_build_apply_redis_writes_identically() {
-    check_mixed_cluster(start_mixed_cluster(V0_2), V0_2, |session| match session.try_redis("MSETNX a 1 b 2") {
+    let uses_new_feature = |session: &mut CompatClient| match session.try_redis("MSETNX a 1 b 2") {
         Ok(stored) => stored == 1,
         Err(refused) => {
             assert!(refused.starts_with("CROSSSLOT") && refused.ends_with("once all nodes run 0.3"), "{refused}");
             false
         }
-    });
+    };
+    check_mixed_cluster(start_mixed_cluster(V0_2), V0_2, Some(uses_new_feature));
 }
 
 #[test]
@@ -110,7 +117,7 @@ fn release_0_2_and_this_build_apply_redis_writes_identically() {
 fn release_0_3_and_this_build_apply_all_writes_identically() {
     let cluster = start_mixed_cluster(V0_3);
     check_commits_across_builds(&cluster);
-    check_mixed_cluster(cluster, V0_3, |session| session.memcached("flush_all 86400|") == "OK|");
+    check_mixed_cluster(cluster, V0_3, Some(|session| session.memcached("flush_all 86400|") == "OK|"));
 }
 
 #[test]
@@ -118,24 +125,60 @@ fn release_0_3_and_this_build_apply_all_writes_identically() {
 fn release_0_4_and_this_build_apply_all_writes_identically() {
     let cluster = start_mixed_cluster(V0_4);
     check_commits_across_builds(&cluster);
-    check_mixed_cluster(cluster, V0_4, |client| {
+    let uses_new_feature = |client: &mut CompatClient| {
         let session = client.http_request("POST", "/v1/sessions?ttl=1h", b"").json()["id"].clone();
         client.redis(&format!("LOCK one-key {session} IDEMPOTENT job-{session}"));
         let released = client.try_redis(&format!("UNLOCK one-key {session} IDEMPOTENT job-{session}"));
         client.redis(&format!("SESSION CLOSE {session}"));
         released.inspect_err(|refused| assert!(refused.starts_with("KEYREUSED"), "{refused}")).is_ok()
-    });
+    };
+    check_mixed_cluster(cluster, V0_4, Some(uses_new_feature));
 }
 
-/// Backup jobs are often upgraded after their cluster.
+#[test]
+#[ignore = "needs release 0.5.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
+fn release_0_5_and_this_build_apply_all_writes_identically() {
+    let cluster = start_mixed_cluster(V0_5);
+    check_commits_across_builds(&cluster);
+    check_functions_start_afresh(&cluster);
+    check_mixed_cluster(cluster, V0_5, None);
+}
+
+/// Release 0.5 keeps a library's variables only where it is both asked and leads.
+fn check_functions_start_afresh(cluster: &ProcessCluster) {
+    let code = "#!lua name=afresh\nlocal calls = 0 \
+        redis.register_function('count_calls', function() calls = calls + 1 return calls end)";
+    let mut loader = CompatClient::open(&cluster.nodes[NEW]);
+    loader.redis_args(&["FUNCTION", "LOAD", code]);
+    for (leader, asked) in [(NEW, NEW), (NEW, OLD), (OLD, NEW)] {
+        transfer_all_leaders_to(cluster, leader);
+        let mut client = CompatClient::open(&cluster.nodes[asked]);
+        for _ in 0..10 {
+            assert_eq!(client.redis("FCALL count_calls 1 k"), 1, "node {leader} leads, node {asked} is asked");
+        }
+    }
+    loader.redis("FUNCTION DELETE afresh");
+}
+
 #[test]
 #[ignore = "needs release 0.4.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
 fn command_of_release_0_4_backs_up_and_restores_this_build() {
-    let (old, folder) = (V0_4.binary_path(), tempfile::tempdir().unwrap());
+    check_command_backs_up_and_restores(V0_4);
+}
+
+#[test]
+#[ignore = "needs release 0.5.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
+fn command_of_release_0_5_backs_up_and_restores_this_build() {
+    check_command_backs_up_and_restores(V0_5);
+}
+
+/// Backup jobs are often upgraded after their cluster.
+fn check_command_backs_up_and_restores(release: PastRelease) {
+    let (old, folder) = (release.binary_path(), tempfile::tempdir().unwrap());
     let start = || {
         let cluster = ProcessCluster::start_with_nodes(|root| {
             let mut node = NodeProcess::new(root, "n1", STEADY);
-            enable_features(V0_4, &mut node, root);
+            enable_features(release, &mut node, root);
             vec![node]
         });
         let mut cluster = cluster.into_bootstrapped(SHARDS_MIXED);
@@ -212,10 +255,11 @@ fn start_mixed_cluster(release: PastRelease) -> ProcessCluster {
 
 /// Replicas of two builds apply the same log here, so their hashes differ if this build logs or applies anything that
 /// the release does not know. `uses_new_feature` tries one that needs the upgrade, and says whether it was accepted.
+/// It is `None` if a client can try no such feature.
 fn check_mixed_cluster(
     mut cluster: ProcessCluster,
     release: PastRelease,
-    uses_new_feature: impl Fn(&mut CompatClient) -> bool,
+    uses_new_feature: Option<fn(&mut CompatClient) -> bool>,
 ) {
     let (old, new) = (&release.binary_path(), Path::new(PROGRAM));
     for (leader, asked) in [(NEW, NEW), (NEW, OLD), (OLD, NEW)] {
@@ -223,8 +267,9 @@ fn check_mixed_cluster(
         transfer_all_leaders_to(&cluster, leader);
         check_all_removals(&cluster, &cluster.nodes[asked]);
     }
-    let is_upgraded = |cluster: &ProcessCluster| uses_new_feature(&mut CompatClient::open(&cluster.nodes[NEW]));
-    assert!(!is_upgraded(&cluster), "old replicas could not apply it");
+    let is_upgraded =
+        |cluster: &ProcessCluster| uses_new_feature.map(|it| it(&mut CompatClient::open(&cluster.nodes[NEW])));
+    assert_ne!(is_upgraded(&cluster), Some(true), "old replicas could not apply it");
     let mut writer = CompatDataWriter::default();
     for (round, leader) in [("old", OLD), ("new", NEW)] {
         transfer_all_leaders_to(&cluster, leader);
@@ -242,7 +287,7 @@ fn check_mixed_cluster(
     cluster.nodes[1].environment.push(("STEADFAST_HOLD_UPGRADE", "true".into()));
     (0..3).for_each(|node| restart_as_build(&mut cluster, node, new));
     transfer_all_leaders_to(&cluster, 0);
-    assert!(!is_upgraded(&cluster), "the upgrade is held");
+    assert_ne!(is_upgraded(&cluster), Some(true), "the upgrade is held");
     let view = CompatClient::open(&cluster.nodes[0]).http_request("GET", "/v1/cluster/nodes", b"").json();
     assert_eq!(view["nodes"][1]["version"], env!("CARGO_PKG_VERSION"));
     restart_as_build(&mut cluster, 2, old);
@@ -254,7 +299,7 @@ fn check_mixed_cluster(
     finish_upgrade(&mut cluster, |cluster| eventually("it is finished", || (finish(cluster)? == 200).then_some(())));
     let found = contents::read_contents(&mut CompatClient::open(&cluster.nodes[OLD]), &writer.logins);
     contents::assert_same_contents(&expected, &found);
-    assert!(is_upgraded(&cluster));
+    assert_ne!(is_upgraded(&cluster), Some(false));
     check_all_removals(&cluster, &cluster.nodes[OLD]);
 }
 

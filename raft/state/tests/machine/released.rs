@@ -6,7 +6,8 @@
 //!   record   length u32 | entry | digest u64 of its replies, its events and the state after it
 //! ```
 //!
-//! At a release, `STEADFAST_TEST_RECORD=1 cargo test --workspace --test machine released` adds its file. None is ever changed.
+//! At a release, list it in [`RELEASED`]. Before the state machine changes again,
+//! `STEADFAST_TEST_RECORD=1 cargo test --workspace --test machine released` then adds its file. None is ever changed.
 
 use std::fs;
 use std::path::PathBuf;
@@ -28,7 +29,8 @@ use super::codec::{encode_legacy_reply, test_key, unhex};
 use super::operations::{FILLS, call_for_key, random_calls, run_call, state_filled_by};
 
 /// Every release that logs operations.
-const RELEASED: [ReleaseVersion; 3] = [ReleaseVersion::V0_2, ReleaseVersion::V0_3, ReleaseVersion::V0_4];
+const RELEASED: [ReleaseVersion; 4] =
+    [ReleaseVersion::V0_2, ReleaseVersion::V0_3, ReleaseVersion::V0_4, ReleaseVersion::V0_5];
 
 fn fixture_path(release: ReleaseVersion) -> PathBuf {
     format!("{}/tests/released/{release}.log", env!("CARGO_MANIFEST_DIR")).into()
@@ -48,7 +50,12 @@ fn result_digest(applied: &ApplyOutcome, state: &ShardStateMachine) -> u64 {
 }
 
 /// Returns a batch that gives a call's keys a type that suits it, makes the call, and writes once more.
-fn batch_around_call(call: RedisCall, states: &[ShardStateMachine], random: &mut StdRng) -> WriteRequest {
+fn batch_around_call(
+    call: RedisCall,
+    release: ReleaseVersion,
+    states: &[ShardStateMachine],
+    random: &mut StdRng,
+) -> WriteRequest {
     let suits = |at: &usize| !run_call(&states[*at], &call).1.starts_with("WRONGTYPE");
     let suitable: Vec<_> = (1..FILLS.len()).filter(suits).collect();
     let commands = suitable.choose(random).map_or(&[][..], |at| FILLS[*at]);
@@ -60,30 +67,30 @@ fn batch_around_call(call: RedisCall, states: &[ShardStateMachine], random: &mut
     calls.extend([call, call_for_key("INCR _", "last")]);
     // Some run into the limits of their batch.
     let (output_bytes_max, visits_max) = if random.random_ratio(1, 5) { (70, 1) } else { (4 << 20, 1_000) };
-    let (release, seed) = (ReleaseVersion::LATEST, random.random());
+    let seed = random.random();
     let options = BatchExecutionContext { release, output_bytes_max, visits_max, seed, ..Default::default() };
     WriteRequest::batch(Vec::new(), calls, options)
 }
 
-fn record_fixture() {
+fn record_fixture(release: ReleaseVersion) {
     let (mut random, states) = (StdRng::seed_from_u64(1), FILLS.map(state_filled_by));
     let (mut state, mut log) = (state_filled_by(&[]), BytesMut::new());
     let logged = random_calls(&mut random, "").into_iter().filter(|call| call.as_script().is_none());
     for (call, step) in logged.step_by(2).zip(0..) {
-        let commands = vec![LogCommand::Write(batch_around_call(call, &states, &mut random))];
+        let commands = vec![LogCommand::Write(batch_around_call(call, release, &states, &mut random))];
         let stamp = LogTime(1_800_000_000_000 + 700 * step);
         let entry = TimestampedLogCommands { stamp, expired_max: 2, eviction: None, commands };
         (codec::encode_entry(&entry), result_digest(&state.apply(&entry), &state)).put(&mut log);
     }
-    fs::write(fixture_path(ReleaseVersion::LATEST), log).expect("the folder is writable");
+    fs::write(fixture_path(release), log).expect("the folder is writable");
 }
 
 #[test]
 fn log_entries_of_past_releases_replay_with_the_same_results() {
-    if std::env::var_os("STEADFAST_TEST_RECORD").is_some() {
-        record_fixture();
-    }
     for release in RELEASED {
+        if !fixture_path(release).exists() && std::env::var_os("STEADFAST_TEST_RECORD").is_some() {
+            record_fixture(release);
+        }
         let mut log = Bytes::from(fs::read(fixture_path(release)).expect("each release has a log"));
         let (mut state, mut entries) = (state_filled_by(&[]), 0);
         while !log.is_empty() {
