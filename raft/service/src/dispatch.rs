@@ -113,7 +113,7 @@ impl NodeInner {
             Kind::ConfirmLeadership => {
                 CONFIRM_LEADERSHIP.serve(body, move |questions| ready(Ok(self.router.confirm_leadership(&questions))))
             }
-            Kind::Ping => PING.serve(body, move |()| ready(Ok(self.monitor.fitness.own_vitals()))),
+            Kind::Ping => PING.serve(body, move |()| ready(Ok(self.monitor.fitness.answer_ping()))),
             Kind::OperatorTransfer => OPERATOR_TRANSFER
                 .serve(body, async move |request| Ok(self.leaders.handle_transfer(group, request).await)),
             Kind::Claim => CLAIM.serve(body, async move |claim| self.bootstrap.handle_claim(claim).await),

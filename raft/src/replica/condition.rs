@@ -20,8 +20,9 @@ pub type SharedCondition = Arc<ArcSwap<NodeCondition>>;
 pub struct NodeCondition {
     /// Whether the node should leave leading to others.
     pub(crate) declines_leading: bool,
-    /// Whether the node's round trips to a majority are too long for a lease, and far longer than those of a peer.
-    pub(crate) is_out_of_touch: bool,
+    /// The nodes whose round trips from here are too long for a lease. Each has its witnesses: the nodes that find the
+    /// same, are well, and are in touch with this one.
+    pub(crate) late_nodes: BTreeMap<NodeId, Vec<NodeId>>,
     /// Whether whatever waits for the node's log should expect to wait long.
     pub(crate) is_disk_stalled: bool,
     /// The delays of the node itself, and of the connected nodes with which it shares a shard.
@@ -55,13 +56,6 @@ impl NodeCondition {
     pub(crate) fn commit_time(&self, voters: impl Iterator<Item = NodeId>) -> Duration {
         let NodeDelays { round_trip, sync } = self.majority_delays(voters);
         round_trip + sync
-    }
-
-    /// Whether a majority of `voters` answers this node within `timeout`.
-    pub(crate) fn reaches_majority_within(&self, voters: impl Iterator<Item = NodeId>, timeout: Duration) -> bool {
-        let is_timely = |node| self.delays.get(&node).is_some_and(|it| it.round_trip <= timeout);
-        let (timely, late): (Vec<_>, Vec<_>) = voters.partition(|node| is_timely(*node));
-        late.len() < timely.len()
     }
 
     /// Returns the delays of the quickest majority of `voters`, or of all that are connected if they are fewer.

@@ -110,7 +110,7 @@ mutants! {
     BlockedReplicaTrusted "blocked-replica-trusted" "a node routes by a replica that waits for a stalled disk"
     UnfitNodeKeepsClients "unfit-node-keeps-clients" "Sentinel names a node that is unfit"
     SlowLinkUnnoticed "slow-link-unnoticed" "a node counts as fit however slow its links are"
-    LeaderBlocksElection "leader-blocks-election" "a leader that hears no majority in time keeps sending heartbeats"
+    LeaderBlocksElection "leader-blocks-election" "followers keep following a leader whose messages come too late"
     LateHeartbeatsIgnored "late-heartbeats-ignored" "the reply to a heartbeat counts only if it comes at once"
     FixedReplyTimeouts "fixed-reply-timeouts" "confirmations wait no longer where links are slower"
     FixedVoteTimeout "fixed-vote-timeout" "a vote counts only if it comes within a fixed time"

@@ -9,6 +9,7 @@ use std::sync::Once;
 use parking_lot::Mutex;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::permissions::AclCategory;
+use tokio::time::Instant;
 use tracing::subscriber::set_global_default;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
@@ -102,12 +103,19 @@ pub(crate) fn install_subscriber() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let counter = tracing_subscriber::registry().with(BranchCounter);
+        let printer = fmt::layer().with_timer(write_simulated_time as fn(&mut fmt::format::Writer<'_>) -> _);
         let installed = match std::env::var("RUST_LOG") {
-            Ok(filter) => set_global_default(counter.with(fmt::layer().without_time()).with(EnvFilter::new(filter))),
+            Ok(filter) => set_global_default(counter.with(printer).with(EnvFilter::new(filter))),
             Err(_) => set_global_default(counter.with(filter::Targets::new().with_target("steadfast", Level::DEBUG))),
         };
         installed.expect("it is the first");
     });
+}
+
+/// Writes the seconds of simulated time since the thread's first message.
+fn write_simulated_time(out: &mut fmt::format::Writer<'_>) -> std::fmt::Result {
+    thread_local!(static FIRST_MESSAGE_AT: Instant = Instant::now());
+    write!(out, "{:.3}", FIRST_MESSAGE_AT.with(Instant::elapsed).as_secs_f64())
 }
 
 fn feature_names() -> Vec<&'static str> {

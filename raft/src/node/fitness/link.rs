@@ -5,6 +5,7 @@ use std::time::Duration;
 use steadfast_io::transport::peer::PeerHandle;
 use tokio::time::Instant;
 
+use super::PingAnswer;
 use super::verdict::{NodeVitals, WaitLimits};
 
 const PING_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,8 +32,8 @@ pub(super) struct PingedLink {
     /// When the present window of traffic began, and the link's count of bytes then.
     window: (Instant, u64),
     was_busy: bool,
-    /// This node's vitals when it sent the last ping that was answered, and the peer's vitals in the answer.
-    pub(super) last_answer: Option<(NodeVitals, NodeVitals)>,
+    /// This node's vitals when it sent the last ping that was answered, and the answer.
+    pub(super) last_answer: Option<(NodeVitals, PingAnswer)>,
 }
 
 impl PingedLink {
@@ -63,7 +64,7 @@ impl PingedLink {
     }
 
     pub(super) fn peer_vitals(&self) -> Option<&NodeVitals> {
-        self.last_answer.as_ref().map(|(_, theirs)| theirs)
+        self.last_answer.as_ref().map(|(_, theirs)| &theirs.vitals)
     }
 
     /// Returns whether a ping is due, and if so takes it as sent. `slack` is the caller's precision.
@@ -77,7 +78,7 @@ impl PingedLink {
     }
 
     /// Ends the open ping. A ping that could not be sent, or was refused, has no `answer` and measures nothing.
-    pub(super) fn end_ping(&mut self, answer: Option<NodeVitals>, timely_max: Duration, limits: WaitLimits) {
+    pub(super) fn end_ping(&mut self, answer: Option<PingAnswer>, timely_max: Duration, limits: WaitLimits) {
         let Some(((sent_at, own), theirs)) = self.open_ping.take().zip(answer) else { return };
         let took = sent_at.elapsed();
         self.round_trips = [self.round_trips[1], took];

@@ -13,6 +13,7 @@
 //! ```text
 //!   ping     1
 //!   answer   1 | fitness u8 (and impairment u8) | five times in ms, u32 each: see NodeVitals
+//!              | count u16, node u32 ..: the neighbours that are too late for a lease
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_codec::{CollectMap, Feature};
+use steadfast_codec::{CollectMap, Feature, NODES, layout};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_io::transport::peer::PeerHandle;
@@ -46,11 +47,20 @@ mod verdict;
 #[cfg(test)]
 mod tests;
 
-pub const PING: PeerCall<(), NodeVitals> = PeerCall::new(PeerRequestKind::Ping).version(1).needs(Feature::Fitness);
+pub const PING: PeerCall<(), PingAnswer> = PeerCall::new(PeerRequestKind::Ping).version(1).needs(Feature::Fitness);
 
 const JUDGEMENT_INTERVAL: Duration = Duration::from_millis(100);
 /// The round trip to a majority that is not connected.
 const UNREACHABLE: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PingAnswer {
+    vitals: NodeVitals,
+    /// The neighbours whose round trips from the answering node are too long for a lease.
+    late_nodes: Vec<NodeId>,
+}
+
+layout!(struct PingAnswer { vitals, late_nodes: NODES });
 
 /// Measures this node, and keeps its verdict on itself.
 pub struct FitnessMonitor {
@@ -63,7 +73,7 @@ pub struct FitnessMonitor {
 }
 
 /// A ping's peer, the number of its connection, and its answer.
-type PendingPing = BoxFuture<'static, (NodeId, u64, Option<NodeVitals>)>;
+type PendingPing = BoxFuture<'static, (NodeId, u64, Option<PingAnswer>)>;
 
 /// What the task that judges the node keeps between two judgements.
 struct Examination<'a> {
@@ -76,8 +86,6 @@ struct Examination<'a> {
     links: BTreeMap<NodeId, PingedLink>,
     /// The replicas that have committed entries to apply: the last index that each has applied, and since when.
     unapplied: BTreeMap<ShardId, (u64, Instant)>,
-    /// Whether the round trip to a majority was too long for a lease at the last judgement.
-    was_late_for_lease: bool,
 }
 
 impl FitnessMonitor {
@@ -98,6 +106,11 @@ impl FitnessMonitor {
     pub fn own_vitals(&self) -> NodeVitals {
         let disk = self.ctx.directory.wal().disk_waits();
         NodeVitals { latest_disk_wait: disk.latest, lasting_disk_wait: disk.lasting, ..self.vitals.lock().0 }
+    }
+
+    pub fn answer_ping(&self) -> PingAnswer {
+        let late_nodes = self.ctx.condition.load().late_nodes.keys().copied().collect();
+        PingAnswer { vitals: self.own_vitals(), late_nodes }
     }
 
     /// Returns what is wrong with this node and with its connected neighbours, each by its own word.
@@ -160,7 +173,6 @@ impl<'a> Examination<'a> {
             neighbours: Default::default(),
             links: BTreeMap::new(),
             unapplied: BTreeMap::new(),
-            was_late_for_lease: false,
         }
     }
 
@@ -197,7 +209,7 @@ impl<'a> Examination<'a> {
         pings
     }
 
-    fn end_ping(&mut self, node: NodeId, connection: u64, answer: Option<NodeVitals>) {
+    fn end_ping(&mut self, node: NodeId, connection: u64, answer: Option<PingAnswer>) {
         let timely_max = self.allow_for_best_peer(self.limits.round_trip);
         if let Some(link) = self.links.get_mut(&node).filter(|link| link.connection() == connection) {
             link.end_ping(answer, timely_max, self.limits);
@@ -258,9 +270,9 @@ impl<'a> Examination<'a> {
 
     fn compare(&self, complaint: Option<Impairment>) -> Comparison {
         let answers = self.links.values().filter_map(|link| link.last_answer.as_ref());
-        let well = answers.filter(|(_, theirs)| theirs.is_well(self.limits));
-        let is_better = |(own, theirs): &&(NodeVitals, NodeVitals)| {
-            complaint.is_some_and(|part| theirs.is_far_better_than(own, part, self.limits))
+        let well = answers.filter(|(_, theirs)| theirs.vitals.is_well(self.limits));
+        let is_better = |(own, theirs): &&(NodeVitals, PingAnswer)| {
+            complaint.is_some_and(|part| theirs.vitals.is_far_better_than(own, part, self.limits))
         };
         Comparison {
             nodes: self.neighbours.1.len() + 1,
@@ -269,12 +281,21 @@ impl<'a> Examination<'a> {
         }
     }
 
-    fn publish_condition(&mut self, own: &NodeVitals, symptom: Option<Impairment>) {
+    /// Returns each neighbour that is too late for a lease, and the nodes that say so, are well, and are in touch.
+    fn late_nodes(&self, own: &NodeVitals) -> BTreeMap<NodeId, Vec<NodeId>> {
         let ctx = &self.monitor.ctx;
         let lease = self.allow_for_best_peer(ctx.config.settings.election_max);
-        let is_late_for_lease = lease < own.round_trip;
-        // After a pause of this process, the answers to its pings may be waiting to be read.
-        let is_out_of_touch = std::mem::replace(&mut self.was_late_for_lease, is_late_for_lease) && is_late_for_lease;
+        let (late, timely): (Vec<_>, Vec<_>) = self.links.iter().partition(|(_, link)| lease < link.round_trip());
+        let witnesses_of = |late: NodeId| {
+            let agrees = |theirs: &PingAnswer| theirs.vitals.is_well(self.limits) && theirs.late_nodes.contains(&late);
+            let peers = timely.iter().filter(|(_, link)| link.last_answer.as_ref().is_some_and(|(_, it)| agrees(it)));
+            peers.map(|(node, _)| **node).chain(own.is_well(self.limits).then(|| ctx.node_id())).collect()
+        };
+        late.iter().map(|(node, _)| (**node, witnesses_of(**node))).collect_map()
+    }
+
+    fn publish_condition(&self, own: &NodeVitals, symptom: Option<Impairment>) {
+        let ctx = &self.monitor.ctx;
         let delays_of = |link: &PingedLink| NodeDelays {
             round_trip: link.round_trip(),
             sync: link.peer_vitals().unwrap_or(own).latest_disk_wait,
@@ -283,7 +304,7 @@ impl<'a> Examination<'a> {
         let delays = self.links.iter().map(|(node, link)| (*node, delays_of(link)));
         ctx.condition.store(Arc::new(NodeCondition {
             declines_leading: own.fitness != Fitness::Fit,
-            is_out_of_touch,
+            late_nodes: self.late_nodes(own),
             is_disk_stalled: symptom == Some(Impairment::Disk) || STALL_TIME <= own.lasting_disk_wait,
             delays: delays.chain([(ctx.node_id(), own_delays)]).collect_map(),
             slowest_round_trip: self.links.values().map(PingedLink::lasting_round_trip).max().unwrap_or_default(),

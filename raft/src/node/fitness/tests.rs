@@ -85,9 +85,11 @@ fn ping_matches_golden_bytes() {
         round_trip: ms(4),
         lateness: ms(5),
     };
-    let bytes = Bytes::from_static(&[1, 2, 2, 0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 5]);
-    assert_eq!((PING.encode_request(&()), PING.encode_response(&vitals)), (Bytes::from_static(&[1]), bytes.clone()));
-    assert_eq!(PING.decode_response(bytes.clone()), Ok(vitals));
+    let answer = PingAnswer { vitals, late_nodes: vec![NodeId(6)] };
+    let times = [0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 5];
+    let bytes = Bytes::from([&[1, 2, 2][..], &times, &[0, 1, 0, 0, 0, 6]].concat());
+    assert_eq!((PING.encode_request(&()), PING.encode_response(&answer)), (Bytes::from_static(&[1]), bytes.clone()));
+    assert_eq!(PING.decode_response(bytes.clone()), Ok(answer));
     for len in 0..bytes.len() {
         assert!(PING.decode_response(bytes.slice(..len)).is_err(), "cut at {len}");
     }

@@ -1,4 +1,4 @@
-//! When a replica may send heartbeats and begin elections, where openraft's fixed timers would be wrong (decision 54).
+//! When a replica may follow a leader and begin elections, where openraft's fixed timers would be wrong (decision 54).
 //!
 //! An election takes three syncs in a row, during which nobody hears a leader:
 //!
@@ -109,16 +109,16 @@ impl ElectionGate {
     /// Returns how long this replica holds back its pre-votes, if a fitter one should win. It still campaigns, since it
     /// may be the only one whose log is long enough.
     pub(in crate::replica) fn head_start_of_others(&self) -> Option<Duration> {
-        (self.condition().declines_leading || self.must_keep_silent()).then(|| 3 * self.0.lease)
+        self.condition().declines_leading.then(|| 3 * self.0.lease)
     }
 
-    /// Whether this replica must send no heartbeats. It could serve nothing in time, but they would keep its followers
-    /// from electing another.
-    pub(in crate::replica) fn must_keep_silent(&self) -> bool {
-        let condition = self.condition();
-        condition.is_out_of_touch
-            && !condition.reaches_majority_within(self.voters().into_iter(), self.0.lease)
-            && !Mutant::LeaderBlocksElection.is_enabled()
+    /// Whether a majority of the voters finds `leader` too late for a lease, and could elect another. Its messages must
+    /// not keep them from that. The followers decide, since a narrow link may still hold messages for a long time.
+    pub(in crate::replica) fn is_out_of_touch(&self, leader: NodeId) -> bool {
+        self.condition().late_nodes.get(&leader).is_some_and(|witnesses| {
+            let (agreeing, others): (Vec<_>, Vec<_>) = self.voters().into_iter().partition(|it| witnesses.contains(it));
+            others.len() < agreeing.len() && !Mutant::LeaderBlocksElection.is_enabled()
+        })
     }
 
     /// Returns the age up to which an acknowledged heartbeat shows that its follower is there.

@@ -319,7 +319,7 @@ impl Shard {
     }
 
     pub(crate) fn is_follower_responsive(&self, follower: &FollowerProgress) -> bool {
-        follower.last_ack_age.is_some_and(|age| age <= self.inner.timers.election_max)
+        follower.last_ack_age.is_some_and(|age| age <= self.inner.timers.election_max + self.commit_time())
     }
 
     /// Whether the follower could fetch what it lacks within a transfer. A few entries may hold many large values.

@@ -55,7 +55,7 @@ impl ReplicaLink {
         if Mutant::LateHeartbeatsIgnored.is_enabled() {
             inflight.clear();
         }
-        if inflight.len() < INFLIGHT_MAX && !gate.must_keep_silent() {
+        if inflight.len() < INFLIGHT_MAX {
             let (sent, body) = self.encode_append(heartbeat);
             let waiting = self.peer().and_then(|peer| peer.request(APPEND.kind, self.network.group, body));
             inflight.push_back((sent, waiting.map_err(|error| unreachable_error(&error))?));

@@ -11,7 +11,7 @@ use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 use super::ElectionUnderWay;
 use crate::replica::Shard;
 use crate::replica::rpc::messages::{AppendResponse, RaftCall, RaftRequest, RaftResponse, check_target};
-use crate::replica::types::OpenraftTypeConfig;
+use crate::replica::types::{self, OpenraftTypeConfig};
 
 /// Serves a Raft call with the local replica of the frame's group, if the message is addressed to that replica.
 pub fn serve_raft<Message: Send + 'static, Answer: 'static, F>(
@@ -42,6 +42,9 @@ impl Shard {
         // The requests would pile up in memory for as long as the stall lasts.
         if self.is_blocked() {
             return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, "the replica waits for its disk"));
+        }
+        if self.inner.network.gate.is_out_of_touch(types::from_raft_vote(&request.vote).term.leader.node()) {
+            return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, "a majority hears this leader too late"));
         }
         let _room = if request.entries.is_empty() { None } else { Some(reserve()?) };
         self.raft().append_entries(request).await.map(AppendResponse::from).map_err(|error| halted_refusal(&error))

@@ -46,6 +46,8 @@ pub(crate) struct RedisClientRegistry {
     /// The connected clients, by connection number.
     connected: Mutex<BTreeMap<u64, Arc<RedisClientInfo>>>,
     accepted: AtomicU64,
+    /// When the node closes its clients' connections, if it has announced that.
+    closes_at: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -92,7 +94,8 @@ pub(super) enum ClientBlockState {
 
 impl Default for RedisClientRegistry {
     fn default() -> Self {
-        Self { began: Instant::now(), connected: Mutex::default(), accepted: AtomicU64::new(0) }
+        let (connected, accepted, closes_at) = Default::default();
+        Self { began: Instant::now(), connected, accepted, closes_at }
     }
 }
 
@@ -149,6 +152,17 @@ impl RedisClientRegistry {
     /// Gracefully closes the clients that are subscribed or blocked, and so would never notice a lost majority.
     pub(super) fn close_waiting(&self) {
         self.close_gracefully(|client| client.lock_details().is_waiting());
+    }
+
+    /// Announces that the node will close its clients' connections after `delay`.
+    pub(super) fn announce_closing(&self, delay: Duration) {
+        self.closes_at.store(self.now_ms() + to_millis(delay), Relaxed);
+    }
+
+    /// Returns the time that is left until an announced closing.
+    pub(super) fn time_until_closing(&self) -> Option<Duration> {
+        let left_ms = self.closes_at.load(Relaxed).saturating_sub(self.now_ms());
+        (0 < left_ms).then(|| Duration::from_millis(left_ms))
     }
 
     /// Gracefully closes all clients but those that read stale data or watch the node itself.

@@ -11,6 +11,7 @@ use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::sleep;
 
 use super::clients::RedisClientDisconnected;
 use super::parser::args_memory_bytes;
@@ -31,6 +32,7 @@ pub(super) async fn execute_blocking(
     if keys_max < wait.keys.len() {
         return Ok(RedisReply::Failed(format!("a client waits for {keys_max} keys at most").into()));
     }
+    end_if_about_to_close(session, wire).await?;
     let queues = Arc::clone(&session.port.wait_queues);
     queues.yield_if_many_keys(wait.keys.len()).await;
     let call = RedisCall { args: deep_copy_args(&call.args), ..*call };
@@ -49,6 +51,9 @@ pub(super) async fn execute_blocking(
                 Ok(place) => {
                     let result = wait_and_retry_blocked_call(&mut blocking, &place, session, wire).await;
                     place.leave().await;
+                    if result.is_err() {
+                        end_if_about_to_close(session, wire).await?;
+                    }
                     result?
                 }
                 Err(why) => Ok(why.into()),
@@ -64,6 +69,19 @@ pub(super) async fn execute_blocking(
         (blocking.execution_time(), None),
     );
     Ok(reply)
+}
+
+/// Pops nothing shortly before the node closes its connections, and ends this one with the others. A worker that sees
+/// one of its connections close may drop the job that another has just brought.
+async fn end_if_about_to_close(
+    session: &mut RedisSession,
+    wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
+) -> Result<(), RedisClientDisconnected> {
+    let Some(time_left) = session.port.clients.time_until_closing() else { return Ok(()) };
+    wire.send_replies(0).await?;
+    sleep(time_left).await;
+    session.client.close_gracefully();
+    Err(RedisClientDisconnected)
 }
 
 /// Waits in the queues of a blocked call's keys until the call has popped or its wait ends.
@@ -89,6 +107,9 @@ async fn wait_and_retry_blocked_call(
         // Whoever has unblocked it was told so, even if its turn came at the same time.
         if let Some(reply) = session.client.clear_blocked() {
             return Ok(Ok(reply));
+        }
+        if session.port.clients.time_until_closing().is_some() {
+            return Err(RedisClientDisconnected);
         }
         if let Some(turn) = turn
             && let Some(result) = blocking.retry_on_turn(place, turn).await.transpose()

@@ -202,7 +202,9 @@ async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegist
         if sentinel.patience() <= failed_for && closed_at.is_none_or(|at| CLOSE_INTERVAL <= at.elapsed()) {
             node.status().set_cut_off(true);
             if closed_at.replace(Instant::now()).is_none() {
-                tracing::warn!("this node reaches no majority, so it closes the Redis connections that need one");
+                tracing::warn!(
+                    "this node cannot keep up with a majority, so it closes the Redis connections that need one"
+                );
                 clients.close_users_of_majority();
             } else {
                 clients.close_waiting();
@@ -219,7 +221,9 @@ async fn close_clients_when_unfit(sentinel: Weak<Sentinel>, clients: Arc<RedisCl
         let is_unfit = matches!(status.fitness(), Fitness::Unfit(_)) && status.sends_clients_away();
         if is_unfit && !was_unfit {
             // Until the other nodes have heard of it, they would send the clients back.
-            sleep(status.election_timeout()).await;
+            let delay = status.election_timeout();
+            clients.announce_closing(delay);
+            sleep(delay).await;
             clients.close_users_of_majority();
         }
         was_unfit = is_unfit;

@@ -79,7 +79,7 @@ pub(crate) fn with_request_limits(shards: u32, request_limits: RequestLimits, te
 
 fn with_configured_node(shards: u32, token: ClusterToken, settings: NodeTuning, test: impl AsyncFnOnce(Node)) {
     steadfast_sim::simulate(7, async {
-        let node = start_node_with(token, &SimNetwork::new(7), "m1", settings).await;
+        let node = start_node_with(token, &SimNetwork::new(7), SimMachine::new("m1", SimDisk::new(7)), settings).await;
         let nodes = vec![PeerAddress("m1:7401".into())];
         let request = BootstrapRequest { nodes, shards, replicas: 3 };
         let deadline = Instant::now() + Duration::from_secs(30);
@@ -114,11 +114,10 @@ pub(crate) async fn start_node(token: ClusterToken) -> Node {
 }
 
 async fn start_node_on(token: ClusterToken, network: &SimNetwork, host: &str) -> Node {
-    start_node_with(token, network, host, NodeTuning::default()).await
+    start_node_with(token, network, SimMachine::new(host, SimDisk::new(7)), NodeTuning::default()).await
 }
 
-async fn start_node_with(token: ClusterToken, network: &SimNetwork, host: &str, settings: NodeTuning) -> Node {
-    let machine = SimMachine::new(host, SimDisk::new(7));
+async fn start_node_with(token: ClusterToken, network: &SimNetwork, machine: SimMachine, settings: NodeTuning) -> Node {
     let io = machine.start_process(network).await.expect("there is room");
     Node::start(NodeConfig { token, settings, ..machine.node_config() }, io).await.expect("it starts")
 }

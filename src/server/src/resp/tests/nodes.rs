@@ -14,6 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Nodes on the hosts `m0`, `m1` and so on, each with its plain port.
 pub(super) struct RedisTestNodes {
     pub(super) network: SimNetwork,
+    pub(super) disks: Vec<SimDisk>,
     pub(super) ports: Vec<Arc<RedisPortState>>,
 }
 
@@ -30,8 +31,11 @@ pub(super) fn open_port(node: &Node, cluster: Option<HttpToRedisClusterPortOffse
 pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(RedisTestNodes)) {
     steadfast_sim::simulate(7, async {
         let (network, mut ports) = (SimNetwork::new(7), Vec::new());
-        for at in 0..count {
-            let mut port = open_port(&start_node_on(ClusterToken::default(), &network, &format!("m{at}")).await, None);
+        let disks: Vec<_> = (0..count).map(|_| SimDisk::new(7)).collect();
+        for (at, disk) in disks.iter().enumerate() {
+            let machine = SimMachine::new(&format!("m{at}"), disk.clone());
+            let node = start_node_with(ClusterToken::default(), &network, machine, NodeTuning::default()).await;
+            let mut port = open_port(&node, None);
             port.start_sentinel("main", &format!("m{at}:7501"), Some(7801));
             ports.push(Arc::new(port));
             ports[at].answer_peers();
@@ -41,7 +45,7 @@ pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(Redis
         ports[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
         // Simulated time, in which all nodes report to each other.
         sleep(Duration::from_secs(3)).await;
-        test(RedisTestNodes { network, ports }).await;
+        test(RedisTestNodes { network, disks, ports }).await;
     });
 }
 

@@ -80,6 +80,37 @@ fn nothing_moves_clients_while_the_master_serves() {
 }
 
 #[test]
+fn a_master_whose_disk_stalls_stops_handing_out_jobs_before_it_closes_its_connections() {
+    const JOB: &[u8] = b"*2\r\n$4\r\njobs\r\n$1\r\nx\r\n";
+    with_nodes(3, 1, async |nodes| {
+        let master = nodes.master(0).await.unwrap();
+        let other = (master + 1) % 3;
+        assert_eq!(nodes.ask(other, &format!("RPUSH jobs{}", " x".repeat(1_000))).await, ":1000");
+        let mut events = nodes.subscribe(master, "SUBSCRIBE events").await;
+        let mut worker = RespTestClient::connect(&nodes.ports[master]);
+        nodes.disks[master].set_sync_latency(Duration::from_secs(3_600));
+        let work = async {
+            let (mut jobs, mut last_job_at) = (0, Instant::now());
+            while worker.stream.write_all(b"BRPOP jobs 0\r\n").await.is_ok()
+                && worker.stream.read_exact(&mut [0; JOB.len()]).await.is_ok()
+            {
+                (jobs, last_job_at) = (jobs + 1, Instant::now());
+                sleep(Duration::from_millis(10)).await;
+            }
+            (jobs, last_job_at)
+        };
+        let ((jobs, last_job_at), closed_at) = tokio::join!(work, async {
+            events.expect_close_within(5).await;
+            Instant::now()
+        });
+        assert!(last_job_at + Duration::from_millis(500) < closed_at, "{:?}", closed_at - last_job_at);
+        assert!(100 < jobs, "the worker got {jobs} jobs");
+        assert_eq!(nodes.ask(other, "LLEN jobs").await, format!(":{}", 1_000 - jobs));
+        assert!(nodes.master(other).await.is_some_and(|named| named != master));
+    });
+}
+
+#[test]
 fn a_failover_is_announced_once_and_the_old_master_returns_as_a_replica() {
     with_nodes(3, 1, async |nodes| {
         let old = nodes.leader(0);
