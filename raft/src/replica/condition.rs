@@ -20,8 +20,8 @@ pub type SharedCondition = Arc<ArcSwap<NodeCondition>>;
 pub struct NodeCondition {
     /// Whether the node should leave leading to others.
     pub(crate) declines_leading: bool,
-    /// The nodes whose round trips from here are too long for a lease. Each has its witnesses: the nodes that find the
-    /// same, are well, and are in touch with this one.
+    /// The nodes whose links to this one are too slow for a lease. Each has its witnesses: the nodes that find the same,
+    /// are well, and are in touch with this one.
     pub(crate) late_nodes: BTreeMap<NodeId, Vec<NodeId>>,
     /// Whether whatever waits for the node's log should expect to wait long.
     pub(crate) is_disk_stalled: bool,

@@ -326,7 +326,10 @@ impl RequestRouter {
         let bytes = bytes as u64;
         let room = if unblocks_keys { wal.reserve_for_follower_append(bytes) } else { wal.reserve_for_proposal(bytes) };
         room.map_err(|full| match full {
-            WalFullError::Log => RequestRefusal::LogFull { node },
+            WalFullError::Log => {
+                self.leaders.notify_log_full();
+                RequestRefusal::LogFull { node }
+            }
             WalFullError::Disk => {
                 self.leaders.notify_disk_full();
                 RequestRefusal::DiskFull { node }

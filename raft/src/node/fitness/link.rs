@@ -106,6 +106,11 @@ impl PingedLink {
         if self.is_busy() { Duration::ZERO } else { self.lasting_round_trip().max(self.open_for()) }
     }
 
+    /// Like [`Self::round_trip`], but one slow ping counts until a quick one has ended.
+    pub(super) fn latest_round_trip(&self) -> Duration {
+        if self.is_busy() { Duration::ZERO } else { self.round_trips[1].max(self.open_for()) }
+    }
+
     /// Returns for how long pings have taken more than `timely_max`, the open one included.
     pub(super) fn lateness(&self, timely_max: Duration) -> Duration {
         let open_for = self.open_for();

@@ -12,7 +12,7 @@
 //!
 //! ```text
 //!   ping     1
-//!   answer   1 | fitness u8 (and impairment u8) | five times in ms, u32 each: see NodeVitals
+//!   answer   1 | fitness u8 (and impairment u8) | five times in ms, u32 each | full log u8: see NodeVitals
 //!              | count u16, node u32 ..: the neighbours that are too late for a lease
 //! ```
 
@@ -53,7 +53,7 @@ const JUDGEMENT_INTERVAL: Duration = Duration::from_millis(100);
 /// The round trip to a majority that is not connected.
 const UNREACHABLE: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PingAnswer {
     vitals: NodeVitals,
     /// The neighbours whose round trips from the answering node are too long for a lease.
@@ -66,8 +66,10 @@ layout!(struct PingAnswer { vitals, late_nodes: NODES });
 pub struct FitnessMonitor {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
-    /// The vitals of this node as of the last judgement, and those of its neighbours as of their last answers.
-    vitals: Mutex<(NodeVitals, BTreeMap<NodeId, NodeVitals>)>,
+    /// What this node has found at the last judgement, and its neighbours' vitals as of their last answers.
+    findings: Mutex<(PingAnswer, BTreeMap<NodeId, NodeVitals>)>,
+    /// When a write was last refused because the log was full.
+    log_full_at: Mutex<Option<Instant>>,
     /// Notified when this node stops being fit.
     has_worsened: Notify,
 }
@@ -90,11 +92,16 @@ struct Examination<'a> {
 
 impl FitnessMonitor {
     pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
-        Self { ctx, replicas, vitals: Mutex::default(), has_worsened: Notify::new() }
+        let (findings, log_full_at, has_worsened) = Default::default();
+        Self { ctx, replicas, findings, log_full_at, has_worsened }
     }
 
     pub fn fitness(&self) -> Fitness {
-        self.vitals.lock().0.fitness
+        self.findings.lock().0.vitals.fitness
+    }
+
+    pub(super) fn note_full_log(&self) {
+        *self.log_full_at.lock() = Some(Instant::now());
     }
 
     /// Whether one of this node's waits exceeds its limit now.
@@ -105,18 +112,18 @@ impl FitnessMonitor {
     /// Returns this node's vitals, of which those of the disk are measured now.
     pub fn own_vitals(&self) -> NodeVitals {
         let disk = self.ctx.directory.wal().disk_waits();
-        NodeVitals { latest_disk_wait: disk.latest, lasting_disk_wait: disk.lasting, ..self.vitals.lock().0 }
+        NodeVitals { latest_disk_wait: disk.latest, lasting_disk_wait: disk.lasting, ..self.findings.lock().0.vitals }
     }
 
     pub fn answer_ping(&self) -> PingAnswer {
-        let late_nodes = self.ctx.condition.load().late_nodes.keys().copied().collect();
+        let late_nodes = self.findings.lock().0.late_nodes.clone();
         PingAnswer { vitals: self.own_vitals(), late_nodes }
     }
 
     /// Returns what is wrong with this node and with its connected neighbours, each by its own word.
     pub fn impaired_nodes(&self) -> BTreeMap<NodeId, Impairment> {
-        let (own, neighbours) = &*self.vitals.lock();
-        let all = neighbours.iter().map(|(node, vitals)| (*node, vitals)).chain([(self.ctx.node_id(), own)]);
+        let (own, neighbours) = &*self.findings.lock();
+        let all = neighbours.iter().map(|(node, vitals)| (*node, vitals)).chain([(self.ctx.node_id(), &own.vitals)]);
         all.filter_map(|(node, vitals)| Some((node, vitals.impairment()?))).collect_map()
     }
 
@@ -232,8 +239,11 @@ impl<'a> Examination<'a> {
         let before = std::mem::replace(&mut own.fitness, self.judge.fitness());
 
         let peers = self.links.iter().filter_map(|(node, link)| Some((*node, *link.peer_vitals()?)));
-        *self.monitor.vitals.lock() = (own, peers.collect_map());
-        self.publish_condition(&own, symptom);
+        let lease = self.allow_for_best_peer(self.monitor.ctx.config.settings.election_max);
+        let late = self.links.iter().filter(|(_, link)| lease < link.latest_round_trip());
+        let found = PingAnswer { vitals: own, late_nodes: late.map(|(node, _)| *node).collect() };
+        self.publish_condition(&found, symptom);
+        *self.monitor.findings.lock() = (found, peers.collect_map());
         if own.fitness != before {
             self.monitor.announce(&own);
         }
@@ -242,11 +252,13 @@ impl<'a> Examination<'a> {
 
     fn measure(&mut self) -> NodeVitals {
         let timely_max = self.allow_for_best_peer(self.limits.round_trip);
+        let is_log_full = self.monitor.log_full_at.lock().is_some_and(|at| at.elapsed() < self.limits.wait);
         NodeVitals {
             apply_wait: self.measure_apply_wait(),
             round_trip: self.of_majority(PingedLink::round_trip).unwrap_or(UNREACHABLE),
             // Without a majority of connections there is nothing to compare, as while the node starts.
             lateness: self.of_majority(|link| link.lateness(timely_max)).unwrap_or_default(),
+            is_log_full,
             ..self.monitor.own_vitals()
         }
     }
@@ -281,21 +293,10 @@ impl<'a> Examination<'a> {
         }
     }
 
-    /// Returns each neighbour that is too late for a lease, and the nodes that say so, are well, and are in touch.
-    fn late_nodes(&self, own: &NodeVitals) -> BTreeMap<NodeId, Vec<NodeId>> {
-        let ctx = &self.monitor.ctx;
-        let lease = self.allow_for_best_peer(ctx.config.settings.election_max);
-        let (late, timely): (Vec<_>, Vec<_>) = self.links.iter().partition(|(_, link)| lease < link.round_trip());
-        let witnesses_of = |late: NodeId| {
-            let agrees = |theirs: &PingAnswer| theirs.vitals.is_well(self.limits) && theirs.late_nodes.contains(&late);
-            let peers = timely.iter().filter(|(_, link)| link.last_answer.as_ref().is_some_and(|(_, it)| agrees(it)));
-            peers.map(|(node, _)| **node).chain(own.is_well(self.limits).then(|| ctx.node_id())).collect()
-        };
-        late.iter().map(|(node, _)| (**node, witnesses_of(**node))).collect_map()
-    }
-
-    fn publish_condition(&self, own: &NodeVitals, symptom: Option<Impairment>) {
-        let ctx = &self.monitor.ctx;
+    fn publish_condition(&self, found: &PingAnswer, symptom: Option<Impairment>) {
+        let (ctx, own) = (&self.monitor.ctx, &found.vitals);
+        let answers = self.links.iter().map(|(node, link)| (*node, link.last_answer.as_ref().map(|(_, it)| it)));
+        let late_nodes = witnesses_of_late_nodes((ctx.node_id(), found), &answers.collect_map(), self.limits);
         let delays_of = |link: &PingedLink| NodeDelays {
             round_trip: link.round_trip(),
             sync: link.peer_vitals().unwrap_or(own).latest_disk_wait,
@@ -304,13 +305,28 @@ impl<'a> Examination<'a> {
         let delays = self.links.iter().map(|(node, link)| (*node, delays_of(link)));
         ctx.condition.store(Arc::new(NodeCondition {
             declines_leading: own.fitness != Fitness::Fit,
-            late_nodes: self.late_nodes(own),
+            late_nodes,
             is_disk_stalled: symptom == Some(Impairment::Disk) || STALL_TIME <= own.lasting_disk_wait,
             delays: delays.chain([(ctx.node_id(), own_delays)]).collect_map(),
             slowest_round_trip: self.links.values().map(PingedLink::lasting_round_trip).max().unwrap_or_default(),
         }));
         self.monitor.replicas.all().iter().for_each(Shard::check_if_blocked);
     }
+}
+
+/// Returns each peer whose link to this node is late, and its witnesses: the nodes that have a late link to it too, are
+/// well, and are in touch with this one. A link is late if either end says so, since each has a connection of its own.
+fn witnesses_of_late_nodes(
+    (me, own): (NodeId, &PingAnswer),
+    peers: &BTreeMap<NodeId, Option<&PingAnswer>>,
+    limits: WaitLimits,
+) -> BTreeMap<NodeId, Vec<NodeId>> {
+    let answer_of = |node| if node == me { Some(own) } else { peers[&node] };
+    let finds_late = |from, to| answer_of(from).is_some_and(|it| it.late_nodes.contains(&to));
+    let is_late = |one, other| finds_late(one, other) || finds_late(other, one);
+    let (late, timely): (Vec<_>, Vec<_>) = peers.keys().copied().chain([me]).partition(|node| is_late(me, *node));
+    let well = timely.into_iter().filter(|node| answer_of(*node).is_some_and(|it| it.vitals.is_well(limits)));
+    late.into_iter().map(|node| (node, well.clone().filter(|it| is_late(*it, node)).collect())).collect_map()
 }
 
 fn neighbours_in(ctx: &NodeContext, table: &RoutingTable) -> BTreeSet<NodeId> {

@@ -75,6 +75,30 @@ fn peer_is_better_only_than_a_node_that_complained_before_it_asked() {
 }
 
 #[test]
+fn slow_disk_is_a_complaint_sooner_while_the_log_is_full() {
+    let complaint = |ms, is_log_full| NodeVitals { is_log_full, ..with_disk_wait(ms) }.complaint(limits());
+    assert_eq!([complaint(700, false), complaint(5, true), complaint(700, true)], [None, None, Some(Impairment::Disk)]);
+}
+
+#[test]
+fn witnesses_of_a_late_node_are_well_and_in_touch() {
+    // What node 1 makes of the nodes that each of three finds late, and of the disk of node 2.
+    let witnesses = |late: [&[u32]; 3], disk_wait_ms| {
+        let mut answers =
+            late.map(|it| PingAnswer { late_nodes: it.iter().copied().map(NodeId).collect(), ..PingAnswer::default() });
+        answers[1].vitals = with_disk_wait(disk_wait_ms);
+        let peers = [(NodeId(2), Some(&answers[1])), (NodeId(3), Some(&answers[2]))].into();
+        let mut found = witnesses_of_late_nodes((NodeId(1), &answers[0]), &peers, limits());
+        found.remove(&NodeId(3)).unwrap_or_default().len()
+    };
+    assert_eq!(witnesses([&[3], &[3], &[]], 0), 2);
+    assert_eq!(witnesses([&[], &[], &[1, 2]], 0), 2, "only the connections of node 3 are congested");
+    assert_eq!(witnesses([&[3], &[], &[1]], 0), 1, "one link is slow");
+    assert_eq!(witnesses([&[2, 3], &[1, 3], &[1, 2]], 0), 1, "all links are slow");
+    assert_eq!(witnesses([&[3], &[3], &[]], 9_000), 1, "node 2 could store no vote");
+}
+
+#[test]
 fn ping_matches_golden_bytes() {
     let ms = Duration::from_millis;
     let vitals = NodeVitals {
@@ -84,10 +108,11 @@ fn ping_matches_golden_bytes() {
         apply_wait: ms(3),
         round_trip: ms(4),
         lateness: ms(5),
+        is_log_full: true,
     };
     let answer = PingAnswer { vitals, late_nodes: vec![NodeId(6)] };
     let times = [0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 5];
-    let bytes = Bytes::from([&[1, 2, 2][..], &times, &[0, 1, 0, 0, 0, 6]].concat());
+    let bytes = Bytes::from([&[1, 2, 2][..], &times, &[1, 0, 1, 0, 0, 0, 6]].concat());
     assert_eq!((PING.encode_request(&()), PING.encode_response(&answer)), (Bytes::from_static(&[1]), bytes.clone()));
     assert_eq!(PING.decode_response(bytes.clone()), Ok(answer));
     for len in 0..bytes.len() {

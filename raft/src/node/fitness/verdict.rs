@@ -69,6 +69,8 @@ pub struct NodeVitals {
     pub round_trip: Duration,
     /// For how long those round trips have been late. Timely ones wear it down.
     pub lateness: Duration,
+    /// Whether the node has just refused a write for lack of room in its log.
+    pub is_log_full: bool,
 }
 
 layout!(enum Impairment as u8, "node's impairment", Impairment::ALL);
@@ -80,6 +82,7 @@ layout!(struct NodeVitals {
     apply_wait: MILLIS32,
     round_trip: MILLIS32,
     lateness: MILLIS32,
+    is_log_full,
 });
 
 /// The waits from which a node complains.
@@ -139,12 +142,14 @@ impl WaitLimits {
 impl NodeVitals {
     pub(super) fn complaint(&self, limits: WaitLimits) -> Option<Impairment> {
         let lateness = if Mutant::SlowLinkUnnoticed.is_enabled() { Duration::ZERO } else { self.lateness };
+        // Followers commit for a leader with a slow disk, but only while its log has room.
+        let disk_wait_max = if self.is_log_full { limits.round_trip } else { limits.wait };
         let waits = [
-            (Impairment::Disk, self.lasting_disk_wait),
-            (Impairment::Replica, self.apply_wait),
-            (Impairment::Link, lateness),
+            (Impairment::Disk, self.lasting_disk_wait, disk_wait_max),
+            (Impairment::Replica, self.apply_wait, limits.wait),
+            (Impairment::Link, lateness, limits.wait),
         ];
-        waits.into_iter().find(|(_, wait)| limits.wait <= *wait).map(|(part, _)| part)
+        waits.into_iter().find(|(_, wait, wait_max)| wait_max <= wait).map(|(part, ..)| part)
     }
 
     pub(super) fn is_well(&self, limits: WaitLimits) -> bool {

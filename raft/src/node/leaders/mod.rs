@@ -102,6 +102,11 @@ impl LeaderBalancer {
         self.disk_full.notify_one();
     }
 
+    /// Notes that a write was refused because the log is full. If a slow disk is the cause, this node hands over.
+    pub(crate) fn notify_log_full(&self) {
+        self.fitness.note_full_log();
+    }
+
     /// Records a peer's eligibility to lead, and the leadership transfers that it knows of.
     pub fn record_peer_status(&self, node: NodeId, standing: LeaderEligibility, moves: &[LeaderTransferRecord]) {
         let mut known = self.state.lock();
