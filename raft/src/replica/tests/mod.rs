@@ -105,8 +105,8 @@ fn entries_after_a_log_gap_are_not_sent() {
         let (_writer, mut log, _machine) = SimStoreBuilder.build().await.expect("it is new");
         let at = |index| LogPosition { index, ..LogPosition::default() };
         let entries = (0..9).map(|i| LogEntry { position: at(i), payload: WalEntryPayload::Blank });
-        log.0.append(entries.collect(), Box::new(|| ())).await.expect("the log is open");
-        log.0.purge(at(3)).await.expect("the log is open");
+        log.log.append(entries.collect(), Box::new(|| ())).await.expect("the log is open");
+        log.log.purge(at(3)).await.expect("the log is open");
         let mut sent = async |first| {
             let entries = log.limited_get_log_entries(first, 9).await.expect("the disk works");
             entries.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>()
@@ -127,7 +127,7 @@ async fn entries_that_wait_to_be_applied_hold_no_commands() {
                 _ => WalEntryPayload::Normal(vec![number; 100_000].into()),
             },
         };
-        log.0.append((0..20).map(entry).collect(), Box::new(|| ())).await.expect("the log is open");
+        log.log.append((0..20).map(entry).collect(), Box::new(|| ())).await.expect("the log is open");
         let waiting: Vec<_> = log.entries_stream(1..18).await.collect().await;
         let bytes: usize = waiting.iter().flatten().map(|entry| split_entry(entry).2.len()).sum();
         assert_eq!(bytes, 0);

@@ -61,20 +61,24 @@ async fn run_progress(seed: u64) {
         if fills_log { pick(&["log_memory_bytes_max=524288", "segments_max=3"]) } else { "" },
         pick(&[true, false]),
     );
-    let site = Site::start(&shape).await;
-    let faults = FaultInjector::new(&site.clients.cluster);
-    let mut cluster = LoadedCluster { site, faults, clients: Vec::new(), drawn: shape.replace("\n0 settings", "") };
+    let mut cluster = LoadedCluster::start(&shape).await;
     cluster.start_clients(!is_slow_all_over, fills_log);
     sleep(Duration::from_millis(task_rng().random_range(1_000..3_000))).await;
     if is_slow_all_over {
         cluster.slow_down_all_nodes().await;
     } else {
-        cluster.impair_minority(task_rng().random_range(1..=replicas / 2)).await;
+        cluster.impair_minority(task_rng().random_range(1..=replicas / 2), fills_log).await;
     }
     cluster.heal_and_check_counts().await;
 }
 
 impl LoadedCluster {
+    async fn start(shape: &str) -> Self {
+        let site = Site::start(shape).await;
+        let faults = FaultInjector::new(&site.clients.cluster);
+        Self { site, faults, clients: Vec::new(), drawn: shape.replace("\n0 settings", "") }
+    }
+
     fn cluster(&self) -> &SimCluster {
         &self.site.clients.cluster
     }
@@ -162,11 +166,14 @@ impl LoadedCluster {
         self.check(why.is_none(), || format!("a node that should serve is not ready: m{} says {why:?}", machine + 1));
     }
 
-    async fn impair_minority(&mut self, count: usize) {
+    async fn impair_minority(&mut self, count: usize, fills_log: bool) {
         let mut impaired = vec![if task_rng().random_bool(0.8) { self.some_leader() } else { 0 }];
         impaired.extend(self.machines().filter(|it| *it != impaired[0]).sample(&mut task_rng(), count - 1));
         let healthy: Vec<_> = self.machines().filter(|it| !impaired.contains(it)).collect();
-        let faults: Vec<_> = impaired.iter().map(|machine| (*machine, draw_lasting_fault(&mut task_rng()))).collect();
+        // Large values may congest just one of several narrow links, which is the known fault that is tested below.
+        let drawn = std::iter::repeat_with(|| draw_lasting_fault(&mut task_rng()));
+        let drawn = drawn.filter(|(kind, _)| !(fills_log && *kind == "narrow"));
+        let faults: Vec<_> = impaired.iter().copied().zip(drawn).collect();
         self.check_waits(&healthy, SECOND, "a cluster without faults");
         faults.iter().for_each(|(machine, fault)| self.inject(*machine, *fault));
         self.watch(SETTLING_TIME, &healthy, |machine, node| self.check_is_fit(machine, node)).await;
@@ -258,4 +265,25 @@ impl LoadedCluster {
 #[ignore = "slow"]
 fn seeds_serve_during_faults() {
     run_seeds("progress", FIXED_SEEDS, |seed| simulate_or_explain(seed, async || run_progress(seed).await));
+}
+
+/// Both ends of the link reach a majority in time, so neither is unfit, and the leader stays.
+#[test]
+#[ignore = "slow"]
+fn known_fault_clients_behind_one_slow_link_to_a_leader_wait_too_long() {
+    let outcome = simulate_or_explain(1, async || {
+        let mut cluster = LoadedCluster::start("seed=1 nodes=3 replicas=3 shards=1").await;
+        cluster.start_clients(false, false);
+        let all = Vec::from_iter(cluster.machines());
+        let leader = cluster.cluster().leader_among(ShardId(1), &all).expect("the shard is led");
+        for (from, to) in [(leader, (leader + 1) % 3), ((leader + 1) % 3, leader)] {
+            cluster.cluster().network.add_latency(from, to, 2 * SECOND);
+        }
+        sleep(3 * SETTLING_TIME).await;
+        cluster.check_waits(&[], WAIT_MAX, "a cluster that settles");
+        sleep(WATCHING_TIME).await;
+        cluster.check_waits(&all, WAIT_MAX, "a healthy node");
+    });
+    let failure = outcome.expect_err("the fault is mended: take it off docs/reference/known-faults.md");
+    assert!(failure.starts_with("a client of a healthy node waits too long"), "{failure}");
 }

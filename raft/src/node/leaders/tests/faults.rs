@@ -112,7 +112,12 @@ impl BalancerModel {
                 if first.0 != term {
                     *first = (term, now);
                 }
-                Leadership { leading_for: now.duration_since(first.1), joint: false, followers }
+                Leadership {
+                    leading_for: now.duration_since(first.1),
+                    joint: false,
+                    commit_time: Duration::ZERO,
+                    followers,
+                }
             });
             shards.push(LeaderBalancerShardInput {
                 shard: group.shard,

@@ -304,7 +304,7 @@ async fn heartbeat_counts_as_acknowledged_only_by_its_own_response() {
         });
         let mut route = link_to_follower(&SimNetwork::new(10), handle).await;
         let support = route.network.ack_times().clone();
-        let vote = super::super::types::from_raft_vote(&leader_vote());
+        let vote = types::from_raft_vote(&leader_vote());
         let began = support.now();
         let empty = stream::once(async {
             sleep(Duration::from_millis(450)).await;
@@ -333,7 +333,7 @@ async fn higher_vote_response_is_not_an_acknowledgement() {
         let mut route = link_to_follower(&SimNetwork::new(11), refuse).await;
         let responses = stream_appends(&mut route, vec![append_request(1, None)]).await;
         assert!(matches!(&responses[..], [Ok(Err(AppendError::HigherVote(_)))]), "{responses:?}");
-        let vote = super::super::types::from_raft_vote(&leader_vote());
+        let vote = types::from_raft_vote(&leader_vote());
         assert_eq!(route.network.ack_times().newest_ack(FOLLOWER, vote), None);
     })
     .await;
