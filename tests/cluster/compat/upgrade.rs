@@ -174,7 +174,7 @@ fn command_of_release_0_5_backs_up_and_restores_this_build() {
 
 /// Backup jobs are often upgraded after their cluster.
 fn check_command_backs_up_and_restores(release: PastRelease) {
-    let (old, folder) = (release.binary_path(), tempfile::tempdir().unwrap());
+    let (old, folder) = (release.binary_path(), tempfile::tempdir().expect("there is room for a folder"));
     let start = || {
         let cluster = ProcessCluster::start_with_nodes(|root| {
             let mut node = NodeProcess::new(root, "n1", STEADY);
