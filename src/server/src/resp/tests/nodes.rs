@@ -316,6 +316,8 @@ fn adjacent_slots_are_one_range_and_a_flush_covers_what_its_client_was_told() {
         for shard in [1, 2].map(ShardId) {
             node.admin().transfer_leader(shard, node.id(), Instant::now() + PATIENCE).await.unwrap();
         }
+        // A node names itself only once a majority has confirmed it, which a read waits for.
+        assert_eq!(nodes.ask(0, "GET a\r\nGET b").await, "$-1 $-1");
         assert!(nodes.ask_cluster_port(0, "CLUSTER SLOTS").await.starts_with("*1 *5 :0 :16383 *4 $2 m0 "));
         assert!(nodes.ask_cluster_port(0, "CLUSTER SHARDS").await.contains(" slots *2 :0 :16383 "));
         assert!(nodes.ask_cluster_port(0, "CLUSTER NODES").await.contains(" connected 0-16383"));
