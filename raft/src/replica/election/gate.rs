@@ -29,6 +29,10 @@ use crate::replica::types::RaftServerMetricsReceiver;
 /// for the one before it, and another voter may be slower.
 const COMMITS_PER_STEP: u32 = 3;
 
+/// For how many leases a late leader is refused. If no other is elected by then, the shard cannot do without it: a
+/// witness may lack its replica, or a joint membership may need the leader's vote.
+const REFUSAL_LEASES_MAX: u32 = 6;
+
 /// Decides for one replica. Cheap to clone; clones share state. The default lets all messages pass.
 #[derive(Clone, Debug, Default)]
 pub struct ElectionGate(Arc<ElectionGateInner>);
@@ -40,6 +44,8 @@ struct ElectionGateInner {
     /// Names the voters, once openraft runs.
     metrics: OnceLock<RaftServerMetricsReceiver>,
     last_step: Mutex<ElectionStep>,
+    /// The first and the last time that a leader has lately been found out of touch.
+    out_of_touch: Mutex<Option<(Instant, Instant)>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -112,9 +118,23 @@ impl ElectionGate {
         self.condition().declines_leading.then(|| 3 * self.0.lease)
     }
 
-    /// Whether a majority of the voters finds `leader` too late for a lease, and could elect another. Its messages must
-    /// not keep them from that. The followers decide, since a narrow link may still hold messages for a long time.
-    pub(in crate::replica) fn is_out_of_touch(&self, leader: NodeId) -> bool {
+    /// Whether to refuse a message of `leader`, so that it cannot keep its followers from electing another. The
+    /// followers decide, since a narrow link may still hold messages for a long time.
+    pub(in crate::replica) fn must_refuse(&self, leader: NodeId) -> bool {
+        self.is_out_of_touch(leader) && self.prolong_refusal()
+    }
+
+    /// Notes that a leader is out of touch now. Returns whether that is recent enough to hope for an election.
+    fn prolong_refusal(&self) -> bool {
+        let (now, time_max) = (Instant::now(), REFUSAL_LEASES_MAX * self.0.lease);
+        let mut times = self.0.out_of_touch.lock();
+        let first = times.filter(|(_, last)| now < *last + time_max).map_or(now, |(first, _)| first);
+        *times = Some((first, now));
+        now < first + time_max
+    }
+
+    /// Whether a majority of the voters finds `leader` too late for a lease.
+    fn is_out_of_touch(&self, leader: NodeId) -> bool {
         self.condition().late_nodes.get(&leader).is_some_and(|witnesses| {
             let (agreeing, others): (Vec<_>, Vec<_>) = self.voters().into_iter().partition(|it| witnesses.contains(it));
             others.len() < agreeing.len() && !Mutant::LeaderBlocksElection.is_enabled()
@@ -129,5 +149,25 @@ impl ElectionGate {
     fn voters(&self) -> Vec<NodeId> {
         let Some(metrics) = self.0.metrics.get() else { return Vec::new() };
         metrics.borrow_watched().membership_config.membership().voter_ids().map(|id| ReplicaId(id).node()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn late_leader_that_nobody_replaces_is_followed_again() {
+        let lease = Duration::from_millis(600);
+        let (gate, mut refusals) = (ElectionGate::new(SharedCondition::default(), lease), 0);
+        for _ in 0..100 {
+            refusals += u32::from(gate.prolong_refusal());
+            advance(lease).await;
+        }
+        assert_eq!(refusals, REFUSAL_LEASES_MAX);
+        advance(REFUSAL_LEASES_MAX * lease).await;
+        assert!(gate.prolong_refusal(), "a later fault is judged anew");
     }
 }

@@ -43,7 +43,7 @@ impl Shard {
         if self.is_blocked() {
             return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, "the replica waits for its disk"));
         }
-        if self.inner.network.gate.is_out_of_touch(types::from_raft_vote(&request.vote).term.leader.node()) {
+        if self.inner.network.gate.must_refuse(types::from_raft_vote(&request.vote).term.leader.node()) {
             return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, "a majority hears this leader too late"));
         }
         let _room = if request.entries.is_empty() { None } else { Some(reserve()?) };

@@ -119,7 +119,7 @@ impl RequestRouter {
         loop {
             // The shards would refuse to prepare, but could not say why.
             meta.read_applied_state().state.check_restore_fence(request).map_err(RequestRefusal::Restore)?;
-            match self.submit_to_coordinator(Arc::clone(&attempt), origin, plan, deadline).await? {
+            match self.submit_to_coordinator(meta, Arc::clone(&attempt), origin, plan, deadline).await? {
                 AttemptOutcome::Done(result) => return Ok(self.coordinators_response(meta, origin.tag, result)),
                 AttemptOutcome::Failed(error) => return Err(error),
                 AttemptOutcome::Aborted(more) => {
@@ -156,6 +156,7 @@ impl RequestRouter {
 
     async fn submit_to_coordinator(
         &self,
+        meta: &Shard,
         request: Arc<WriteRequest>,
         origin: RequestOrigin,
         plan: RetryPlan,
@@ -167,7 +168,17 @@ impl RequestRouter {
         if !self.coordinator.push(queued) {
             return Err(overloaded_error(InflightLimitKind::Proposals));
         }
-        match timeout_at(deadline, outcome).await {
+        // A coordinator that is deposed may be stuck behind its disk, while its successor could serve the request.
+        let withdrawn = async {
+            meta.wait_until_deposed().await;
+            withdrawal.try_claim()
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = timeout_at(deadline, outcome) => ended,
+            true = withdrawn => return Err(ServeAttemptError::Retry(None)),
+        };
+        match ended {
             Ok(Ok(outcome)) => Ok(outcome),
             _ if !withdrawal.try_claim() => {
                 Err(UnknownOutcomeCause::Deadline { shard: ShardId::META, waited_ms: elapsed_ms(started) }.into())

@@ -224,7 +224,10 @@ async fn close_clients_when_unfit(sentinel: Weak<Sentinel>, clients: Arc<RedisCl
             let delay = status.election_timeout();
             clients.announce_closing(delay);
             sleep(delay).await;
-            clients.close_users_of_majority();
+            // A node that the others need is fit again as soon as its fault has ended.
+            if status.sends_clients_away() {
+                clients.close_users_of_majority();
+            }
         }
         was_unfit = is_unfit;
         drop(sentinel);

@@ -177,7 +177,6 @@ impl LoadedCluster {
         self.check_waits(&healthy, SECOND, "a cluster without faults");
         faults.iter().for_each(|(machine, fault)| self.inject(*machine, *fault));
         self.watch(SETTLING_TIME, &healthy, |machine, node| self.check_is_fit(machine, node)).await;
-        self.check_waits(&healthy, WAIT_MAX, "a healthy node");
 
         let with = |matches: fn(&str, u64) -> bool| {
             Vec::from_iter(
@@ -185,6 +184,9 @@ impl LoadedCluster {
             )
         };
         let stalled = with(|kind, amount| ["writes", "syncs", "disk"].contains(&kind) && amount == 0);
+        // A node whose disk has stalled still forwards.
+        let served = [&healthy[..], &stalled].concat();
+        self.check_waits(&served, WAIT_MAX, "a node with quick links");
         let unfit = [&stalled[..], &with(|kind, _| ["round-trips", "hears-late"].contains(&kind))].concat();
         let look = |machine, node: &Node| {
             if healthy.contains(&machine) {
@@ -201,8 +203,7 @@ impl LoadedCluster {
             }
         };
         self.watch(WATCHING_TIME, &[&healthy[..], &unfit].concat(), look).await;
-        // A node whose disk has stalled still forwards.
-        self.check_waits(&[healthy, stalled].concat(), WAIT_MAX, "a node with quick links");
+        self.check_waits(&served, WAIT_MAX, "a node with quick links");
     }
 
     /// Checks that a node knows of the `unfit` ones, and takes none of them for a leader or for Sentinel's master.
