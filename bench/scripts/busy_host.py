@@ -43,7 +43,7 @@ class Load:
 
     def __str__(self) -> str:
         elections, requests = self.terms() - self.terms_before, REQUESTS_PER_RUN * sum(self.runs)
-        return f"{self.cluster.binary.name}: {elections} elections, {self.runs.count(False)} errors, {requests:,} requests"
+        return f"{self.cluster.binary}: {elections} elections, {self.runs.count(False)} errors, {requests:,} requests"
 
 
 def main() -> None:
