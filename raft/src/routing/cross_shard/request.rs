@@ -119,7 +119,7 @@ impl RequestRouter {
         loop {
             // The shards would refuse to prepare, but could not say why.
             meta.read_applied_state().state.check_restore_fence(request).map_err(RequestRefusal::Restore)?;
-            match self.submit_to_coordinator(meta, Arc::clone(&attempt), origin, plan, deadline).await? {
+            match self.submit_to_coordinator(meta, (Arc::clone(&attempt), origin), plan, deadline).await? {
                 AttemptOutcome::Done(result) => return Ok(self.coordinators_response(meta, origin.tag, result)),
                 AttemptOutcome::Failed(error) => return Err(error),
                 AttemptOutcome::Aborted(more) => {
@@ -157,8 +157,7 @@ impl RequestRouter {
     async fn submit_to_coordinator(
         &self,
         meta: &Shard,
-        request: Arc<WriteRequest>,
-        origin: RequestOrigin,
+        (request, origin): (Arc<WriteRequest>, RequestOrigin),
         plan: RetryPlan,
         deadline: Instant,
     ) -> AttemptResult<AttemptOutcome> {
