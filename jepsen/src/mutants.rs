@@ -348,6 +348,7 @@ pub(crate) const CAUGHT_BY_PROGRESS_SEEDS: &[&str] = &[
     "blocked-replica-trusted",
     "unfit-node-keeps-clients",
     "slow-link-unnoticed",
+    "single-slow-link-ignored",
     "leader-blocks-election",
     "late-heartbeats-ignored",
     "fixed-reply-timeouts",
@@ -405,6 +406,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_another_test() {
-        assert_eq!(mutant_names().len(), 72);
+        assert_eq!(mutant_names().len(), 73);
     }
 }

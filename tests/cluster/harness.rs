@@ -196,12 +196,17 @@ impl ProcessCluster {
     #[track_caller]
     fn assert_shard_replicas_equal(&self, shard: usize) {
         let target = format!("/v1/shards/{shard}/hash");
-        let hash = |node: &NodeProcess| {
-            let response = node.client().send("GET", &target, &[], b"").ok()?;
+        let hash = |mut client: TestHttpClient| {
+            let response = client.send("GET", &target, &[], b"").ok()?;
             (response.status == 200).then(|| response.json())
         };
         eventually("all replicas have applied the same entries, and are equal", || {
-            let hashes: Vec<_> = self.nodes.iter().map(hash).collect::<Option<_>>()?;
+            // All at once: a shard with sessions logs four entries a second, and on a busy machine one hash takes longer.
+            let hashes: Vec<_> = std::thread::scope(|scope| {
+                let clients = self.nodes.iter().map(NodeProcess::client);
+                let requests: Vec<_> = clients.map(|client| scope.spawn(move || hash(client))).collect();
+                requests.into_iter().map(|it| it.join().expect("a request does not panic")).collect::<Option<_>>()
+            })?;
             if hashes.windows(2).any(|pair| pair[0]["applied"] != pair[1]["applied"]) {
                 return None;
             }

@@ -110,6 +110,7 @@ mutants! {
     BlockedReplicaTrusted "blocked-replica-trusted" "a node routes by a replica that waits for a stalled disk"
     UnfitNodeKeepsClients "unfit-node-keeps-clients" "Sentinel names a node that is unfit"
     SlowLinkUnnoticed "slow-link-unnoticed" "a node counts as fit however slow its links are"
+    SingleSlowLinkIgnored "single-slow-link-ignored" "a leader stays although its link to one node is slow"
     LeaderBlocksElection "leader-blocks-election" "followers keep following a leader whose messages come too late"
     LateHeartbeatsIgnored "late-heartbeats-ignored" "the reply to a heartbeat counts only if it comes at once"
     FixedReplyTimeouts "fixed-reply-timeouts" "confirmations wait no longer where links are slower"

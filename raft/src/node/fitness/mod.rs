@@ -13,12 +13,13 @@
 //! ```text
 //!   ping     1
 //!   answer   1 | fitness u8 (and impairment u8) | five times in ms, u32 each | full log u8: see NodeVitals
-//!              | count u16, node u32 ..: the neighbours that are too late for a lease
+//!              | three times (count u16, node u32 ..): the late, the slow and the quick neighbours
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -30,12 +31,14 @@ use steadfast_codec::{CollectMap, Feature, NODES, layout};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_io::transport::peer::PeerHandle;
+use steadfast_sys::mutant::Mutant;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use self::link::PingedLink;
 use self::verdict::{Comparison, FitnessJudge, STALL_TIME, WaitLimits};
 pub use self::verdict::{Fitness, Impairment, NodeVitals};
+use self::witnesses::LinkFindings;
 use super::context::{NodeContext, RoutingTable};
 use super::replicas::LocalReplicas;
 use crate::replica::Shard;
@@ -43,6 +46,7 @@ use crate::replica::condition::{NodeCondition, NodeDelays};
 
 mod link;
 mod verdict;
+mod witnesses;
 
 #[cfg(test)]
 mod tests;
@@ -52,15 +56,21 @@ pub const PING: PeerCall<(), PingAnswer> = PeerCall::new(PeerRequestKind::Ping).
 const JUDGEMENT_INTERVAL: Duration = Duration::from_millis(100);
 /// The round trip to a majority that is not connected.
 const UNREACHABLE: Duration = Duration::from_secs(60);
+/// For how long a node leaves leading to others after one of its links was slow. Congestion ends when its leaders go.
+const SLOW_LINK_PROBATION: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PingAnswer {
     vitals: NodeVitals,
     /// The neighbours whose round trips from the answering node are too long for a lease.
     late_nodes: Vec<NodeId>,
+    /// The neighbours whose round trips have been late for as long as would make a complaint.
+    slow_nodes: Vec<NodeId>,
+    /// The neighbours whose round trips have lately all been timely.
+    quick_nodes: Vec<NodeId>,
 }
 
-layout!(struct PingAnswer { vitals, late_nodes: NODES });
+layout!(struct PingAnswer { vitals, late_nodes: NODES, slow_nodes: NODES, quick_nodes: NODES });
 
 /// Measures this node, and keeps its verdict on itself.
 pub struct FitnessMonitor {
@@ -70,7 +80,8 @@ pub struct FitnessMonitor {
     findings: Mutex<(PingAnswer, BTreeMap<NodeId, NodeVitals>)>,
     /// When a write was last refused because the log was full.
     log_full_at: Mutex<Option<Instant>>,
-    /// Notified when this node stops being fit.
+    has_slow_link: AtomicBool,
+    /// Notified when this node stops being fit, or finds a slow link.
     has_worsened: Notify,
 }
 
@@ -88,16 +99,23 @@ struct Examination<'a> {
     links: BTreeMap<NodeId, PingedLink>,
     /// The replicas that have committed entries to apply: the last index that each has applied, and since when.
     unapplied: BTreeMap<ShardId, (u64, Instant)>,
+    /// The peer that was last found to reach a node quickly that this one reaches slowly, and when.
+    better_placed: Option<(NodeId, Instant)>,
 }
 
 impl FitnessMonitor {
     pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
-        let (findings, log_full_at, has_worsened) = Default::default();
-        Self { ctx, replicas, findings, log_full_at, has_worsened }
+        let (findings, log_full_at, has_slow_link, has_worsened) = Default::default();
+        Self { ctx, replicas, findings, log_full_at, has_slow_link, has_worsened }
     }
 
     pub fn fitness(&self) -> Fitness {
         self.findings.lock().0.vitals.fitness
+    }
+
+    /// Whether this node reaches a majority in time, but not a node that a better placed peer does.
+    pub(super) fn has_slow_link(&self) -> bool {
+        self.has_slow_link.load(Ordering::Relaxed)
     }
 
     pub(super) fn note_full_log(&self) {
@@ -116,8 +134,8 @@ impl FitnessMonitor {
     }
 
     pub fn answer_ping(&self) -> PingAnswer {
-        let late_nodes = self.findings.lock().0.late_nodes.clone();
-        PingAnswer { vitals: self.own_vitals(), late_nodes }
+        let vitals = self.own_vitals();
+        PingAnswer { vitals, ..self.findings.lock().0.clone() }
     }
 
     /// Returns what is wrong with this node and with its connected neighbours, each by its own word.
@@ -127,7 +145,7 @@ impl FitnessMonitor {
         all.filter_map(|(node, vitals)| Some((node, vitals.impairment()?))).collect_map()
     }
 
-    /// Waits until this node stops being fit. Only one task may wait.
+    /// Waits until this node stops being fit, or finds a slow link. Only one task may wait.
     pub(super) async fn wait_until_worsened(&self) {
         self.has_worsened.notified().await;
     }
@@ -151,6 +169,17 @@ impl FitnessMonitor {
                 }
             }
         })
+    }
+
+    fn set_has_slow_link(&self, has_slow_link: bool) {
+        if self.has_slow_link.swap(has_slow_link, Ordering::Relaxed) == has_slow_link {
+            return;
+        }
+        if has_slow_link {
+            tracing::warn!("this node leaves leading to others, because its link to one node is slow");
+            self.has_worsened.notify_one();
+        }
+        self.ctx.transport().trigger_status_exchange();
     }
 
     fn announce(&self, own: &NodeVitals) {
@@ -180,6 +209,7 @@ impl<'a> Examination<'a> {
             neighbours: Default::default(),
             links: BTreeMap::new(),
             unapplied: BTreeMap::new(),
+            better_placed: None,
         }
     }
 
@@ -238,16 +268,36 @@ impl<'a> Examination<'a> {
         let symptom = self.judge.judge(&own, complaint, self.compare(complaint), interval);
         let before = std::mem::replace(&mut own.fitness, self.judge.fitness());
 
+        let found = self.classify_links(own);
+        let answers = self.links.iter().map(|(node, link)| (*node, link.last_answer.as_ref().map(|(_, it)| it)));
+        let (me, peers, limits) = (self.monitor.ctx.node_id(), answers.collect_map(), self.limits);
+        let findings = LinkFindings { me, own: &found, peers, limits };
+        self.publish_condition(&findings, symptom);
+        let earlier = |(peer, at): &(NodeId, Instant)| at.elapsed() < SLOW_LINK_PROBATION && findings.is_well(*peer);
+        let better_placed = findings.better_placed_peer().filter(|_| !Mutant::SingleSlowLinkIgnored.is_enabled());
+        self.better_placed = better_placed.map(|peer| (peer, Instant::now())).or(self.better_placed.filter(earlier));
+        self.monitor.set_has_slow_link(self.better_placed.is_some());
+
         let peers = self.links.iter().filter_map(|(node, link)| Some((*node, *link.peer_vitals()?)));
-        let lease = self.allow_for_best_peer(self.monitor.ctx.config.settings.election_max);
-        let late = self.links.iter().filter(|(_, link)| lease < link.latest_round_trip());
-        let found = PingAnswer { vitals: own, late_nodes: late.map(|(node, _)| *node).collect() };
-        self.publish_condition(&found, symptom);
         *self.monitor.findings.lock() = (found, peers.collect_map());
         if own.fitness != before {
             self.monitor.announce(&own);
         }
         own
+    }
+
+    fn classify_links(&self, vitals: NodeVitals) -> PingAnswer {
+        let lease = self.allow_for_best_peer(self.monitor.ctx.config.settings.election_max);
+        let timely_max = self.allow_for_best_peer(self.limits.round_trip);
+        let nodes = |matches: &dyn Fn(&PingedLink) -> bool| {
+            self.links.iter().filter(|(_, link)| matches(link)).map(|(node, _)| *node).collect()
+        };
+        PingAnswer {
+            vitals,
+            late_nodes: nodes(&|link| lease < link.latest_round_trip()),
+            slow_nodes: nodes(&|link| self.limits.wait <= link.lateness(timely_max)),
+            quick_nodes: nodes(&|link| link.last_answer.is_some() && link.lateness(timely_max).is_zero()),
+        }
     }
 
     fn measure(&mut self) -> NodeVitals {
@@ -293,10 +343,8 @@ impl<'a> Examination<'a> {
         }
     }
 
-    fn publish_condition(&self, found: &PingAnswer, symptom: Option<Impairment>) {
-        let (ctx, own) = (&self.monitor.ctx, &found.vitals);
-        let answers = self.links.iter().map(|(node, link)| (*node, link.last_answer.as_ref().map(|(_, it)| it)));
-        let late_nodes = witnesses_of_late_nodes((ctx.node_id(), found), &answers.collect_map(), self.limits);
+    fn publish_condition(&self, findings: &LinkFindings<'_>, symptom: Option<Impairment>) {
+        let (ctx, own) = (&self.monitor.ctx, &findings.own.vitals);
         let delays_of = |link: &PingedLink| NodeDelays {
             round_trip: link.round_trip(),
             sync: link.peer_vitals().unwrap_or(own).latest_disk_wait,
@@ -305,28 +353,13 @@ impl<'a> Examination<'a> {
         let delays = self.links.iter().map(|(node, link)| (*node, delays_of(link)));
         ctx.condition.store(Arc::new(NodeCondition {
             declines_leading: own.fitness != Fitness::Fit,
-            late_nodes,
+            late_nodes: findings.witnesses_of_late_nodes(),
             is_disk_stalled: symptom == Some(Impairment::Disk) || STALL_TIME <= own.lasting_disk_wait,
             delays: delays.chain([(ctx.node_id(), own_delays)]).collect_map(),
             slowest_round_trip: self.links.values().map(PingedLink::lasting_round_trip).max().unwrap_or_default(),
         }));
         self.monitor.replicas.all().iter().for_each(Shard::check_if_blocked);
     }
-}
-
-/// Returns each peer whose link to this node is late, and its witnesses: the nodes that have a late link to it too, are
-/// well, and are in touch with this one. A link is late if either end says so, since each has a connection of its own.
-fn witnesses_of_late_nodes(
-    (me, own): (NodeId, &PingAnswer),
-    peers: &BTreeMap<NodeId, Option<&PingAnswer>>,
-    limits: WaitLimits,
-) -> BTreeMap<NodeId, Vec<NodeId>> {
-    let answer_of = |node| if node == me { Some(own) } else { peers[&node] };
-    let finds_late = |from, to| answer_of(from).is_some_and(|it| it.late_nodes.contains(&to));
-    let is_late = |one, other| finds_late(one, other) || finds_late(other, one);
-    let (late, timely): (Vec<_>, Vec<_>) = peers.keys().copied().chain([me]).partition(|node| is_late(me, *node));
-    let well = timely.into_iter().filter(|node| answer_of(*node).is_some_and(|it| it.vitals.is_well(limits)));
-    late.into_iter().map(|node| (node, well.clone().filter(|it| is_late(*it, node)).collect())).collect_map()
 }
 
 fn neighbours_in(ctx: &NodeContext, table: &RoutingTable) -> BTreeSet<NodeId> {

@@ -80,15 +80,41 @@ fn slow_disk_is_a_complaint_sooner_while_the_log_is_full() {
     assert_eq!([complaint(700, false), complaint(5, true), complaint(700, true)], [None, None, Some(Impairment::Disk)]);
 }
 
+fn node_ids(numbers: &[u32]) -> Vec<NodeId> {
+    numbers.iter().copied().map(NodeId).collect()
+}
+
+fn findings_of_first(answers: &[PingAnswer; 3]) -> LinkFindings<'_> {
+    let peers = [(NodeId(2), Some(&answers[1])), (NodeId(3), Some(&answers[2]))].into();
+    LinkFindings { me: NodeId(1), own: &answers[0], peers, limits: limits() }
+}
+
+#[test]
+fn third_node_is_better_placed_only_if_it_is_well_and_quick_to_both_ends() {
+    // What node 1 makes of the nodes that each of three finds slow and quick, and of the disk of node 2.
+    let better = |slow: [&[u32]; 3], quick: [&[u32]; 3], disk_wait_ms| {
+        let mut answers = [0, 1, 2].map(|it| PingAnswer {
+            slow_nodes: node_ids(slow[it]),
+            quick_nodes: node_ids(quick[it]),
+            ..PingAnswer::default()
+        });
+        answers[1].vitals = with_disk_wait(disk_wait_ms);
+        findings_of_first(&answers).better_placed_peer()
+    };
+    assert_eq!(better([&[3], &[], &[]], [&[2], &[1, 3], &[2]], 0), Some(NodeId(2)));
+    assert_eq!(better([&[], &[], &[1]], [&[2, 3], &[1, 3], &[2]], 0), Some(NodeId(2)), "one connection is congested");
+    assert_eq!(better([&[3], &[], &[]], [&[2], &[1], &[]], 0), None, "all links of node 3 are bad");
+    assert_eq!(better([&[3], &[], &[]], [&[], &[3], &[2]], 0), None, "all links of node 1 are bad");
+    assert_eq!(better([&[3], &[], &[]], [&[2], &[1, 3], &[2]], 9_000), None, "node 2 cannot lead");
+}
+
 #[test]
 fn witnesses_of_a_late_node_are_well_and_in_touch() {
     // What node 1 makes of the nodes that each of three finds late, and of the disk of node 2.
     let witnesses = |late: [&[u32]; 3], disk_wait_ms| {
-        let mut answers =
-            late.map(|it| PingAnswer { late_nodes: it.iter().copied().map(NodeId).collect(), ..PingAnswer::default() });
+        let mut answers = late.map(|it| PingAnswer { late_nodes: node_ids(it), ..PingAnswer::default() });
         answers[1].vitals = with_disk_wait(disk_wait_ms);
-        let peers = [(NodeId(2), Some(&answers[1])), (NodeId(3), Some(&answers[2]))].into();
-        let mut found = witnesses_of_late_nodes((NodeId(1), &answers[0]), &peers, limits());
+        let mut found = findings_of_first(&answers).witnesses_of_late_nodes();
         found.remove(&NodeId(3)).unwrap_or_default().len()
     };
     assert_eq!(witnesses([&[3], &[3], &[]], 0), 2);
@@ -110,9 +136,9 @@ fn ping_matches_golden_bytes() {
         lateness: ms(5),
         is_log_full: true,
     };
-    let answer = PingAnswer { vitals, late_nodes: vec![NodeId(6)] };
+    let answer = PingAnswer { vitals, late_nodes: node_ids(&[6]), slow_nodes: Vec::new(), quick_nodes: node_ids(&[7]) };
     let times = [0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 5];
-    let bytes = Bytes::from([&[1, 2, 2][..], &times, &[1, 0, 1, 0, 0, 0, 6]].concat());
+    let bytes = Bytes::from([&[1, 2, 2][..], &times, &[1, 0, 1, 0, 0, 0, 6, 0, 0, 0, 1, 0, 0, 0, 7]].concat());
     assert_eq!((PING.encode_request(&()), PING.encode_response(&answer)), (Bytes::from_static(&[1]), bytes.clone()));
     assert_eq!(PING.decode_response(bytes.clone()), Ok(answer));
     for len in 0..bytes.len() {

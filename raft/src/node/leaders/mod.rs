@@ -4,7 +4,7 @@
 //! ```text
 //!   each second, balance ---> policy::next ------> Shard::transfer_to
 //!   stop, disk full, -------> policy::successor -> Shard::hand_to, for every shard led here
-//!   a broken link, not fit
+//!   a bad link, not fit
 //!   an operator ------------> transfer ----------> Shard::transfer_to, at the leader's node
 //!   a connection broke -----> Shard::leader_lost, where that node leads
 //! ```
@@ -189,7 +189,7 @@ impl LeaderBalancer {
         // Nodes notice at different moments that another is down, or back.
         let is_link_broken =
             self.link_broken_since.lock().is_some_and(|since| limits::LEADER_STABLE_MIN <= since.elapsed());
-        if is_link_broken { LeaderEligibility::BrokenLink } else { LeaderEligibility::Ready }
+        if is_link_broken || self.fitness.has_slow_link() { LeaderEligibility::BrokenLink } else { LeaderEligibility::Ready }
     }
 
     /// Whether an operator wants this node to lead nothing, or to leave.

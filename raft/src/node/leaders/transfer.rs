@@ -72,7 +72,7 @@ pub enum LeaderTransferRefusal {
     Unreachable,
     #[error("the node is {}", describe_lag(*.entries))]
     Lagging { entries: u64 },
-    #[error("the node cannot reach all other nodes")]
+    #[error("the node cannot reach all other nodes in time")]
     BrokenLink,
     #[error("the node is about to stop")]
     Draining,

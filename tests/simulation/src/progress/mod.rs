@@ -1,7 +1,7 @@
 //! Seeds that judge progress *during* a fault: while a majority can talk and sync, the cluster serves.
 //!
-//! A seed leaves a minority [half alive](crate::faults::lasting), or makes all nodes equally slow and takes their
-//! leaders away. Clients at every node count, read, write across shards, and may fill the log.
+//! A seed leaves a minority [half alive](crate::faults::lasting), slows one link, or makes all nodes equally slow and takes
+//! their leaders away. Clients at every node count, read, write across shards, and may fill the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,8 +66,10 @@ async fn run_progress(seed: u64) {
     sleep(Duration::from_millis(task_rng().random_range(1_000..3_000))).await;
     if is_slow_all_over {
         cluster.slow_down_all_nodes().await;
+    } else if nodes == replicas && task_rng().random_bool(0.15) {
+        cluster.slow_down_one_link().await;
     } else {
-        cluster.impair_minority(task_rng().random_range(1..=replicas / 2), fills_log).await;
+        cluster.impair_minority(task_rng().random_range(1..=replicas / 2)).await;
     }
     cluster.heal_and_check_counts().await;
 }
@@ -166,14 +168,11 @@ impl LoadedCluster {
         self.check(why.is_none(), || format!("a node that should serve is not ready: m{} says {why:?}", machine + 1));
     }
 
-    async fn impair_minority(&mut self, count: usize, fills_log: bool) {
+    async fn impair_minority(&mut self, count: usize) {
         let mut impaired = vec![if task_rng().random_bool(0.8) { self.some_leader() } else { 0 }];
         impaired.extend(self.machines().filter(|it| *it != impaired[0]).sample(&mut task_rng(), count - 1));
         let healthy: Vec<_> = self.machines().filter(|it| !impaired.contains(it)).collect();
-        // Large values may congest just one of several narrow links, which is the known fault that is tested below.
-        let drawn = std::iter::repeat_with(|| draw_lasting_fault(&mut task_rng()));
-        let drawn = drawn.filter(|(kind, _)| !(fills_log && *kind == "narrow"));
-        let faults: Vec<_> = impaired.iter().copied().zip(drawn).collect();
+        let faults: Vec<_> = impaired.iter().map(|machine| (*machine, draw_lasting_fault(&mut task_rng()))).collect();
         self.check_waits(&healthy, SECOND, "a cluster without faults");
         faults.iter().for_each(|(machine, fault)| self.inject(*machine, *fault));
         self.watch(SETTLING_TIME, &healthy, |machine, node| self.check_is_fit(machine, node)).await;
@@ -214,6 +213,20 @@ impl LoadedCluster {
         self.check(leader.is_none(), || format!("an unfit node leads: {leader:?}"));
         let master = node.status().sentinel_master().filter(|master| is_unfit(master.node));
         self.check(master.is_none(), || format!("Sentinel names an unfit node: {master:?}"));
+    }
+
+    /// Both ends of the link reach a majority in time, so neither is unfit.
+    async fn slow_down_one_link(&mut self) {
+        let (all, leader, ms) = (Vec::from_iter(self.machines()), self.some_leader(), pick(&[350, 700, 2_000]));
+        let other = self.machines().filter(|it| *it != leader).choose(&mut task_rng()).expect("there are several");
+        self.drawn += &format!("; m{} and m{} are {ms} ms apart", leader + 1, other + 1);
+        for (from, to) in [(leader, other), (other, leader)] {
+            self.cluster().network.add_latency(from, to, Duration::from_millis(ms));
+        }
+        self.watch(SETTLING_TIME, &all, |machine, node| self.check_is_fit(machine, node)).await;
+        self.check_waits(&all, WAIT_MAX + 2 * Duration::from_millis(ms), "a node with one slow link");
+        self.watch(WATCHING_TIME, &all, |machine, node| self.check_is_ready(machine, node)).await;
+        self.check_waits(&all, SECOND, "a node whose slow link leads to no leader");
     }
 
     async fn slow_down_all_nodes(&mut self) {
@@ -266,25 +279,4 @@ impl LoadedCluster {
 #[ignore = "slow"]
 fn seeds_serve_during_faults() {
     run_seeds("progress", FIXED_SEEDS, |seed| simulate_or_explain(seed, async || run_progress(seed).await));
-}
-
-/// Both ends of the link reach a majority in time, so neither is unfit, and the leader stays.
-#[test]
-#[ignore = "slow"]
-fn known_fault_clients_behind_one_slow_link_to_a_leader_wait_too_long() {
-    let outcome = simulate_or_explain(1, async || {
-        let mut cluster = LoadedCluster::start("seed=1 nodes=3 replicas=3 shards=1").await;
-        cluster.start_clients(false, false);
-        let all = Vec::from_iter(cluster.machines());
-        let leader = cluster.cluster().leader_among(ShardId(1), &all).expect("the shard is led");
-        for (from, to) in [(leader, (leader + 1) % 3), ((leader + 1) % 3, leader)] {
-            cluster.cluster().network.add_latency(from, to, 2 * SECOND);
-        }
-        sleep(3 * SETTLING_TIME).await;
-        cluster.check_waits(&[], WAIT_MAX, "a cluster that settles");
-        sleep(WATCHING_TIME).await;
-        cluster.check_waits(&all, WAIT_MAX, "a healthy node");
-    });
-    let failure = outcome.expect_err("the fault is mended: take it off docs/reference/known-faults.md");
-    assert!(failure.starts_with("a client of a healthy node waits too long"), "{failure}");
 }
