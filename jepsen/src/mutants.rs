@@ -354,6 +354,8 @@ pub(crate) const CAUGHT_BY_PROGRESS_SEEDS: &[&str] = &[
     "fixed-reply-timeouts",
     "fixed-vote-timeout",
     "elections-overlap",
+    "load-has-fixed-time",
+    "log-outruns-snapshot",
 ];
 
 pub fn mutant_names() -> BTreeSet<&'static str> {
@@ -406,6 +408,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_another_test() {
-        assert_eq!(mutant_names().len(), 73);
+        assert_eq!(mutant_names().len(), 75);
     }
 }

@@ -47,7 +47,7 @@ const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast-backup", "client codec rdb state sys"),
     ("steadfast-bench", "cli"),
     ("steadfast-cli", "client rdb"),
-    ("steadfast-cluster", "codec io raft state sys"),
+    ("steadfast-cluster", "client codec io raft state sys"),
     ("steadfast-config", "client codec io raft sys"),
     ("steadfast-data", "backup cli client codec io raft rdb service state sys"),
     ("steadfast-dev", "cli client codec server sys"),

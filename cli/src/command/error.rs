@@ -33,6 +33,8 @@ pub enum CliError {
     /// An export, import or watch ended early. `state` says what became of the part before.
     #[error("{what}")]
     TruncatedExport { what: String, state: String, advice: String },
+    #[error("{why}")]
+    MayNotStop { why: String },
     /// The change would not be safe, or was not confirmed.
     #[error("nothing was started: {what}")]
     Refused { what: String, advice: String },
@@ -63,7 +65,7 @@ impl CliError {
             Self::Usage { .. } | Self::Token(_) | Self::Tls(_) => Exit::Usage,
             Self::NoShardsReported { .. } | Self::NoSession(_) => Exit::Unavailable,
             Self::Failed { exit, .. } => *exit,
-            Self::Refused { .. } => Exit::Refused,
+            Self::Refused { .. } | Self::MayNotStop { .. } => Exit::Refused,
             Self::NoSuchShard { .. } => Exit::NotFound,
         }
     }
@@ -113,6 +115,7 @@ impl CliError {
             Self::LockBusy { name } => return format!("see who has it: steadfast lock {name:?}"),
             Self::NoShardsReported { .. } | Self::SessionLost | Self::NoSession(_) => "steadfast cluster status",
             Self::NoSuchShard { .. } => "steadfast shard list",
+            Self::MayNotStop { .. } => "bring the other nodes back (steadfast cluster status), or repeat with --wait",
         }
         .to_owned()
     }

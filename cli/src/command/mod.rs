@@ -24,6 +24,7 @@ pub mod export;
 mod globals;
 mod import;
 mod lock;
+mod may_stop;
 mod node;
 mod read;
 mod register;

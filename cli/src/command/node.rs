@@ -4,6 +4,7 @@ use super::args::parse_node_id;
 use super::change::{AwaitedChangeFlags, ChangeFlags};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
+use super::may_stop::{self, MayStopArgs};
 use super::removal;
 use crate::client::Client;
 use crate::client::membership::Change;
@@ -20,6 +21,7 @@ Examples:
   steadfast node remove 4 --yes --wait
   steadfast node leave --yes                     on the node that is to go
   steadfast node drain 2 --yes --wait            before maintenance; undo with undrain
+  steadfast node may-stop 2 --wait 10m           before a script stops node 2
 
 Each change is planned first, and refused with exit code 9 if a shard could lose quorum. A terminal
 shows the plan and asks for confirmation; scripts need --yes. Once started, a change continues even
@@ -158,6 +160,9 @@ pub enum NodeSubcommand {
     /// Return a drained node to service
     #[command(long_about = UNDRAIN_HELP)]
     Undrain(NodeChangeArgs),
+    /// Say whether a node may stop now without costing a majority
+    #[command(long_about = may_stop::HELP)]
+    MayStop(MayStopArgs),
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -176,6 +181,7 @@ impl NodeSubcommand {
             Self::Shrink { keep, options } => {
                 return removal::shrink(client, &keep, AwaitedChangeFlags { wait: true, ..options }, globals).await;
             }
+            Self::MayStop(args) => return args.run(client).await,
             Self::List => return list_nodes(client).await,
             Self::Add { peer, options } => (Change::Add { peer }, options),
             Self::Remove(NodeChangeArgs { node, options }) => (Change::Remove { node }, options),

@@ -60,6 +60,7 @@ pub enum CliCommandResult {
     Topology(ClusterReport),
     Doctor(doctor::DoctorReport),
     Waited { goal: ClusterWaitGoal, waited: Duration, report: ClusterReport },
+    MayStop { why: String },
     Nodes(NodesView),
     Shards(Vec<ShardSummary>),
     Shard(ShardSummary),
@@ -179,6 +180,7 @@ impl CliCommandResult {
             Self::Status(report) => cluster::write_cluster_status(report, style, out),
             Self::Topology(report) => topology::write_topology(report, style, out),
             Self::Waited { report, .. } => cluster::write_cluster_health_line(report, style, out),
+            Self::MayStop { why } => writeln!(out, "yes: {}", escape::escape_line(why.as_bytes())),
             Self::Nodes(view) => writeln!(out, "{}", cluster::node_list_table(view, style)),
             Self::Shards(shards) => writeln!(out, "{}", cluster::shard_table(shards, style)),
             Self::Shard(shard) => cluster::write_shard_replicas(shard, style, out),
@@ -222,6 +224,7 @@ impl CliCommandResult {
             Self::Status(report) | Self::Topology(report) | Self::Waited { report, .. } => {
                 report.headline().into_bytes()
             }
+            Self::MayStop { .. } => b"yes".to_vec(),
             Self::Nodes(view) => table::ids_to_space_separated_bytes(view.nodes.iter().map(|node| node.view.id)),
             Self::Shards(shards) => table::ids_to_space_separated_bytes(shards.iter().map(|shard| shard.id)),
             Self::Shard(ShardSummary { leader, .. }) => {
@@ -256,6 +259,7 @@ impl CliCommandResult {
                 insert_text_or_base64_field(&mut object, "key", key);
                 object
             }
+            Self::MayStop { why } => json!({ "may_stop": true, "why": why }),
             Self::Doctor(report) => report.to_json(),
             Self::Keys(data) => data.to_json(),
             Self::Access(access) => access.to_json(),

@@ -162,6 +162,8 @@ features! {
     V0_6: [
         /// Nodes ping each other to judge their own fitness, and decline to lead while they are unfit.
         Fitness,
+        /// Nodes report the progress of their long work to each other.
+        WorkReports,
     ],
 }
 

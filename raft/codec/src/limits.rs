@@ -173,6 +173,9 @@ pub const QUICK_BYTES_MAX: usize = 1 << 18;
 /// Most steps of writes while blocking others, at a microsecond or two each: 20 ms or so. An entry that may take more is
 /// applied to a copy of the state, on a thread of its own.
 pub const QUICK_STEPS_MAX: u64 = 1 << 14;
+/// Most steps that small commands add up to in one entry, which leaves some for expiry and eviction. On the copy of a
+/// large shard, each of their keys would copy a leaf of the tree.
+pub const GATHERED_STEPS_MAX: u64 = QUICK_STEPS_MAX / 2;
 /// Most reads of a node that run on threads of their own at the same time.
 pub const LONG_READS_MAX: usize = 2;
 /// Most keys in one page of a list.
@@ -374,8 +377,10 @@ pub const APPEND_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const CHUNKS_INFLIGHT_MAX: usize = 8;
 /// How long a peer may take to store a chunk of a snapshot.
 pub const CHUNK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a peer may take to publish and install a snapshot that it has received.
-pub const INSTALL_RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+/// For how long work that grows with the data, such as the load of a snapshot, may make no progress.
+pub const WORK_STALL_TIME: Duration = Duration::from_secs(30);
+/// Most pieces of such work that a node reports.
+pub const WORK_REPORTS_MAX: usize = 1_024;
 /// Most (boot, nonce) pairs that an identity keeps; the oldest go first.
 pub const BOOTS_KEPT_MAX: usize = 4_096;
 pub const NODES_MAX: usize = 100;
@@ -412,7 +417,7 @@ pub const PLAN_STEPS_MAX: usize = 8 * (SHARDS_MAX as usize + 1);
 /// Operations that the cluster's map remembers after their end. It is written into each entry that
 /// begins one: replicas of different versions must agree on it.
 pub const OPERATIONS_KEPT_MAX: u16 = 100;
-/// How long a node that is to join, or to get a replica, may be unresponsive before that is aborted.
+/// How long a node that is to join, or to get a replica, may be silent before that is aborted.
 pub const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Most bytes in one write to the log: one batch of queued records.
@@ -452,9 +457,10 @@ pub fn default_segments_max(data_bytes: u64, segment_bytes: u64) -> usize {
 pub const SEGMENTS_MIN: usize = 8;
 /// Bytes that the log may have for each byte of data, where that is more than `SEGMENTS_MIN` allows.
 pub const LOG_BYTES_PER_DATA: u64 = 3;
-/// Bytes of log since the last snapshots, over all shards, past which some are due: a start applies them in
-/// about ten seconds. Commands with values of 64 bytes take the longest for their size: some 32 MiB in a second.
-pub const LOG_REPLAY_BYTES_MAX: u64 = 10 * (32 << 20);
+/// How long a start may take to apply the log since the last snapshots, over all shards, before some are due.
+pub const LOG_REPLAY_TIME: Duration = Duration::from_secs(10);
+/// Bytes of that log that are allowed in any case. Commands with values of 64 bytes take about that time for so many.
+pub const LOG_REPLAY_BYTES_MIN: u64 = 10 * (32 << 20);
 /// That bound grows to 1/N of the snapshots, which take about as long to load as so much log to apply.
 pub const LOG_REPLAY_DIVISOR: u64 = 8;
 /// Segments kept for reuse when they are no longer needed; more are deleted. One is the reserve.

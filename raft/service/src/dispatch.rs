@@ -8,7 +8,9 @@ use futures_util::future::BoxFuture;
 use steadfast_cluster::membership::reshards::split_point::{SLOT_SAMPLES, SPLIT_POINT};
 use steadfast_cluster::membership::upgrade::{PIN_RELEASE, check_release};
 use steadfast_codec::types::GroupId;
-use steadfast_io::transport::bootstrap::{CLAIM, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM};
+use steadfast_io::transport::bootstrap::{
+    CLAIM, FREE_DISK_SPACE, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM,
+};
 use steadfast_io::transport::call::{RawBody, Repeated};
 use steadfast_io::transport::exchange::{LeaderEligibility, PeerStatusMessage};
 use steadfast_io::transport::frame::{PeerRefusalReason as Reason, PeerRequestKind as Kind, PeerRequestRefusal};
@@ -154,6 +156,7 @@ impl NodeInner {
             Kind::ScriptCache => SCRIPT_CACHE.serve(body, move |it| ready(Ok(self.scripts.handle_peer_request(it)))),
             Kind::ScriptKill => SCRIPT_KILL.serve(body, move |()| ready(Ok(self.kill_slow_scripts()))),
             Kind::MemoryLimit => MEMORY_LIMIT.serve(body, move |()| ready(Ok(self.memory_bytes_max()))),
+            Kind::FreeDiskSpace => FREE_DISK_SPACE.serve(body, move |()| ready(Ok(self.free_disk_bytes()))),
             Kind::ConsumerPolls => CONSUMER_POLLS.serve(body, move |group| ready(Ok(self.consumer_polls.ages(group)))),
             Kind::CursorLookup => {
                 CURSOR_LOOKUP.serve(body, move |cursor| ready(Ok(ResumeKey(self.replicas.cursors.redeem(cursor)))))
@@ -184,6 +187,11 @@ impl NodeInner {
 
     fn memory_bytes_max(&self) -> Option<u64> {
         self.ctx.config.settings.memory_bytes_max
+    }
+
+    fn free_disk_bytes(&self) -> Option<u64> {
+        let space = self.ctx.directory.disk_space();
+        (0 < space.total_bytes).then_some(space.free_bytes)
     }
 
     fn reserve_for_entries(&self, bytes: u64) -> Result<WalReservation, PeerRequestRefusal> {

@@ -73,7 +73,7 @@ impl StateMachineAdapter {
         batch: &mut impl ExactSizeIterator<Item = io::Result<EntryResponder<OpenraftTypeConfig>>>,
         steps: &mut u64,
     ) -> io::Result<Option<Interruption>> {
-        let (mut responses, mut interruption) = (Vec::new(), None);
+        let (mut responses, mut interruption, mut bytes) = (Vec::new(), None, 0);
         let (mut content, began) = (self.replica.write_content(), Instant::now());
         while *steps < limits::QUICK_STEPS_MAX
             && let Some(item) = batch.next()
@@ -90,6 +90,7 @@ impl StateMachineAdapter {
                 break;
             }
             *steps += entry_steps;
+            bytes += committed.bytes;
             let part_bytes = entry.map_or(0, |entry| retained_by_part(&content.state, entry));
             let ApplyOutcome { replies, changes } = self.replica.apply_entry(&committed, &mut content);
             self.replica.hashes.keep_if_asked(&committed, &content);
@@ -108,7 +109,7 @@ impl StateMachineAdapter {
         let progress = ApplyProgress::from_content(&content);
         // Unlock first: waiters lock the content while they hold the progress value.
         drop(content);
-        self.publish_progress_and_reply(progress, began, responses);
+        self.publish_progress_and_reply(progress, began, bytes, responses);
         Ok(interruption)
     }
 
@@ -121,7 +122,7 @@ impl StateMachineAdapter {
             let lacks_room = || self.replica.headroom.lacks_room_for(&self.replica.read_content().state, entry, steps);
             drop(timeout(headroom::APPLY_WAIT_MAX, headroom::wait_while(lacks_room)).await);
         }
-        let (replica, began) = (Arc::clone(&self.replica), Instant::now());
+        let (replica, began, bytes) = (Arc::clone(&self.replica), Instant::now(), committed.bytes);
         // Only this task changes the content, so the copy stays current.
         let mut content: AppliedReplicaState = replica.read_content().clone();
         let apply = move || {
@@ -135,7 +136,7 @@ impl StateMachineAdapter {
         let (progress, replies, before) = self.replica.blocking_thread().run(apply).await?;
         TaskFamily::current().add_busy_time(began.elapsed());
         self.replica.blocking_thread().drop_in_background(before);
-        self.publish_progress_and_reply(progress, began, responder.map(|responder| (responder, replies)));
+        self.publish_progress_and_reply(progress, began, bytes, responder.map(|responder| (responder, replies)));
         Ok(())
     }
 
@@ -150,9 +151,12 @@ impl StateMachineAdapter {
         &self,
         progress: ApplyProgress,
         began: Instant,
+        bytes: u64,
         responses: impl IntoIterator<Item = (ApplyResponder<OpenraftTypeConfig>, Vec<LogCommandReply>)>,
     ) {
-        self.replica.apply_seconds.observe(began.elapsed().as_secs_f64());
+        let took = began.elapsed();
+        self.replica.apply_seconds.observe(took.as_secs_f64());
+        self.log.log.record_apply_time(bytes, took);
         self.time.observe_applied(progress.now);
         self.replica.publish_progress(progress);
         responses.into_iter().for_each(|(responder, replies)| responder.send(replies));

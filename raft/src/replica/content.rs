@@ -29,6 +29,8 @@ pub(super) struct CommittedEntry {
     id: RaftLogId,
     change: CommittedPayload,
     pub(super) tags: Vec<TaggedCommand>,
+    /// The size of its commands in the log.
+    pub(super) bytes: u64,
 }
 
 #[derive(Debug)]
@@ -68,6 +70,7 @@ impl CommittedEntry {
         stamp: Option<LogTime>,
     ) -> Result<Self, UnreadableEntryError> {
         let mut tags = Vec::new();
+        let bytes = if let EntryPayload::Normal(EncodedEntry(bytes)) = &payload { bytes.len() as u64 } else { 0 };
         let change = match payload {
             EntryPayload::Blank => CommittedPayload::Blank,
             EntryPayload::Membership(membership) => {
@@ -82,7 +85,7 @@ impl CommittedEntry {
                 CommittedPayload::State(TimestampedLogCommands { stamp: stamp.unwrap_or(entry.stamp), ..entry })
             }
         };
-        Ok(Self { id, change, tags })
+        Ok(Self { id, change, tags, bytes })
     }
 
     pub(super) fn position(&self) -> LogPosition {

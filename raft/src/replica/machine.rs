@@ -408,6 +408,7 @@ impl StateMachineAdapter {
     }
 
     async fn replace_state_by(&self, snapshot: SnapshotData) -> io::Result<()> {
+        let _queued = self.snapshots.begin_work();
         // With a limit, one shard at a time has a second version.
         let is_limited = self.replica.headroom.is_limited();
         let _turn = if is_limited { Some(self.snapshot_queue.acquire_for_log_pressure().await) } else { None };
@@ -486,6 +487,7 @@ impl RaftSnapshotBuilder<OpenraftTypeConfig> for StateMachineAdapter {
         if let Some(ready) = self.snapshots.take_ready_for_raft().await? {
             return Ok(ready);
         }
+        let _queued = self.snapshots.begin_work();
         let _turn = self.snapshot_queue.acquire_for_request().await;
         let content = self.replica.read_content().clone();
         if content.position.is_none() {

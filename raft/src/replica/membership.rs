@@ -54,8 +54,11 @@ pub enum MembershipStepResult {
     /// A step toward the target membership was taken. There may be another.
     Advanced,
     Blocked(String),
-    /// Blocked on a future voter that does not respond.
-    Unresponsive(ReplicaId),
+    /// Blocked on a future voter that does not respond or has not caught up. It has the entries up to `matched_index`.
+    AwaitsReplica {
+        replica: ReplicaId,
+        matched_index: Option<u64>,
+    },
 }
 
 impl TargetMembership {
@@ -189,15 +192,12 @@ impl Shard {
         let old = seen.voter_sets();
         let new = wanted.voters.iter().filter(|replica| !old.iter().any(|set| set.contains(replica)));
         for replica in new {
-            let follower = followers.get(replica).filter(|it| self.is_follower_responsive(it));
-            let Some(follower) = follower else {
-                return Some(MembershipStepResult::Unresponsive(*replica));
-            };
+            let follower = followers.get(replica);
+            let matched_index = follower.and_then(|it| it.matched_index);
             // A few entries may be all of a short log, and stand for a large snapshot: so it needs the one that added it.
-            let is_member = seen.stored.log_id().as_ref().map(|added| added.index) <= follower.matched_index;
-            if !is_member || !follower.is_caught_up() {
-                let why = format!("{replica} lacks {} entries", follower.lag_entries);
-                return Some(MembershipStepResult::Blocked(why));
+            let is_member = seen.stored.log_id().as_ref().map(|added| added.index) <= matched_index;
+            if !is_member || !follower.is_some_and(|it| self.is_follower_responsive(it) && it.is_caught_up()) {
+                return Some(MembershipStepResult::AwaitsReplica { replica: *replica, matched_index });
             }
         }
         let lacks_majority = |set: &BTreeSet<ReplicaId>| set.iter().filter(|it| responses(it)).count() <= set.len() / 2;

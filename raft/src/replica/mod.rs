@@ -64,6 +64,7 @@ pub mod snapshots;
 pub mod time;
 pub mod types;
 pub mod waits;
+pub mod work;
 pub mod workspaces;
 pub mod write;
 

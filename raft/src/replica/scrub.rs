@@ -10,12 +10,13 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use steadfast_codec::Feature;
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaId};
+use steadfast_codec::{Feature, limits};
 use steadfast_io::snapshot::SnapshotError;
 use steadfast_io::transport::PeerTransport;
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_sys::progress::WorkStep;
 use steadfast_sys::runtime::BackgroundPace;
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +26,7 @@ pub const STATE_HASH: PeerCall<LogPosition, Option<u128>> =
     PeerCall::new(PeerRequestKind::StateHash).needs(Feature::StateComparison).request_version(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long peers may take to reach an entry and to hash their states.
+/// How long peers may take to reach an entry, and to begin to hash their states.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +52,18 @@ impl Shard {
             let content = hashes.next_unhashed().await;
             let position = content.position.expect("an entry was applied");
             let voters: Vec<NodeId> = content.membership.voter_ids().map(|id| ReplicaId(id).node()).collect();
-            let hash = move |pace: &mut BackgroundPace| content.state.content_hash_in_steps(|| pace.give_way());
+            let work = self.snapshots().begin_work().progress;
+            let hash = move |pace: &mut BackgroundPace| {
+                work.begin_step(WorkStep::Checking, content.state.estimate_snapshot_bytes());
+                content.state.content_hash_in_steps(|| {
+                    work.advance(limits::CHUNK_BYTES as u64);
+                    pace.give_way();
+                })
+            };
             let own = self.inner.snapshot_queue.run_in_turn(self.inner.replica.blocking_thread(), hash).await?;
             hashes.record(position, own);
             let me = self.replica_id().node();
-            let deadline = Instant::now() + COMPARE_TIMEOUT;
+            let mut deadline = Instant::now() + COMPARE_TIMEOUT;
             let mut known = BTreeMap::from_iter(voters.contains(&me).then_some((me, own)));
             loop {
                 for node in &voters {
@@ -63,6 +71,10 @@ impl Shard {
                         && let Some(hash) = self.ask_for_hash(transport, *node, position).await
                     {
                         known.insert(*node, hash);
+                    }
+                    if !known.contains_key(node) && self.snapshots().board.is_peer_advancing(*node, self.group().shard)
+                    {
+                        deadline = Instant::now() + COMPARE_TIMEOUT;
                     }
                 }
                 let is_majority =

@@ -7,4 +7,5 @@ pub mod job;
 pub mod memory;
 pub mod mutant;
 pub mod net;
+pub mod progress;
 pub mod runtime;

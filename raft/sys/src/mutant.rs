@@ -116,6 +116,8 @@ mutants! {
     FixedReplyTimeouts "fixed-reply-timeouts" "confirmations wait no longer where links are slower"
     FixedVoteTimeout "fixed-vote-timeout" "a vote counts only if it comes within a fixed time"
     DeposedLeaderKeepsLog "deposed-leader-keeps-log" "a deposed leader resumes a postponed purge only after a newer snapshot"
+    LoadHasFixedTime "load-has-fixed-time" "a new replica is given up while it still loads its snapshot"
+    LogOutrunsSnapshot "log-outruns-snapshot" "a leader purges the entries after a snapshot that a follower still loads"
     ElectionsOverlap "elections-overlap" "an election begins while slow disks still store the votes of the last"
 }
 

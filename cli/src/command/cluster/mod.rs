@@ -136,7 +136,7 @@ impl ClusterSubcommand {
             Self::Recover(_) | Self::Promote { .. } => {
                 unreachable!("the program runs it itself, with the state machine")
             }
-            Self::Wait(command) => Ok(command.run(client).await?),
+            Self::Wait(command) => Ok(command.run(client, quiet).await?),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::survey::{StatusPollTimeouts, survey_with_timeouts};
@@ -10,6 +11,7 @@ use crate::api::health::{ClusterReport, ClusterWaitGoal, EndpointStatusResult};
 use crate::client::{Client, ClientError};
 use crate::command::args::parse_wait_duration;
 use crate::output::CliCommandResult;
+use crate::output::escape::escape_line;
 
 pub(super) const HELP: &str = "\
 Waits until the cluster is healthy, or every shard has a leader.
@@ -52,13 +54,16 @@ fn goal_parser() -> impl TypedValueParser<Value = ClusterWaitGoal> {
 }
 
 impl ClusterWaitCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, ClientError> {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, ClientError> {
         let started = Instant::now();
         let deadline = started + self.timeout;
         let mut report = all_unresponsive_report(client);
         // The client's timeout is that of the whole wait, which one silent address would use up.
         let others = STRAGGLER_TIMEOUT.min(self.timeout / 5);
         let timeout = Some(StatusPollTimeouts { first: RESPONSE_TIMEOUT, others });
+        let style = ProgressStyle::with_template("  {elapsed}  {wide_msg}").expect("it is well-formed");
+        let bar = if quiet { ProgressBar::hidden() } else { ProgressBar::new(0) }.with_style(style);
+        let bar = bar.with_finish(indicatif::ProgressFinish::AndClear);
         loop {
             let Ok(seen) = timeout_at(deadline, survey_with_timeouts(client, timeout)).await else {
                 break;
@@ -67,6 +72,7 @@ impl ClusterWaitCliArgs {
             if report.meets_goal(self.goal) || deadline <= Instant::now() + POLL_INTERVAL {
                 break;
             }
+            bar.set_message(escape_line(report.unmet_conditions(self.goal).join("; ").as_bytes()).to_string());
             sleep(POLL_INTERVAL).await;
         }
         Ok(CliCommandResult::Waited { goal: self.goal, waited: started.elapsed(), report })

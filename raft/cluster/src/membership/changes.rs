@@ -16,7 +16,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
 use steadfast_codec::{Feature, limits};
-use steadfast_io::transport::bootstrap::MEMORY_LIMIT;
+use steadfast_io::transport::bootstrap::{FREE_DISK_SPACE, MEMORY_LIMIT};
+use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::hello::HandshakeInfo;
 use steadfast_io::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
 use steadfast_raft::node::api::RequestError;
@@ -196,7 +197,7 @@ impl LocalMembershipReconciler {
                 return Err(self.already_done_error(&table, found));
             }
             let (requests, warning) = self.validate_and_resolve_request(&table, asked, deadline).await?;
-            let joining_bytes_max = self.memory_limit_of_joining_node(asked, deadline).await?;
+            let joining_bytes_max = self.ask_joining_node(asked, MEMORY_LIMIT, deadline).await?;
             facts.memory_bytes_max.extend(joining_bytes_max.map(|bytes| (plan::JOINING_NODE, bytes)));
             let mut plan = plan::plan_requests(map, &requests, &facts);
             if plan.as_ref().is_some_and(|plan| plan.makes_room) {
@@ -207,6 +208,10 @@ impl LocalMembershipReconciler {
                 let refused = requests.iter().find(|it| plan::begin(map, (*it).clone()).is_none());
                 return Err(MembershipChangeError::Conflict(why_not_allowed(map, refused.unwrap_or(&requests[0]))));
             };
+            let free_bytes = self.ask_joining_node(asked, FREE_DISK_SPACE, deadline).await?;
+            if let Some(why) = free_bytes.and_then(|bytes| plan::why_new_disk_is_too_small(map, &plan, &facts, bytes)) {
+                return Err(MembershipChangeError::Conflict(why));
+            }
             plan.warnings.extend(warning);
             Ok((requests, plan))
         })
@@ -234,19 +239,20 @@ impl LocalMembershipReconciler {
         }
     }
 
-    /// Returns the `memory_max` of the node that a request adds, if it has one and its release can tell.
-    async fn memory_limit_of_joining_node(
+    /// Returns the answer of the node that a request adds, if it has one and its release knows the question.
+    async fn ask_joining_node(
         &self,
         asked: &MembershipChangeRequest,
+        call: PeerCall<(), Option<u64>>,
         deadline: Instant,
     ) -> Result<Option<u64>, MembershipChangeError> {
         let (MembershipChangeRequest::Add { peer } | MembershipChangeRequest::Replace { peer, .. }) = asked else {
             return Ok(None);
         };
         let unavailable = |why: String| MembershipChangeError::Unavailable(start_node_first_hint(&why));
-        let asking = self.ctx.transport().request_non_member(peer, MEMORY_LIMIT.kind, MEMORY_LIMIT.encode_request(&()));
+        let asking = self.ctx.transport().request_non_member(peer, call.kind, call.encode_request(&()));
         match timeout_at(deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT), asking).await {
-            Ok(Ok(response)) => MEMORY_LIMIT.decode_response(response).map_err(|error| unavailable(error.to_string())),
+            Ok(Ok(response)) => call.decode_response(response).map_err(|error| unavailable(error.to_string())),
             Ok(Err(RequestToNonMemberError::Refused { .. })) => Ok(None),
             Ok(Err(error)) => Err(unavailable(error.to_string())),
             Err(_elapsed) => Err(unavailable(format!("{peer} does not respond"))),

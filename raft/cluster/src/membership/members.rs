@@ -34,7 +34,6 @@ use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::membership::{EffectiveMembership, MembershipStepResult, TargetMembership};
 use steadfast_raft::routing::write::ShardAdminCommandRequest;
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::membership::MembershipOperationStep;
 use steadfast_state::entry::meta::{GroupCreationPhase, MetaCommand, ShardRecord};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 use tokio::time::Instant;
@@ -71,7 +70,7 @@ fn record_if_creating(table: &RoutingTable, group: GroupId) -> Option<&ShardReco
 /// Reconciles a shard's members with the cluster map whenever the local replica leads.
 pub(super) async fn run_raft_membership_reconciler(membership: &LocalMembershipReconciler, shard: &Shard) {
     let mut tables = membership.ctx.watch_routing_table();
-    let mut silent_since = None;
+    let mut copy = None;
     loop {
         drop(tables.borrow_and_update());
         let before = shard.leadership();
@@ -93,15 +92,9 @@ pub(super) async fn run_raft_membership_reconciler(membership: &LocalMembershipR
                 false
             }
         };
-        match settled {
-            Ok(MembershipStepResult::Unresponsive(replica)) => {
-                let since: Instant = *silent_since.get_or_insert_with(Instant::now);
-                if limits::NEW_NODE_TIMEOUT <= since.elapsed() {
-                    membership.roll_back_change(shard, replica).await;
-                    silent_since = None;
-                }
-            }
-            Ok(_) | Err(_) => silent_since = None,
+        let earlier = copy.take();
+        if let Ok(MembershipStepResult::AwaitsReplica { replica, matched_index }) = settled {
+            copy = membership.watch_copy(shard, earlier, replica, matched_index).await;
         }
         tokio::select! {
             biased;
@@ -159,19 +152,11 @@ impl LocalMembershipReconciler {
                 MembershipStepResult::Complete => {
                     self.commit_change_result_to_map(shard, &seen, table.cluster_map(), deadline).await?
                 }
-                waits @ (MembershipStepResult::Blocked(_) | MembershipStepResult::Unresponsive(_)) => return Ok(waits),
+                waits @ (MembershipStepResult::Blocked(_) | MembershipStepResult::AwaitsReplica { .. }) => {
+                    return Ok(waits);
+                }
             }
         }
-    }
-
-    /// Cancels a membership change because a new replica does not respond.
-    async fn roll_back_change(&self, shard: &Shard, silent: ReplicaId) {
-        tracing::warn!(group = %shard.group(), %silent, "the membership change was abandoned");
-        let (at, shard) = (self.ctx.routing_table().version(), shard.group().shard);
-        let decision = Box::new(MembershipOperationStep::RollBack { shard });
-        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-        // If another decision came first, this is retried while the silence lasts.
-        drop(self.router.change_map(MetaCommand::Decide { at, decision }, deadline).await);
     }
 
     /// Records in the cluster map how a shard's pending change of members ended, if the shard has such a change.

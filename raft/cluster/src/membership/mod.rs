@@ -38,6 +38,7 @@ use super::status::StatusMonitor;
 
 pub mod changes;
 mod controller;
+mod copies;
 mod members;
 pub mod peers;
 pub mod progress;

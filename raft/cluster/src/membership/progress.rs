@@ -95,7 +95,7 @@ impl LocalMembershipReconciler {
             let held_up = || policy::why_node_lacks_replicas(map, &self.monitor.placement_observations(), joins?);
             progress.stall_reason = match drained {
                 Some(node) => self.describe_remaining_leadership(node),
-                None => ahead.stuck.clone().or_else(held_up),
+                None => ahead.stuck.clone().or_else(|| self.describe_running_copy(map)).or_else(held_up),
             };
         }
         progress

@@ -121,10 +121,12 @@ impl PlacementFacts {
         if 2 * size(lower) < size(upper) { (upper, lower) } else { (lower, upper) }
     }
 
-    /// Whether a node's disk can take a shard: two snapshots of it, and its log.
     pub(super) fn has_disk_space_for(&self, node: NodeId, shard: ShardId) -> bool {
-        let bytes = self.shard_bytes.get(&shard).copied().unwrap_or(0);
-        let wanted = (SNAPSHOTS_KEPT as u64 + 1).saturating_mul(bytes);
-        self.free_bytes.get(&node).is_none_or(|free| wanted <= *free)
+        self.free_bytes.get(&node).is_none_or(|free| self.disk_bytes_for(shard) <= *free)
+    }
+
+    /// Returns the disk space that a new replica needs: two snapshots of its shard, and its log.
+    pub(super) fn disk_bytes_for(&self, shard: ShardId) -> u64 {
+        (SNAPSHOTS_KEPT as u64 + 1).saturating_mul(self.shard_bytes.get(&shard).copied().unwrap_or(0))
     }
 }

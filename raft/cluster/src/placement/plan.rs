@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use steadfast_client::api::units::format_size;
 use steadfast_codec::limits;
 use steadfast_codec::types::{MembershipOperationId, NodeId, ReplicaId, ShardId, Slot, SlotMapEpoch};
 use steadfast_state::entry::membership::{
@@ -139,6 +140,24 @@ pub(crate) fn plan_requests(
     }
     let children = map.slots_of_children(request).unwrap_or_default();
     Some(PlacementPlan { map_version: map.version(), changes, blocked, warnings, memory, children, makes_room })
+}
+
+/// Says why the node that `plan` adds cannot take a replica that is meant for it, if its disk has so much free.
+pub(crate) fn why_new_disk_is_too_small(
+    map: &ClusterMap,
+    plan: &PlacementPlan,
+    facts: &PlacementFacts,
+    free_bytes: u64,
+) -> Option<String> {
+    let arriving = plan.changes.iter().filter(|it| it.to.iter().any(|node| !map.nodes().contains_key(node)));
+    let (needed_bytes, shard) = arriving.map(|it| (facts.disk_bytes_for(it.shard), it.shard)).max()?;
+    let [free, needed] = [free_bytes, needed_bytes].map(format_size);
+    (free_bytes < needed_bytes).then(|| {
+        format!(
+            "the disk of the new node has {free} free, but a replica of shard {shard} needs {needed}; nothing was \
+             started; free some space there, or give the node a larger disk"
+        )
+    })
 }
 
 fn majority_in_one_zone(map: &ClusterMap) -> Option<(ShardId, &str)> {

@@ -14,13 +14,13 @@ use steadfast_io::transport::peer::PeerHandle;
 use steadfast_raft::node::api::{LocalShardStatus, NodeReachability, ShardRoute};
 use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::fitness::{Fitness, FitnessMonitor, Impairment};
+use steadfast_raft::node::is_age_within;
 use steadfast_raft::node::leaders::LeaderBalancer;
 use steadfast_raft::node::replicas::LocalReplicas;
-use steadfast_raft::node::{DISPLACED_SUFFIX, is_age_within};
 use steadfast_raft::replica::Shard;
 use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
-use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
+use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::net::PeerAddress;
 
 use self::health::ImportEvictionTracker;
@@ -31,6 +31,8 @@ pub mod health;
 pub mod metrics;
 pub mod outages;
 pub mod reports;
+mod succession;
+pub(crate) mod work;
 
 const DISK_FULL_REASON: &str = "its disk is full, so it takes no writes; free some space on the disk of its data \
                          directory";
@@ -100,8 +102,8 @@ impl StatusMonitor {
             return Some(why);
         }
         // An orchestrator that saw it ready would stop the next node, while the shards still lack a replica.
-        if let Some(why) = self.ctx.config.formation.and_then(|_| why_shards_wait_for(me, table.cluster_map())) {
-            return Some(why.into());
+        if let Some(why) = self.why_not_yet_taken_over(table.cluster_map()) {
+            return Some(why);
         }
         // Not the replicas that are being moved here: no quorum depends on them yet.
         let records = table.cluster_map().shards().values();
@@ -156,10 +158,11 @@ impl StatusMonitor {
         let replicas = needed.filter_map(|record| self.replicas.get_by_group(record.group));
         let mut behind = replicas.filter(|shard| !shard.is_leader() && !shard.is_caught_up());
         let first = behind.next()?.group().shard;
-        Some(match behind.count() {
+        let why = match behind.count() {
             0 => format!("shard {first} is catching up with its leader"),
             more => format!("shard {first} and {more} more are catching up with their leaders"),
-        })
+        };
+        Some(self.with_own_work(why, first))
     }
 
     /// Returns why a shard with a replica on this node cannot be served.
@@ -171,7 +174,7 @@ impl StatusMonitor {
         }
         let Some(shard) = self.replicas.get_by_group(record.group) else {
             let why = self.replicas.why_unopened(id);
-            return Some(format!("shard {id} {}", why.as_deref().unwrap_or("is being opened")));
+            return Some(self.with_own_work(format!("shard {id} {}", why.as_deref().unwrap_or("is being opened")), id));
         };
         if let Some(why) = shard.halt_reason() {
             return Some(format!("shard {id} has halted: {why}"));
@@ -295,40 +298,6 @@ impl StatusMonitor {
             confirmed_ms_ago: shard.ms_since_quorum_ack(),
         }
     }
-}
-
-/// Says why shards have too few replicas until a new node has received its own.
-fn why_shards_wait_for(node: NodeId, map: &ClusterMap) -> Option<&'static str> {
-    if !map.nodes().contains_key(&node) {
-        return Some("it has not received the newest cluster map yet");
-    }
-    let is_replaced_by_it = |it: &NodeRecord| {
-        it.phase == NodePhase::Leaving { replacement: Some(node) }
-            || it.addresses.peer.ends_with(DISPLACED_SUFFIX) && map.last_node_id() == node
-    };
-    if map.nodes().values().any(is_replaced_by_it) {
-        // The meta shard can outlive two losses in a row that a data shard does not, and then lets both heirs in.
-        if map.shards().values().any(|it| has_lost_most_disks(it, map)) {
-            return Some(
-                "a shard has lost most of its disks; if this lasts, stop all nodes, and run `steadfast cluster \
-                 recover` on a surviving one",
-            );
-        }
-        return Some("it is still taking over the replicas of the node that it replaces");
-    }
-    let least = limits::REPLICAS_MIN as usize;
-    let lacks_it = |it: &ShardRecord| it.replicas.len() < least && it.replicas.iter().all(|it| it.node() != node);
-    (least <= map.nodes().len() && map.shards().values().any(lacks_it))
-        .then_some("it waits for replicas of shards that have only one; that takes three running nodes")
-}
-
-/// Whether most replicas of a shard are on nodes whose addresses later nodes have taken.
-fn has_lost_most_disks(shard: &ShardRecord, map: &ClusterMap) -> bool {
-    let is_lost = |node: NodeId| {
-        let Some(peer) = map.nodes().get(&node).map(|it| &it.addresses.peer) else { return false };
-        peer.ends_with(DISPLACED_SUFFIX) || map.nodes().iter().any(|(id, it)| node < *id && it.addresses.peer == *peer)
-    };
-    shard.replicas.len() / 2 < shard.replicas.iter().filter(|it| is_lost(it.node())).count()
 }
 
 fn unopened_replica_status(shard: ShardId, voters: Vec<NodeId>) -> LocalShardStatus {

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_codec::{CollectMap, limits};
-use steadfast_io::transport::exchange::{NodeHazards, NodeHealthReport, NodeLoad, PeerStatusMessage, ReplicaReport};
+use steadfast_io::transport::exchange::{
+    NodeHazards, NodeHealthReport, NodeLoad, NodeWork, PeerStatusMessage, ReplicaReport,
+};
 use steadfast_io::transport::peer::PeerHandle;
 use steadfast_io::transport::refusal::ConnectionRefusal;
 use steadfast_raft::node::api::{NodeReachability, NodeReport, RedisNode, ShardReport};
@@ -109,6 +111,7 @@ impl StatusMonitor {
             hazards: Some(self.own_hazards()),
             load: Some(self.replicas.threads.report()),
             arrivals: Some(self.leaders.own_arrivals()),
+            work: Some(NodeWork { reports: self.ctx.work.own_reports() }),
             ..self.ctx.directory.build_status_exchange()
         }
     }
@@ -122,6 +125,7 @@ impl StatusMonitor {
             shard.time().observe_peer(node, exchange.wall_ms, times.get(&shard.group()).copied());
         }
         self.peer_reports.record_report(node, exchange);
+        self.ctx.work.record_peer_reports(node, exchange.work.as_ref().map_or(&[], |it| &it.reports));
         self.leaders.record_peer_status(node, exchange.eligibility, &exchange.transfers);
         self.leaders
             .record_peer_links(node, exchange.hazards.iter().flat_map(|it| &it.connected_peers).copied().collect());

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use steadfast_codec::limits::CHUNK_BYTES;
 use steadfast_codec::types::{GroupId, LogPosition};
 use steadfast_codec::{ByteSource, Encode, FileEnvelope};
+use steadfast_sys::progress;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::{SnapshotError, SnapshotReadFailure, SnapshotReader};
@@ -122,6 +123,7 @@ pub fn read_all_chunks<E: From<SnapshotError>>(
     while tally.chunks < reader.manifest().chunks {
         let chunk = reader.read_chunk(tally.chunks)?;
         tally.add_chunk(&chunk);
+        progress::advance(chunk.len() as u64);
         each(chunk)?;
     }
     let manifest = reader.manifest();
@@ -133,6 +135,7 @@ pub fn read_all_chunks<E: From<SnapshotError>>(
 }
 
 pub fn verify_snapshot(reader: &mut dyn SnapshotReader) -> Result<(), SnapshotError> {
+    progress::begin_step(progress::WorkStep::Checking, reader.manifest().bytes);
     read_all_chunks(reader, |_| Ok(()))
 }
 

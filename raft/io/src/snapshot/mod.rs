@@ -23,6 +23,7 @@
 //! files on the [`steadfast_sys::disk::Disk`] seam, for simulations, where sled cannot run. Both share the
 //! directory layout above, the checksummed chunks and the manifest.
 
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -54,6 +55,14 @@ pub trait SnapshotStore: fmt::Debug + Send + Sync + 'static {
     /// Opens a published snapshot, with its manifest. Fails with [`io::ErrorKind::NotFound`] if
     /// it is not published.
     fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError>;
+    /// Checks that a published snapshot still has the bytes that were written. It writes nothing.
+    fn check(&self, group: GroupId, position: LogPosition) -> Result<(), SnapshotError> {
+        verify_snapshot(&mut *self.open_reader(group, position)?)
+    }
+    /// See [`steadfast_sys::disk::Disk::simulated_snapshot_time`].
+    fn simulated_snapshot_time(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Removes a snapshot, published or not. A missing one is no error.
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()>;
     /// Removes all that a group has, which nobody may be writing.

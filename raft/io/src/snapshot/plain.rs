@@ -7,6 +7,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits::FRAME_BYTES_MAX;
@@ -41,6 +42,10 @@ impl PlainSnapshotStore {
 impl SnapshotStore for PlainSnapshotStore {
     fn io_thread_mode(&self) -> DiskIoThreadMode {
         DiskIoThreadMode::Runtime
+    }
+
+    fn simulated_snapshot_time(&self) -> Duration {
+        self.directory.disk().simulated_snapshot_time()
     }
 
     fn remove_unpublished(&self) -> io::Result<()> {

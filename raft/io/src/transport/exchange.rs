@@ -3,6 +3,7 @@
 //!
 //! Version 4 is version 3 followed by [`NodeHealthReport`]. It is sent only to peers that run release 0.3 or later.
 //! Version 5 adds [`NodeHazards`], [`NodeLoad`] and [`NodeArrivals`], for peers that run 0.4 or later.
+//! Version 6 adds [`NodeWork`], for peers that run 0.6 or later.
 //!
 //! # Addresses
 //!
@@ -27,10 +28,13 @@ use steadfast_codec::{
     OptionalValueCodec, TruncatingTextCodec, layout, limits,
 };
 use steadfast_sys::net::PeerAddress;
+use steadfast_sys::progress::WorkStep;
 
 use super::boots::BootId;
 
-const VERSION: u8 = 5;
+const VERSION: u8 = 6;
+/// The version of releases 0.4 and 0.5.
+const VERSION_WITHOUT_WORK: u8 = 5;
 /// The version of release 0.3.
 const VERSION_WITHOUT_HAZARDS: u8 = 4;
 /// The version of releases 0.1 and 0.2.
@@ -66,6 +70,25 @@ pub struct PeerStatusMessage {
     pub load: Option<NodeLoad>,
     /// The requests of the sender's clients, only in an exchange with `load`.
     pub arrivals: Option<NodeArrivals>,
+    /// The sender's long work, only in an exchange with `arrivals`. `None`: one of the two nodes runs a release before 0.6.
+    pub work: Option<NodeWork>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeWork {
+    pub reports: Vec<WorkReport>,
+}
+
+/// How far a node has come with work that grows with a shard's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorkReport {
+    pub shard: ShardId,
+    pub step: WorkStep,
+    /// How much of the step is done.
+    pub percent: u8,
+    /// How much longer the step will take, once that can be estimated.
+    pub seconds_left: Option<u32>,
+    pub is_stalled: bool,
 }
 
 /// The requests that have lately reached a node from clients, for each of its replicas that had any.
@@ -214,7 +237,10 @@ layout!(struct PeerStatusMessage {
     hazards: OptionalTrailingField,
     load: OptionalTrailingField,
     arrivals: OptionalTrailingField,
+    work: OptionalTrailingField,
 });
+layout!(struct NodeWork { reports: LengthPrefixedListCodec::U32(limits::WORK_REPORTS_MAX, "number of reports on work") });
+layout!(struct WorkReport { shard, step, percent, seconds_left, is_stalled });
 layout!(struct NodeArrivals { shards: LengthPrefixedListCodec::U32(2 * REPLICAS_MAX, "number of arrival rates") });
 layout!(struct ArrivalRates { settled, routed });
 layout!(struct NodeLoad {
@@ -259,10 +285,11 @@ impl PeerStatusMessage {
     }
 
     fn format_version(&self) -> u8 {
-        match (&self.health, &self.hazards) {
-            (None, _) => VERSION_WITHOUT_HEALTH,
-            (Some(_), None) => VERSION_WITHOUT_HAZARDS,
-            (Some(_), Some(_)) => VERSION,
+        match (&self.health, &self.hazards, &self.work) {
+            (None, ..) => VERSION_WITHOUT_HEALTH,
+            (Some(_), None, _) => VERSION_WITHOUT_HAZARDS,
+            (Some(_), Some(_), None) => VERSION_WITHOUT_WORK,
+            (Some(_), Some(_), Some(_)) => VERSION,
         }
     }
 }

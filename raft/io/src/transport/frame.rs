@@ -138,10 +138,12 @@ pub enum PeerRequestKind {
     ConsumerPolls = 60,
     /// Measures a round trip, and asks how long the receiver waits for its disk and its links.
     Ping = 61,
+    /// Before a node joins: how much does your disk have free?
+    FreeDiskSpace = 62,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 44] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -185,6 +187,7 @@ impl PeerRequestKind {
         Self::Join,
         Self::IsAbandoned,
         Self::Ping,
+        Self::FreeDiskSpace,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

@@ -394,6 +394,7 @@ impl InboundPeerConnection<'_> {
                 | PeerRequestKind::Unclaim
                 | PeerRequestKind::InitMetaShard
                 | PeerRequestKind::MemoryLimit
+                | PeerRequestKind::FreeDiskSpace
                 | PeerRequestKind::Join
                 | PeerRequestKind::IsAbandoned
         );
@@ -419,6 +420,7 @@ impl InboundPeerConnection<'_> {
         own.hazards.take_if(|_| exchange.hazards.is_none());
         own.load.take_if(|_| own.hazards.is_none());
         own.arrivals.take_if(|_| own.hazards.is_none());
+        own.work.take_if(|_| exchange.work.is_none());
         Ok(own.encode())
     }
 

@@ -364,6 +364,11 @@ impl GroupLog {
         })
     }
 
+    /// Notes that entries of so many bytes took `time` to apply, as they would again at the next start.
+    pub fn record_apply_time(&self, bytes: u64, time: Duration) {
+        self.shared.gauges.replay_cost.record(bytes, time);
+    }
+
     /// Returns whether the log continues after `snapshot` without a gap (an empty log does, and so does one that ends
     /// before it), so that the two together are a complete state. Without a snapshot: whether the log still begins with
     /// the group's first entry.

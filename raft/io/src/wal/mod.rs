@@ -60,6 +60,7 @@ mod opening;
 mod read_only;
 mod record;
 mod recovery;
+mod replay_cost;
 mod secret;
 mod segment;
 mod space;

@@ -11,7 +11,7 @@
 //!
 //! ```text
 //!   log since the last snapshots      a third of the memory for the log      no snapshot before that
-//!                                     LOG_REPLAY_BYTES_MAX, or 1/8 of data   a start would take too long:
+//!                                     LOG_REPLAY_TIME's worth, as measured   a start would take too long:
 //!                                                                            the group with most is asked
 //!   segments in use                   SEGMENTS_MIN, or three times the data  groups that pin the oldest are asked
 //!                                     twice as many                          entries are refused
@@ -41,6 +41,7 @@ use super::WalConfig;
 use super::batch::SegmentId;
 use super::disk_waits::DiskCalls;
 use super::index::WalIndex;
+use super::replay_cost::ReplayCost;
 
 /// How many of the latest syncs have their durations kept for diagnostics: the histogram never forgets, so it hides a
 /// recent change.
@@ -160,6 +161,7 @@ pub(super) struct WalSharedCounters {
     pub(super) sync_seconds: Histogram,
     recent_syncs: Mutex<VecDeque<Duration>>,
     pub(super) disk_calls: DiskCalls,
+    pub(super) replay_cost: ReplayCost,
     reserved_bytes: AtomicU64,
     synced: AtomicU64,
     pub(super) is_refresh_pending: AtomicBool,
@@ -192,6 +194,7 @@ impl WalSharedCounters {
             sync_seconds: Histogram::new(exponential_buckets(0.000_05, 2.0, 16)),
             recent_syncs: Mutex::default(),
             disk_calls: DiskCalls::default(),
+            replay_cost: ReplayCost::default(),
             reserved_bytes: 0.into(),
             synced: 0.into(),
             is_refresh_pending: false.into(),
@@ -372,12 +375,14 @@ impl WalSegmentCountLimits {
     }
 }
 
-/// Returns the groups that should snapshot now, for a log with `used` segments.
+/// Returns the groups that should snapshot now, for a log with `used` segments, of which a start could apply
+/// `bytes_in_replay_time` soon enough.
 pub(super) fn snapshot_demand(
     config: &WalConfig,
     allowed: WalSegmentCountLimits,
     index: &WalIndex,
     (used, retired_through): (usize, Option<SegmentId>),
+    bytes_in_replay_time: u64,
 ) -> GroupsDueForSnapshot {
     let disk_bytes = config.segments_max_for(0) as u64 * config.segment_bytes;
     let least = config.memory_bytes_max.min(disk_bytes) / limits::LOG_SNAPSHOT_DIVISOR;
@@ -388,7 +393,8 @@ pub(super) fn snapshot_demand(
     let all = unsaved.iter().map(|(group, (_, bytes))| (*group, *bytes)).collect::<Vec<_>>();
     let mut due = largest_groups_if_total_over(&worth, least);
     let saved_bytes: u64 = unsaved.iter().map(|(_, (snapshot_bytes, _))| snapshot_bytes).sum();
-    let replay_bytes_max = least.max(limits::LOG_REPLAY_BYTES_MAX).max(saved_bytes / limits::LOG_REPLAY_DIVISOR);
+    let replay_bytes_min = least.max(limits::LOG_REPLAY_BYTES_MIN).max(saved_bytes / limits::LOG_REPLAY_DIVISOR);
+    let replay_bytes_max = replay_bytes_min.max(bytes_in_replay_time);
     due.extend(largest_groups_if_total_over(&all, replay_bytes_max));
     due.sort_unstable();
     due.dedup();

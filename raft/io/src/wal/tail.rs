@@ -259,7 +259,8 @@ impl WalSegmentAppender {
             let (index, used) = (&archive.index, archive.live.len());
             self.limits.adapt(&self.config, index, used, self.segments.space.free_bytes);
             let bytes = archive.live.values().map(|live| live.file.bytes).sum::<u64>();
-            let pressure = snapshot_demand(&self.config, self.limits, index, (used, self.retired_through));
+            let in_time = self.gauges.replay_cost.bytes_in_replay_time();
+            let pressure = snapshot_demand(&self.config, self.limits, index, (used, self.retired_through), in_time);
             (index.groups.len(), used, bytes, pressure)
         };
         let align = self.align as u64;

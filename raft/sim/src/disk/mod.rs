@@ -35,7 +35,7 @@
 //!
 //! # What it does not model
 //!
-//! Time, except the latencies of the log's calls; failed reads; devices that lie about a sync; spontaneous bit rot
+//! Time, except for the log's calls and for whole snapshots; failed reads; devices that lie about a sync; spontaneous bit rot
 //! (see [`SimDisk::flip_bit`] and similar); links; renames across directories, which it refuses; writes that become
 //! durable without a sync *and are then seen to be*: a state that survives one power cut is durable from then on.
 //! `kill` does not revoke a clone of the disk itself: end the dead process's tasks, or they continue as its successor.
@@ -111,6 +111,7 @@ struct SimDiskState {
     tearing: TornWriteMode,
     fail_next_sync: bool,
     latencies: DiskLatencies,
+    snapshot_time: Duration,
     bytes_max: u64,
     refused: SimDiskFailureMode,
     /// Whether the disk's calls count as blocking.
@@ -198,6 +199,7 @@ impl SimDisk {
             tearing: TornWriteMode::default(),
             fail_next_sync: false,
             latencies: DiskLatencies::default(),
+            snapshot_time: Duration::ZERO,
             bytes_max: u64::MAX,
             refused: SimDiskFailureMode::default(),
             is_blocking: false,
@@ -271,6 +273,11 @@ impl SimDisk {
         self.machine.lock().latencies = latencies;
     }
 
+    /// Sets how long it takes to write, store or load a snapshot, also one that has begun.
+    pub fn set_snapshot_time(&self, time: Duration) {
+        self.machine.lock().snapshot_time = time;
+    }
+
     /// Sets the unit that the device claims to write without tearing: a power of two, at least
     /// 512, which is the default.
     pub fn set_sector_bytes(&self, bytes: usize) {
@@ -328,6 +335,11 @@ impl Disk for SimDisk {
         // A dead process waits for nothing.
         let latencies = if machine.steps_left == 0 { DiskLatencies::default() } else { machine.latencies };
         (!machine.is_blocking).then_some(latencies)
+    }
+
+    fn simulated_snapshot_time(&self) -> Duration {
+        let machine = self.machine.lock();
+        if machine.steps_left == 0 { Duration::ZERO } else { machine.snapshot_time }
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {

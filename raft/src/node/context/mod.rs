@@ -26,6 +26,7 @@ use self::tasks::BackgroundTasks;
 use super::directory::DataDirectory;
 use super::{NodeConfig, NodeIo};
 use crate::replica::condition::SharedCondition;
+use crate::replica::work::WorkBoard;
 
 mod stalls;
 mod table;
@@ -39,6 +40,7 @@ pub struct NodeContext {
     pub directory: Arc<DataDirectory>,
     pub tasks: BackgroundTasks,
     pub stalls: StallDetector,
+    pub work: WorkBoard,
     pub(crate) condition: SharedCondition,
     /// Set after the node's other parts exist, because the transport's callbacks lead to them.
     transport: OnceLock<PeerTransport>,
@@ -67,6 +69,7 @@ impl NodeContext {
             directory: Arc::new(directory),
             tasks,
             stalls,
+            work: WorkBoard::default(),
             condition: SharedCondition::default(),
             transport,
             table,

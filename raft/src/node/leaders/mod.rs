@@ -189,7 +189,11 @@ impl LeaderBalancer {
         // Nodes notice at different moments that another is down, or back.
         let is_link_broken =
             self.link_broken_since.lock().is_some_and(|since| limits::LEADER_STABLE_MIN <= since.elapsed());
-        if is_link_broken || self.fitness.has_slow_link() { LeaderEligibility::BrokenLink } else { LeaderEligibility::Ready }
+        if is_link_broken || self.fitness.has_slow_link() {
+            LeaderEligibility::BrokenLink
+        } else {
+            LeaderEligibility::Ready
+        }
     }
 
     /// Whether an operator wants this node to lead nothing, or to leave.

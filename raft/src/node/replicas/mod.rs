@@ -65,8 +65,8 @@ const REOPEN_BACKOFF_MIN: Duration = Duration::from_millis(500);
 const REOPEN_BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// How long disk errors may last, other than a lack of space or descriptors, before the node ends.
 const REOPEN_PATIENCE: Duration = Duration::from_secs(60);
-/// How long all peers may be connected and offer no snapshot to a replica that needs one to open. They may be loading
-/// their own.
+/// How long all peers may be connected and offer no snapshot to a replica that needs one to open, unless they report that
+/// they load their own.
 const REPAIR_PATIENCE: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, thiserror::Error)]
@@ -372,7 +372,8 @@ impl LocalReplicas {
     async fn repair_from_peer(&self, assignment: &ReplicaAssignment) -> Result<Shard, OpenReplicaError> {
         let group = assignment.group;
         let log = self.ctx.directory.wal().group_log(group);
-        let snapshots = ShardSnapshots::new(group, Arc::clone(&self.ctx.io.snapshots), log.clone());
+        let snapshots =
+            ShardSnapshots::new(group, Arc::clone(&self.ctx.io.snapshots), log.clone()).reporting_to(&self.ctx.work);
         let others: Vec<_> = assignment.replicas.iter().filter(|replica| **replica != assignment.me).collect();
         let mut last_hope = Instant::now();
         while group.shard == ShardId::META || self.ctx.routing_table().lists_replica(group, assignment.me) {
@@ -384,6 +385,9 @@ impl LocalReplicas {
                     last_hope = Instant::now();
                     continue;
                 };
+                if self.ctx.work.is_peer_advancing(to.node(), group.shard) {
+                    last_hope = Instant::now();
+                }
                 match fetch::fetch_snapshot(&snapshots, &peer, *to, log.state().purged).await {
                     Ok(position) => {
                         tracing::warn!(%group, %position, from = %peer.node_id(), "snapshot fetched");
@@ -455,7 +459,7 @@ impl LocalReplicas {
         let wal = self.ctx.directory.wal();
         let log = wal.group_log(group);
         let store = Arc::clone(&self.ctx.io.snapshots);
-        let snapshots = ShardSnapshots::new(group, store, log.clone());
+        let snapshots = ShardSnapshots::new(group, store, log.clone()).reporting_to(&self.ctx.work);
         let (recovered, parents) = self.recover_or_derive(assignment, &snapshots).await?;
         let content = match recovered {
             RecoveredShardState::Content(content) => *content,

@@ -71,6 +71,8 @@ pub(crate) struct ReplicaNetwork {
     highest_commit_index_sent: Arc<AtomicU64>,
     /// The first entry that the log retains for followers, even if one needs earlier ones.
     retained_from: watch::LatestValueSender<u64>,
+    /// The followers that were sent a snapshot and may not have caught up since, each with that snapshot's last index.
+    pub(super) snapshot_receivers: Arc<Mutex<BTreeMap<ReplicaId, u64>>>,
     /// A node, and the index whose commit it waits to learn of.
     awaited_commit: watch::LatestValueSender<(Option<NodeId>, u64)>,
 }
@@ -111,7 +113,7 @@ impl ReplicaNetwork {
     ) -> Self {
         let acks = FollowerAckTimes::default();
         let highest_commit_index_sent = Arc::default();
-        let (deferral, retained_from, awaited_commit) = Default::default();
+        let (deferral, retained_from, snapshot_receivers, awaited_commit) = Default::default();
         Self {
             transport,
             group,
@@ -122,6 +124,7 @@ impl ReplicaNetwork {
             deferral,
             highest_commit_index_sent,
             retained_from,
+            snapshot_receivers,
             awaited_commit,
         }
     }
@@ -174,6 +177,10 @@ impl ReplicaNetwork {
             *kept_from = index.max(*kept_from);
             is_later
         });
+    }
+
+    pub(super) fn is_connected_to(&self, node: NodeId) -> bool {
+        self.transport.peer(node).is_some_and(|peer| peer.is_connected())
     }
 
     pub(crate) fn link_to(&self, to: ReplicaId) -> ReplicaLink {

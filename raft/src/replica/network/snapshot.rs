@@ -1,4 +1,7 @@
 //! Sending a snapshot, over a connection of its own: begin, chunks, finish.
+//!
+//! Only a chunk has a timeout. The receiver's work at the beginning and at the end grows with the data, so that is waited
+//! for while the connection lasts.
 
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use openraft::errors::{StreamingError, Unreachable};
@@ -7,6 +10,7 @@ use openraft::raft::SnapshotResponse;
 use rand::RngExt;
 use steadfast_codec::limits::CHUNKS_INFLIGHT_MAX;
 use steadfast_io::snapshot::SnapshotError;
+use steadfast_sys::progress::WorkStep;
 use steadfast_sys::runtime;
 
 use super::{ReplicaLink, unreachable_error};
@@ -34,20 +38,27 @@ pub(super) async fn send_snapshot(
     let to = route.to;
     let failed = |error| route.rpc_error(RPCTypes::InstallSnapshot, error);
 
+    route.network.snapshot_receivers.lock().insert(to, snapshot.manifest().position.index);
     let message = SnapshotBeginRequest { transfer, vote, manifest: snapshot.manifest().clone() };
     link.call(SNAPSHOT_BEGIN, group, &RaftRequest { to, message }).await.map_err(failed)?;
-    let mut responses = FuturesOrdered::new();
+    let (work, mut responses) = (snapshot.begin_work(), FuturesOrdered::new());
     for number in 0..snapshot.manifest().chunks {
         if CHUNKS_INFLIGHT_MAX <= responses.len() {
             responses.next().await.transpose().map_err(failed)?;
         }
-        let bytes = snapshot.read_chunk(number).await.map_err(|error| unreadable_snapshot_error(&error))?;
+        let bytes = snapshot.read_chunk(&work, number).await.map_err(|error| unreadable_snapshot_error(&error))?;
+        // The first read has opened the snapshot.
+        if number == 0 {
+            work.progress.begin_step(WorkStep::Sending, snapshot.manifest().bytes);
+        }
+        work.progress.advance(bytes.len() as u64);
         let message = SnapshotChunkPush { transfer, number, bytes };
         responses.push_back(link.call(SNAPSHOT_CHUNK, group, &RaftRequest { to, message }));
     }
     while let Some(response) = responses.next().await {
         response.map_err(failed)?;
     }
+    drop(work);
     let message = SnapshotFinishRequest { transfer };
     let response = link.call(SNAPSHOT_FINISH, group, &RaftRequest { to, message }).await.map_err(failed)?;
     peer.counters().sent_snapshots.inc();

@@ -29,12 +29,11 @@ pub const TRANSFER_LEADER: RaftCall<
     TransferLeaderRequest<OpenraftTypeConfig>,
     TransferLeaderResponse<OpenraftTypeConfig>,
 > = raft_call(PeerRequestKind::TransferLeader);
-pub const SNAPSHOT_BEGIN: RaftCall<SnapshotBeginRequest, ()> =
-    raft_call(PeerRequestKind::SnapshotBegin).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
+pub const SNAPSHOT_BEGIN: RaftCall<SnapshotBeginRequest, ()> = raft_call(PeerRequestKind::SnapshotBegin);
 pub const SNAPSHOT_CHUNK: RaftCall<SnapshotChunkPush, ()> =
     raft_call(PeerRequestKind::SnapshotChunk).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
 pub const SNAPSHOT_FINISH: RaftCall<SnapshotFinishRequest, SnapshotResponse<OpenraftTypeConfig>> =
-    raft_call(PeerRequestKind::SnapshotFinish).timeout(limits::INSTALL_RESPONSE_TIMEOUT);
+    raft_call(PeerRequestKind::SnapshotFinish);
 
 pub(crate) const fn raft_call<Message, Answer>(kind: PeerRequestKind) -> RaftCall<Message, Answer>
 where

@@ -12,7 +12,9 @@
 //!   slow follower    ^ is here                      newest  ^ the others are here
 //! ```
 //!
-//! That is allowed while there is space. When space runs low, its stream is closed
+//! A follower that has been sent a snapshot needs the log after it, however long it takes to load that snapshot.
+//!
+//! Both are allowed while there is space. When space runs low, such a follower's stream is closed
 //! ([`ReplicaNetwork::set_retention_start`]) and it gets the snapshot instead: perhaps repeatedly under heavy writes,
 //! and the log again once they ease.
 //!
@@ -103,7 +105,9 @@ pub(crate) async fn run_compaction(
             }
             Some(asker) = askers.recv() => Some(asker),
         };
+        let queued = shard.snapshots().begin_work();
         let Some(permit) = acquire_snapshot_permit(&queue, &mut pressure, group).await else { return };
+        drop(queued);
         if asker.is_none() && !pressure.borrow().includes(group) {
             // Earlier snapshots have relieved the log pressure.
             continue;
@@ -200,7 +204,23 @@ impl Shard {
         let Some(floor) = state.floor.filter(|floor| state.purged < Some(*floor)) else {
             return false;
         };
-        self.raft().trigger().purge_log(floor.index).await.is_ok()
+        let index = self.last_index_that_snapshot_receivers_have().map_or(floor.index, |it| it.min(floor.index));
+        self.raft().trigger().purge_log(index).await.is_ok()
+    }
+
+    /// Returns the index after which followers that were sent a snapshot need the log, while it has room for that.
+    fn last_index_that_snapshot_receivers_have(&self) -> Option<u64> {
+        let network = &self.inner.network;
+        let may_wait = !self.log().is_low_on_space() && !Mutant::LogOutrunsSnapshot.is_enabled();
+        let followers = self.followers().filter(|_| may_wait).unwrap_or_default();
+        let mut receivers = network.snapshot_receivers.lock();
+        receivers.retain(|replica, index| {
+            let Some(follower) = followers.iter().find(|it| it.replica == *replica) else { return false };
+            let has_caught_up = Some(*index) <= follower.matched_index && follower.is_caught_up();
+            *index = follower.matched_index.unwrap_or(0).max(*index);
+            !has_caught_up && network.is_connected_to(replica.node())
+        });
+        receivers.values().copied().min()
     }
 
     /// Has openraft go on with a purge that it has postponed for a follower. Returns whether there is one.

@@ -25,9 +25,8 @@ use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{RaftCall, RaftRequest, RaftResponse, raft_call};
 
 pub const FETCH_MANIFEST: RaftCall<FetchManifestRequest, SnapshotManifest> =
-    raft_call(PeerRequestKind::SnapshotManifest).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
-pub const FETCH_CHUNK: RaftCall<FetchChunkRequest, RawBody> =
-    raft_call(PeerRequestKind::SnapshotPull).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
+    raft_call(PeerRequestKind::SnapshotManifest);
+pub const FETCH_CHUNK: RaftCall<FetchChunkRequest, RawBody> = raft_call(PeerRequestKind::SnapshotPull);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchManifestRequest {
@@ -75,25 +74,43 @@ pub(crate) async fn fetch_snapshot(
 ) -> Result<LogPosition, SnapshotFetchError> {
     let group = snapshots.group();
     let message = FetchManifestRequest { at_least };
-    let RaftResponse(manifest) = peer.call(FETCH_MANIFEST, group, &RaftRequest { to, message }).await?;
+    let RaftResponse(manifest) =
+        while_advancing(snapshots, peer, peer.call(FETCH_MANIFEST, group, &RaftRequest { to, message })).await?;
     let position = manifest.position;
     if manifest.group != group || Some(position) < at_least {
         return Err(SnapshotFetchError::TooOld { node: peer.node_id(), position });
     }
-    let mut writer = snapshots.begin_receive(position).await.map_err(SnapshotError::Io)?;
+    let mut writer = snapshots.begin_receive(&manifest).await.map_err(SnapshotError::Io)?;
     for number in 0..manifest.chunks {
         let message = FetchChunkRequest { position, number };
-        let bytes = match peer.call(FETCH_CHUNK, group, &RaftRequest { to, message }).await {
-            Ok(RaftResponse(RawBody(bytes))) => bytes,
-            Err(error) => {
-                snapshots.abort_receive(writer).await;
-                return Err(error.into());
-            }
-        };
-        writer = snapshots.append_chunk(writer, bytes).await.map_err(SnapshotError::Io)?;
+        let bytes =
+            match while_advancing(snapshots, peer, peer.call(FETCH_CHUNK, group, &RaftRequest { to, message })).await {
+                Ok(RaftResponse(RawBody(bytes))) => bytes,
+                Err(error) => {
+                    writer.discard().await;
+                    return Err(error.into());
+                }
+            };
+        writer = writer.append(bytes).await.map_err(SnapshotError::Io)?;
     }
     snapshots.finish_receive(writer, manifest).await?;
     Ok(position)
+}
+
+/// Waits for a peer's response for as long as that makes progress. It may have to write a snapshot first, or copy one.
+async fn while_advancing<T>(
+    snapshots: &ShardSnapshots,
+    peer: &PeerHandle,
+    response: impl Future<Output = Result<T, PeerCallError>>,
+) -> Result<T, PeerCallError> {
+    let (node, timeout) = (peer.node_id(), limits::CHUNK_RESPONSE_TIMEOUT);
+    tokio::select! {
+        biased;
+        response = response => response,
+        () = snapshots.board.wait_until_peer_idles(node, snapshots.group().shard, timeout) => {
+            Err(PeerCallError::TimedOut { node, timeout })
+        }
+    }
 }
 
 impl Shard {
@@ -117,7 +134,8 @@ impl Shard {
             let served = self.inner.served_snapshot.lock().await.clone();
             let served = served.filter(|data| data.manifest().position == request.position);
             let data = served.ok_or_else(|| fetch_refusal("that snapshot is no longer offered; request a new one"))?;
-            data.read_chunk(request.number).await.map(RawBody).map_err(|error| fetch_refusal(error.to_string()))
+            let chunk = data.read_chunk(&data.begin_work(), request.number).await;
+            chunk.map(RawBody).map_err(|error| fetch_refusal(error.to_string()))
         })
     }
 
@@ -132,6 +150,7 @@ impl Shard {
             if self.read_applied_state().position < at_least {
                 return Err(fetch_refusal("this replica has not applied that far"));
             }
+            let _queued = self.snapshots().begin_work();
             let turn = self.inner.snapshot_queue.acquire_for_request().await;
             self.snapshot_and_purge(turn).await.map_err(|error| unkept(&error))?;
         }

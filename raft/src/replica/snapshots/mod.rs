@@ -38,15 +38,18 @@ use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::{SnapshotStateLoader, StateLoadError};
 use steadfast_sys::disk::is_disk_full;
 use steadfast_sys::mutant::Mutant;
+use steadfast_sys::progress::{self, WorkStep};
 use steadfast_sys::runtime::BackgroundPace;
 use tokio::time::Instant;
 
 pub(crate) use self::opening::ReplicaExtent;
 pub use self::opening::{OfflineReplica, RecoveredShardState, ShardRecoveryError};
 use self::snapshot_data::SnapshotData;
+use self::steps::SnapshotWork;
 use super::content::{AppliedMembership, AppliedReplicaState};
 use super::rpc::snapshot_meta;
 use super::types::{OpenraftTypeConfig, to_raft_log_id};
+use super::work::WorkBoard;
 use crate::replica::rpc::RaftWireFormat;
 
 pub mod compaction;
@@ -55,6 +58,7 @@ mod opening;
 pub mod receive;
 pub mod snapshot_data;
 mod stagger;
+mod steps;
 
 type RaftSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<OpenraftTypeConfig>;
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<OpenraftTypeConfig, SnapshotData>;
@@ -79,6 +83,7 @@ pub struct ShardSnapshots {
     group: GroupId,
     store: Arc<dyn SnapshotStore>,
     log: GroupLog,
+    pub(crate) board: WorkBoard,
     /// The manifest that was last written or read: most often that of the newest snapshot.
     cached_manifest: Arc<Mutex<Option<SnapshotManifest>>>,
     /// Describes a child's first state, which is in no file, to openraft until the child has a snapshot.
@@ -120,6 +125,7 @@ impl ShardSnapshots {
             group,
             store,
             log,
+            board: WorkBoard::default(),
             cached_manifest: Arc::default(),
             stand_in: Arc::default(),
             ready: Arc::default(),
@@ -129,6 +135,19 @@ impl ShardSnapshots {
             lacked_space_at: Arc::default(),
             metrics: Arc::default(),
         }
+    }
+
+    /// Has the work on these snapshots show on a node's board.
+    pub(crate) fn reporting_to(self, board: &WorkBoard) -> Self {
+        Self { board: board.clone(), ..self }
+    }
+
+    pub(crate) fn begin_work(&self) -> SnapshotWork {
+        SnapshotWork::begin(&self.board, self.group.shard, &self.store)
+    }
+
+    fn data_of(&self, manifest: SnapshotManifest) -> SnapshotData {
+        SnapshotData::new(manifest, Arc::clone(&self.store), self.board.clone())
     }
 
     pub(crate) fn blocking_thread(&self) -> DiskIoThreadMode {
@@ -166,13 +185,16 @@ impl ShardSnapshots {
         let Some(position) = content.position else {
             return Err(SnapshotError::Io(io::Error::other("nothing was applied yet")));
         };
+        let work = self.begin_work();
         let _turn = self.write_lock.lock().await;
         let listed = self.list().await?;
         if !listed.contains(&position) {
             let (store, group) = (Arc::clone(&self.store), self.group);
             let write = move || write_and_report_if_verified(&*store, group, position, &content);
             let started = Instant::now();
-            let (manifest, is_checked) = self.run_blocking(write).await?;
+            work.simulate(WorkStep::Writing).await;
+            let (manifest, is_checked) = work.run(write).await?;
+            work.progress.begin_step(WorkStep::Queued, 0);
             self.metrics.taken.inc();
             self.metrics.seconds.observe(started.elapsed().as_secs_f64());
             if is_checked {
@@ -231,9 +253,9 @@ impl ShardSnapshots {
     pub(crate) async fn remove_damaged(&self) -> io::Result<Vec<SnapshotError>> {
         let _turn = self.write_lock.lock().await;
         let mut damaged = Vec::new();
-        // The newest comes last, since the log notes the size of the last one verified.
-        for position in self.list().await?.into_iter().rev() {
-            match self.verify(position).await {
+        for position in self.list().await? {
+            let (store, group) = (Arc::clone(&self.store), self.group);
+            match self.begin_work().run(move || store.check(group, position)).await {
                 Ok(()) => {}
                 Err(SnapshotError::Io(error)) => return Err(error),
                 Err(error @ SnapshotError::Damaged { .. }) => {
@@ -275,7 +297,7 @@ impl ShardSnapshots {
             snapshot::verify_snapshot(&mut *reader)?;
             Ok::<_, SnapshotError>(reader.manifest().bytes)
         };
-        let bytes = self.run_blocking(check).await?;
+        let bytes = self.begin_work().run(check).await?;
         Ok(self.mark_verified(position, bytes).await?)
     }
 
@@ -293,7 +315,7 @@ impl ShardSnapshots {
     /// Returns a snapshot without chunks for a child's first state. openraft would otherwise have one written before it
     /// starts.
     pub(crate) fn stand_in(&self) -> Option<RaftSnapshot> {
-        to_raft_snapshot(SnapshotData::new(self.stand_in.get()?.clone(), Arc::clone(&self.store))).ok()
+        to_raft_snapshot(self.data_of(self.stand_in.get()?.clone())).ok()
     }
 
     fn is_verified(&self, position: LogPosition) -> bool {
@@ -319,7 +341,7 @@ impl ShardSnapshots {
     /// Returns a snapshot of a replica that has applied nothing. It is not kept anywhere.
     pub(crate) fn empty_snapshot(&self) -> RaftSnapshot {
         let manifest = SnapshotChunkHasher::default().to_manifest(self.group, LogPosition::default(), Bytes::new());
-        let snapshot = SnapshotData::new(manifest, Arc::clone(&self.store));
+        let snapshot = self.data_of(manifest);
         Snapshot { meta: RaftSnapshotMeta::default(), snapshot }
     }
 
@@ -341,63 +363,50 @@ impl ShardSnapshots {
         Ok(None)
     }
 
-    pub(crate) async fn begin_receive(&self, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
-        let (store, group) = (Arc::clone(&self.store), self.group);
+    pub(crate) async fn begin_receive(&self, manifest: &SnapshotManifest) -> io::Result<PartialSnapshot> {
+        let (store, group, position) = (Arc::clone(&self.store), self.group, manifest.position);
         self.verified.lock().remove(&position);
-        self.run_blocking(move || {
+        let work = self.begin_work();
+        work.progress.begin_step(WorkStep::Receiving, manifest.bytes);
+        let create = move || {
             store.remove(group, position)?;
             store.create_writer(group, position)
-        })
-        .await
-    }
-
-    pub(crate) async fn append_chunk(
-        &self,
-        mut writer: Box<dyn SnapshotWriter>,
-        chunk: Bytes,
-    ) -> io::Result<Box<dyn SnapshotWriter>> {
-        self.run_blocking(move || writer.write_chunk(&chunk).map(|()| writer)).await
-    }
-
-    /// Discards a partly received snapshot, and returns once its files are removed.
-    pub(crate) async fn abort_receive(&self, writer: Box<dyn SnapshotWriter>) {
-        let dropped = move || {
-            drop(writer);
-            Ok::<_, io::Error>(())
         };
-        // It fails only with a panic, which was printed.
-        drop(self.run_blocking(dropped).await);
+        Ok(PartialSnapshot { writer: work.run(create).await?, work })
     }
 
     /// Publishes a snapshot that came from a peer, and opens it.
     pub(crate) async fn finish_receive(
         &self,
-        writer: Box<dyn SnapshotWriter>,
+        PartialSnapshot { writer, work }: PartialSnapshot,
         manifest: SnapshotManifest,
     ) -> Result<SnapshotData, SnapshotError> {
         let published = manifest.clone();
+        work.simulate(WorkStep::Storing).await;
         // Installing it reads all of it.
-        let _is_checked: bool = self.run_blocking(move || writer.publish_and_report_if_verified(&manifest)).await?;
+        let _is_checked: bool = work.run(move || publish(writer, &manifest)).await?;
         self.cache_manifest(published.clone());
-        Ok(SnapshotData::new(published, Arc::clone(&self.store)))
+        Ok(self.data_of(published))
     }
 
     /// Reads a snapshot whole, after making sure that this node's store has it: what a replica has applied must outlive
     /// the log that the snapshot replaces.
     pub(crate) async fn install(&self, data: SnapshotData) -> Result<AppliedReplicaState, SnapshotError> {
+        let work = self.begin_work();
         let _turn = self.write_lock.lock().await;
         let manifest = data.manifest().clone();
         let position = manifest.position;
         let kept = if self.list().await?.contains(&position) {
             data
         } else {
-            let mut writer = self.begin_receive(position).await?;
+            let mut partial = self.begin_receive(&manifest).await?;
             for number in 0..manifest.chunks {
-                writer = self.append_chunk(writer, data.read_chunk(number).await?).await?;
+                partial = partial.append(data.read_chunk(&work, number).await?).await?;
             }
-            self.finish_receive(writer, manifest).await?
+            self.finish_receive(partial, manifest).await?
         };
-        let content = self.load(kept).await?;
+        let content = self.load(&work, kept).await?;
+        work.progress.begin_step(WorkStep::Queued, 0);
         self.metrics.installed.inc();
         // A follower that falls behind again and again must not fill its disk with snapshots.
         if let Err(error) = self.prune_to_two(position).await {
@@ -407,21 +416,23 @@ impl ShardSnapshots {
     }
 
     /// Reads a snapshot whole, and checks all of it.
-    async fn load(&self, data: SnapshotData) -> Result<AppliedReplicaState, SnapshotError> {
+    async fn load(&self, work: &SnapshotWork, data: SnapshotData) -> Result<AppliedReplicaState, SnapshotError> {
         let SnapshotManifest { position, bytes, .. } = *data.manifest();
-        let content = data.with_reader(load_and_verify).await?;
+        work.simulate(WorkStep::Loading).await;
+        let content = data.with_reader(work, load_and_verify).await?;
         self.mark_verified(position, bytes).await?;
         Ok(content)
     }
 
     /// Loads a snapshot whose manifest is not known yet. It is opened once, because opening copies it.
-    async fn load_at(&self, position: LogPosition) -> Result<AppliedReplicaState, SnapshotError> {
+    async fn load_at(&self, work: &SnapshotWork, position: LogPosition) -> Result<AppliedReplicaState, SnapshotError> {
         let (store, group) = (Arc::clone(&self.store), self.group);
         let read = move || {
             let mut reader = store.open_reader(group, position)?;
             Ok((load_and_verify(&mut *reader)?, reader))
         };
-        let (content, reader) = self.run_blocking::<_, SnapshotError, _>(read).await?;
+        work.simulate(WorkStep::Loading).await;
+        let (content, reader) = work.run::<_, SnapshotError, _>(read).await?;
         let manifest = reader.manifest().clone();
         // Removing the copy takes a while.
         self.blocking_thread().drop_in_background(reader);
@@ -437,12 +448,12 @@ impl ShardSnapshots {
             None => {
                 let (store, group) = (Arc::clone(&self.store), self.group);
                 let read = move || Ok(store.open_reader(group, position)?.manifest().clone());
-                let manifest: SnapshotManifest = self.run_blocking::<_, SnapshotError, _>(read).await?;
+                let manifest: SnapshotManifest = self.begin_work().run::<_, SnapshotError, _>(read).await?;
                 self.cache_manifest(manifest.clone());
                 manifest
             }
         };
-        Ok(SnapshotData::new(manifest, Arc::clone(&self.store)))
+        Ok(self.data_of(manifest))
     }
 
     fn cache_manifest(&self, manifest: SnapshotManifest) {
@@ -480,6 +491,39 @@ impl ShardSnapshots {
     }
 }
 
+/// A snapshot of which some chunks have come from a peer.
+pub(crate) struct PartialSnapshot {
+    writer: Box<dyn SnapshotWriter>,
+    work: SnapshotWork,
+}
+
+impl PartialSnapshot {
+    pub(crate) async fn append(self, chunk: Bytes) -> io::Result<Self> {
+        let (Self { mut writer, work }, bytes) = (self, chunk.len() as u64);
+        let writer = work.run(move || writer.write_chunk(&chunk).map(|()| writer)).await?;
+        work.progress.advance(bytes);
+        Ok(Self { writer, work })
+    }
+
+    /// Returns once its files are removed.
+    pub(crate) async fn discard(self) {
+        let Self { writer, work } = self;
+        let dropped = move || {
+            drop(writer);
+            Ok::<_, io::Error>(())
+        };
+        // It fails only with a panic, which was printed.
+        drop(work.run(dropped).await);
+    }
+}
+
+/// Returns whether the snapshot was verified too.
+fn publish(writer: Box<dyn SnapshotWriter>, manifest: &SnapshotManifest) -> io::Result<bool> {
+    // The chunks are read back, and then the files are hashed.
+    progress::begin_step(WorkStep::Storing, 2 * manifest.bytes);
+    writer.publish_and_report_if_verified(manifest)
+}
+
 fn to_raft_snapshot(data: SnapshotData) -> io::Result<RaftSnapshot> {
     let meta = snapshot_meta(data.manifest()).map_err(io::Error::other)?;
     Ok(Snapshot { meta, snapshot: data })
@@ -487,6 +531,7 @@ fn to_raft_snapshot(data: SnapshotData) -> io::Result<RaftSnapshot> {
 
 fn load_and_verify(reader: &mut dyn SnapshotReader) -> Result<AppliedReplicaState, SnapshotError> {
     let manifest = reader.manifest().clone();
+    progress::begin_step(WorkStep::Loading, manifest.bytes);
     let mut loader = SnapshotStateLoader::default();
     snapshot::read_all_chunks(reader, |chunk| loader.feed(&chunk).map_err(|error| load_error(&manifest, error)))?;
     finish_load(loader, &manifest)
@@ -525,12 +570,14 @@ fn write_and_report_if_verified(
     position: LogPosition,
     content: &AppliedReplicaState,
 ) -> Result<(SnapshotManifest, bool), SnapshotError> {
+    progress::begin_step(WorkStep::Writing, content.state.estimate_snapshot_bytes());
     let mut writer = store.create_writer(group, position)?;
     let mut tally = SnapshotChunkHasher::default();
     let (mut unpaused_bytes, mut pace) = (0, BackgroundPace::begin(store.io_thread_mode()));
     for chunk in content.state.snapshot_chunks() {
         tally.add_chunk(&chunk);
         writer.write_chunk(&chunk)?;
+        progress::advance(chunk.len() as u64);
         pace.give_way();
         unpaused_bytes += chunk.len();
         if limits::SNAPSHOT_PACE_BYTES <= unpaused_bytes && store.io_thread_mode() == DiskIoThreadMode::Blocking {
@@ -539,7 +586,7 @@ fn write_and_report_if_verified(
         }
     }
     let manifest = tally.to_manifest(group, position, Formatted(RaftWireFormat, &content.membership).to_bytes());
-    let is_checked = writer.publish_and_report_if_verified(&manifest)?;
+    let is_checked = publish(writer, &manifest)?;
     Ok((manifest, is_checked))
 }
 

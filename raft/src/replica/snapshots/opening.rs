@@ -12,7 +12,9 @@ use std::io;
 use steadfast_codec::types::{GroupId, LogPosition};
 use steadfast_codec::{Encode, Formatted, limits};
 use steadfast_io::snapshot::{SnapshotChunkHasher, SnapshotError, SnapshotStore};
-use steadfast_io::wal::{LOST_DATA_ADVICE, LogEntry, ReadOnlyWal, WalClosedError};
+use steadfast_io::wal::{LOST_DATA_ADVICE, LogEntry, ReadOnlyWal, WalClosedError, WalEntryPayload};
+use steadfast_sys::progress::WorkStep;
+use tokio::time::Instant;
 
 use super::{CHILD_START, ShardSnapshots, load_and_verify};
 use crate::replica::content::{AppliedReplicaState, CommittedEntry};
@@ -62,9 +64,10 @@ impl ShardSnapshots {
             if !self.log.has_no_gap_after_snapshot(Some(position)) {
                 continue;
             }
+            let work = self.begin_work();
             let turn = turns.acquire_for_load().await;
-            let loaded = self.load_at(position).await;
-            drop(turn);
+            let loaded = self.load_at(&work, position).await;
+            drop((turn, work));
             match loaded {
                 Ok(content) => {
                     return self.start_log_and_replay(content).await.map_err(refuse);
@@ -113,7 +116,9 @@ impl AppliedReplicaState {
                 break;
             }
             let entry = to_raft_entry(entry)?;
-            self.apply_committed_entry(&CommittedEntry::decode(entry.log_id, entry.payload, None)?, None);
+            let committed = CommittedEntry::decode(entry.log_id, entry.payload, None)?;
+            committed.command_batch().inspect(|entry| self.state.prefetch(entry));
+            self.apply_committed_entry(&committed, None);
             next += 1;
         }
         if next == from {
@@ -130,10 +135,18 @@ impl ShardSnapshots {
         let state = self.log.state();
         let end = state.committed.min(state.last).map_or(0, |last| last.index + 1);
         let mut next = content.position.map_or(0, |position| position.index + 1);
+        let work = self.begin_work();
+        work.progress.begin_step(WorkStep::Replaying, end.saturating_sub(next));
         while next < end {
             let entries = self.log.entries(next..end, limits::REPLAY_BYTES).await?;
+            let (count, began) = (entries.len() as u64, Instant::now());
+            let bytes =
+                entries.iter().map(|it| if let WalEntryPayload::Normal(it) = &it.payload { it.len() } else { 0 });
+            let bytes = bytes.sum::<usize>() as u64;
             let follow = move || content.apply_log_entries(next, entries).map(|next| (content, next));
-            (content, next) = self.run_blocking::<_, io::Error, _>(follow).await?;
+            (content, next) = work.run::<_, io::Error, _>(follow).await?;
+            work.progress.advance(count);
+            self.log.record_apply_time(bytes, began.elapsed());
         }
         Ok(content)
     }

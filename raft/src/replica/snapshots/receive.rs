@@ -13,9 +13,10 @@ use futures_util::future::BoxFuture;
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use openraft::storage::Snapshot;
 use steadfast_codec::types::LogPosition;
-use steadfast_io::snapshot::{SnapshotChunkHasher, SnapshotManifest, SnapshotWriter};
+use steadfast_io::snapshot::{SnapshotChunkHasher, SnapshotManifest};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
+use super::PartialSnapshot;
 use crate::replica::Shard;
 use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest};
 use crate::replica::rpc::snapshot_meta;
@@ -34,7 +35,7 @@ struct IncomingSnapshotTransfer {
     manifest: SnapshotManifest,
     tally: SnapshotChunkHasher,
     /// `None` if the replica had already applied all that the snapshot covers.
-    writer: Option<Box<dyn SnapshotWriter>>,
+    writer: Option<PartialSnapshot>,
 }
 
 impl Shard {
@@ -47,14 +48,14 @@ impl Shard {
             // Abandon a stalled transfer first: its writer deletes what it wrote, and the next attempt
             // is usually for the same position.
             if let Some(stalled) = transfer.take().and_then(|stalled| stalled.writer) {
-                self.snapshots().abort_receive(stalled).await;
+                stalled.discard().await;
             }
             let position = begin.manifest.position;
             let has = Some(position) <= self.read_applied_state().position;
             let writer = match has {
                 true => None,
                 false => {
-                    Some(self.snapshots().begin_receive(position).await.map_err(|error| snapshot_refusal(&error))?)
+                    Some(self.snapshots().begin_receive(&begin.manifest).await.map_err(|it| snapshot_refusal(&it))?)
                 }
             };
             tracing::info!(group = %self.group(), %position, skipped = has, "receiving a snapshot");
@@ -75,9 +76,7 @@ impl Shard {
             }
             transfer.tally.add_chunk(&chunk.bytes);
             let Some(writer) = transfer.writer.take() else { return Ok(()) };
-            let writer =
-                self.snapshots().append_chunk(writer, chunk.bytes).await.map_err(|error| snapshot_refusal(&error))?;
-            transfer.writer = Some(writer);
+            transfer.writer = Some(writer.append(chunk.bytes).await.map_err(|error| snapshot_refusal(&error))?);
             Ok(())
         })
     }
@@ -108,7 +107,7 @@ impl Shard {
             return self.try_commit_from_local_log(vote, position).await?.ok_or_else(unknown_transfer_refusal);
         };
         if tally.to_manifest(manifest.group, manifest.position, manifest.membership.clone()) != manifest {
-            self.snapshots().abort_receive(writer).await;
+            writer.discard().await;
             let text = "the chunks do not match the manifest";
             return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, text));
         }

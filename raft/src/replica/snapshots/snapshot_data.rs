@@ -7,12 +7,16 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use steadfast_io::snapshot::{DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore};
 
+use super::steps::SnapshotWork;
+use crate::replica::work::WorkBoard;
+
 /// A published snapshot that can be read chunk by chunk. Cheap to clone.
 #[derive(Clone)]
 pub struct SnapshotData {
     manifest: Arc<SnapshotManifest>,
     store: Arc<dyn SnapshotStore>,
     reader: Arc<LazySnapshotReader>,
+    board: WorkBoard,
 }
 
 /// The reader that all clones of a `SnapshotData` share.
@@ -24,9 +28,13 @@ struct LazySnapshotReader {
 }
 
 impl SnapshotData {
-    pub(crate) fn new(manifest: SnapshotManifest, store: Arc<dyn SnapshotStore>) -> Self {
+    pub(crate) fn new(manifest: SnapshotManifest, store: Arc<dyn SnapshotStore>, board: WorkBoard) -> Self {
         let reader = LazySnapshotReader { opened: Mutex::default(), thread: store.io_thread_mode() };
-        Self { manifest: Arc::new(manifest), store, reader: Arc::new(reader) }
+        Self { manifest: Arc::new(manifest), store, reader: Arc::new(reader), board }
+    }
+
+    pub(crate) fn begin_work(&self) -> SnapshotWork {
+        SnapshotWork::begin(&self.board, self.manifest.group.shard, &self.store)
     }
 
     pub(crate) fn manifest(&self) -> &SnapshotManifest {
@@ -34,27 +42,26 @@ impl SnapshotData {
     }
 
     /// Reads chunk `number`, counting from 0.
-    pub(crate) async fn read_chunk(&self, number: u64) -> Result<Bytes, SnapshotError> {
-        self.with_reader(move |reader| reader.read_chunk(number)).await
+    pub(crate) async fn read_chunk(&self, work: &SnapshotWork, number: u64) -> Result<Bytes, SnapshotError> {
+        self.with_reader(work, move |reader| reader.read_chunk(number)).await
     }
 
-    /// Runs `work` on the snapshot's reader, off the runtime.
-    pub(crate) async fn with_reader<T, F>(&self, work: F) -> Result<T, SnapshotError>
+    /// Runs `read` on the snapshot's reader, off the runtime.
+    pub(crate) async fn with_reader<T, F>(&self, work: &SnapshotWork, read: F) -> Result<T, SnapshotError>
     where
         F: FnOnce(&mut dyn SnapshotReader) -> Result<T, SnapshotError> + Send + 'static,
         T: Send + 'static,
     {
-        let Self { manifest, store, reader } = self.clone();
-        let thread = self.store.io_thread_mode();
-        let read = move || {
+        let Self { manifest, store, reader, .. } = self.clone();
+        let open_and_read = move || {
             let mut opened = reader.opened.lock();
             let reader = match &mut *opened {
                 Some(reader) => reader,
                 closed @ None => closed.insert(store.open_reader(manifest.group, manifest.position)?),
             };
-            work(&mut **reader)
+            read(&mut **reader)
         };
-        thread.run(read).await
+        work.run(open_and_read).await
     }
 }
 

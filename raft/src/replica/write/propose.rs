@@ -43,6 +43,7 @@ use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResu
 use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::entry::tag::encode_tagged_entry;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
+use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
 use steadfast_sys::mutant::Mutant;
 use tokio::sync::mpsc::error::TrySendError;
@@ -407,14 +408,16 @@ impl ProposeLoop {
     /// one entry.
     fn dequeue_batch(&mut self) -> Vec<Proposal> {
         let mut batch = Vec::with_capacity((self.queue.len() + 1).min(limits::ENTRY_COMMANDS_MAX));
-        let (mut bytes, mut dequeued) = (HEADER_BYTES, 0);
+        let (mut bytes, mut steps, mut dequeued) = (HEADER_BYTES, 0, 0);
         let mut locked = self.is_locked().then(|| self.replica.read_content().state.clone());
         loop {
             let was_parked = !self.unparked.is_empty();
             let next = self.unparked.pop_front().or_else(|| self.left_over.take());
             let Some(next) = next.or_else(|| self.queue.try_recv().ok()) else { break };
-            let full = batch.len() == limits::ENTRY_COMMANDS_MAX
-                || (!batch.is_empty() && limits::ENTRY_BYTES_MAX < bytes + next.waiting.bytes);
+            let its_steps = ShardStateMachine::estimate_steps_by_arguments(&next.command);
+            let fits = bytes + next.waiting.bytes <= limits::ENTRY_BYTES_MAX
+                && steps + its_steps <= limits::GATHERED_STEPS_MAX;
+            let full = batch.len() == limits::ENTRY_COMMANDS_MAX || !batch.is_empty() && !fits;
             if full {
                 if was_parked {
                     self.unparked.push_front(next);
@@ -441,6 +444,7 @@ impl ProposeLoop {
             let ProposalWaiter { bytes: its_bytes, claim, reply, .. } = &next.waiting;
             if !reply.is_closed() && claim.try_claim() {
                 bytes += its_bytes;
+                steps += its_steps;
                 if next.command.finished_part().zip(locked.as_mut()).is_some_and(|(id, state)| state.drop_part(id)) {
                     self.parked.drain(..).rev().for_each(|it| self.unparked.push_front(it));
                 }

@@ -56,6 +56,7 @@ mod prefix;
 pub mod quota;
 pub mod removals;
 pub mod sketch;
+pub(crate) mod sorted;
 pub mod stored;
 mod tables;
 pub mod tree;
@@ -298,6 +299,13 @@ impl Keyspace {
         self.stored.prefetch(sort_keys, found);
     }
 
+    /// Like [`Self::prefetch`], and also brings the keys' places in the index of deadlines, which writes change too.
+    pub(crate) fn prefetch_for_writes<'a>(&self, sort_keys: impl Iterator<Item = Cow<'a, [u8]>>) {
+        let mut expiring = Vec::new();
+        self.stored.prefetch(sort_keys, |found| expiring.extend(found.filter(|it| it.deadline().is_some())));
+        self.deadlines.prefetch(expiring.into_iter().map(DeadlineOrder::sort_key), |_| {});
+    }
+
     /// Returns the accounted bytes of a collection; 0 if the key holds none.
     pub(crate) fn collection_bytes(&self, db: Database, name: &[u8]) -> u64 {
         if !self.has_collections() {
@@ -315,11 +323,6 @@ impl Keyspace {
     /// Returns all that is stored from `sort_key` on, ascending, what has expired included.
     pub(crate) fn iter_from(&self, sort_key: &[u8]) -> KeyTreeIter<'_> {
         self.stored.iter_from(sort_key)
-    }
-
-    /// Returns the highest key that is stored.
-    pub(crate) fn last(&self) -> Option<&StoredKeyValue> {
-        self.stored.last()
     }
 
     /// Begins a mutation. Each key that it changes is added to `changes`.
@@ -362,18 +365,6 @@ impl Keyspace {
             self.field_deadlines.insert(due);
         }
         replaced
-    }
-
-    /// Stores a key that sorts after all others, without searching for its place.
-    pub(crate) fn store_last(&mut self, stored: StoredKeyValue) {
-        if stored.deadline().is_some() {
-            self.deadlines.insert(stored.to_deadline_index_entry());
-        }
-        if let Some(end) = stored.first_field_deadline() {
-            self.field_deadlines.insert(StoredKeyValue::field_deadline_entry(stored.sort_key(), end));
-        }
-        self.update_totals(stored.sort_key(), KeyTotals::default(), KeyTotals::for_key(&stored));
-        self.stored.push(stored);
     }
 
     /// Removes whatever is stored under a sort key, and returns it.

@@ -239,6 +239,13 @@ impl StoredKeyValue {
         }
     }
 
+    pub(super) fn reference_count(&self) -> usize {
+        match self {
+            Self::Flat(flat) => Arc::strong_count(&flat.0),
+            Self::Collection(collected) => Arc::strong_count(collected),
+        }
+    }
+
     pub fn to_key(&self) -> Key {
         Key::from_sort_key(self.sort_key())
     }

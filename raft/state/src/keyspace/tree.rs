@@ -96,7 +96,6 @@ pub(crate) struct KeyTree<O> {
     order: PhantomData<O>,
 }
 
-#[derive(Clone)]
 pub(crate) enum KeyTreeNode {
     Leaf(KeyTreeLeaf),
     Branch(Vec<KeyTreeChild>),
@@ -104,7 +103,6 @@ pub(crate) enum KeyTreeNode {
 
 /// Stored items, and a short hash of each one's sort key. A lookup scans the hashes, which take two cache lines, and
 /// dereferences only items that match: a cache miss costs more than all the comparisons.
-#[derive(Clone)]
 pub(crate) struct KeyTreeLeaf {
     hashes: [u16; FANOUT],
     pub(crate) items: Vec<StoredKeyValue>,
@@ -133,6 +131,10 @@ fn sort_key_prefix(place: &[u8]) -> SortKeyPrefix {
 }
 
 impl<O: TreeOrder> KeyTree<O> {
+    pub(super) fn from_root(root: Arc<KeyTreeNode>) -> Self {
+        Self { len: root.usage().keys, root, order: PhantomData }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -234,16 +236,6 @@ impl<O: TreeOrder> KeyTree<O> {
         }
     }
 
-    pub(crate) fn last(&self) -> Option<&StoredKeyValue> {
-        let mut node = &self.root;
-        loop {
-            match &**node {
-                KeyTreeNode::Branch(children) => node = &children.last()?.node,
-                KeyTreeNode::Leaf(leaf) => return leaf.items.last(),
-            }
-        }
-    }
-
     /// Returns an item chosen by `number`, roughly uniformly.
     pub(crate) fn pick_random(&self, mut number: u64) -> Option<&StoredKeyValue> {
         let mut draw = |len: usize| {
@@ -329,29 +321,6 @@ impl<O: TreeOrder> KeyTree<O> {
         replaced
     }
 
-    /// Adds an item that sorts after all others, as those of a snapshot do.
-    pub(crate) fn push(&mut self, stored: StoredKeyValue) {
-        if self.root.is_last_leaf_full() {
-            return drop(self.insert(stored));
-        }
-        let (added, mut node) = (KeyTotals::for_key(&stored), &mut self.root);
-        self.len += 1;
-        loop {
-            match Arc::make_mut(node) {
-                KeyTreeNode::Branch(children) => {
-                    let last = children.last_mut().expect("no branch is empty");
-                    last.usage = last.usage + added;
-                    node = &mut last.node;
-                }
-                KeyTreeNode::Leaf(KeyTreeLeaf { hashes, items }) => {
-                    hashes[items.len()] = short_hash(&O::sort_key(&stored));
-                    items.reserve_exact(FANOUT - items.len());
-                    return items.push(stored);
-                }
-            }
-        }
-    }
-
     pub(crate) fn remove(&mut self, place: &[u8]) -> Option<StoredKeyValue> {
         self.get(place)?;
         Some(self.remove_present(place))
@@ -414,13 +383,6 @@ impl KeyTreeNode {
         match Arc::into_inner(node) {
             Some(Self::Branch(children)) => children.into_iter().for_each(|it| Self::free_in_steps(it.node, between)),
             Some(Self::Leaf(_)) | None => between(),
-        }
-    }
-
-    fn is_last_leaf_full(&self) -> bool {
-        match self {
-            Self::Leaf(leaf) => leaf.items.len() == FANOUT,
-            Self::Branch(children) => children.last().is_some_and(|last| last.node.is_last_leaf_full()),
         }
     }
 
@@ -518,7 +480,7 @@ impl KeyTreeNode {
 }
 
 impl KeyTreeChild {
-    fn new(from: Arc<[u8]>, node: KeyTreeNode) -> Self {
+    pub(super) fn new(from: Arc<[u8]>, node: KeyTreeNode) -> Self {
         Self::from_shared(from, Arc::new(node))
     }
 
@@ -529,7 +491,7 @@ impl KeyTreeChild {
 }
 
 impl KeyTreeLeaf {
-    fn new(hashes: &[u16], items: Vec<StoredKeyValue>) -> Self {
+    pub(super) fn new(hashes: &[u16], items: Vec<StoredKeyValue>) -> Self {
         let mut leaf = Self { hashes: [0; FANOUT], items };
         leaf.hashes[..hashes.len()].copy_from_slice(hashes);
         leaf
@@ -580,14 +542,42 @@ impl KeyTreeLeaf {
         shrink_capacity(&mut self.items);
     }
 
-    fn append(&mut self, right: Self) {
+    fn append(&mut self, mut right: Self) {
         let count = right.items.len();
         self.hashes[self.items.len()..][..count].copy_from_slice(&right.hashes[..count]);
-        self.items.extend(right.items);
+        self.items.append(&mut right.items);
     }
 }
 
-fn short_hash(place: &[u8]) -> u16 {
+/// Loads the items' counts of references, so that their cache misses overlap. Atomic updates would wait for each in turn,
+/// which is most of what it costs to copy or drop a leaf of a large tree.
+pub(super) fn prefetch_items<'a>(items: impl Iterator<Item = &'a StoredKeyValue>) {
+    black_box(items.map(StoredKeyValue::reference_count).sum::<usize>());
+}
+
+impl Clone for KeyTreeNode {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Leaf(KeyTreeLeaf { hashes, items }) => {
+                prefetch_items(items.iter());
+                Self::Leaf(KeyTreeLeaf { hashes: *hashes, items: items.clone() })
+            }
+            Self::Branch(children) => {
+                let counts = children.iter().map(|it| Arc::strong_count(&it.from) + Arc::strong_count(&it.node));
+                black_box(counts.sum::<usize>());
+                Self::Branch(children.clone())
+            }
+        }
+    }
+}
+
+impl Drop for KeyTreeLeaf {
+    fn drop(&mut self) {
+        prefetch_items(self.items.iter());
+    }
+}
+
+pub(super) fn short_hash(place: &[u8]) -> u16 {
     let [low, high, ..] = xxh3_64(place).to_le_bytes();
     u16::from_le_bytes([low, high])
 }
@@ -613,7 +603,7 @@ fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
 }
 
 /// Recomputes the abbreviated separator keys (`skip` and `head`) of a branch's children, after it got new ones.
-fn recompute_separator_prefixes(children: &mut [KeyTreeChild]) {
+pub(super) fn recompute_separator_prefixes(children: &mut [KeyTreeChild]) {
     let Some(children) = children.get_mut(1..).filter(|it| !it.is_empty()) else { return };
     let (low, high) = (&children[0].from, &children[children.len() - 1].from);
     // Short keys fit into their heads whole, and a prefix costs each lookup a dereference.

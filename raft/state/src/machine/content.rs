@@ -63,6 +63,7 @@ use crate::keyspace::access_stats::EvictionAccessStats;
 use crate::keyspace::namespaces::NamespaceEvictionState;
 use crate::keyspace::removals::RemovedKeyTable;
 use crate::keyspace::sketch::{FrequencySketch, SketchPage};
+use crate::keyspace::sorted::SortedItems;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{Keyspace, tree};
 use crate::values::collection::{Collection, CollectionItems, StoredType, ValueType};
@@ -178,6 +179,12 @@ impl ShardStateMachine {
     /// Returns xxh3-128 of the state's snapshot bytes.
     pub fn content_hash(&self) -> u128 {
         self.content_hash_in_steps(|| {})
+    }
+
+    /// Returns roughly how many bytes a snapshot takes.
+    pub fn estimate_snapshot_bytes(&self) -> u64 {
+        const SAVED_PER_KEY_BYTES: u64 = 72;
+        self.bytes().saturating_sub(SAVED_PER_KEY_BYTES * self.key_count())
     }
 
     /// Returns [`Self::content_hash`], and calls `between` after each chunk.
@@ -317,9 +324,9 @@ pub struct SnapshotStateLoader {
     /// one item.
     buffer: BytesMut,
     version: u8,
+    /// The state without its keys.
     state: ShardStateMachine,
-    /// The state as it was before its first key.
-    without_keys: Option<ShardStateMachine>,
+    keys: SortedItems<tree::KeyOrder>,
     /// The collection whose items are still being read.
     partial: Option<PartialCollection>,
     /// How many keys are still to come. `None` before the header.
@@ -413,8 +420,10 @@ impl SnapshotStateLoader {
     /// Returns the state with the keys that have come since the last call, if there are any, and forgets those. So a
     /// stream can be read with memory for a few keys.
     pub fn take_keys(&mut self) -> Option<ShardStateMachine> {
-        let without_keys = self.without_keys.as_ref().filter(|_| 0 < self.state.key_count())?;
-        Some(std::mem::replace(&mut self.state, without_keys.clone()))
+        self.keys.last()?;
+        let mut state = self.state.clone();
+        state.keyspace.store_sorted(std::mem::take(&mut self.keys));
+        Some(state)
     }
 
     /// Returns the state, if the stream was complete.
@@ -428,6 +437,7 @@ impl SnapshotStateLoader {
                     && self.activity.iter().all(|(_, left)| left.is_empty()) =>
             {
                 let mut state = self.state;
+                state.keyspace.store_sorted(self.keys);
                 state.keyspace.set_access_stats(uses);
                 state.keyspace.set_namespace_eviction_states(self.activity.into_iter().map(|(it, _)| it).collect());
                 Ok(state)
@@ -507,7 +517,6 @@ impl SnapshotStateLoader {
                 left.decode_next(uses, &mut input)?;
             }
             (None, Some(left)) => {
-                self.without_keys.get_or_insert_with(|| self.state.clone());
                 let head = SnapshotKeyHeader::decode(&mut input, self.version)?;
                 let is_typed = CONTENT_VERSION_TYPED <= self.version;
                 let string = StoredType::without_field_ttls(ValueType::String);
@@ -516,7 +525,8 @@ impl SnapshotStateLoader {
                     None => {
                         let value = input.read()?;
                         let SnapshotKeyHeader { revision, deadline, owner, key } = head;
-                        self.state.load_key(StoredKeyValue::new(&key, &value, revision, deadline).with_owner(owner))?;
+                        let stored = StoredKeyValue::new(&key, &value, revision, deadline);
+                        add_key(&mut self.keys, stored.with_owner(owner), self.state.revision())?;
                     }
                     Some(collection) => {
                         let left = input.read()?;
@@ -532,8 +542,8 @@ impl SnapshotStateLoader {
         }
         if let Some(PartialCollection { head, collection, .. }) = self.partial.take_if(|it| it.left == 0) {
             let SnapshotKeyHeader { revision, deadline, owner, key } = head;
-            self.state
-                .load_key(StoredKeyValue::from_collection(&key, collection, revision, deadline).with_owner(owner))?;
+            let stored = StoredKeyValue::from_collection(&key, collection, revision, deadline);
+            add_key(&mut self.keys, stored.with_owner(owner), self.state.revision())?;
         }
         let taken = self.buffer.len() - input.len();
         self.buffer.advance(taken);
@@ -541,18 +551,20 @@ impl SnapshotStateLoader {
     }
 }
 
-impl ShardStateMachine {
-    fn load_key(&mut self, stored: StoredKeyValue) -> Result<(), StateLoadError> {
-        let (found, applied) = (stored.revision(), self.revision());
-        if applied < found {
-            return Err(StateLoadError::FutureRevision { found, applied });
-        }
-        if self.keyspace.last().is_some_and(|last| stored.sort_key() <= last.sort_key()) {
-            return Err(StateLoadError::OutOfOrder);
-        }
-        self.keyspace.store_last(stored);
-        Ok(())
+/// Adds the next key of a snapshot whose shard has the revision `applied`.
+fn add_key(
+    keys: &mut SortedItems<tree::KeyOrder>,
+    stored: StoredKeyValue,
+    applied: Revision,
+) -> Result<(), StateLoadError> {
+    if applied < stored.revision() {
+        return Err(StateLoadError::FutureRevision { found: stored.revision(), applied });
     }
+    if keys.last().is_some_and(|last| stored.sort_key() <= last.sort_key()) {
+        return Err(StateLoadError::OutOfOrder);
+    }
+    keys.push(stored);
+    Ok(())
 }
 
 /// Takes a snapshot's header off the front of `input`: the version, the state without its keys, and their number.

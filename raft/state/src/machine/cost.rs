@@ -33,7 +33,8 @@ impl ShardStateMachine {
         let expired = self.keyspace.estimate_expiry_work(entry.stamp, entry.expired_max);
         let evicted = entry.eviction.as_ref().map_or(0, |eviction| {
             let over_bytes = self.bytes().saturating_sub(eviction.bytes_max) + self.namespaces().bytes_over_quota();
-            (over_bytes / KEY_OVERHEAD_BYTES).min(eviction.keys_max.into())
+            let key_bytes = (self.bytes() / self.key_count().max(1)).max(KEY_OVERHEAD_BYTES);
+            (over_bytes / key_bytes).min(eviction.keys_max.into())
         });
         commands + expired + evicted * EVICTION_STEPS
     }
@@ -63,6 +64,13 @@ impl ShardStateMachine {
         let is_shared = may_be_undone || self.has_views();
         let calls = request.calls().map(|call| call.estimated_work_steps(&self.keyspace, is_shared));
         ITEM_STEPS * request.transaction_item_count() as u64 + calls.sum::<u64>()
+    }
+
+    /// Returns the steps that a command takes for its arguments alone, whatever its keys hold.
+    pub fn estimate_steps_by_arguments(command: &LogCommand) -> u64 {
+        let Some(request) = command.as_write_request() else { return ITEM_STEPS };
+        let args: usize = request.calls().map(|call| call.args.len()).sum();
+        ITEM_STEPS * request.transaction_item_count() as u64 + args as u64
     }
 
     /// Tries a command on a copy of the state. The trial ends once the copy has grown by more than `growth_max`, and

@@ -147,7 +147,7 @@ impl ShardStateMachine {
     /// Brings the keys of an entry into the processor's cache.
     pub fn prefetch(&self, entry: &TimestampedLogCommands) {
         let commands = entry.commands.iter().filter_map(LogCommand::as_write_request).flat_map(|it| &it.commands);
-        self.keyspace.prefetch(commands.filter_map(KeyCommand::first_sort_key), |_| {});
+        self.keyspace.prefetch_for_writes(commands.filter_map(KeyCommand::first_sort_key));
     }
 
     /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].

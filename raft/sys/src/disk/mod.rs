@@ -29,6 +29,10 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// Returns how long the log's calls take now, in simulations. `None` on a real disk: its
     /// calls take their time themselves, so the log's writer belongs on a thread of its own.
     fn simulated_latencies(&self) -> Option<DiskLatencies>;
+    /// Returns how long a simulated disk takes to write, store or load a snapshot. At [`Duration::MAX`] that stalls.
+    fn simulated_snapshot_time(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Returns the thread for all disk calls but those of the log's writer, each of which may block on the device.
     fn io_thread_mode(&self) -> DiskIoThreadMode {
         if self.simulated_latencies().is_none() { DiskIoThreadMode::Blocking } else { DiskIoThreadMode::Runtime }

@@ -131,6 +131,7 @@ fn truncate_gradually(path: &Path) -> io::Result<()> {
         file.set_len(len_bytes)?;
         // A file system with a journal would gather the pieces until its next commit.
         file.sync_all()?;
+        crate::progress::advance(0);
     }
     Ok(())
 }

@@ -172,6 +172,7 @@ impl ServerMachine {
     /// Makes the disk as quick as it usually is.
     pub(crate) fn mend_disk(&self) {
         self.hardware.disk.set_latencies(DiskLatencies::of_syncs(self.sync_latency));
+        self.hardware.disk.set_snapshot_time(Duration::ZERO);
     }
 
     /// No process starts on a disk that has stalled, and a script would wait for it.

@@ -92,6 +92,10 @@ impl<D: Disk> Disk for TracedIo<D> {
         self.inner.simulated_latencies()
     }
 
+    fn simulated_snapshot_time(&self) -> std::time::Duration {
+        self.inner.simulated_snapshot_time()
+    }
+
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         self.trace_open("create", path, self.inner.create(path))
     }

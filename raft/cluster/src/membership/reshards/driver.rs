@@ -23,7 +23,7 @@ use crate::placement::resharding::{nodes_taking_part, why_nodes_unfit};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node may be unfit before a reshard that is not decided is cancelled: longer than a failover.
 const UNFIT_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long the parents are kept for nodes that answer but have no snapshot of a child, once a majority has.
+/// How long the parents are kept for nodes that answer but make no progress with a child's snapshot, once a majority has one.
 const LAGGARD_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long the drafts may take, besides the time for their keys. A draft that is not ready by then cannot keep up.
 const DRAFT_TIME_MIN: Duration = Duration::from_secs(60);
@@ -134,7 +134,13 @@ impl<'a> ReshardDriver<'a> {
         };
         let has_majorities = progress.iter().all(|child| child.len() / 2 < saved(child));
         let has_laggards = progress.concat().iter().any(|(_, it)| it.is_some_and(|it| it != ChildProgress::Saved));
-        let is_overdue = self.has_lasted((reshard.operation, Obstacle::Laggards), has_majorities, LAGGARD_TIME_MAX);
+        let is_saving = reshard.children.iter().zip(&progress).any(|(child, nodes)| {
+            let mut laggards = nodes.iter().filter(|(_, it)| *it != Some(ChildProgress::Saved));
+            laggards
+                .any(|(node, _)| self.membership.monitor.work_of(*node, child.id()).is_some_and(|it| !it.is_stalled))
+        });
+        let obstacle = (reshard.operation, Obstacle::Laggards);
+        let is_overdue = self.has_lasted(obstacle, has_majorities && !is_saving, LAGGARD_TIME_MAX);
         let is_hasty = Mutant::RetireBeforeSnapshots.is_enabled()
             || Mutant::RetireAfterOneSnapshot.is_enabled() && progress.iter().all(|child| 0 < saved(child))
             || Mutant::RetireAfterOneChild.is_enabled() && progress.iter().any(|child| child.len() / 2 < saved(child));

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_codec::{Feature, limits};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest};
-use steadfast_state::machine::meta::NodePhase;
+use steadfast_state::machine::meta::{MembershipOperationRecord, NodePhase};
 
 use super::{BlockedReplicaMove, COMFORTABLE_PERMILLE, PlacementPlannerState, TIGHT_PERMILLE, with_node_replaced};
 use crate::placement::memory::heir_overdraft_bytes;
@@ -84,7 +84,19 @@ impl PlacementPlannerState<'_> {
         let is_away = |node: &NodeId| {
             !self.eligible_targets().any(|it| it == *node) || !self.cluster_state.has_disk_space_for(*node, shard)
         };
-        staying.iter().copied().find(is_away).filter(|_| self.hold_all_data(&staying, 1_000))
+        let mut awaited = staying.iter().copied().filter(|node| !self.was_drained_before_removals(*node));
+        awaited.find(is_away).filter(|_| self.hold_all_data(&staying, 1_000))
+    }
+
+    /// The plans of the running removals have then done without the node, and the operator has accepted them.
+    fn was_drained_before_removals(&self, node: NodeId) -> bool {
+        let is_removal = |it: &MembershipOperationRecord| {
+            it.ended.is_none() && matches!(it.request, MembershipRequest::Remove { .. })
+        };
+        let mut since = self.map.operations().values().skip_while(|it| !is_removal(it)).peekable();
+        self.phase(node) == Some(NodePhase::Draining)
+            && since.peek().is_some()
+            && since.all(|it| it.request != MembershipRequest::Drain { node })
     }
 
     fn recent_failure_of_split(&self) -> Option<&String> {

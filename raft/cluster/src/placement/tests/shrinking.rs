@@ -74,6 +74,24 @@ fn no_node_is_overfilled_while_another_is_drained() {
 }
 
 #[test]
+fn removal_beside_a_drained_node_lacks_only_memory_which_an_operator_may_accept() {
+    let mut cluster = filled(&[1; 6], 2, NODE_BYTES * 156 / 100);
+    cluster.map = plan::begin(&cluster.map, MembershipRequest::Drain { node: NodeId(4) }).expect("it is a member");
+    let blocked = plan_removal(&cluster, [6]).blocked;
+    assert!(!blocked.is_empty() && blocked.iter().all(|it| it.lacks_memory), "{blocked:?}");
+}
+
+#[test]
+fn successor_needs_the_disk_for_its_largest_replica() {
+    let cluster = filled(&[1; 3], 2, NODE_BYTES / 2);
+    let addresses = NodeAddresses { peer: "new:1".to_owned(), http: String::new() };
+    let request = MembershipRequest::Replace { node: NodeId(3), addresses, zone: String::new() };
+    let plan = plan::plan_requests(&cluster.map, &[request], &cluster.up).expect("it is a member");
+    let why = |mebibytes: u64| plan::why_new_disk_is_too_small(&cluster.map, &plan, &cluster.up, mebibytes << 20);
+    assert!(why(767).is_some_and(|why| why.contains("needs 768")) && why(768).is_none(), "{:?}", why(767));
+}
+
+#[test]
 fn no_room_is_planned_that_a_leader_of_release_0_4_would_not_make() {
     let mut cluster = PlacementTestCluster::new(6, 2);
     assert!(cluster.apply_command(&MetaCommand::Release(ReleaseVersion::V0_4)));

@@ -64,6 +64,7 @@ use steadfast_codec::limits::SLED_ROW_BYTES;
 use steadfast_codec::types::{GroupId, LogPosition};
 use steadfast_sys::disk::{Disk, RealDisk, WriteProtectedDisk};
 use steadfast_sys::mutant::Mutant;
+use steadfast_sys::progress::{self, WorkStep};
 use steadfast_sys::runtime::BackgroundPace;
 
 use self::database::SledDatabase;
@@ -141,8 +142,9 @@ impl SledSnapshotStore {
             None => with_extension(place, &format!("copy{number}")),
         });
         copy.remove()?;
+        progress::begin_step(WorkStep::Queued, 0);
         let alone = self.one_copy.lock();
-        seal::copy_verified(self.directory.disk(), place, &copy.0)?;
+        seal::check_and_copy(self.directory.disk(), place, Some(&copy.0))?;
         drop(alone);
         let place = copy.0.clone();
         SledSnapshotReader::open(&place, group, position, Some(copy))
@@ -180,6 +182,13 @@ impl SnapshotStore for SledSnapshotStore {
             Ok(reader) => Ok(Box::new(reader)),
             Err(failure) => Err(failure.into_snapshot_error(group, position)),
         }
+    }
+
+    /// The database was read back before it was sealed, so the seal vouches for it.
+    fn check(&self, group: GroupId, position: LogPosition) -> Result<(), SnapshotError> {
+        let _nobody_removes = self.copying.read();
+        let place = self.directory.find_published(group, position)?;
+        seal::check_and_copy(self.directory.disk(), &place, None).map_err(|it| it.into_snapshot_error(group, position))
     }
 
     fn remove_group(&self, group: GroupId) -> io::Result<()> {

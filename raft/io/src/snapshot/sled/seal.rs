@@ -18,6 +18,7 @@ use bytes::Bytes;
 use steadfast_codec::limits::SNAPSHOT_COPY_BYTES;
 use steadfast_codec::{ByteSource, Encode, FileEnvelope};
 use steadfast_sys::disk::{Disk, DiskFile};
+use steadfast_sys::progress::{self, WorkStep};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::snapshot::SnapshotReadFailure;
@@ -44,16 +45,21 @@ pub(super) fn write_checksum_file_and_sync(disk: &dyn Disk, directory: &Path) ->
     disk.sync_dir(directory)
 }
 
-/// Copies the database at `from` into a new directory, if its files still match its checksum file.
-pub(super) fn copy_verified(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), SnapshotReadFailure> {
+/// Checks that the files of the database at `from` still match its checksum file, and copies them into the new directory
+/// `to`, if that is given.
+pub(super) fn check_and_copy(disk: &dyn Disk, from: &Path, to: Option<&Path>) -> Result<(), SnapshotReadFailure> {
     let sealed = decode_seal(read_snapshot_file(disk, &from.join(SEAL_FILE), SEAL_FILE_BYTES)?)?;
     let found = SledFileList::scan_dir(disk, from)?;
-    check_free_space(disk, to.parent().unwrap_or(from), found.total_bytes(disk)?)?;
-    for path in &found.directories {
-        disk.create_dir_all(&to.join(relative_path(from, path)))?;
+    let bytes = found.total_bytes(disk)?;
+    progress::begin_step(if to.is_some() { WorkStep::Opening } else { WorkStep::Checking }, bytes);
+    if let Some(to) = to {
+        check_free_space(disk, to.parent().unwrap_or(from), bytes)?;
+        for path in &found.directories {
+            disk.create_dir_all(&to.join(relative_path(from, path)))?;
+        }
+        disk.create_dir_all(to)?;
     }
-    disk.create_dir_all(to)?;
-    if hash_and_copy_files(disk, from, &found.files, Some(to))? != sealed {
+    if hash_and_copy_files(disk, from, &found.files, to)? != sealed {
         return Err(SnapshotReadFailure::Damaged("its files do not match its seal".to_owned()));
     }
     Ok(())
@@ -108,6 +114,7 @@ fn hash_and_copy_file(hasher: &mut Xxh3, file: &dyn DiskFile, copy: Option<&dyn 
             copy.sync_data()?;
         }
         offset += count as u64;
+        progress::advance(count as u64);
         if count < block.len() {
             return Ok(());
         }

@@ -104,7 +104,7 @@ fn half_written_sled_file_does_not_make_the_snapshot_unreadable() {
     assert_eq!(assert_listed_intact(&snapshots, BYTES_MAX, "planted"), [1]);
 
     let copy = directory.path().join("copy");
-    seal::copy_verified(&RealDisk, &snapshot_path(&snapshots, 1), &copy).unwrap();
+    seal::check_and_copy(&RealDisk, &snapshot_path(&snapshots, 1), Some(&copy)).unwrap();
     fs::write(copy.join(planted.file_name().unwrap()), b"").unwrap();
     assert!(SledDatabase::open(&copy).is_err(), "so this is worth the trouble");
 }
@@ -249,7 +249,8 @@ fn sealed_sled_snapshot_survives_a_power_cut() {
         directory.publish(GROUP, position_at(1)).unwrap();
         disk.power_cut();
         assert_eq!(directory.list(GROUP).unwrap(), [position_at(1)], "seed {seed}");
-        let copied = seal::copy_verified(&*disk, &directory.snapshot_path(GROUP, position_at(1)), Path::new("/copy"));
+        let copied =
+            seal::check_and_copy(&*disk, &directory.snapshot_path(GROUP, position_at(1)), Some(Path::new("/copy")));
         assert!(copied.is_ok(), "seed {seed}: {copied:?}");
         assert_eq!(disk.open(Path::new("/copy/blobs/large")).unwrap().len_bytes().unwrap(), 5000);
     }
@@ -265,7 +266,7 @@ fn snapshot_copy_is_written_incrementally() {
     database.write_at(&vec![7; PIECES * SNAPSHOT_COPY_BYTES], 0).unwrap();
     seal::write_checksum_file_and_sync(&disk, Path::new("/database")).unwrap();
     let before = disk.stats().syncs;
-    seal::copy_verified(&disk, Path::new("/database"), Path::new("/copy")).unwrap();
+    seal::check_and_copy(&disk, Path::new("/database"), Some(Path::new("/copy"))).unwrap();
     assert!(before + PIECES as u64 <= disk.stats().syncs);
 }
 
@@ -317,14 +318,14 @@ fn snapshot_is_not_copied_without_enough_disk_space() {
     disk.create(Path::new("/database/db")).unwrap().write_at(&[7; 5000], 0).unwrap();
     seal::write_checksum_file_and_sync(&disk, Path::new("/database")).unwrap();
     disk.set_free_bytes(4999);
-    let copied = seal::copy_verified(&disk, Path::new("/database"), Path::new("/copy"));
+    let copied = seal::check_and_copy(&disk, Path::new("/database"), Some(Path::new("/copy")));
     assert_unreadable(
         copied.map_err(|failure| failure.into_snapshot_error(GROUP, position_at(1))),
         io::ErrorKind::StorageFull,
     );
     assert_eq!(disk.disk_space(Path::new("/")).unwrap().free_bytes, 4999);
     disk.set_free_bytes(5000);
-    seal::copy_verified(&disk, Path::new("/database"), Path::new("/copy")).unwrap();
+    seal::check_and_copy(&disk, Path::new("/database"), Some(Path::new("/copy"))).unwrap();
 }
 
 #[test]

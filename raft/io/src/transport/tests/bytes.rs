@@ -115,7 +115,7 @@ fn request_kind_numbers_are_stable() {
         tags,
         [
             1, 2, 3, 4, 5, 6, 7, 8, 9, 16, 17, 18, 19, 32, 36, 37, 38, 39, 40, 41, 42, 50, 51, 43, 44, 45, 52, 53, 59,
-            60, 54, 55, 56, 46, 47, 48, 33, 34, 35, 49, 57, 58, 61
+            60, 54, 55, 56, 46, 47, 48, 33, 34, 35, 49, 57, 58, 61, 62
         ]
     );
     for tag in 0..=u8::MAX {
@@ -210,6 +210,7 @@ fn status_exchange_matches_golden_bytes() {
         hazards: None,
         load: None,
         arrivals: None,
+        work: None,
     };
     let expected = [
         "03",
@@ -291,6 +292,20 @@ fn hazards_and_load_are_appended_to_an_exchange_in_version_5() {
     let mut mislabelled = exchange.encode().to_vec();
     mislabelled[0] = 4;
     PeerStatusMessage::decode(mislabelled.into()).unwrap_err();
+}
+
+#[test]
+fn work_is_appended_to_an_exchange_in_version_6() {
+    use crate::transport::exchange::{NodeWork, WorkReport};
+    let (health, hazards, load, arrivals) = Default::default();
+    let (health, hazards, load, arrivals) = (Some(health), Some(hazards), Some(load), Some(arrivals));
+    let without = PeerStatusMessage { health, hazards, load, arrivals, ..PeerStatusMessage::default() };
+    let step = steadfast_sys::progress::WorkStep::Loading;
+    let report = WorkReport { shard: ShardId(4), step, percent: 5, seconds_left: Some(7), is_stalled: true };
+    let exchange = PeerStatusMessage { work: Some(NodeWork { reports: vec![report] }), ..without.clone() };
+    let expected = ["06", &to_hex(&without.encode()[1..]), "00000001", "00000004", "06", "05", "01", "00000007", "01"];
+    assert_eq!(to_hex(&exchange.encode()), expected.concat());
+    assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
 }
 
 #[test]

@@ -201,11 +201,24 @@ fn both_default_bounds_of_the_log_grow_with_large_data_and_outlast_a_restart() {
         assert!(index.apply(&WalRecord::Append(group_id(1), entries.collect()), at).is_ok());
         let mut limits = WalSegmentCountLimits::new(&config, 1);
         limits.adapt(&config, &index, 1, u64::MAX);
-        (limits.hard_max, snapshot_demand(&config, limits, &index, (1, None)).includes(group_id(1)))
+        (limits.hard_max, snapshot_demand(&config, limits, &index, (1, None), 0).includes(group_id(1)))
     };
     assert_eq!([allowed(2, 400), allowed(16, 2_000), allowed(16, 2_100)], [(64, true), (128, false), (128, true)]);
     assert_eq!(allowed(300, 1), (2_400, false));
     assert_eq!(WalSegmentCountLimits::new(&config, 900).hard_max, 1_800);
+}
+
+#[test]
+fn log_that_is_quick_to_apply_may_grow_longer_before_a_snapshot() {
+    let (mut index, payload) = (WalIndex::default(), sized_entry(1, 0, 1 << 20).payload);
+    index.record_snapshot(group_id(1), SnapshotCoverage { next: 0, bytes: 2 << 30 });
+    let entries = (0..900).map(|at| LogEntry { position: log_position(1, at), payload: payload.clone() });
+    let at = WalPosition { segment: SegmentId(1), offset: 0 };
+    assert!(index.apply(&WalRecord::Append(group_id(1), entries.collect()), at).is_ok());
+    let limits = WalSegmentCountLimits::new(&SMALL, 1);
+    let is_due =
+        |mebibytes: u64| snapshot_demand(&SMALL, limits, &index, (1, None), mebibytes << 20).includes(group_id(1));
+    assert_eq!([0, 899, 1_000].map(is_due), [true, true, false]);
 }
 
 /// Fills the log of a mebibyte of data, on a disk with room for so many segments. Returns how many it has when its
@@ -275,7 +288,7 @@ fn snapshots_are_urgent_well_past_the_replay_bound_or_after_damage() {
         let entries = (0..mebibytes).map(|at| LogEntry { position: log_position(1, at), payload: payload.clone() });
         let at = WalPosition { segment: SegmentId(1), offset: 0 };
         assert!(index.apply(&WalRecord::Append(group_id(1), entries.collect()), at).is_ok());
-        let demand = snapshot_demand(&SMALL, WalSegmentCountLimits::new(&SMALL, 1), &index, (1, retired_through));
+        let demand = snapshot_demand(&SMALL, WalSegmentCountLimits::new(&SMALL, 1), &index, (1, retired_through), 0);
         (demand.includes(group_id(1)), demand.is_urgent)
     };
     assert_eq!(demand(319, None), (false, false));

@@ -75,7 +75,7 @@ fn test_snapshot(damaged: bool) -> SnapshotOf<OpenraftTypeConfig, SnapshotData> 
     };
     let meta = rpc::snapshot_meta(&manifest).unwrap();
     let store = NumberedChunksSnapshot { manifest: manifest.clone(), damaged };
-    let data = SnapshotData::new(manifest, Arc::new(store));
+    let data = SnapshotData::new(manifest, Arc::new(store), Default::default());
     SnapshotOf::<OpenraftTypeConfig, SnapshotData> { meta, snapshot: data }
 }
 

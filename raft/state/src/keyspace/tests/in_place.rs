@@ -6,6 +6,7 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Key, LogTime, Value};
 
 use crate::context::CommandContext;
+use crate::keyspace::sorted::SortedItems;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace};
 use crate::values::collection::KeyContent;
@@ -14,13 +15,15 @@ use crate::values::hash::Hash;
 /// Returns an equal keyspace that shares no allocation of a key with this one.
 fn rebuilt(keyspace: &Keyspace) -> Keyspace {
     let mut copy = Keyspace::new(keyspace.now(), keyspace.revision());
+    let mut keys = SortedItems::default();
     for stored in keyspace.iter() {
         let (key, revision, deadline) = (stored.to_key(), stored.revision(), stored.deadline());
-        copy.store_last(match stored.content() {
+        keys.push(match stored.content() {
             KeyContent::Value(value) => StoredKeyValue::new(&key, &value, revision, deadline),
             KeyContent::Collection(it) => StoredKeyValue::from_collection(&key, it, revision, deadline),
         });
     }
+    copy.store_sorted(keys);
     copy
 }
 

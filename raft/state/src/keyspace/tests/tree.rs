@@ -66,7 +66,6 @@ fn check_tree<O: TreeOrder>(tree: &KeyTree<O>, expected: &BTreeMap<Vec<u8>, Stor
     assert_eq!((count, tree.len()), (expected.len(), expected.len()));
     assert!(tree.iter().eq(expected.values()));
     assert_eq!(tree.first(), expected.values().next());
-    assert_eq!(tree.last(), expected.values().next_back());
     for skipped in (0..=expected.len()).step_by(331) {
         assert!(tree.iter_skipping(skipped).take(9).eq(expected.values().skip(skipped).take(9)));
     }
@@ -149,6 +148,22 @@ fn remove_range_and_retain_match_a_btree_map() {
         check_tree(&tree, &expected);
     }
     check_tree(&full, &all);
+}
+
+#[test]
+fn tree_of_sorted_items_keeps_the_invariants_at_every_depth() {
+    for count in [0, 1, FANOUT, FANOUT + 1, FANOUT * FANOUT, FANOUT * FANOUT + 1, 9_000] {
+        let all = (0..count as u64).map(|number| numbered_key(number, 1));
+        let mut expected: BTreeMap<_, _> = all.map(|it| (it.key().to_vec(), it)).collect();
+        let mut sorted = crate::keyspace::sorted::SortedItems::<KeyOrder>::default();
+        expected.values().for_each(|it| sorted.push(it.clone()));
+        let mut tree = sorted.into_tree();
+        check_tree(&tree, &expected);
+        for (key, stored) in (0..3).filter_map(|_| expected.pop_last()).collect::<Vec<_>>() {
+            assert_eq!(tree.remove(&key), Some(stored));
+        }
+        check_tree(&tree, &expected);
+    }
 }
 
 /// Invariant 5.

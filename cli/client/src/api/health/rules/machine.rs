@@ -88,6 +88,10 @@ fn round_trips(facts: &HealthFacts) -> impl Iterator<Item = (&NodeFacts, &Diagno
 pub(super) const SYNC: Check = Check {
     name: "sync",
     measure: |facts| {
+        // The median is of the syncs that have ended.
+        if facts.status.has_warning(Warning::DISK_STALLED) {
+            return Some("a disk has stalled or is very slow".to_owned());
+        }
         let slowest_us = facts.diagnosed().filter_map(|(_, it)| Some(enough_syncs(it)?.p50_us)).max()?;
         Some(format!("median {} on the slowest node", format_micros(slowest_us)))
     },

@@ -1,0 +1,49 @@
+//! Long work in words, for readiness, waiting commands and errors.
+
+use std::time::Duration;
+
+use steadfast_client::api::units::format_age;
+use steadfast_codec::types::{NodeId, ShardId};
+use steadfast_io::transport::exchange::WorkReport;
+use steadfast_sys::progress::WorkStep;
+
+use super::StatusMonitor;
+
+impl StatusMonitor {
+    /// Returns what a node does on its replica of `shard`, if that has taken a second or more.
+    pub(crate) fn work_of(&self, node: NodeId, shard: ShardId) -> Option<WorkReport> {
+        if node == self.ctx.node_id() { self.ctx.work.of_this_node(shard) } else { self.ctx.work.of_peer(node, shard) }
+    }
+
+    /// Adds this node's work on `shard` to a reason why it is not ready.
+    pub(super) fn with_own_work(&self, why: String, shard: ShardId) -> String {
+        let Some(work) = self.ctx.work.of_this_node(shard) else { return why };
+        format!("{why}; {}", describe_work("the node", work))
+    }
+}
+
+/// Returns a clause such as `n4 is loading shard s1: 42 %, 35s left`.
+pub(crate) fn describe_work(who: impl std::fmt::Display, work: WorkReport) -> String {
+    let doing = match work.step {
+        WorkStep::Queued => "waiting for its turn at",
+        WorkStep::Opening => "opening the snapshot of",
+        WorkStep::Sending => "sending",
+        WorkStep::Receiving => "receiving",
+        WorkStep::Storing => "storing the snapshot of",
+        WorkStep::Loading => "loading",
+        WorkStep::Replaying => "replaying the log of",
+        WorkStep::Writing => "writing a snapshot of",
+        WorkStep::Checking => "checking",
+    };
+    let WorkReport { shard, percent, .. } = work;
+    match work.seconds_left {
+        _ if work.is_stalled => format!("{who} has made no progress while {doing} shard {shard}"),
+        Some(left) => {
+            format!(
+                "{who} is {doing} shard {shard}: {percent} %, {} left",
+                format_age(Duration::from_secs(left.into()))
+            )
+        }
+        None => format!("{who} is {doing} shard {shard}"),
+    }
+}
