@@ -65,6 +65,8 @@ kind: StatefulSet
 metadata:
   name: steadfast
   labels: {"app":"steadfast","app.kubernetes.io/instance":"steadfast","app.kubernetes.io/name":"steadfast"}
+  annotations:
+    checksum/pod-template: "7aa7f422e240badd2f2fbf6b522ada4d4119d798082c4a582b0b96d4c319e2ac"
 spec:
   serviceName: steadfast-nodes
   replicas: 3
@@ -136,7 +138,7 @@ spec:
             - { name: redis, containerPort: 7501 }
             - { name: redis-cluster, containerPort: 7601 }
             - { name: sentinel, containerPort: 7801 }
-          # A node responds only after it has loaded its data. Probes stay plain HTTP with TLS, too.
+          # A node answers /livez while it loads its data. Probes stay plain HTTP with TLS, too.
           startupProbe:
             failureThreshold: 300
             httpGet:

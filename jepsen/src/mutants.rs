@@ -354,6 +354,11 @@ pub(crate) const CAUGHT_BY_PROGRESS_SEEDS: &[&str] = &[
     "fixed-reply-timeouts",
     "fixed-vote-timeout",
     "elections-overlap",
+];
+
+/// The mutants that the simulation's seeds of slow snapshots catch.
+#[rustfmt::skip] // tests/simulation/run reads a name a line.
+pub(crate) const CAUGHT_BY_COPY_SEEDS: &[&str] = &[
     "load-has-fixed-time",
     "log-outruns-snapshot",
 ];
@@ -364,7 +369,7 @@ pub fn mutant_names() -> BTreeSet<&'static str> {
     hunted
         .chain(unit_tested)
         .chain(CAUGHT_BY_SIMULATION.iter().chain(CAUGHT_BY_TOOL_DRILLS).chain(CAUGHT_BY_CHANGE_SEEDS).copied())
-        .chain(CAUGHT_BY_PROGRESS_SEEDS.iter().copied())
+        .chain(CAUGHT_BY_PROGRESS_SEEDS.iter().chain(CAUGHT_BY_COPY_SEEDS).copied())
         .collect()
 }
 

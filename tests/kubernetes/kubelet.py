@@ -89,15 +89,15 @@ class Pod:
               f"ip -n {name} address add {self.address}/16 dev eth0; ip -n {name} link set eth0 up; ip -n {name} link set lo up")
 
     def start(self, mounts: dict[str, Path]) -> None:
-        variables, security = self.variables(), self.spec["securityContext"]
+        variables, security = self.variables() | {"PATH": "/image:/usr/bin"}, self.spec["securityContext"]
         mounts = {name: Path(name) for name in ("/usr", "/lib", "/lib64", "/proc", "/dev", "/etc/ssl") if Path(name).exists()} | mounts
         mounts["/image"] = self.kubelet.images[self.container["image"]]
         script = [f"mkdir -p {self.root}{at}; mount --rbind {source} {self.root}{at}" for at, source in mounts.items()]
         script += [f"touch {self.root}/etc/hosts; mount --bind {self.kubelet.hosts} {self.root}/etc/hosts",
                    f"echo multi on >{self.root}/etc/host.conf"]
         words = ["env", "-i", *(f"{name}={value}" for name, value in variables.items()), shutil.which("chroot") or "chroot",
-                 f"--userspec={security['runAsUser']}:{security['runAsGroup']}", str(self.root), "/image/steadfast",
-                 *(expand(word, variables) for word in self.container.get("args", ["start"]))]
+                 f"--userspec={security['runAsUser']}:{security['runAsGroup']}", str(self.root),
+                 *(expand(word, variables) for word in self.container.get("command", ["steadfast"]) + self.container.get("args", ["start"]))]
         with open(self.log, "a") as log:
             command = ["ip", "netns", "exec", f"pod{self.number}", "sh", "-ec", "\n".join([*script, f"exec {shlex.join(words)}"])]
             self.process = subprocess.Popen(command, stdout=log, stderr=log)

@@ -131,10 +131,10 @@ class Checks:
         assert_refused("more than 45", fullnameOverride="a" * 46)
 
     def values_of_0_4(self) -> None:
-        """They give the same objects as then, but for more labels, and named target ports."""
+        """They give the same objects as then, but for more labels and annotations, and named target ports."""
         def assert_kept(old: Any, new: Any, path: str) -> None:
             if isinstance(old, dict):
-                assert new.keys() - old.keys() <= {"metadata", "labels", "targetPort"} or path.endswith(".labels"), path
+                assert new.keys() - old.keys() <= {"metadata", "labels", "annotations", "targetPort"} or path.endswith(".labels"), path
                 for key in old.keys() - {"image", "token", "groups"}:
                     assert_kept(old[key], new[key], f"{path}.{key}")
             elif isinstance(old, list) and not path.endswith("volumeClaimTemplates"):
@@ -156,6 +156,19 @@ class Checks:
         objects = render(**ALL_OBJECTS, commonLabels={"team": "a", "app": "other"})
         assert all(it["metadata"]["labels"]["team"] == "a" for it in [*objects.values(), *pods(objects).values()])
         assert all(pod["metadata"]["labels"]["app"] == name.split("/")[1] for name, pod in pods(objects).items())
+
+    def hooks(self) -> None:
+        resources, annotations = {"limits": {"memory": "64Mi"}}, {"mesh": "off"}
+        objects = render(evictionPolicy="lru", hooks={"resources": resources, "podAnnotations": annotations})
+        jobs = {name: it for name, it in objects.items() if it["kind"] == "Job"}
+        assert [it["resources"] for it in containers(jobs)] == [resources] * 3
+        assert [it["metadata"]["annotations"] for it in pods(jobs).values()] == [annotations] * 2
+
+    def checksum_follows_the_pods(self) -> None:
+        def checksum(**values: Any) -> str:
+            return str(render(**values)["StatefulSet/shop"]["metadata"]["annotations"]["checksum/pod-template"])
+
+        assert checksum() == checksum(replicas=5, evictionPolicy="lru") != checksum(settings={"log_format": "json"})
 
     def ports(self) -> None:
         ports = {"http": 8080, "peer": 8081, "redis": 6379, "redis-cluster": 6380, "memcached": 11211, "sentinel": 26379}

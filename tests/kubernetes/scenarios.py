@@ -226,6 +226,36 @@ def life(it: Deployment) -> None:
     it.check_keys()
 
 
+def upgrade_beside_an_outage(it: Deployment) -> None:
+    def hold_down(*numbers: int) -> None:
+        it.kubelet.held = {f"steadfast-{number}" for number in numbers}
+        it.run("kubectl delete pod " + " ".join(it.kubelet.held))
+
+    it.helm()
+    it.await_cluster("installed", 3)
+    with it.load():
+        hold_down(0)
+        running = it.kubelet.nodes()
+        it.helm("service.annotations.restarts=nothing")
+        with contextlib.suppress(AssertionError):
+            it.helm("settings.log_format=json", "--timeout=5m")
+        [check] = [pod for pod in it.kubelet.pods.values() if "upgrade-check" in pod.name]
+        assert "n3 may not stop" in check.log.read_text() and it.kubelet.nodes() == running, check.log.read_text()
+        it.kubelet.held = set()
+        it.helm("settings.log_format=json")
+        it.await_cluster("upgraded once the pod was back", 3)
+        # As after an upgrade to a wrong image.
+        hold_down(2)
+        it.helm("settings.log_format=text")
+        it.kubelet.held = set()
+        it.await_cluster("upgraded from the pod that was down", 3)
+    hold_down(0, 1)
+    it.helm("settings.log_format=json")
+    it.kubelet.held = set()
+    it.await_cluster("upgraded without a majority", 3)
+    it.check_keys()
+
+
 def several_survivors(it: Deployment) -> None:
     it.helm("replicas=5 shards=6")
     it.await_cluster("installed", 5)

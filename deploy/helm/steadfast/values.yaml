@@ -81,7 +81,7 @@ userId: 7301
 podSecurityContext: {}
 securityContext: {}
 # Fields that replace the chart's in the nodes' probes, such as {failureThreshold: 900}. {enabled: false} removes either
-# of the first two. The readiness probe stays, because it keeps an upgrade from stopping two nodes at once.
+# of the first two. The readiness probe stays, because an upgrade waits for it before it stops the next node.
 startupProbe: {}
 livenessProbe: {}
 readinessProbe: {}
@@ -107,6 +107,13 @@ podDisruptionBudget:
   enabled: true
   # AlwaysAllow lets a drain also stop any pod that is not ready.
   unhealthyPodEvictionPolicy: ""
+
+# The jobs that Helm runs around an upgrade: those that shrink, check that the pods may stop, and set the eviction policy.
+hooks:
+  # If empty, a pod requests 10m of CPU and 32Mi of memory.
+  resources: {}
+  # Such as {sidecar.istio.io/inject: "false"}, since a job with a sidecar may never end.
+  podAnnotations: {}
 
 # The job that moves the data off pods before they go.
 shrink:

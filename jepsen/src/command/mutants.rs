@@ -17,8 +17,9 @@ use super::{JepsenError, check, print_stderr, print_stdout};
 use crate::checker::{CheckerResults, CheckerVerdict};
 use crate::env::JepsenEnvironmentKind;
 use crate::mutants::{
-    CAUGHT_BY_CHANGE_SEEDS, CAUGHT_BY_PROGRESS_SEEDS, CAUGHT_BY_SIMULATION, CAUGHT_BY_TOOL_DRILLS, CAUGHT_BY_UNIT_TEST,
-    MUTANT_ENV_VAR, MUTANT_SCENARIOS, MutantExpectation, MutantScenario, mutant_names,
+    CAUGHT_BY_CHANGE_SEEDS, CAUGHT_BY_COPY_SEEDS, CAUGHT_BY_PROGRESS_SEEDS, CAUGHT_BY_SIMULATION,
+    CAUGHT_BY_TOOL_DRILLS, CAUGHT_BY_UNIT_TEST, MUTANT_ENV_VAR, MUTANT_SCENARIOS, MutantExpectation, MutantScenario,
+    mutant_names,
 };
 use crate::nemesis::FaultKind;
 use crate::probe::HarnessSetup;
@@ -229,6 +230,7 @@ impl MutantsCliArgs {
             .chain(CAUGHT_BY_TOOL_DRILLS)
             .chain(CAUGHT_BY_CHANGE_SEEDS)
             .chain(CAUGHT_BY_PROGRESS_SEEDS)
+            .chain(CAUGHT_BY_COPY_SEEDS)
             .copied()
             .filter(|name| meant(name))
         {

@@ -218,6 +218,13 @@ serviceAccount: {{ . | quote }}
 env:
   {{- include "steadfast.login" . | nindent 2 }}
   - { name: STEADFAST_ENDPOINTS, value: "{{ include "steadfast.addresses" (list . (print ".$(NAMESPACE).svc:" $port)) }}" }
-resources:
-  requests: { cpu: 10m, memory: 32Mi }
+resources: {{ (.Values.hooks).resources | default (dict "requests" (dict "cpu" "10m" "memory" "32Mi")) | toJson }}
+{{- end }}
+
+{{/* The metadata of a hook's pod. It takes the root and the task's name. */}}
+{{- define "steadfast.hookMetadata" -}}
+labels: {{ include "steadfast.taskLabels" . }}
+{{- with ((first .).Values.hooks).podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
 {{- end }}

@@ -15,7 +15,7 @@ spec:
   activeDeadlineSeconds: 3600
   template:
     metadata:
-      labels: {{ include "steadfast.taskLabels" (list . "eviction") }}
+      {{- include "steadfast.hookMetadata" (list . "eviction") | nindent 6 }}
     spec:
       {{- include "steadfast.pod" . | nindent 6 }}
       restartPolicy: Never

@@ -13,7 +13,7 @@ spec:
     - from:
         - podSelector: { matchLabels: { app: {{ $name }} } }
     - from:
-        {{- range list "backup" "eviction" "stream" }}
+        {{- range list "backup" "eviction" "stream" "upgrade-check" }}
         - podSelector: { matchLabels: { app: {{ $name }}-{{ . }} } }
         {{- end }}
         {{- /* A rollback to 0.4 runs that chart's job, whose pod has only the labels that Kubernetes gives it. */}}

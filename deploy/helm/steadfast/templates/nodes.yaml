@@ -1,19 +1,5 @@
 {{- $name := include "steadfast.name" . -}}
-{{- $ports := include "steadfast.ports" . | fromJson }}
-{{- $host := printf "$(POD).%s-nodes.$(NAMESPACE).svc" $name }}
-{{- $settings := dict "advertise_http" (print $host ":" $ports.http) "advertise_peer" (print $host ":" $ports.peer) }}
-{{- range $port, $number := $ports }}
-{{- $_ := set $settings (replace "-" "_" $port) (print "0.0.0.0:" $number) }}
-{{- end }}
-{{- if include "steadfast.tlsSecret" . }}
-{{- range list "cert" "key" "ca" }}
-{{- $_ := set $settings (print "tls_" .) (print "/etc/steadfast-tls/" (get $.Values.tls.files .)) }}
-{{- end }}
-{{- $_ := set $settings "tls_client_certs" .Values.tls.requireClientCerts }}
-{{- end }}
-{{- range $setting, $value := include "steadfast.settings" . | fromJson }}
-{{- $_ := set $settings $setting $value }}
-{{- end -}}
+{{- $ports := include "steadfast.ports" . | fromJson -}}
 # Only a node with an empty volume needs these, so they are kept out of the pods' template: scaling restarts no pod.
 apiVersion: v1
 kind: ConfigMap
@@ -32,6 +18,8 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{ include "steadfast.labels" (list $) }}
+  annotations:
+    checksum/pod-template: {{ include "steadfast.nodePodChecksum" . | quote }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
@@ -40,67 +28,7 @@ spec:
   selector:
     matchLabels: { app: {{ $name }} }
   template:
-    metadata:
-      labels: {{ include "steadfast.labels" (list . .Values.podLabels) }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
-    spec:
-      {{- include "steadfast.pod" . | nindent 6 }}
-        {{- range .Values.extraVolumes }}
-        - {{ toJson . }}
-        {{- end }}
-      terminationGracePeriodSeconds: 20
-      {{- with include "steadfast.serviceAccount" $ }}
-      {{- include "steadfast.runAs" . | nindent 6 }}
-      {{- end }}
-      affinity: {{- include "steadfast.affinity" . | nindent 8 }}
-      {{- $spread := .Values.topologySpreadConstraints | default list }}
-      {{- $byZone := dict "topologyKey" "topology.kubernetes.io/zone" }}
-      {{- $lacksZones := .Values.zones }}
-      {{- range $spread }}{{ if eq .topologyKey $byZone.topologyKey }}{{ $lacksZones = false }}{{ end }}{{ end }}
-      {{- if $lacksZones }}{{ $spread = append $spread $byZone }}{{ end }}
-      {{- with $spread }}
-      topologySpreadConstraints:
-        {{- $usual := dict "maxSkew" 1 "whenUnsatisfiable" "DoNotSchedule" "labelSelector" (dict "matchLabels" (dict "app" $name)) }}
-        {{- range . }}
-        - {{ include "steadfast.overlay" (list $usual .) }}
-        {{- end }}
-      {{- end }}
-      containers:
-        - name: steadfast
-          {{- include "steadfast.container" . | nindent 10 }}
-            - { name: data, mountPath: /data }
-            {{- range .Values.extraVolumeMounts }}
-            - {{ toJson . }}
-            {{- end }}
-          envFrom:
-            - configMapRef: { name: {{ $name }} }
-          env:
-            - name: POD
-              valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            {{- include "steadfast.login" . | nindent 12 }}
-            - { name: STEADFAST_ENDPOINTS, value: "{{ $host }}:{{ $ports.http }}" }
-            {{- if .Values.zones }}
-            - name: STEADFAST_ZONE
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            {{- end }}
-            {{- range $setting, $value := $settings }}
-            - { name: STEADFAST_{{ upper $setting }}, value: {{ $value | quote }} }
-            {{- end }}
-          ports:
-            - { name: peer, containerPort: {{ $ports.peer }} }
-            {{- range $port, $number := omit $ports "peer" }}
-            - { name: {{ $port }}, containerPort: {{ $number }} }
-            {{- end }}
-          # A node responds only after it has loaded its data. Probes stay plain HTTP with TLS, too.
-          {{- include "steadfast.probe" (dict "values" .Values "name" "startupProbe" "path" "/livez" "timing" (dict "periodSeconds" 2 "failureThreshold" 300)) | nindent 10 }}
-          {{- include "steadfast.probe" (dict "values" .Values "name" "livenessProbe" "path" "/livez" "timing" (dict "timeoutSeconds" 5 "failureThreshold" 6)) | nindent 10 }}
-          {{- include "steadfast.probe" (dict "values" .Values "name" "readinessProbe" "path" "/readyz" "timing" (dict "periodSeconds" 2)) | nindent 10 }}
-          # The service keeps routing to a terminating pod for a moment.
-          lifecycle:
-            preStop: { exec: { command: [sleep, "3"] } }
-          resources: {{ toJson .Values.resources }}
+    {{- include "steadfast.nodePod" . | nindent 4 }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -35,7 +35,7 @@ spec:
   activeDeadlineSeconds: {{ int .Values.shrink.timeoutSeconds }}
   template:
     metadata:
-      labels: {{ include "steadfast.taskLabels" (list . "shrink") }}
+      {{- include "steadfast.hookMetadata" (list . "shrink") | nindent 6 }}
     spec:
       {{- include "steadfast.pod" . | nindent 6 }}
       restartPolicy: Never

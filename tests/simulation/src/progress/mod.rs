@@ -22,6 +22,7 @@ use crate::faults::lasting::draw_lasting_fault;
 use crate::seeds::{run_seeds, simulate_or_explain};
 use crate::tools::site::Site;
 
+mod copies;
 mod load;
 
 const FIXED_SEEDS: u64 = 8;
@@ -261,6 +262,10 @@ impl LoadedCluster {
     async fn heal_and_check_counts(mut self) {
         self.faults.heal_all();
         self.start_dead_machines(&Vec::from_iter(self.machines())).await;
+        self.check_counts().await;
+    }
+
+    async fn check_counts(mut self) {
         sleep(SECOND).await;
         let counters: Vec<_> = self.clients.drain(..).map(|it| (it.command.clone(), it.record())).collect();
         self.site.wait_for_rest().await;
