@@ -16,6 +16,7 @@ DAY_S = 86_400
 STRIDE = 2_654_435_761
 FILL_CONNECTIONS = 2
 FILL_BATCH_KEYS = 200
+FILL_RETRIES = 10
 READ_BATCH_KEYS = 1_000
 SAMPLE_KEYS = 2_000
 # A deadline is kept in the log's time, which may differ a little from the clock.
@@ -50,7 +51,10 @@ class Keys:
             with Client(port) as client:
                 for first in range(part * FILL_BATCH_KEYS, self.count, FILL_CONNECTIONS * FILL_BATCH_KEYS):
                     keys = range(first, min(first + FILL_BATCH_KEYS, self.count))
-                    require_ok(client, [("SET", name_of(it), value_of(it), "EXAT", self.deadline_s(it)) for it in keys])
+                    commands: list[Command] = [("SET", name_of(it), value_of(it), "EXAT", self.deadline_s(it)) for it in keys]
+                    # The fill is not judged, and may be the work of an earlier release.
+                    if not any(set(client.pipeline(commands)) == {"OK"} for _ in range(FILL_RETRIES)):
+                        require_ok(client, commands)
 
         with ThreadPoolExecutor(FILL_CONNECTIONS) as pool:
             list(pool.map(fill_part, range(FILL_CONNECTIONS)))
