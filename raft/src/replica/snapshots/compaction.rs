@@ -97,13 +97,14 @@ pub(crate) async fn run_compaction(
         let due = stagger::wait_for_turn(&mut pressure, group, || shard.time_until_snapshot_turn(), || queue.is_idle());
         let asker = tokio::select! {
             biased;
+            // A log that is kept for a follower stays due, and would leave no turn for a request.
+            Some(asker) = askers.recv() => Some(asker),
             due = due => {
                 if due.is_none() {
                     return;
                 }
                 None
             }
-            Some(asker) = askers.recv() => Some(asker),
         };
         let queued = shard.snapshots().begin_work();
         let Some(permit) = acquire_snapshot_permit(&queue, &mut pressure, group).await else { return };

@@ -44,7 +44,7 @@ impl SnapshotWork {
                 return;
             }
             if spent.is_zero() {
-                self.progress.begin_step(step, time.as_secs().min(u32::MAX.into()));
+                self.progress.begin_step(step, time.as_secs().min(u16::MAX.into()));
             }
             sleep(SIMULATED_SLICE).await;
             spent += SIMULATED_SLICE;

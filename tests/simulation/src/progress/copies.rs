@@ -21,10 +21,10 @@ const DATA_SHARD: ShardId = ShardId(1);
 const REPLACED: usize = 2;
 const SPARE: usize = 3;
 const CLIENT_PAUSE: Duration = Duration::from_millis(300);
-/// A log grows with its shard, and this small one's must hold the writes of several minutes.
 const PAGE_BYTES: usize = 500;
-/// A step that stands still claims 4 GiB, and so much may report nothing for over four minutes.
-const STALL_TIME_MAX: Duration = Duration::from_secs(330);
+/// A log grows with its shard, and this small one's must hold the writes of several minutes.
+const SEGMENT_BYTES: usize = 4 << 20;
+const STALL_TIME_MAX: Duration = Duration::from_secs(45);
 /// A copy is stored and loaded for each of two shards, and a fault may have it begin again.
 const STEPS_MAX: u32 = 8;
 /// The time between two snapshots of the old nodes, which is less than any load takes.
@@ -39,7 +39,8 @@ struct Outcome {
 
 async fn run_copies(seed: u64) {
     let step_time = Duration::from_secs(task_rng().random_range(35..70));
-    let mut cluster = LoadedCluster::start(&format!("seed={seed} nodes=3 spares=1 sync_ms={}", pick(&[1, 4]))).await;
+    let shape = format!("seed={seed} nodes=3 spares=1 segment_bytes={SEGMENT_BYTES} sync_ms={}", pick(&[1, 4]));
+    let mut cluster = LoadedCluster::start(&shape).await;
     cluster.drawn += &format!("; a step takes {step_time:?}");
     for (machine, command) in [(0, "INCR count".to_owned()), (1, format!("SET page {}", "x".repeat(PAGE_BYTES)))] {
         let client = RepeatingClient::start(&cluster.site.clients, machine, "redis", command, CLIENT_PAUSE);
