@@ -30,8 +30,7 @@ const STEPS_MAX: u32 = 8;
 /// The time between two snapshots of the old nodes, which is less than any load takes.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How an operation has ended.
-struct Outcome {
+struct EndedOperation {
     failure: Option<String>,
     /// What it said that it waited for.
     reports: Vec<String>,
@@ -93,12 +92,12 @@ impl LoadedCluster {
         operation: MembershipOperationId,
         time_max: Duration,
         look: impl AsyncFn(Duration),
-    ) -> Outcome {
+    ) -> EndedOperation {
         let (mut reports, mut time) = (Vec::new(), Duration::ZERO);
         loop {
             let progress = self.node(0).admin().operation_progress(operation).expect("it has begun");
             if let Some((_, failure)) = progress.record.ended {
-                return Outcome { failure, reports };
+                return EndedOperation { failure, reports };
             }
             self.check(time < time_max, || format!("an operation does not end: {progress:?}"));
             reports.extend(progress.stall_reason);
@@ -108,7 +107,7 @@ impl LoadedCluster {
         }
     }
 
-    fn check_succeeded(&self, outcome: &Outcome, doing: &str) {
+    fn check_succeeded(&self, outcome: &EndedOperation, doing: &str) {
         self.check(outcome.failure.is_none(), || format!("a slow operation fails: {:?}", outcome.failure));
         let has_told = outcome.reports.iter().any(|it| it.contains(doing) && it.ends_with(" left"));
         self.check(has_told, || format!("an operation tells no time left: {:?}", outcome.reports.last()));
@@ -148,7 +147,7 @@ impl LoadedCluster {
 
     async fn replace_with_stalled_node(&self) {
         self.set_snapshot_time([SPARE], Duration::MAX);
-        let Outcome { failure, .. } =
+        let EndedOperation { failure, .. } =
             self.await_end(self.begin_replacement().await, STALL_TIME_MAX, async |_| {}).await;
         let names_cause = failure.as_ref().is_some_and(|it| it.contains("n4 has made no progress while storing"));
         self.check(names_cause, || format!("a copy that stands still ends without its cause: {failure:?}"));

@@ -159,10 +159,30 @@ fn a_client_that_asks_while_the_master_stops_or_dies_gets_its_successor() {
 }
 
 #[test]
-fn a_master_that_is_cut_off_from_the_leader_alone_is_replaced() {
+fn a_master_that_is_cut_off_from_the_leader_alone_stays_if_the_third_node_can_lead() {
+    with_nodes(3, 1, async |nodes| {
+        let master = nodes.master(0).await.unwrap();
+        let (leader, third) = ((master + 1) % 3, (master + 2) % 3);
+        nodes.transfer_all(leader).await;
+        nodes.network.partition(&format!("m{master}"), &format!("m{leader}"));
+        sleep(Duration::from_secs(8)).await;
+        assert_eq!((nodes.leader(master), nodes.master(third).await), (third, Some(master)));
+        assert!(nodes.ask(master, "SET k v").await.starts_with("+OK"));
+    });
+}
+
+#[test]
+fn a_master_that_is_cut_off_from_the_only_possible_leader_is_replaced() {
     with_nodes(3, 1, async |nodes| {
         let old = nodes.master(0).await.unwrap();
         nodes.transfer_all((old + 1) % 3).await;
+        let third = &nodes.ports[(old + 2) % 3].node;
+        let drain = steadfast_cluster::membership::changes::MembershipChangeRequest::Drain { node: third.id() };
+        third
+            .admin()
+            .begin_membership_change(&drain, "test", None, Instant::now() + Duration::from_secs(5))
+            .await
+            .unwrap();
         nodes.network.partition(&format!("m{old}"), &format!("m{}", (old + 1) % 3));
         sleep(Duration::from_secs(8)).await;
         let named = nodes.masters().await;
