@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use tokio::time::{Instant, sleep};
 
 use super::cross_shard::{bootstrap, call, leader_of, shard_of};
@@ -47,6 +48,8 @@ fn a_former_leader_purges_although_it_applies_nothing_more() {
             hosts[leader].node.admin().transfer_leader(shard, hosts[to].node.id(), Instant::now() + PATIENCE)
         };
         transfer(shard_of(&hosts, busy), leader).await.expect("all is well");
+        // Or it would take over from both ends of the link that is cut last.
+        hosts[leader].run_change(&MembershipChangeRequest::Drain { node: hosts[slow].node.id() }).await;
         let replica = hosts[leader].node.inner.replicas.get(shard).expect("it leads");
         fabric.cut_link(&format!("m{leader}"), &format!("m{slow}"));
         for _ in 0..2 {

@@ -365,12 +365,28 @@ fn successor_at_another_address_takes_over_only_from_a_member_that_no_node_reach
 fn node_without_data_is_ready_only_while_it_can_serve() {
     with_hosts(0, |_, fabric| async move {
         let (mut hosts, _) = form_with_a_key(&fabric).await;
-        hosts.push(start_fresh_host(&fabric, 3, forming()).await);
+        let grown = SimHostOptions { formation: Some(Formation { size: 4, ..THREE }), ..forming() };
+        hosts.push(start_fresh_host(&fabric, 3, grown).await);
         wait_for_cluster_of(&hosts).await;
         for (lost, is_ready) in [(0, true), (1, false)] {
             hosts.remove(0).crash().await;
             sleep(QUIET_TIME / 2).await;
             assert_eq!(hosts[2 - lost].node.status().why_not_ready().is_none(), is_ready);
         }
+    });
+}
+
+#[test]
+fn successor_is_not_ready_before_it_has_taken_over() {
+    with_hosts(0, |_, fabric| async move {
+        let (mut hosts, _) = form_with_a_key(&fabric).await;
+        hosts.push(start_fresh_host(&fabric, 3, forming()).await);
+        wait_for_cluster_of(&hosts).await;
+        hosts.remove(0).crash().await;
+        sleep(QUIET_TIME / 2).await;
+        let why = hosts[2].node.status().why_not_ready();
+        assert!(why.as_ref().is_some_and(|why| why.contains("has yet to take over")), "{why:?}");
+        sleep(REPLACE_AFTER + QUIET_TIME).await;
+        assert_eq!(hosts[2].node.status().why_not_ready(), None);
     });
 }

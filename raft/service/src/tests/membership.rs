@@ -384,18 +384,25 @@ fn leftover_snapshots_of_removed_replicas_are_erased_at_start() {
     });
 }
 
-/// A cluster of three with keys, and a fourth host that joins and has no room for its share.
+/// A cluster of three with keys, and a fourth host whose disk fills after it was accepted.
 async fn add_node_with_full_disk(hosts: &[SimHost]) -> MembershipOperationId {
     hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     for number in 0..200 {
         hosts[number % 3].put(number).await.expect("it serves");
     }
-    hosts[3].machine.disk.set_free_bytes(50_000);
-    // It looks once in a while.
-    while 50_000 < hosts[3].node.inner.ctx.directory.disk_space().free_bytes {
-        sleep(Duration::from_millis(100)).await;
-    }
+    let set_free_bytes = async |bytes| {
+        hosts[3].machine.disk.set_free_bytes(bytes);
+        // The node looks once in a while, and tells the others later.
+        sleep(PATIENCE).await;
+    };
+    set_free_bytes(50_000).await;
+    let refusal = hosts[0].begin_change(&add_node_request(3)).await.expect_err("it has no room").to_string();
+    assert!(refusal.contains("the disk of the new node has 48.8KiB free"), "{refusal}");
+    set_free_bytes(64 << 20).await;
+    hosts[0].run_change(&MembershipChangeRequest::Pause).await;
     let adding = hosts[0].begin_change(&add_node_request(3)).await.expect("it is free");
+    set_free_bytes(50_000).await;
+    hosts[0].run_change(&MembershipChangeRequest::Resume).await;
     for number in 0..20 {
         hosts[number % 3].put(number).await.expect("the others have room");
         sleep(Duration::from_millis(500)).await;
