@@ -115,7 +115,8 @@ impl LoadedCluster {
 
     async fn replace_slowly(&mut self, step_time: Duration, moves_leader: bool) {
         let is_dead = !moves_leader && task_rng().random_bool(0.7);
-        let moves_at = SECOND * task_rng().random_range(1..step_time.as_secs() as u32 * 2);
+        let moves_at =
+            SECOND * task_rng().random_range(1..2 * u32::try_from(step_time.as_secs()).expect("it is short"));
         self.drawn += &format!(" is_dead={is_dead} moves_leader={moves_leader} after {moves_at:?}");
         if is_dead {
             self.cluster().machines[REPLACED].crash(CrashDiskEffect::PowerCut).await.expect("a node ends");
