@@ -38,7 +38,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use self::link::PingedLink;
 use self::verdict::{Comparison, FitnessJudge, STALL_TIME, WaitLimits};
 pub use self::verdict::{Fitness, Impairment, NodeVitals};
-use self::witnesses::LinkFindings;
+use self::witnesses::{LinkFindings, SlowLinkJudge};
 use super::context::{NodeContext, RoutingTable};
 use super::replicas::LocalReplicas;
 use crate::replica::Shard;
@@ -56,8 +56,6 @@ pub const PING: PeerCall<(), PingAnswer> = PeerCall::new(PeerRequestKind::Ping).
 const JUDGEMENT_INTERVAL: Duration = Duration::from_millis(100);
 /// The round trip to a majority that is not connected.
 const UNREACHABLE: Duration = Duration::from_secs(60);
-/// For how long a node leaves leading to others after one of its links was slow. Congestion ends when its leaders go.
-const SLOW_LINK_PROBATION: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PingAnswer {
@@ -99,8 +97,7 @@ struct Examination<'a> {
     links: BTreeMap<NodeId, PingedLink>,
     /// The replicas that have committed entries to apply: the last index that each has applied, and since when.
     unapplied: BTreeMap<ShardId, (u64, Instant)>,
-    /// The peer that was last found to reach a node quickly that this one reaches slowly, and when.
-    better_placed: Option<(NodeId, Instant)>,
+    slow_link_judge: SlowLinkJudge,
 }
 
 impl FitnessMonitor {
@@ -209,7 +206,7 @@ impl<'a> Examination<'a> {
             neighbours: Default::default(),
             links: BTreeMap::new(),
             unapplied: BTreeMap::new(),
-            better_placed: None,
+            slow_link_judge: SlowLinkJudge::default(),
         }
     }
 
@@ -273,10 +270,8 @@ impl<'a> Examination<'a> {
         let (me, peers, limits) = (self.monitor.ctx.node_id(), answers.collect_map(), self.limits);
         let findings = LinkFindings { me, own: &found, peers, limits };
         self.publish_condition(&findings, symptom);
-        let earlier = |(peer, at): &(NodeId, Instant)| at.elapsed() < SLOW_LINK_PROBATION && findings.is_well(*peer);
-        let better_placed = findings.better_placed_peer().filter(|_| !Mutant::SingleSlowLinkIgnored.is_enabled());
-        self.better_placed = better_placed.map(|peer| (peer, Instant::now())).or(self.better_placed.filter(earlier));
-        self.monitor.set_has_slow_link(self.better_placed.is_some());
+        let has_slow_link = self.slow_link_judge.judge(&findings, interval);
+        self.monitor.set_has_slow_link(has_slow_link && !Mutant::SingleSlowLinkIgnored.is_enabled());
 
         let peers = self.links.iter().filter_map(|(node, link)| Some((*node, *link.peer_vitals()?)));
         *self.monitor.findings.lock() = (found, peers.collect_map());

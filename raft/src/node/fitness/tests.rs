@@ -108,6 +108,33 @@ fn third_node_is_better_placed_only_if_it_is_well_and_quick_to_both_ends() {
     assert_eq!(better([&[3], &[], &[]], [&[2], &[1, 3], &[2]], 9_000), None, "node 2 cannot lead");
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_link_that_stays_slow_moves_leaders() {
+    let answers = |slow: &[u32]| {
+        [(slow, &[2][..]), (&[], &[1, 3]), (&[], &[2])].map(|(slow, quick)| PingAnswer {
+            slow_nodes: node_ids(slow),
+            quick_nodes: node_ids(quick),
+            ..PingAnswer::default()
+        })
+    };
+    let mut judge = SlowLinkJudge::default();
+    let mut has_slow_link_after = async |tenths: u32, slow: &[u32]| {
+        let mut has_slow_link = false;
+        for _ in 0..tenths {
+            advance(JUDGEMENT_INTERVAL).await;
+            has_slow_link = judge.judge(&findings_of_first(&answers(slow)), JUDGEMENT_INTERVAL);
+        }
+        has_slow_link
+    };
+    for _pause in 0..3 {
+        assert!(!has_slow_link_after(12, &[3]).await, "one late ping counts for so long");
+        assert!(!has_slow_link_after(1, &[]).await);
+    }
+    assert!(has_slow_link_after(15, &[3]).await);
+    assert!(has_slow_link_after(199, &[]).await);
+    assert!(!has_slow_link_after(1, &[]).await);
+}
+
 #[test]
 fn witnesses_of_a_late_node_are_well_and_in_touch() {
     // What node 1 makes of the nodes that each of three finds late, and of the disk of node 2.

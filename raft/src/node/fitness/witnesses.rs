@@ -1,12 +1,17 @@
 //! Whose fault a slow link is, by what third nodes find of their own links to its ends.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::NodeId;
+use tokio::time::Instant;
 
 use super::PingAnswer;
 use super::verdict::WaitLimits;
+
+/// For how long a node leaves leading to others after one of its links was slow. Congestion ends when its leaders go.
+const SLOW_LINK_PROBATION: Duration = Duration::from_secs(20);
 
 /// What a node has found, and the last answers of its connected neighbours.
 pub(super) struct LinkFindings<'a> {
@@ -14,6 +19,29 @@ pub(super) struct LinkFindings<'a> {
     pub(super) own: &'a PingAnswer,
     pub(super) peers: BTreeMap<NodeId, Option<&'a PingAnswer>>,
     pub(super) limits: WaitLimits,
+}
+
+/// Decides whether a node leaves leading to others because of one slow link.
+#[derive(Debug, Default)]
+pub(super) struct SlowLinkJudge {
+    /// For how long there has been a better placed peer, without a break.
+    found_for: Duration,
+    /// The peer that was last better placed for long enough, and when.
+    better_placed: Option<(NodeId, Instant)>,
+}
+
+impl SlowLinkJudge {
+    /// Takes in the findings of the last `interval`, and returns whether the node has a slow link.
+    pub(super) fn judge(&mut self, findings: &LinkFindings<'_>, interval: Duration) -> bool {
+        let found = findings.better_placed_peer();
+        self.found_for = if found.is_some() { self.found_for + interval } else { Duration::ZERO };
+        // A pause of either end delays whichever ping is open. That lateness wears off within `wait`; a slow link's lasts.
+        let lasting = found.filter(|_| findings.limits.wait * 3 / 2 <= self.found_for);
+        let still_holds =
+            |(peer, at): &(NodeId, Instant)| at.elapsed() < SLOW_LINK_PROBATION && findings.is_well(*peer);
+        self.better_placed = lasting.map(|peer| (peer, Instant::now())).or(self.better_placed.filter(still_holds));
+        self.better_placed.is_some()
+    }
 }
 
 /// One of the lists of neighbours in a [`PingAnswer`].
@@ -39,7 +67,7 @@ impl LinkFindings<'_> {
         near.find(|near| slow.clone().any(|slow| is_quick(*near, slow)))
     }
 
-    pub(super) fn is_well(&self, node: NodeId) -> bool {
+    fn is_well(&self, node: NodeId) -> bool {
         self.answer_of(node).is_some_and(|it| it.vitals.is_well(self.limits))
     }
 
