@@ -135,6 +135,22 @@ impl RedisCall {
         CommandSpec::by_number(self.operation).map_or(CommandCost::KEYS, |operation| operation.cost)
     }
 
+    /// Returns the part of [`Self::estimated_work_steps`] that does not depend on what the keys hold.
+    pub(crate) fn steps_by_arguments(&self) -> u64 {
+        let own_steps = match self.cost().work {
+            CommandWorkFormula::Fixed(steps) => steps,
+            CommandWorkFormula::PackedArguments => self.encoded_bytes() as u64 / COLLECTION_BYTES_PER_STEP,
+            CommandWorkFormula::Padded
+            | CommandWorkFormula::Deadline
+            | CommandWorkFormula::Strings
+            | CommandWorkFormula::Keys
+            | CommandWorkFormula::Pop
+            | CommandWorkFormula::Trim
+            | CommandWorkFormula::Scan { .. } => 0,
+        };
+        self.args.len() as u64 + own_steps
+    }
+
     /// Returns the estimated work, in steps of about a microsecond, that the call takes when its log entry is applied.
     /// `is_shared`: a view or an undo log may hold the keys, so that a change copies a string.
     pub(crate) fn estimated_work_steps(&self, keyspace: &Keyspace, is_shared: bool) -> u64 {
@@ -142,7 +158,7 @@ impl RedisCall {
         let collection = |key| keyspace.collection_bytes(self.db, key) / COLLECTION_BYTES_PER_STEP;
         let heeds_groups = |arg: &Bytes| arg.eq_ignore_ascii_case(b"ACKED") || arg.eq_ignore_ascii_case(b"DELREF");
         let data_steps = match self.cost().work {
-            CommandWorkFormula::Fixed(steps) => steps,
+            CommandWorkFormula::Fixed(_) | CommandWorkFormula::PackedArguments => 0,
             CommandWorkFormula::Padded if !is_shared => {
                 (self.padded_bytes_max() - self.present_padding_bytes(keyspace)) / STRING_BYTES_PER_STEP
             }
@@ -155,7 +171,6 @@ impl RedisCall {
                 self.keys().map(string).sum::<u64>() + self.padded_bytes_max() / STRING_BYTES_PER_STEP
             }
             CommandWorkFormula::Strings => self.keys().map(string).sum(),
-            CommandWorkFormula::PackedArguments => self.encoded_bytes() as u64 / COLLECTION_BYTES_PER_STEP,
             CommandWorkFormula::Pop if self.args.len() == 1 => 0,
             CommandWorkFormula::Trim if !self.args.iter().any(heeds_groups) => 0,
             _ if self.copies_stored_data() => UNBOUNDED_STEPS,
@@ -164,7 +179,7 @@ impl RedisCall {
             | CommandWorkFormula::Trim
             | CommandWorkFormula::Scan { .. } => self.keys().map(|key| string(key) + collection(key)).sum(),
         };
-        self.args.len() as u64 + data_steps + self.string_scan_work_estimate()
+        self.steps_by_arguments() + data_steps + self.string_scan_work_estimate()
     }
 
     /// Returns the key whose string the call may store again, if any.

@@ -26,7 +26,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::hint::black_box;
+use std::hint::{black_box, select_unpredictable};
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -45,6 +45,8 @@ pub(crate) const FANOUT: usize = 64;
 const CAPACITY_STEP: usize = 8;
 /// About as many cache misses as a core can have outstanding.
 const PREFETCH_WIDTH: usize = 16;
+/// The branches of a smaller tree stay in the processor's cache.
+const COLD_BRANCHES_LEN_MIN: usize = 200_000;
 
 /// An ordering of stored items by a sort key that is compared as bytes.
 pub(crate) trait TreeOrder {
@@ -164,11 +166,16 @@ impl<O: TreeOrder> KeyTree<O> {
                 return;
             }
             while let KeyTreeNode::Branch(_) = lookups[0].1 {
-                for (place, node) in &mut lookups {
-                    let KeyTreeNode::Branch(children) = node else { unreachable!("all leaves are equally deep") };
-                    *node = &children[child_index(children, place)].node;
+                let searches = || lookups.iter().map(|(place, node)| (node.children(), &**place));
+                if COLD_BRANCHES_LEN_MIN <= self.len {
+                    prefetch_searches(searches());
                 }
-                black_box(lookups.iter().map(|(_, node)| node.len()).sum::<usize>());
+                let chosen = searches().map(|(children, place)| &children[child_index(children, place)]);
+                let chosen: SmallVec<[_; PREFETCH_WIDTH]> = chosen.collect();
+                // A write also changes the child's totals, and checks that nobody shares its node.
+                let touch = |it: &&KeyTreeChild| black_box(it.usage).keys + Arc::strong_count(&it.node) + it.node.len();
+                black_box(chosen.iter().map(touch).sum::<usize>());
+                lookups.iter_mut().zip(chosen).for_each(|((_, node), child)| *node = &child.node);
             }
             let items = lookups.iter().map(|(place, node)| {
                 let KeyTreeNode::Leaf(leaf) = node else { unreachable!("all leaves are equally deep") };
@@ -369,6 +376,10 @@ impl KeyTreeNode {
             Self::Leaf(leaf) => leaf.items.len(),
             Self::Branch(children) => children.len(),
         }
+    }
+
+    fn children(&self) -> &[KeyTreeChild] {
+        if let Self::Branch(children) = self { children } else { &[] }
     }
 
     pub(crate) fn usage(&self) -> KeyTotals {
@@ -582,6 +593,33 @@ pub(super) fn short_hash(place: &[u8]) -> u16 {
     u16::from_le_bytes([low, high])
 }
 
+/// Loads what [`child_index`] will read for each branch and sort key. Each step of a binary search waits for the one
+/// before, so the searches take turns, and their cache misses overlap.
+fn prefetch_searches<'t, 'a>(searches: impl Iterator<Item = (&'t [KeyTreeChild], &'a [u8])>) {
+    let searches: SmallVec<[_; PREFETCH_WIDTH]> =
+        searches.filter_map(|(all, place)| Some((all.get(1..)?, place))).collect();
+    black_box(searches.iter().filter_map(|(rest, _)| rest.first()).map(|it| it.skip).sum::<usize>());
+    let begin = |(rest, place): (&'t [KeyTreeChild], &[u8])| {
+        let second = rest.first()?;
+        let head = prefix_number(sort_key_prefix(place.get(second.skip..)?));
+        Some((rest, head, 0, rest.len(), second.from.first().filter(|_| 0 < second.skip).copied()))
+    };
+    let mut searches: SmallVec<[_; PREFETCH_WIDTH]> = searches.into_iter().filter_map(begin).collect();
+    for _ in 0..=FANOUT.ilog2() {
+        for (rest, head, low, len, _) in &mut searches {
+            let middle = *low + *len / 2;
+            *low = select_unpredictable(prefix_number(rest[middle].head) <= *head, middle, *low);
+            *len -= *len / 2;
+        }
+    }
+    black_box(&searches);
+}
+
+/// Comparing prefixes as numbers takes no branch that the processor could guess wrong.
+fn prefix_number((high, low): SortKeyPrefix) -> u128 {
+    u128::from(high) << 64 | u128::from(low)
+}
+
 /// Returns the child that the sort key `place` belongs to. The first child's separator key is ignored.
 fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
     let [_, second, ..] = children else { return 0 };
@@ -591,9 +629,7 @@ fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
         Ordering::Greater => children.len() - 1,
         Ordering::Equal => {
             let head = sort_key_prefix(rest);
-            // Comparing the heads alone takes no branch that the processor could guess wrong.
-            let number = |(high, low): SortKeyPrefix| u128::from(high) << 64 | u128::from(low);
-            let last = children[1..].partition_point(|child| number(child.head) <= number(head));
+            let last = children[1..].partition_point(|child| prefix_number(child.head) <= prefix_number(head));
             if last == 0 || children[last].head != head {
                 return last;
             }

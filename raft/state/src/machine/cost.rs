@@ -69,8 +69,8 @@ impl ShardStateMachine {
     /// Returns the steps that a command takes for its arguments alone, whatever its keys hold.
     pub fn estimate_steps_by_arguments(command: &LogCommand) -> u64 {
         let Some(request) = command.as_write_request() else { return ITEM_STEPS };
-        let args: usize = request.calls().map(|call| call.args.len()).sum();
-        ITEM_STEPS * request.transaction_item_count() as u64 + args as u64
+        let calls = request.calls().map(RedisCall::steps_by_arguments);
+        ITEM_STEPS * request.transaction_item_count() as u64 + calls.sum::<u64>()
     }
 
     /// Tries a command on a copy of the state. The trial ends once the copy has grown by more than `growth_max`, and

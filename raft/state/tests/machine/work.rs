@@ -1,12 +1,15 @@
 //! Commands do no more work, and build no more, than their results need.
 
-use steadfast_codec::types::{LogTime, ReleaseVersion};
+use bytes::Bytes;
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Value};
+use steadfast_state::commands::following::patch::calls_that_store;
 use steadfast_state::commands::string::memcached::{Item, ItemOutcome};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::reply::{LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::values::collection::KeyContent;
 
 use crate::operations::{call_for_key, state_filled_by};
 
@@ -115,4 +118,18 @@ fn copies_of_many_strings_end_a_trial_and_changes_of_one_do_not() {
             );
         }
     }
+}
+
+/// A leader gathers commands by the first estimate. If it were the lower, they would add up to a slow entry.
+#[test]
+fn batch_of_a_restore_is_estimated_by_its_arguments_in_full() {
+    let mut calls = Vec::new();
+    for number in 0..2_000 {
+        let key = Key::try_from(Bytes::from(format!("key:{number}"))).expect("it is short");
+        let content = KeyContent::Value(Value::try_from(Bytes::from(vec![0; 64])).expect("it is short"));
+        calls_that_store(&key, &content, None, &mut |patch| patch.join_to(&mut calls));
+    }
+    let batch = LogCommand::Write(WriteRequest::batch(Vec::new(), calls, BatchExecutionContext::default()));
+    let steps = state_filled_by(&[]).estimate_command_steps(&batch);
+    assert_eq!(ShardStateMachine::estimate_steps_by_arguments(&batch), steps);
 }

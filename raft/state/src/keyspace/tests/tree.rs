@@ -211,3 +211,20 @@ fn test_key(text: &str) -> Key {
 fn test_value(text: &str) -> Value {
     Value::try_from(bytes::Bytes::copy_from_slice(text.as_bytes())).unwrap()
 }
+
+#[test]
+fn prefetch_in_a_large_tree_finds_the_keys_and_survives_any_others() {
+    let mut tree = KeyTree::<KeyOrder>::default();
+    let stored: Vec<_> = (0..200_000).map(|number| numbered_key(number, 1)).collect();
+    stored.iter().for_each(|it| drop(tree.insert(it.clone())));
+    let sought: Vec<_> = stored.iter().step_by(125).collect();
+    let mut found = Vec::new();
+    tree.prefetch(sought.iter().map(|it| KeyOrder::sort_key(it)), |it| found.push(it));
+    // A key's short hash may be that of another in its leaf.
+    assert!(1_590 <= sought.iter().zip(found).filter(|(sought, found)| Some(**sought) == *found).count());
+
+    let mut missing = 0;
+    let places = [&b""[..], b"a", b"a long, common prefix", b"\xff\xff"];
+    tree.prefetch(places.into_iter().map(Into::into), |it| missing += usize::from(it.is_none()));
+    assert_eq!(missing, places.len());
+}
