@@ -97,8 +97,7 @@ def measure_restart(folder: Path) -> None:
         for server in servers:
             server.fill(RESTART_KEYS, 37)
         servers[0].await_idle()
-        taken = cluster.try_cli("shard", "snapshot", 1)
-        assert taken.returncode == 0 or "still running" in taken.stderr, taken.stderr
+        cluster.cli("shard", "snapshot", 1)
         servers[0].await_idle()
         resp.ask(servers[1].port, "SAVE")
         rounds = [[server.restart(RESTART_KEYS) for server in servers] for _ in range(ROUNDS)]

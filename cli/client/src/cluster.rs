@@ -20,8 +20,7 @@ const INIT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for a node's background scan of its keys.
 const TOP_KEYS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for a snapshot, which is written and flushed meanwhile: the server's longest
-/// timeout.
+/// How long the request for a snapshot waits: the server's longest timeout, since nodes before 0.6 cannot be asked again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
@@ -80,11 +79,29 @@ impl Client {
         self.send(call).await?.parse_json(true)
     }
 
-    /// Makes a replica of `shard` snapshot its state.
+    /// Makes a replica of `shard` snapshot its state. Unless the client has a timeout, this waits for as long as the
+    /// snapshot advances.
     pub async fn snapshot(&self, shard: u32) -> Result<SnapshotAnswer, ClientError> {
-        let call = ApiRequest::new(Method::POST, format!("/v1/shards/{shard}/snapshot"))
-            .with_default_timeout(SNAPSHOT_TIMEOUT);
-        self.send(call).await?.parse_json(true)
+        self.snapshot_with_progress(shard, |_| {}).await
+    }
+
+    /// Like [`Self::snapshot`], and passes `show` what the node says of a snapshot that takes over 30 s.
+    pub async fn snapshot_with_progress(&self, shard: u32, show: impl Fn(&str)) -> Result<SnapshotAnswer, ClientError> {
+        let target = format!("/v1/shards/{shard}/snapshot");
+        let call = ApiRequest::new(Method::POST, target.clone()).with_default_timeout(SNAPSHOT_TIMEOUT);
+        let mut outcome = self.send(call).await.and_then(|response| response.parse_json(true));
+        while let Err(ClientError::Problem { endpoint, problem, .. }) = &outcome
+            && code::SNAPSHOT_PENDING.contains(&problem.code.as_str())
+            && self.timeout.is_none()
+        {
+            show(&problem.detail);
+            match self.fetch_json_from_node(endpoint, ApiRequest::get_node_local(&target)).await {
+                // A node before 0.6 lacks the route.
+                Err(ClientError::Problem { problem, .. }) if problem.status == 405 => break,
+                polled => outcome = polled,
+            }
+        }
+        outcome
     }
 
     /// Returns the cluster as the node at `endpoint` sees it. That node need not be one of the client's endpoints.

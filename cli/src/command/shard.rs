@@ -1,5 +1,7 @@
 //! `steadfast shard`, and the commands below it.
 
+use indicatif::ProgressBar;
+
 use super::args::{parse_node_id, parse_shard_id};
 use super::change::AwaitedChangeFlags;
 use super::cluster::survey::survey_cluster;
@@ -149,7 +151,12 @@ impl ShardSubcommand {
             Self::TransferLeader { shard, to } => {
                 CliCommandResult::LeaderTransferred(client.transfer_leader(shard.id, to).await?)
             }
-            Self::Snapshot(shard) => CliCommandResult::Snapshotted(client.snapshot(shard.id).await?),
+            Self::Snapshot(shard) => {
+                let line = if quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
+                let taken = client.snapshot_with_progress(shard.id, |it| line.set_message(it.to_owned())).await;
+                line.finish_and_clear();
+                CliCommandResult::Snapshotted(taken?)
+            }
         })
     }
 }

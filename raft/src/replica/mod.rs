@@ -203,6 +203,7 @@ struct ShardInner {
     is_blocked: AtomicBool,
     leadership_changes: watch::LatestValueSender<()>,
     snapshot_requests: mpsc::Sender<snapshots::compaction::SnapshotRequestWaiter>,
+    last_snapshot_request: Mutex<Option<snapshots::compaction::SnapshotRequestHandle>>,
     snapshot_queue: SnapshotQueue,
     tasks: Mutex<Vec<Task<()>>>,
     /// Watches the replica's `tasks`, and openraft's.
@@ -290,6 +291,7 @@ impl Shard {
                 is_blocked: AtomicBool::new(false),
                 leadership_changes: watch::LatestValueSender::default(),
                 snapshot_requests,
+                last_snapshot_request: Mutex::default(),
                 snapshot_queue: parts.snapshot_queue.clone(),
                 tasks: Mutex::default(),
                 load: parts.load,

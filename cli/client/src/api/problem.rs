@@ -22,6 +22,8 @@ pub mod code {
     pub const PLAN_OUTDATED: &str = "plan-outdated";
     /// Bootstrap is incomplete; repeating the request resumes it.
     pub const INIT_UNFINISHED: &str = "init-unfinished";
+    /// The codes for a snapshot that goes on after its request has timed out.
+    pub const SNAPSHOT_PENDING: [&str; 2] = ["snapshot-unfinished", "snapshot-waiting"];
     /// The codes for something that does not exist.
     pub const NOT_FOUND: [&str; 4] = [KEY_NOT_FOUND, NO_SUCH_SHARD, NO_SUCH_NODE, NO_SUCH_OPERATION];
     /// The session has ended, or never existed.

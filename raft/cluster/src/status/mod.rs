@@ -32,7 +32,7 @@ pub mod metrics;
 pub mod outages;
 pub mod reports;
 mod succession;
-pub(crate) mod work;
+pub mod work;
 
 const DISK_FULL_REASON: &str = "its disk is full, so it takes no writes; free some space on the disk of its data \
                          directory";

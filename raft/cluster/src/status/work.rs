@@ -23,7 +23,7 @@ impl StatusMonitor {
 }
 
 /// Returns a clause such as `n4 is loading shard s1: 42 %, 35s left`.
-pub(crate) fn describe_work(who: impl std::fmt::Display, work: WorkReport) -> String {
+pub fn describe_work(who: impl std::fmt::Display, work: WorkReport) -> String {
     let doing = match work.step {
         WorkStep::Queued => "waiting for its turn at",
         WorkStep::Opening => "opening the snapshot of",

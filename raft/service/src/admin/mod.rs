@@ -7,6 +7,7 @@ use steadfast_cluster::membership::changes::{
 use steadfast_cluster::membership::progress::MembershipOperationProgress;
 use steadfast_cluster::placement::plan;
 use steadfast_cluster::placement::plan::{PlacementPlan, PlannedReplicaMove};
+use steadfast_cluster::status::work::describe_work;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogPosition, MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
 use steadfast_raft::node::api::{BootstrapError, BootstrapRequest, BootstrappedCluster, ReplicaStateHash};
@@ -186,14 +187,33 @@ impl<'a> AdminHandle<'a> {
             if replica.read_applied_state().position.is_none() {
                 return Err(SnapshotRequestError::NothingApplied { shard });
             }
-            let mut asked = replica.request_snapshot().ok_or(SnapshotRequestError::Overloaded { shard })?;
-            match timeout_at(deadline, &mut asked.saved).await {
-                Ok(Ok(Ok(position))) => Ok(position),
-                Ok(Ok(Err(why))) => Err(SnapshotRequestError::Failed { shard, why: why.to_string() }),
-                Ok(Err(_stopped)) => Err(SnapshotRequestError::Failed { shard, why: "the replica stopped".into() }),
-                Err(_elapsed) if asked.has_begun() => Err(SnapshotRequestError::StillRunning { shard }),
-                Err(_elapsed) => Err(SnapshotRequestError::StillQueued { shard }),
-            }
+            replica.request_snapshot().ok_or(SnapshotRequestError::Overloaded { shard })?;
+            self.await_snapshot(shard, deadline).await
+        })
+    }
+
+    /// Waits for the snapshot that was last requested of the local replica, and takes no other.
+    pub fn await_snapshot(
+        self,
+        shard: ShardId,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<LogPosition, SnapshotRequestError>> {
+        Box::pin(async move {
+            let failed = |why: String| SnapshotRequestError::Failed { shard, why };
+            let replica = self.inner.replicas.get(shard).ok_or(SnapshotRequestError::NoReplica { shard })?;
+            let asked = replica.last_snapshot_request();
+            let asked = asked.ok_or_else(|| failed("none has been requested since the replica started".into()))?;
+            let work = match timeout_at(deadline, asked.saved.clone()).await {
+                Ok(Ok(saved)) => return saved.map_err(|why| failed(why.to_string())),
+                Ok(Err(_stopped)) => return Err(failed("the replica stopped".into())),
+                Err(_elapsed) => self.inner.ctx.work.of_this_node(shard),
+            };
+            let progress = work.map(|work| describe_work("the node", work));
+            Err(match progress {
+                Some(stall) if work.is_some_and(|it| it.is_stalled) => failed(stall),
+                _ if asked.has_begun() => SnapshotRequestError::StillRunning { shard, progress },
+                _ => SnapshotRequestError::StillQueued { shard },
+            })
         })
     }
 

@@ -132,8 +132,9 @@ fn queued_snapshot_is_reported_as_queued_and_taken_later() {
         sleep(Duration::from_millis(10)).await;
         meta.stop().await;
         drop(turn);
-        let saved = hosts[leader].node.admin().take_snapshot(SHARD, Instant::now() + PATIENCE).await;
-        saved.expect("the turn came");
+        let admin = hosts[leader].node.admin();
+        let saved = admin.await_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("the turn came");
+        assert_eq!(admin.await_snapshot(SHARD, Instant::now()).await, Ok(saved), "the outcome is kept");
     });
 }
 

@@ -19,6 +19,6 @@ pub enum SnapshotRequestError {
     #[error("the snapshot of shard {shard} is queued behind other shards; it will be taken")]
     StillQueued { shard: ShardId },
     /// The snapshot was not done by the deadline. It goes on.
-    #[error("the snapshot of shard {shard} is still running")]
-    StillRunning { shard: ShardId },
+    #[error("the snapshot of shard {shard} is still running{}", .progress.as_ref().map_or(String::new(), |it| format!("; {it}")))]
+    StillRunning { shard: ShardId, progress: Option<String> },
 }

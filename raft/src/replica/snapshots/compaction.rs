@@ -41,7 +41,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
 use openraft::async_runtime::watch::WatchReceiver;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LogPosition};
@@ -68,20 +69,20 @@ const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct SnapshotRequestWaiter {
     begun: oneshot::Sender<()>,
-    saved: oneshot::Sender<Result<LogPosition, SnapshotError>>,
+    saved: oneshot::Sender<Result<LogPosition, Arc<SnapshotError>>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SnapshotRequestHandle {
-    begun: oneshot::Receiver<()>,
+    begun: Shared<oneshot::Receiver<()>>,
     /// Receives the snapshot's position, or the error. Closed if the replica stopped.
-    pub saved: oneshot::Receiver<Result<LogPosition, SnapshotError>>,
+    pub saved: Shared<oneshot::Receiver<Result<LogPosition, Arc<SnapshotError>>>>,
 }
 
 impl SnapshotRequestHandle {
     /// Whether work on the requested snapshot has begun; until then the request is queued.
-    pub fn has_begun(&mut self) -> bool {
-        self.begun.try_recv().is_ok()
+    pub fn has_begun(&self) -> bool {
+        self.begun.clone().now_or_never().is_some()
     }
 }
 
@@ -133,7 +134,7 @@ pub(crate) async fn run_compaction(
             }
         };
         if let Some(asker) = asker {
-            drop(asker.send(saved));
+            drop(asker.send(saved.map_err(Arc::new)));
         }
         tokio::time::sleep(pause).await;
     }
@@ -177,7 +178,13 @@ impl Shard {
     pub fn request_snapshot(&self) -> Option<SnapshotRequestHandle> {
         let ((asker_begun, begun), (asker_saved, saved)) = (oneshot::channel(), oneshot::channel());
         let asker = SnapshotRequestWaiter { begun: asker_begun, saved: asker_saved };
-        self.inner.snapshot_requests.try_send(asker).is_ok().then_some(SnapshotRequestHandle { begun, saved })
+        let mut last = self.inner.last_snapshot_request.lock();
+        self.inner.snapshot_requests.try_send(asker).ok()?;
+        Some(last.insert(SnapshotRequestHandle { begun: begun.shared(), saved: saved.shared() }).clone())
+    }
+
+    pub fn last_snapshot_request(&self) -> Option<SnapshotRequestHandle> {
+        self.inner.last_snapshot_request.lock().clone()
     }
 
     fn time_until_snapshot_turn(&self) -> Option<Duration> {

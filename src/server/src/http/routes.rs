@@ -530,6 +530,11 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .parameters(&["shard", "timeout"])
         .responses(&[ok_json_response::<SnapshotAnswer>("The snapshot is durable.")])
         .error_statuses(&[400, 403, 404, 408, 413, 503, 504]),
+    declare_route("GET", "/v1/shards/{id}/snapshot", "awaitSnapshot", call!(shards::await_snapshot))
+        .summary("Waits for the snapshot that was last requested of the local replica, by default for a second.")
+        .parameters(&["shard", "timeout"])
+        .responses(&[ok_json_response::<SnapshotAnswer>("The snapshot is durable.")])
+        .error_statuses(&[400, 404, 503, 504]),
     declare_route("GET", "/livez", "livez", View(control::handle_livez))
         .summary("Liveness probe.")
         .with_metric_label_and_access("node", RequiredAccess::Nothing)

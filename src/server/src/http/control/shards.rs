@@ -25,6 +25,8 @@ const BODY_BYTES_MAX: usize = 1 << 10;
 const TRANSFER_TIMEOUT_DEFAULT: Duration = limits::WRITE_TIMEOUT_DEFAULT;
 /// How long a snapshot may take by default: it is written, synced and read back.
 const SNAPSHOT_TIMEOUT_DEFAULT: Duration = limits::TIMEOUT_MAX;
+/// How long a request for a snapshot's outcome waits by default, before it reports the progress.
+const SNAPSHOT_POLL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
 
 const TRANSFER_EXAMPLE: &str = "send {\"to\": 2} as application/json";
 const SNAPSHOT_EXAMPLE: &str = "send no body, or {} as application/json";
@@ -62,9 +64,24 @@ pub(in crate::http) async fn take_snapshot(
     let deadline = started + query.timeout(SNAPSHOT_TIMEOUT_DEFAULT)?;
     body::read_empty_body(&head.headers, body, SNAPSHOT_EXAMPLE, deadline).await?;
     let covered = node.admin().take_snapshot(shard, deadline).await.map_err(|error| snapshot_problem(&error))?;
-    let here = node.status().cluster().member.map_or(NodeId::default(), |(_, node)| node);
-    let response = SnapshotAnswer { shard: shard.0, node: here.0, index: covered.index };
-    Ok(json_response(StatusCode::OK, &response))
+    snapshot_response(app, shard, covered.index)
+}
+
+/// Waits for the snapshot that was last requested of this node's replica.
+pub(in crate::http) async fn await_snapshot(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let shard = shard_id_from_path(request.uri().path())?;
+    let timeout = QueryParams::parse(request.uri(), &[QueryParam::Timeout])?.timeout(SNAPSHOT_POLL_TIMEOUT_DEFAULT)?;
+    let covered = app.node.admin().await_snapshot(shard, Instant::now() + timeout).await;
+    snapshot_response(app, shard, covered.map_err(|error| snapshot_problem(&error))?.index)
+}
+
+fn snapshot_response(app: &HttpSharedState, shard: ShardId, index: u64) -> HttpHandlerResult {
+    let here = app.node.status().cluster().member.map_or(NodeId::default(), |(_, node)| node);
+    Ok(json_response(StatusCode::OK, &SnapshotAnswer { shard: shard.0, node: here.0, index }))
 }
 
 /// Returns the local replica's state hash, for comparing replicas.
@@ -207,7 +224,7 @@ mod tests {
             (SnapshotRequestError::Overloaded { shard }, (503, "overloaded")),
             (SnapshotRequestError::Failed { shard, why: "no room".into() }, (503, "snapshot-failed")),
             (SnapshotRequestError::StillQueued { shard }, (504, "snapshot-waiting")),
-            (SnapshotRequestError::StillRunning { shard }, (504, "snapshot-unfinished")),
+            (SnapshotRequestError::StillRunning { shard, progress: None }, (504, "snapshot-unfinished")),
         ] {
             assert_eq!(status_and_code(&snapshot_problem(&error)), expected);
         }

@@ -475,12 +475,12 @@ error_codes! {
         hint: "earlier snapshots are intact; check that the disk is writable and has free space";
     /// the snapshot is still running
     SnapshotUnfinished = "snapshot-unfinished", 504, "The snapshot is not done yet",
-        advice: "retry",
-        hint: "retry; the snapshot covers everything applied by then";
+        advice: "wait for it with a `GET` of the same path",
+        hint: "it goes on; GET /v1/shards/{id}/snapshot waits for it, and another POST would take a second one";
     /// the snapshot is queued
     SnapshotWaiting = "snapshot-waiting", 504, "The snapshot is queued",
-        advice: "retry, or raise `timeout`",
-        hint: "retry later, or with a longer `timeout`; retrying is safe";
+        advice: "wait for it with a `GET` of the same path",
+        hint: "it will be taken; GET /v1/shards/{id}/snapshot waits for it";
     /// the node is shutting down
     Stopping = "stopping", 503, "The node is stopping",
         advice: "retry on another node",
