@@ -62,6 +62,21 @@ impl Shard {
         self.inner.is_blocked.load(Ordering::Relaxed)
     }
 
+    /// Returns the outcome of `work`, which needs openraft's task, or `None` as soon as the replica is blocked.
+    pub(crate) async fn unless_blocked<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let blocked = async {
+            let mut changes = self.inner.leadership_changes.subscribe();
+            while !self.is_blocked() {
+                changes.changed().await.expect("the shard keeps the sender");
+            }
+        };
+        tokio::select! {
+            biased;
+            outcome = work => Some(outcome),
+            () = blocked => None,
+        }
+    }
+
     /// Looks whether the replica is [blocked](Self::is_blocked), and wakes those who must then wait elsewhere.
     pub(crate) fn check_if_blocked(&self) {
         let gate = &self.inner.network.gate;

@@ -91,7 +91,7 @@ impl LeaderLeaseChecker {
     pub(crate) async fn run(self) {
         loop {
             let waiting = self.shard.inner.leases.next_batch().await;
-            waiting.respond_all(self.is_lease_valid().await);
+            waiting.respond_all(self.shard.unless_blocked(self.is_lease_valid()).await.unwrap_or(false));
         }
     }
 

@@ -81,8 +81,9 @@ impl Shard {
     pub(in crate::replica) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadConfirmError> {
         if !self.has_applied(index) {
             let mut progress = self.watch_progress();
-            let applied = progress.wait_for(|_| self.has_applied(index));
-            applied.await.map_err(|_closed| ReadConfirmError::Halted)?;
+            let applied = async { progress.wait_for(|_| self.has_applied(index)).await.map(drop) };
+            let applied = Box::pin(self.unless_blocked(applied)).await.ok_or(ReadConfirmError::NotLeader)?;
+            applied.map_err(|_closed| ReadConfirmError::Halted)?;
         }
         Ok(())
     }

@@ -183,7 +183,9 @@ impl Shard {
     /// Whether the replica has applied all that its leader had committed [`CAUGHT_UP_STALENESS_MAX`] ago, or at any
     /// time since. Never before the leader has confirmed its state once since the start.
     pub fn is_caught_up(&self) -> bool {
-        self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
+        // A refresh takes a hop and two quorum checks, and the one before it counts until it ends.
+        let age_max = CAUGHT_UP_STALENESS_MAX + 3 * self.commit_time();
+        self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= age_max)
     }
 
     /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. A follower then requests read indexes

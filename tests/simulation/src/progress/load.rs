@@ -15,6 +15,8 @@ use crate::tools::site::words_of;
 pub(super) struct RepeatingClient {
     pub(super) machine: usize,
     pub(super) command: String,
+    /// The time between a reply and the next request, in which the client waits for nothing.
+    pub(super) pause: Duration,
     record: Arc<Mutex<ClientRecord>>,
     _task: AbortOnDrop<()>,
 }
@@ -61,7 +63,7 @@ impl RepeatingClient {
                 sleep(pause).await;
             }
         }));
-        Self { machine, command, record, _task: AbortOnDrop(task) }
+        Self { machine, command, pause, record, _task: AbortOnDrop(task) }
     }
 
     pub(super) fn record(&self) -> ClientRecord {

@@ -3,9 +3,11 @@
 //! A seed leaves a minority [half alive](crate::faults::lasting), slows one link, or makes all nodes equally slow and takes
 //! their leaders away. Clients at every node count, read, write across shards, and may fill the log.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use steadfast_codec::types::{ShardId, Slot};
@@ -43,6 +45,8 @@ struct LoadedCluster {
     clients: Vec<RepeatingClient>,
     /// What the seed has drawn, for the message of a failure.
     drawn: String,
+    /// When each machine was last seen not to be ready.
+    unready_at: Mutex<BTreeMap<usize, Instant>>,
 }
 
 fn pick<T: Copy>(choices: &[T]) -> T {
@@ -79,7 +83,13 @@ impl LoadedCluster {
     async fn start(shape: &str) -> Self {
         let site = Site::start(shape).await;
         let faults = FaultInjector::new(&site.clients.cluster);
-        Self { site, faults, clients: Vec::new(), drawn: shape.replace("\n0 settings", "") }
+        Self {
+            site,
+            faults,
+            clients: Vec::new(),
+            drawn: shape.replace("\n0 settings", ""),
+            unready_at: Mutex::default(),
+        }
     }
 
     fn cluster(&self) -> &SimCluster {
@@ -141,7 +151,7 @@ impl LoadedCluster {
     fn check_waits(&self, machines: &[usize], wait_max: Duration, whose: &str) {
         for client in &self.clients {
             let (waited, m) = (client.take_longest_wait(), client.machine + 1);
-            self.check(waited <= wait_max || !machines.contains(&client.machine), || {
+            self.check(waited <= client.pause + wait_max || !machines.contains(&client.machine), || {
                 let last = client.record().last_failure;
                 format!("a client of {whose} waits too long: {:.20} at m{m} took {waited:?}; {last}", client.command)
             });
@@ -166,7 +176,12 @@ impl LoadedCluster {
 
     fn check_is_ready(&self, machine: usize, node: &Node) {
         let why = node.status().why_not_ready();
-        self.check(why.is_none(), || format!("a node that should serve is not ready: m{} says {why:?}", machine + 1));
+        // A look may fall into the milliseconds of a leader's transfer.
+        let looked_at = Instant::now();
+        let before = why.as_ref().and_then(|_| self.unready_at.lock().insert(machine, looked_at));
+        self.check(before.is_none_or(|at| LOOK_INTERVAL * 2 <= looked_at - at), || {
+            format!("a node that should serve is not ready: m{} says {why:?}", machine + 1)
+        });
     }
 
     async fn impair_minority(&mut self, count: usize) {
