@@ -265,9 +265,9 @@ fn show_operation_progress(bar: &ProgressBar, operation: &Operation) {
     let waits = operation.waits_for.as_ref().map(|why| format!("waits: {why}"));
     bar.set_message(waits.unwrap_or_else(|| operation.describe_state()));
     bar.set_prefix(format_size(operation.bytes_left));
-    bar.set_style(ProgressStyle::with_template(template).expect("all three are well-formed"));
     bar.set_length(made + left);
     bar.set_position(made);
+    bar.set_style(ProgressStyle::with_template(template).expect("all three are well-formed"));
 }
 
 #[cfg(test)]

@@ -115,7 +115,9 @@ impl CliError {
             Self::LockBusy { name } => return format!("see who has it: steadfast lock {name:?}"),
             Self::NoShardsReported { .. } | Self::SessionLost | Self::NoSession(_) => "steadfast cluster status",
             Self::NoSuchShard { .. } => "steadfast shard list",
-            Self::MayNotStop { .. } => "bring the other nodes back (steadfast cluster status), or repeat with --wait",
+            Self::MayNotStop { .. } => {
+                "bring the other nodes back (steadfast cluster status), or wait for them: --wait 10m"
+            }
         }
         .to_owned()
     }

@@ -115,6 +115,9 @@ fn next_step_hint(operation: &Operation) -> Option<String> {
         }
         (State::Done, Kind::Drain) => Some(format!("`steadfast node undrain {node}` cancels the drain")),
         (State::Done, Kind::Pause) => Some("`steadfast placement resume` lets replicas move again".into()),
+        (State::Failed, Kind::Add | Kind::Replace | Kind::Remove | Kind::Replicas) => {
+            Some("no data is lost, but nodes may have joined and replicas may have moved: see `steadfast node list`".into())
+        }
         (State::Failed, _) => Some("the cluster is unchanged".into()),
         (
             State::Done,

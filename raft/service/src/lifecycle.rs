@@ -102,7 +102,10 @@ impl Node {
             self.inner.replicas.wait_for_proposals(deadline).await;
             // Forwarded requests are answered or refused while the replicas are still open.
             self.inner.ctx.transport().drain_inbound(deadline).await;
-            if timeout(HALT_TIMEOUT, self.stop_without_handover()).await.is_err() {
+            // A task, because a stop that is dropped halfway leaves a replica running when its disk answers again.
+            let node = self.clone();
+            let stopped = runtime::spawn(async move { node.stop_without_handover().await });
+            if timeout(HALT_TIMEOUT, stopped).await.is_err() {
                 tracing::warn!("the disk is not responding; its pending writes were never acknowledged");
             }
         })

@@ -82,6 +82,17 @@ fn status_verdict_is_healthy_with_three_nodes_and_a_leader() {
 }
 
 #[test]
+fn ready_nodes_whose_disks_have_all_stalled_are_not_well() {
+    let (code, what, next) = (Warning::DISK_STALLED.to_owned(), String::new(), String::new());
+    let warnings = vec![Warning { code, nodes: vec![1, 2, 3], what, next }];
+    let view = |node, role| Ok(ClusterView { warnings: warnings.clone(), ..cluster_view(node, role, &[1, 2, 3]) });
+    let report = report_from_views(vec![view(1, Role::Leader), view(2, Role::Follower), view(3, Role::Follower)]);
+    assert_eq!((report.verdict, report.can_lose), (ClusterHealthVerdict::Degraded, 0));
+    assert_eq!(report.nodes[0].state, "up; its disk has stalled");
+    assert!(report.why_may_not_stop(1, &[]).is_some());
+}
+
+#[test]
 fn status_verdict_is_healthy_from_the_leaders_view_alone() {
     let views = vec![Ok(cluster_view(1, Role::Leader, &[2, 3])), Err("refused"), Err("refused")];
     let report = report_from_views(views);

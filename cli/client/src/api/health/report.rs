@@ -305,8 +305,14 @@ fn summarize_nodes(views: &[ClusterView]) -> Vec<NodeSummary> {
             None => in_contact.find_map(|(_, seen)| seen.unready.as_deref()),
         };
         let amiss = own.is_some_and(|view| view.stopping) || unready.is_some();
-        node.well = node.up && !amiss && unreachable.is_none();
+        // A node whose peers are no better off stays ready, since it still serves reads.
+        let is_stall = |it: &Warning| it.code == Warning::DISK_STALLED && it.nodes.contains(&node.id);
+        let has_stalled_disk = own.is_some_and(|view| view.warnings.iter().any(is_stall));
+        node.well = node.up && !amiss && !has_stalled_disk && unreachable.is_none();
         node.state = describe_node_state(own, unready, node.up, heard_ms_ago);
+        if has_stalled_disk && !amiss {
+            node.state = format!("{}; its disk has stalled", node.state);
+        }
         if let Some(why) = unreachable {
             node.state = format!("{}; {why}", node.state);
         }

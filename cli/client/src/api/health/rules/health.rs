@@ -60,7 +60,7 @@ pub(super) const HEALTH: Check = Check {
         },
         UNHEALTHY,
         Rule {
-            fix: "wait for the nodes that catch up with `steadfast cluster wait`; if that lasts, read their logs",
+            fix: "wait for the nodes with `steadfast cluster wait`; if that lasts, see the other findings and their logs",
             examine: |facts| if first_node_down(facts).is_none() { ill_health(facts, Degraded) } else { Vec::new() },
             ..UNHEALTHY
         },

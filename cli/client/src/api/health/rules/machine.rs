@@ -102,7 +102,7 @@ pub(super) const SYNC: Check = Check {
             severity: Severity::Serious,
             when: "a node is [unfit](operate/troubleshooting.md#a-slow-or-stalled-node), because its disk is far slower \
                    than those of the others; or a call to its disk has taken 5 s",
-            what: "the disk of {nodes} has stalled or is very slow, so writes depend on the other nodes",
+            what: "the disk of {nodes} has stalled or is very slow, so writes need a majority of the other nodes",
             fix: "check the disk of {nodes} with `iostat -x 1` and `dmesg`, and stop no other node; it returns by itself",
             examine: |facts| per_warning(facts, Warning::DISK_STALLED),
         },
