@@ -31,13 +31,15 @@ impl StatusMonitor {
         if !is_heir && !is_surplus {
             return None;
         }
+        let impaired = self.fitness.impaired_nodes();
+        let serves = |node: NodeId| is_up(node) && !impaired.contains_key(&node);
         let voters = |it: &ShardRecord| (it.id().0, it.replicas.iter().map(|it| it.node().0).collect::<Vec<_>>());
-        let lacks_older_node = |it: &&ShardRecord| it.replicas.iter().any(|it| it.node() < me && !is_up(it.node()));
+        let lacks_older_node = |it: &&ShardRecord| it.replicas.iter().any(|it| it.node() < me && !serves(it.node()));
         let shards: Vec<_> = map.shards().values().filter(lacks_older_node).map(voters).collect();
         let mut nodes = map.nodes().keys();
-        let why = nodes.find_map(|node| why_node_may_not_stop(node.0, &shards, |id| is_up(NodeId(id))))?;
+        let why = nodes.find_map(|node| why_node_may_not_stop(node.0, &shards, |id| serves(NodeId(id))))?;
         let next = if is_heir { "" } else { "; to go faster, remove that one with `steadfast node remove`" };
-        Some(format!("it has yet to take over from a node that is down, and until then {why}{next}"))
+        Some(format!("it has yet to take over from a node that is down or unfit, and until then {why}{next}"))
     }
 }
 

@@ -377,6 +377,20 @@ fn node_without_data_is_ready_only_while_it_can_serve() {
 }
 
 #[test]
+fn successor_is_not_ready_beside_a_node_whose_disk_has_stalled() {
+    with_hosts(0, |_, fabric| async move {
+        let (mut hosts, _) = form_with_a_key(&fabric).await;
+        hosts.push(start_fresh_host(&fabric, 3, forming()).await);
+        wait_for_cluster_of(&hosts).await;
+        hosts[0].machine.disk.set_sync_latency(QUIET_TIME);
+        hosts[1].put(2).await.expect("the others serve");
+        sleep(QUIET_TIME / 2).await;
+        let why = hosts[3].node.status().why_not_ready();
+        assert!(why.as_ref().is_some_and(|why| why.contains("has yet to take over")), "{why:?}");
+    });
+}
+
+#[test]
 fn successor_is_not_ready_before_it_has_taken_over() {
     with_hosts(0, |_, fabric| async move {
         let (mut hosts, _) = form_with_a_key(&fabric).await;

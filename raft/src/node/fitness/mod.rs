@@ -327,14 +327,13 @@ impl<'a> Examination<'a> {
 
     fn compare(&self, complaint: Option<Impairment>) -> Comparison {
         let answers = self.links.values().filter_map(|link| link.last_answer.as_ref());
-        let well = answers.filter(|(_, theirs)| theirs.vitals.is_well(self.limits));
         let is_better = |(own, theirs): &&(NodeVitals, PingAnswer)| {
             complaint.is_some_and(|part| theirs.vitals.is_far_better_than(own, part, self.limits))
         };
         Comparison {
             nodes: self.neighbours.1.len() + 1,
-            better: well.clone().filter(is_better).count(),
-            well: well.count(),
+            better: answers.clone().filter(is_better).count(),
+            well: answers.filter(|(_, theirs)| theirs.vitals.is_well(self.limits)).count(),
         }
     }
 

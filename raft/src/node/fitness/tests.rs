@@ -72,6 +72,7 @@ fn peer_is_better_only_than_a_node_that_complained_before_it_asked() {
         with_disk_wait(theirs_ms).is_far_better_than(&with_disk_wait(own_ms), Impairment::Disk, limits())
     };
     assert_eq!([is_better(250, 1_000), is_better(251, 1_000), is_better(1, 999)], [true, false, false]);
+    assert_eq!([is_better(1_100, 4_900), is_better(1_100, 5_000)], [false, true], "a slow peer beats only a stall");
 }
 
 #[test]

@@ -101,7 +101,7 @@ pub(super) struct Comparison {
     pub(super) nodes: usize,
     /// How many of them are fit, and have no complaint.
     pub(super) well: usize,
-    /// How many of those are far better off in what the node complains of.
+    /// How many of them are far better off in what the node complains of.
     pub(super) better: usize,
 }
 
@@ -153,14 +153,21 @@ impl NodeVitals {
     }
 
     pub(super) fn is_well(&self, limits: WaitLimits) -> bool {
-        self.fitness == Fitness::Fit && self.complaint(limits).is_none() && self.round_trip < STALL_TIME
+        self.can_lead() && self.complaint(limits).is_none()
+    }
+
+    fn can_lead(&self) -> bool {
+        self.fitness == Fitness::Fit && self.round_trip < STALL_TIME
     }
 
     /// Whether this peer is far better off in `part` than a node whose vitals were `own` before it asked the peer. A
     /// fault that has begun on all nodes at once therefore shows in the peer's vitals too.
     pub(super) fn is_far_better_than(&self, own: &Self, part: Impairment, limits: WaitLimits) -> bool {
         let is_far_shorter = |theirs: Duration, own: Duration| ADVANTAGE_MIN * theirs <= own;
-        own.complaint(limits) == Some(part)
+        // A disk that has stalled is worse than one that is merely slow.
+        let is_candidate = if STALL_TIME <= own.lasting_disk_wait { self.can_lead() } else { self.is_well(limits) };
+        is_candidate
+            && own.complaint(limits) == Some(part)
             && match part {
                 Impairment::Disk => is_far_shorter(self.latest_disk_wait, own.lasting_disk_wait),
                 Impairment::Replica => is_far_shorter(self.apply_wait, own.apply_wait),

@@ -251,6 +251,9 @@ impl LoadedCluster {
             (Vec::from_iter(self.machines()), WAIT_MAX + COMMITS_PER_FAILOVER * Duration::from_millis(ms));
         all.iter().for_each(|machine| self.inject(*machine, fault));
         self.watch(SETTLING_TIME, &all, |machine, node| self.check_is_fit(machine, node)).await;
+        if fault.0 == "syncs" && task_rng().random_bool(0.3) {
+            return self.stall_leader_among_slow_nodes(wait_max).await;
+        }
 
         let (is_restart, leader) = (task_rng().random_bool(0.5), self.some_leader());
         self.drawn +=
@@ -265,6 +268,15 @@ impl LoadedCluster {
         self.watch(wait_max + SECOND, &running, |machine, node| self.check_is_fit(machine, node)).await;
         self.check_waits(&running, wait_max, "a slow cluster");
         self.watch(WATCHING_TIME, &running, |machine, node| self.check_is_ready(machine, node)).await;
+    }
+
+    async fn stall_leader_among_slow_nodes(&mut self, wait_max: Duration) {
+        let leader = self.some_leader();
+        let others: Vec<_> = self.machines().filter(|it| *it != leader).collect();
+        self.inject(leader, ("syncs", 0));
+        self.watch(SETTLING_TIME + wait_max, &others, |machine, node| self.check_is_fit(machine, node)).await;
+        self.check_waits(&others, wait_max, "a slow cluster with a stalled disk");
+        self.watch(WATCHING_TIME, &others, |_, node| self.check_shuns(node, &[leader])).await;
     }
 
     async fn start_dead_machines(&self, machines: &[usize]) {

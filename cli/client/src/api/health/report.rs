@@ -307,7 +307,7 @@ fn summarize_nodes(views: &[ClusterView]) -> Vec<NodeSummary> {
         let amiss = own.is_some_and(|view| view.stopping) || unready.is_some();
         // A node whose peers are no better off stays ready, since it still serves reads.
         let is_stall = |it: &Warning| it.code == Warning::DISK_STALLED && it.nodes.contains(&node.id);
-        let has_stalled_disk = own.is_some_and(|view| view.warnings.iter().any(is_stall));
+        let has_stalled_disk = views.iter().any(|view| view.warnings.iter().any(is_stall));
         node.well = node.up && !amiss && !has_stalled_disk && unreachable.is_none();
         node.state = describe_node_state(own, unready, node.up, heard_ms_ago);
         if has_stalled_disk && !amiss {
