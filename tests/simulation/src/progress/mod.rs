@@ -31,6 +31,8 @@ const FIXED_SEEDS: u64 = 8;
 const SECOND: Duration = Duration::from_secs(1);
 /// The longest that a client of a healthy node may wait.
 const WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long it takes to tell a stalled disk from a slow one.
+const STALL_TIME: Duration = Duration::from_secs(5);
 /// How long a cluster may take to settle beside a fault.
 const SETTLING_TIME: Duration = Duration::from_secs(7);
 /// For how long a cluster that has settled is watched.
@@ -252,7 +254,7 @@ impl LoadedCluster {
         all.iter().for_each(|machine| self.inject(*machine, fault));
         self.watch(SETTLING_TIME, &all, |machine, node| self.check_is_fit(machine, node)).await;
         if fault.0 == "syncs" && task_rng().random_bool(0.3) {
-            return self.stall_leader_among_slow_nodes(wait_max).await;
+            return self.stall_leader_among_slow_nodes(STALL_TIME + wait_max).await;
         }
 
         let (is_restart, leader) = (task_rng().random_bool(0.5), self.some_leader());
@@ -274,7 +276,7 @@ impl LoadedCluster {
         let leader = self.some_leader();
         let others: Vec<_> = self.machines().filter(|it| *it != leader).collect();
         self.inject(leader, ("syncs", 0));
-        self.watch(SETTLING_TIME + wait_max, &others, |machine, node| self.check_is_fit(machine, node)).await;
+        self.watch(wait_max + SECOND, &others, |machine, node| self.check_is_fit(machine, node)).await;
         self.check_waits(&others, wait_max, "a slow cluster with a stalled disk");
         self.watch(WATCHING_TIME, &others, |_, node| self.check_shuns(node, &[leader])).await;
     }
