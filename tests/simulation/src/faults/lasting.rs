@@ -105,9 +105,10 @@ async fn flap(cluster: Arc<SimCluster>, links: Vec<(usize, usize)>, time: Durati
 
 async fn starve(cluster: Arc<SimCluster>, machine: usize, pause: Duration) -> Infallible {
     let machine = &cluster.machines[machine];
-    // A process that stops or crashes must be able to end.
-    let Some(process) = machine.process() else { return pending().await };
-    while machine.process().is_some_and(|it| it.number == process.number) {
+    // A process that stops or crashes must be able to end, so no handle to it is kept.
+    let running = || machine.process().map(|it| it.number);
+    let starved = running();
+    while starved.is_some() && running() == starved {
         machine.freeze();
         sleep(pause).await;
         machine.thaw();
