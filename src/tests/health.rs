@@ -322,7 +322,9 @@ fn doctor_finds_each_fault_and_nothing_else() {
     for (code, severity, evidence, provoke) in PROVOCATIONS {
         let findings = provoked(*provoke).examine().findings;
         let found: Vec<_> = findings.iter().map(|it| (&*it.code, it.severity)).collect();
-        assert_eq!(found, [(*code, *severity)], "{evidence}");
+        // The cluster cannot count on a node whose disk has stalled.
+        let degradation = (*code == Warning::DISK_STALLED).then_some(("cluster-unhealthy", Serious));
+        assert_eq!(found, Vec::from_iter(degradation.into_iter().chain([(*code, *severity)])), "{evidence}");
         assert!(format!("{findings:?}").contains(evidence), "{evidence}: {findings:?}");
     }
 }
