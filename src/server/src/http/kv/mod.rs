@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use steadfast_client::api::problem::Problem;
+use steadfast_client::api::problem::{Problem, Retry};
 use steadfast_raft::node::api::{ForwardingMode, RequestError, WriteTimings};
 use steadfast_service::Node;
 use steadfast_service::keys::blocking::LongPollReadError;
@@ -96,6 +96,11 @@ async fn run_key_request(
             let fetched = Box::pin(lease::get_or_acquire_fill_lease(&node, &fetch, draining.clone())).await;
             return match fetched {
                 Ok(fetched) => Ok(response::fill_lease_read_response(fetched, &fetch.wait.versions)),
+                // The lease may have been stored. A repeat is harmless: it waits for that lease to end.
+                Err(LongPollReadError::Request(error @ RequestError::Unknown(_))) => {
+                    let problem = request_error_to_problem(&error, RequestKind::Write, &node.status().cluster());
+                    Err(Box::new(Problem { retry: Retry::Safe, ..*problem }))
+                }
                 Err(error) => long_poll_error_or_redirect(&error, &node, &head.uri),
             };
         }
