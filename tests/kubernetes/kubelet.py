@@ -106,6 +106,17 @@ class Pod:
         conditions = [{"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": time.strftime("%FT%TZ", time.gmtime())}]
         self.plane.call("PATCH", f"{API}/pods/{self.name}/status", {"status": {"phase": phase, "conditions": conditions}})
 
+    def bind(self) -> bool:
+        """Returns False if the pod has just been deleted. Another may have its name by now."""
+        binding = {"metadata": {"name": self.name, "uid": self.metadata["uid"]}, "target": {"kind": "Node", "name": "test"}}
+        try:
+            self.plane.call("POST", f"{API}/pods/{self.name}/binding", binding)
+        except urllib.error.HTTPError as error:
+            if error.code not in (404, 409):
+                raise
+            return False
+        return True
+
     def run(self) -> None:
         mounts = None
         while mounts is None and not self.deleted.wait(0.2):
@@ -113,9 +124,7 @@ class Pod:
             with contextlib.suppress(OSError):
                 if self.name not in self.kubelet.held:
                     mounts = {it["mountPath"]: self.volume(it["name"]) for it in self.container["volumeMounts"]}
-        if mounts is not None:
-            binding = {"metadata": {"name": self.name}, "target": {"kind": "Node", "name": "test"}}
-            self.plane.call("POST", f"{API}/pods/{self.name}/binding", binding)
+        if mounts is not None and self.bind():
             self.create_network()
             self.start(mounts)
             self.report("Running")

@@ -229,7 +229,9 @@ def life(it: Deployment) -> None:
 def upgrade_beside_an_outage(it: Deployment) -> None:
     def hold_down(*numbers: int) -> None:
         it.kubelet.held = {f"steadfast-{number}" for number in numbers}
-        it.run("kubectl delete pod " + " ".join(it.kubelet.held))
+        # kubectl may wait for ever, if a new pod takes the name.
+        it.run("kubectl delete pod --wait=false " + " ".join(it.kubelet.held))
+        await_condition("the pods to stop", lambda: it.kubelet.held.isdisjoint(it.kubelet.nodes()))
 
     it.helm()
     it.await_cluster("installed", 3)
