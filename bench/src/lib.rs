@@ -6,6 +6,7 @@
 //!   flags     arguments -> a load
 //!   load      runs and measures it                    report    text, JSON and HTML
 //!   compare   servers side by side, in turns          grow      a cluster as it fills up
+//!   cache     a full cache's misses, keys and memory
 //!   near_cache   the Rust client with a near cache and without
 //!   servers   starts and stops them
 //!   target    endpoints and leaders                   wire      requests and responses, as bytes
@@ -30,6 +31,7 @@ use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::ScratchDir;
 use steadfast_cli::output::style::OutputFormat;
 
+mod cache;
 mod clock;
 mod compare;
 mod error;
@@ -81,6 +83,9 @@ enum BenchCommand {
     /// Benchmark a cluster as its data grows
     #[command(long_about = grow::HELP)]
     Grow(Box<grow::BenchGrowFlags>),
+    /// Replay a full cache's life beside Valkey and memcached
+    #[command(long_about = cache::HELP)]
+    Cache(Box<cache::BenchCacheFlags>),
     /// Benchmark the Rust client's near cache
     #[command(long_about = near_cache::HELP)]
     NearCache(near_cache::BenchNearCacheFlags),
@@ -141,6 +146,11 @@ impl BenchCliArgs {
                 let growth = grow.run(stop, talk)?;
                 print_result(self.globals.output, &growth, || growth.to_text())?;
                 Ok(exit_code(growth.failed_count(), false))
+            }
+            Some(BenchCommand::Cache(cache)) => {
+                let report = cache.run(stop, talk)?;
+                print_result(self.globals.output, &report, || report.to_text())?;
+                Ok(exit_code(report.failed_count(), false))
             }
             Some(BenchCommand::NearCache(near_cache)) => {
                 let report = near_cache.run(&self.globals, stop)?;
@@ -218,7 +228,7 @@ mod tests {
 
     #[test]
     fn help_examples_parse() {
-        let helps = [flags::HELP, compare::HELP, grow::HELP, near_cache::HELP].concat();
+        let helps = [flags::HELP, compare::HELP, grow::HELP, cache::HELP, near_cache::HELP].concat();
         let examples = helps.lines().filter_map(|line| line.strip_prefix("  steadfast "));
         let examples: Vec<_> = examples.collect();
         assert!(10 < examples.len(), "{examples:?}");

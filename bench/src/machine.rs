@@ -40,6 +40,12 @@ pub(crate) fn available_cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
+pub(crate) fn peak_memory_bytes(pid: i32) -> Result<u64, String> {
+    let status = Process::new(pid).and_then(|process| process.status());
+    let status = status.map_err(|error| format!("cannot read the memory of process {pid}: {error}"))?;
+    status.vmhwm.map(|kib| kib << 10).ok_or_else(|| format!("process {pid} has exited"))
+}
+
 impl ProcessUsage {
     pub(crate) fn for_pids(pids: &[i32]) -> Result<Self, String> {
         let mut sum = Self::default();

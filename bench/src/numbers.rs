@@ -4,7 +4,7 @@ use steadfast_cli::api::units::parse_size;
 use steadfast_cli::output::escape;
 
 /// Largest value that is sent. Servers may take less.
-const VALUE_BYTES_MAX: usize = 16 << 20;
+pub(crate) const VALUE_BYTES_MAX: usize = 16 << 20;
 const SERVER_TEXT_CHARS_MAX: usize = 200;
 /// Maximum requests a second that may be due, and the largest exponent of Zipf's law.
 const RATE_MAX: f64 = 1e7;

@@ -164,6 +164,21 @@ impl ServerEndpoint {
         })
     }
 
+    /// Returns how many keys the server has, over the protocol of memcached or else that of Redis.
+    pub(crate) fn count_keys(&self, protocol: LoadProtocol) -> Result<u64, String> {
+        let is_memcached = protocol == LoadProtocol::Memcached;
+        let (request, end, prefix) = if is_memcached {
+            (b"stats\r\n".to_vec(), "END\r\n", "STAT curr_items ")
+        } else {
+            (redis::encode_command(&[b"DBSIZE"]), "\r\n", ":")
+        };
+        let text = self.round_trip(&request, |bytes| {
+            Ok(bytes.ends_with(end.as_bytes()).then(|| String::from_utf8_lossy(bytes).into_owned()))
+        })?;
+        let count = text.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok());
+        count.ok_or_else(|| text.trim_end().to_owned())
+    }
+
     /// Reads a key, to check that the server speaks the protocol and accepts this client.
     fn probe(&self, shape: &LoadRequestOptions, route: LoadRoutingMode) -> Result<(), String> {
         let wire = LoadRequestCodec::new(shape, &self.name);

@@ -10,7 +10,7 @@ use super::site::BenchScratchSpace;
 use super::spec::BenchedSystemKind;
 use crate::clock::{self, Nanos};
 use crate::error::BenchError;
-use crate::machine::ProcessUsage;
+use crate::machine::{self, ProcessUsage};
 use crate::target::{LoadRoutingMode, LoadTarget, ServerEndpoint};
 use crate::wire::{LoadProtocol, LoadRequestOptions};
 
@@ -123,6 +123,13 @@ impl BenchServerFleet {
     pub(crate) fn resource_usage(&self) -> Result<ProcessUsage, BenchError> {
         let pids: Vec<_> = self.servers.iter().filter_map(|it| it.process.pid()).map(u32::cast_signed).collect();
         ProcessUsage::for_pids(&pids)
+            .map_err(|error| BenchError::unexpected(error, "check whether a server has exited"))
+    }
+
+    /// Returns the most resident memory that any one server has had.
+    pub(crate) fn peak_memory_bytes(&self) -> Result<u64, BenchError> {
+        let mut pids = self.servers.iter().filter_map(|it| it.process.pid()).map(u32::cast_signed);
+        pids.try_fold(0, |most, pid| machine::peak_memory_bytes(pid).map(|bytes| bytes.max(most)))
             .map_err(|error| BenchError::unexpected(error, "check whether a server has exited"))
     }
 

@@ -10,4 +10,4 @@ pub(crate) use fleet::BenchServerFleet;
 pub(crate) use process::exec_tied_to_parent;
 pub(crate) use site::{BenchScratchSpace, DiskSyncProbePercentiles};
 pub(crate) use spec::{BenchServerSpec, BenchedSystemKind};
-pub(crate) use start::start_server_group;
+pub(crate) use start::{find_server_program, start_server_group};

@@ -33,6 +33,8 @@ pub(crate) struct BenchServerSpec {
     /// Whether nodes open a memcached port, which older releases lack.
     pub(crate) has_memcached_port: bool,
     pub(crate) eviction: Option<String>,
+    /// The memory for data at which Redis or memcached evicts. `None`: it never does.
+    pub(crate) data_bytes_max: Option<u64>,
     /// Further settings, as lines of a settings file: a node refuses an unknown key there, but not an unknown variable.
     pub(crate) settings: Vec<String>,
 }
@@ -60,6 +62,7 @@ impl FromStr for BenchServerSpec {
             has_one_address: kind == BenchedSystemKind::Steadfast,
             has_memcached_port: false,
             eviction: None,
+            data_bytes_max: None,
             settings: Vec::new(),
         };
         for setting in settings.split(',').filter(|it| !it.is_empty()) {

@@ -43,7 +43,7 @@ type StartServersResult = Result<(Vec<BenchServerProcess>, Vec<FleetProtocolEndp
 
 /// Starts steadfast nodes, bootstraps the cluster, and waits until leadership is balanced.
 fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
-    let program = find_program(spec, "steadfast", "build it, or set its path with --with steadfast:binary=PATH")?;
+    let program = find_server_program(spec)?;
     let addresses = free_addresses(5 * spec.nodes)?;
     let nth = |kind: usize| &addresses[kind * usize::from(spec.nodes)..][..spec.nodes.into()];
     let [http, peer, redis, cluster, memcached] = [0, 1, 2, 3, 4].map(nth);
@@ -141,7 +141,7 @@ fn run_cli(program: &Path, connect: &[String], words: &[&str]) -> Result<(), Ben
 }
 
 fn start_etcd(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
-    let program = find_program(spec, "etcd", "install it: apt install etcd-server")?;
+    let program = find_server_program(spec)?;
     let addresses = free_addresses(6)?;
     let url = |n: usize| format!("http://{}", addresses[n]);
     let members: Vec<_> = (0..3).map(|n| format!("m{n}={}", url(3 + n))).collect();
@@ -165,11 +165,7 @@ fn start_etcd(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServ
 
 /// With replicas, every server syncs each write before replying; without, nothing is persisted.
 fn start_redis(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>, replicas: u16) -> StartServersResult {
-    let program = if spec.name.starts_with("valkey") {
-        find_program(spec, "valkey-server", "install it: micromamba install -c conda-forge valkey-server")?
-    } else {
-        find_program(spec, "redis-server", "install it: apt install redis-server")?
-    };
+    let program = find_server_program(spec)?;
     let addresses = free_addresses(1 + replicas)?;
     let is_kept = if replicas == 0 { "no" } else { "yes" };
     let mut servers = Vec::new();
@@ -180,6 +176,9 @@ fn start_redis(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>, replicas: u
         command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
         command.args(["--appendonly", is_kept, "--appendfsync", "always"]);
         command.args(["--repl-diskless-sync-delay", "0", "--dir"]).arg(&folder);
+        if let Some((bytes, policy)) = spec.data_bytes_max.zip(spec.eviction.as_ref()) {
+            command.args(["--maxmemory", &bytes.to_string(), "--maxmemory-policy", &format!("allkeys-{policy}")]);
+        }
         if 0 < n {
             command.args(["--replicaof", "127.0.0.1", &addresses[0].port().to_string()]);
         }
@@ -195,11 +194,12 @@ fn start_redis(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>, replicas: u
 }
 
 fn start_memcached(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
-    let program = find_program(spec, "memcached", "install it: apt install memcached")?;
+    let program = find_server_program(spec)?;
     let (addresses, mut command) = (free_addresses(1)?, die_with_parent_command(&program));
     command.args(["--listen", "127.0.0.1", "--udp-port", "0", "--port", &addresses[0].port().to_string()]);
-    // Only root needs to name a user. Memory is taken as it is used, and an eviction would fail a read.
-    command.args(["--user", "root", "--memory-limit", "65536"]);
+    // Only root needs to name a user. Memory is taken as it is used, so a load that needs all its keys gets plenty.
+    let limit_mib = spec.data_bytes_max.map_or(65_536, |bytes| bytes >> 20);
+    command.args(["--user", "root", "--memory-limit", &limit_mib.to_string()]);
     let mut servers = vec![BenchServerProcess::start(spec.name.clone(), command, &site.server_dir(&spec.name))?];
     site.wait_until(&mut servers, "memcached should listen", || {
         TcpStream::connect(addresses[0]).map(drop).map_err(|error| error.to_string())
@@ -209,8 +209,7 @@ fn start_memcached(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
 }
 
 fn start_bare_server(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
-    let advice = "cargo build --release --workspace --example bare";
-    let program = find_program(spec, "examples/bare", advice)?;
+    let program = find_server_program(spec)?;
     let (addresses, mut command) = (free_addresses(1)?, die_with_parent_command(&program));
     command.arg(addresses[0].to_string());
     let mut servers = vec![BenchServerProcess::start(spec.name.clone(), command, &site.server_dir(&spec.name))?];
@@ -233,8 +232,20 @@ fn parse_endpoints(addresses: &[SocketAddr]) -> Result<Vec<ServerEndpoint>, Benc
     addresses.iter().map(|address| ServerEndpoint::parse(&address.to_string(), None)).collect()
 }
 
-/// Finds a server's program: the one that `spec` names, or else `name` beside this executable or in `PATH`.
-fn find_program(spec: &BenchServerSpec, name: &str, advice: &str) -> Result<PathBuf, BenchError> {
+/// Finds a server's program: the one that `spec` names, or else the usual one beside this executable or in `PATH`.
+pub(crate) fn find_server_program(spec: &BenchServerSpec) -> Result<PathBuf, BenchError> {
+    let (name, advice) = match spec.kind {
+        BenchedSystemKind::Steadfast => ("steadfast", "build it, or set its path with --with steadfast:binary=PATH"),
+        BenchedSystemKind::Etcd => ("etcd", "install it: apt install etcd-server"),
+        BenchedSystemKind::Redis | BenchedSystemKind::RedisStandalone if spec.name.starts_with("valkey") => {
+            ("valkey-server", "install it: micromamba install -c conda-forge valkey-server")
+        }
+        BenchedSystemKind::Redis | BenchedSystemKind::RedisStandalone => {
+            ("redis-server", "install it: apt install redis-server")
+        }
+        BenchedSystemKind::Memcached => ("memcached", "install it: apt install memcached"),
+        BenchedSystemKind::Bare => ("examples/bare", "cargo build --release --workspace --example bare"),
+    };
     match &spec.binary {
         Some(named) if named.is_file() => Ok(named.clone()),
         Some(named) => Err(BenchError::usage(format!("there is no {}", named.display()), advice)),
