@@ -206,11 +206,11 @@ pub const TRANSACTION_READ_BYTES_MAX: u32 = 2 << 20;
 pub const EXPIRED_PER_ENTRY: u32 = 4_096;
 /// Most keys that one entry evicts: as many of the smallest keys as the largest entry displaces. It is written into
 /// each entry, too.
-pub const EVICTED_PER_ENTRY_MAX: u32 = 1 << 14;
+pub const EVICTED_PER_ENTRY_MAX: u32 = 1 << 15;
 /// Most reads that one entry records.
-pub const READS_PER_ENTRY_MAX: usize = 4_096;
-/// Shortest time between two entries of a shard that record reads.
-pub const READS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+pub const READS_PER_ENTRY_MAX: usize = 1 << 14;
+/// Most reads that a replica keeps for the next entries.
+pub const READS_PENDING_MAX: usize = 1 << 19;
 /// Interval between checks of a node's memory usage.
 pub const MEMORY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest interval between checks of memory usage while a node evicts, for each of its replicas.

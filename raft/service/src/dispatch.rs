@@ -9,7 +9,7 @@ use steadfast_cluster::membership::reshards::split_point::{SLOT_SAMPLES, SPLIT_P
 use steadfast_cluster::membership::upgrade::{PIN_RELEASE, check_release};
 use steadfast_codec::types::GroupId;
 use steadfast_io::transport::bootstrap::{
-    CLAIM, FREE_DISK_SPACE, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM,
+    CACHE_MEMORY_LIMIT, CLAIM, FREE_DISK_SPACE, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM,
 };
 use steadfast_io::transport::call::{RawBody, Repeated};
 use steadfast_io::transport::exchange::{LeaderEligibility, PeerStatusMessage};
@@ -19,7 +19,7 @@ use steadfast_io::wal::WalReservation;
 use steadfast_raft::node::fitness::PING;
 use steadfast_raft::node::leaders::transfer::OPERATOR_TRANSFER;
 use steadfast_raft::node::replicas::children::CHILD_PROGRESS;
-use steadfast_raft::node::replicas::memory::MEMORY_BUDGET;
+use steadfast_raft::node::replicas::memory::{KEY_USES, MEMORY_BUDGET};
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::network::serve::serve_raft;
 use steadfast_raft::replica::read::read_index::READ_INDEX;
@@ -132,6 +132,10 @@ impl NodeInner {
                 self.replicas.handle_memory_budget(from, group, growth);
                 ready(Ok(()))
             }),
+            Kind::KeyUses => KEY_USES.serve(body, move |uses| {
+                self.replicas.handle_key_uses(group, uses);
+                ready(Ok(()))
+            }),
             Kind::StateHash => STATE_HASH.serve(body, move |position| {
                 ready(self.replica_or_refuse(group).map(|shard| shard.state_hash_at(position)))
             }),
@@ -155,6 +159,9 @@ impl NodeInner {
             Kind::FinalOutcome => FINAL_OUTCOME.serve(body, move |it| ready(Ok(self.router.final_outcome_here(it)))),
             Kind::ScriptCache => SCRIPT_CACHE.serve(body, move |it| ready(Ok(self.scripts.handle_peer_request(it)))),
             Kind::ScriptKill => SCRIPT_KILL.serve(body, move |()| ready(Ok(self.kill_slow_scripts()))),
+            Kind::CacheMemoryLimit => CACHE_MEMORY_LIMIT.serve(body, move |()| {
+                ready(Ok(self.memory_bytes_max().map(|bytes| bytes + self.ctx.config.settings.lendable_bytes)))
+            }),
             Kind::MemoryLimit => MEMORY_LIMIT.serve(body, move |()| ready(Ok(self.memory_bytes_max()))),
             Kind::FreeDiskSpace => FREE_DISK_SPACE.serve(body, move |()| ready(Ok(self.free_disk_bytes()))),
             Kind::ConsumerPolls => CONSUMER_POLLS.serve(body, move |group| ready(Ok(self.consumer_polls.ages(group)))),

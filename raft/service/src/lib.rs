@@ -49,6 +49,7 @@ use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::leaders::LeaderBalancer;
 use steadfast_raft::node::replicas::LocalReplicas;
 use steadfast_raft::replica::Shard;
+use steadfast_raft::replica::hits::HitCounters;
 use steadfast_raft::routing::RequestRouter;
 use steadfast_sys::runtime::RuntimeHandlePool;
 use tokio::sync::Semaphore;
@@ -143,6 +144,16 @@ impl Node {
     /// Returns how many bytes of keys and values this node may hold, if that is bounded.
     pub fn memory_bytes_max(&self) -> Option<u64> {
         self.inner.ctx.config.settings.memory_bytes_max
+    }
+
+    /// Returns how much data the node may hold now, with what a cache has borrowed.
+    pub fn data_bytes_max(&self) -> Option<u64> {
+        self.inner.replicas.capacity.bytes_max()
+    }
+
+    /// Returns the hits and misses of this node's clients.
+    pub fn hits(&self) -> &HitCounters {
+        &self.inner.replicas.hits
     }
 
     /// Returns the secret that clients and peers must know.

@@ -286,6 +286,9 @@ impl NodeInner {
         self.spawn(|inner| async move { inner.maintain_disk_reserve().await });
         self.spawn(|inner| async move { inner.leaders.run_balancer().await });
         self.spawn(settings::run_namespace_and_evict_loop);
+        if self.ctx.io.memory.is_some() {
+            self.spawn(|inner| async move { inner.replicas.keep_within_memory_limit().await });
+        }
         self.spawn(|inner| async move { inner.router.run_quota_rounds().await });
         self.spawn(|inner| async move { inner.replicas.run_heartbeat_ticker().await });
         self.spawn(|inner| commit::run_coordinator(Arc::clone(&inner.router)));

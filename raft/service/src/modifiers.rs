@@ -270,7 +270,7 @@ mod tests {
         let (_, library) = load_library(&code.into()).unwrap();
         let (operation, _) = CommandSpec::by_name(b"FCALL").unwrap();
         let args = vec![build_call_script(&library, &library.functions[0]), "0".into()];
-        let mut command = KeyCommand::Call(RedisCall { operation, db: Database::ZERO, args });
+        let mut command = KeyCommand::Call(RedisCall::in_db(operation, Database::ZERO, args));
         name_script_by_hash(&mut command);
         let KeyCommand::Call(call) = command else { panic!("it is no longer a call") };
         // Release 0.4 shows this hash in the function's error.

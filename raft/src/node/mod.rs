@@ -92,6 +92,8 @@ pub struct NodeTuning {
     pub log_memory_bytes_max: u64,
     /// Bytes of state past which writes that grow it are refused. `None`: no limit.
     pub memory_bytes_max: Option<u64>,
+    /// How much more a node that evicts may hold, while its process has room.
+    pub lendable_bytes: u64,
     pub request_limits: RequestLimits,
     pub script_limits: ScriptLimits,
     /// How long the reply to a write with an idempotency key is kept.
@@ -146,6 +148,7 @@ impl Default for NodeTuning {
             segments_max: None,
             log_memory_bytes_max: steadfast_codec::limits::LOG_MEMORY_BYTES_DEFAULT,
             memory_bytes_max: None,
+            lendable_bytes: 0,
             busy_requests_min: steadfast_codec::limits::BUSY_REQUESTS_MIN,
             request_limits: RequestLimits::DEFAULT,
             script_limits: ScriptLimits::DEFAULT,

@@ -92,13 +92,16 @@ impl StateMachineAdapter {
             *steps += entry_steps;
             bytes += committed.bytes;
             let part_bytes = entry.map_or(0, |entry| retained_by_part(&content.state, entry));
-            let ApplyOutcome { replies, changes } = self.replica.apply_entry(&committed, &mut content);
+            let ApplyOutcome { replies, mut changes } = self.replica.apply_entry(&committed, &mut content);
+            if responder.is_some() {
+                self.replica.count_lookups(std::mem::take(&mut changes.lookups), &content.state);
+            }
             self.replica.hashes.keep_if_asked(&committed, &content);
             self.replica.record_outcomes(&committed, &replies);
             self.replica.wake_watchers_and_update_usage(&committed, &content, changes);
             if let Some(responder) = responder {
                 responses.push((responder, replies));
-            } else if content.state.has_views()
+            } else if self.replica.may_pause(&content.state)
                 && let Some(pause) =
                     committed.command_batch().and_then(|it| self.replica.headroom.pause_after(it, part_bytes))
             {
@@ -125,8 +128,12 @@ impl StateMachineAdapter {
         let (replica, began, bytes) = (Arc::clone(&self.replica), Instant::now(), committed.bytes);
         // Only this task changes the content, so the copy stays current.
         let mut content: AppliedReplicaState = replica.read_content().clone();
+        let has_clients = responder.is_some();
         let apply = move || {
-            let ApplyOutcome { replies, changes } = replica.apply_entry(&committed, &mut content);
+            let ApplyOutcome { replies, mut changes } = replica.apply_entry(&committed, &mut content);
+            if has_clients {
+                replica.count_lookups(std::mem::take(&mut changes.lookups), &content.state);
+            }
             let before = std::mem::replace(&mut *replica.write_content(), content.clone());
             replica.hashes.keep_if_asked(&committed, &content);
             replica.record_outcomes(&committed, &replies);

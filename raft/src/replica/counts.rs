@@ -1,14 +1,13 @@
 //! A shard's metrics, updated per entry or round, never per command.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::limits;
 use steadfast_codec::types::LeaderTerm;
-use steadfast_state::entry::namespace::NamespaceTable;
 use tokio::time::Instant;
 
 use super::Shard;
@@ -76,11 +75,8 @@ pub(crate) struct ShardCounters {
     rounds: AtomicU64,
     reads: AtomicU64,
     fallbacks: AtomicU64,
-    hits: AtomicU64,
-    misses: AtomicU64,
     leader_changes: AtomicU64,
     elections: Mutex<VecDeque<(Instant, LeaderTerm)>>,
-    namespace_hits_and_misses: Mutex<BTreeMap<String, (u64, u64)>>,
 }
 
 impl ShardCounters {
@@ -113,28 +109,6 @@ impl ShardCounters {
         self.reads.fetch_add(reads as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn record_lookups(&self, responses: u64, misses: u64) {
-        self.hits.fetch_add(responses - misses, Ordering::Relaxed);
-        self.misses.fetch_add(misses, Ordering::Relaxed);
-    }
-
-    /// Counts a hit or a miss for the namespace at `index`.
-    pub(crate) fn record_namespace_lookup(&self, namespaces: &NamespaceTable, index: usize, is_hit: bool) {
-        let (name, mut counts) = (&namespaces.list()[index].name, self.lock_namespace_hits_and_misses());
-        if let Some((hits, misses)) = counts.get_mut(name) {
-            *(if is_hit { hits } else { misses }) += 1;
-        } else {
-            // Deleted namespaces must not pile up.
-            counts.retain(|name, _| namespaces.list().iter().any(|it| it.name == *name));
-            counts.insert(name.clone(), (is_hit.into(), (!is_hit).into()));
-        }
-    }
-
-    /// Returns hits and misses by the name of the namespace.
-    pub(crate) fn lock_namespace_hits_and_misses(&self) -> MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
-        self.namespace_hits_and_misses.lock()
-    }
-
     pub(crate) fn count_read_round_fallback(&self) {
         self.fallbacks.fetch_add(1, Ordering::Relaxed);
     }
@@ -147,8 +121,6 @@ impl ShardCounters {
             rounds: read(&self.rounds),
             reads: read(&self.reads),
             fallbacks: read(&self.fallbacks),
-            hits: read(&self.hits),
-            misses: read(&self.misses),
             leader_changes: read(&self.leader_changes),
             ..ShardStats::default()
         }

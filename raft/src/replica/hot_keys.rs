@@ -10,15 +10,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use steadfast_state::keyspace::access_stats::key_hash;
 use tokio::time::Instant;
 
 /// The counts cover the current period and the one before.
 const PERIOD: Duration = Duration::from_secs(60);
 /// After this many samples, each stands for twice as many uses as before.
 const SAMPLES_PER_STRIDE: usize = 512;
-/// The most keys of one command that are counted.
-const KEYS_PER_USE_MAX: usize = 64;
 /// The golden ratio's fraction, whose multiples fall into step with no pattern of requests.
 const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -65,8 +62,8 @@ impl Periods {
 }
 
 impl HotKeys {
-    /// Counts `count` uses. `keys_of` returns the keys of the use with an index, and is called only for samples.
-    pub(crate) fn record<'a, K: IntoIterator<Item = &'a [u8]>>(&self, count: usize, keys_of: impl Fn(usize) -> K) {
+    /// Counts `count` uses. `hash_of` returns the key's hash for the use with an index, and is called only for samples.
+    pub(crate) fn record(&self, count: usize, hash_of: impl Fn(usize) -> u32) {
         let mut index = self.to_skip.fetch_sub(count.cast_signed(), Relaxed).max(0).cast_unsigned();
         if count <= index {
             return;
@@ -75,10 +72,8 @@ impl HotKeys {
         periods.roll();
         while index < count {
             let stride = periods.stride();
-            for key in keys_of(index).into_iter().take(KEYS_PER_USE_MAX) {
-                *periods.current.entry(key_hash(key)).or_default() += stride;
-                periods.samples += 1;
-            }
+            *periods.current.entry(hash_of(index)).or_default() += stride;
+            periods.samples += 1;
             index += periods.next_gap();
         }
         self.to_skip.store((index - count).cast_signed(), Relaxed);
@@ -98,6 +93,8 @@ impl HotKeys {
 
 #[cfg(test)]
 mod tests {
+    use steadfast_state::keyspace::access_stats::key_hash;
+
     use super::*;
 
     fn uses_of(hot_keys: &HotKeys, key: &str) -> u64 {
@@ -107,7 +104,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn few_uses_are_counted_exactly_and_forgotten_after_two_periods() {
         let hot_keys = HotKeys::default();
-        hot_keys.record(3, |index| [[&b"a"[..], b"b", b"a"][index]]);
+        hot_keys.record(3, |index| key_hash([b"a", b"b", b"a"][index]));
         for expected in [(2, 1), (2, 1), (0, 0)] {
             assert_eq!((uses_of(&hot_keys, "a"), uses_of(&hot_keys, "b")), expected);
             tokio::time::advance(PERIOD).await;
@@ -119,7 +116,7 @@ mod tests {
         let hot_keys = HotKeys::default();
         for number in 0..1_000_000_u32 {
             let cold = number.to_le_bytes();
-            hot_keys.record(1, |_| [if number.is_multiple_of(8) { &b"hot"[..] } else { &cold }]);
+            hot_keys.record(1, |_| key_hash(if number.is_multiple_of(8) { b"hot" } else { &cold }));
         }
         let (uses, samples) = (uses_of(&hot_keys, "hot"), hot_keys.periods.lock().samples);
         assert!((85_000..165_000).contains(&uses) && samples < 6_000, "{uses} uses from {samples} samples");

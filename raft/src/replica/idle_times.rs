@@ -33,9 +33,9 @@ impl IdleTimes {
     }
 
     /// Notes uses at `now`, in a shard that has `count` keys.
-    pub(super) fn record<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, now: LogTime, count: u64) {
+    pub(super) fn record(&self, hashes: impl Iterator<Item = u32>, now: LogTime, count: u64) {
         let count = usize::try_from(count).unwrap_or(usize::MAX).saturating_mul(SPARSENESS);
-        self.noted.lock().table.record_uses(keys.map(key_hash), now, count);
+        self.noted.lock().table.record_uses(hashes, now, count);
     }
 
     /// Counts all keys as used at `now`.

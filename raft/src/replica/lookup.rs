@@ -6,13 +6,11 @@ use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
 use rand::RngExt as _;
-use steadfast_codec::types::{Database, Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
-use steadfast_state::commands::key::exists::KEYVERSION;
+use steadfast_codec::types::{Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
 use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::entry::reply::WriteResult;
-use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::FailureKind;
+use steadfast_state::keyspace::lookups::{HitCounts, KeyLookups};
 use steadfast_state::machine::{ShardStateMachine, SlotUnavailable, StoredKeyValue};
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime;
@@ -21,6 +19,7 @@ use tokio::time::Instant;
 use super::Shard;
 use super::content::AppliedReplicaState;
 use super::hot_keys::HotKeys;
+use super::machine::SharedReplicaState;
 use super::read::coalesce::CoalescingError;
 use super::read::linearizable::ReadConfirmError;
 use super::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse};
@@ -104,25 +103,6 @@ pub trait ReadQuery: Send + Sync {
         deadline: Instant,
     ) -> impl Future<Output = UnconfirmedReadResult<Self::Body>> + Send;
 
-    /// Returns the keys of the read at `index`.
-    fn keys(&self, index: usize) -> impl Iterator<Item = &[u8]>;
-
-    /// Returns the database of the read at `index`.
-    fn db(&self, index: usize) -> Database;
-
-    /// Returns for each answered read whether it found anything.
-    fn hit_flags(body: &Self::Body) -> impl Iterator<Item = bool>;
-
-    /// Whether the read at `index` counts as a hit or a miss.
-    fn is_counted(&self, _index: usize) -> bool {
-        true
-    }
-
-    /// Whether the read at `index` ends its keys' idle time.
-    fn is_use(&self, _index: usize) -> bool {
-        true
-    }
-
     /// Adds to an answer what only the leader knows.
     fn complete_as_leader(&self, _shard: &Shard, _body: &mut Self::Body) {}
 
@@ -145,19 +125,14 @@ impl ReadQuery for Key {
         _deadline: Instant,
     ) -> impl Future<Output = UnconfirmedReadResult<Self::Body>> + Send {
         let (header, content) = shard.response_header_and_state();
-        std::future::ready(get_key(header, &locked.view(&content.state), self, stamp))
-    }
-
-    fn keys(&self, _index: usize) -> impl Iterator<Item = &[u8]> {
-        std::iter::once(self.as_bytes())
-    }
-
-    fn db(&self, _index: usize) -> Database {
-        Self::db(self)
-    }
-
-    fn hit_flags(found: &Self::Body) -> impl Iterator<Item = bool> {
-        std::iter::once(found.is_some())
+        let mut found = get_key(header, &locked.view(&content.state), self, stamp);
+        if let Ok(Ok((header, found))) = &mut found {
+            let (lookups, replica) = (KeyLookups::default(), &shard.inner.replica);
+            content.state.note_read(&lookups, self, found.is_some());
+            let now = replica.idle_times.is_asked().then(|| shard.time().estimate()).flatten();
+            header.hits = replica.count_read(lookups, &content.state, now.unwrap_or_default());
+        }
+        std::future::ready(found)
     }
 
     fn reduce_ttl(found: &mut Self::Body, elapsed: Duration) {
@@ -187,34 +162,17 @@ impl ReadQuery for Vec<RedisCall> {
         let quick = {
             let (header, content) = shard.response_header_and_state();
             let state = locked.view(&content.state);
-            run_read_commands(header, &state, self, stamp(&state), context.with_quick_limits())
+            shard.inner.replica.run_reads(header, &state, self, (stamp(&state), context.with_quick_limits()))
         };
         let Ok(Ok((_, outputs))) = &quick else { return quick };
         if outputs.first().is_some_and(|it| it.failed_with(FailureKind::TooManyVisits)) {
-            let call = self[0].clone();
+            let (call, replica) = (self[0].clone(), Arc::clone(&shard.inner.replica));
             let slow = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
-                run_read_commands(header, &locked.view(state), &[call], stamp, context)
+                replica.run_reads(header, &locked.view(state), &[call], (stamp, context))
             });
             return Box::pin(slow).await;
         }
         quick
-    }
-
-    fn keys(&self, index: usize) -> impl Iterator<Item = &[u8]> {
-        let call = &self[index];
-        call.keys().filter(|_| !call.is_probe())
-    }
-
-    fn db(&self, index: usize) -> Database {
-        self[index].db
-    }
-
-    fn is_counted(&self, index: usize) -> bool {
-        self[index].name() != KEYVERSION.name && !self[index].is_probe()
-    }
-
-    fn is_use(&self, index: usize) -> bool {
-        self.is_counted(index) && !self[index].leaves_key_idle()
     }
 
     fn complete_as_leader(&self, shard: &Shard, outputs: &mut Self::Body) {
@@ -225,10 +183,6 @@ impl ReadQuery for Vec<RedisCall> {
                     (shard.inner.replica.idle_times.idle_ms(key, now, shard.leadership().term) / 1_000).cast_signed();
             }
         }
-    }
-
-    fn hit_flags(outputs: &Self::Body) -> impl Iterator<Item = bool> {
-        outputs.iter().map(|output| *output != RedisReply::Nil)
     }
 }
 
@@ -244,6 +198,7 @@ impl Shard {
             applied: content.state.revision(),
             log_time: content.state.now(),
             map_epoch: content.state.epoch(),
+            hits: HitCounts::default(),
         };
         (header, content)
     }
@@ -285,7 +240,6 @@ impl Shard {
             match self.look_up_unlocked(query, move |_| stamp.or_else(|| self.next_stamp()), deadline).await? {
                 Ok((header, mut body)) => {
                     query.complete_as_leader(self, &mut body);
-                    self.record_hits_for_eviction(query, &body);
                     return Ok((header, body));
                 }
                 Err(due) => self.propose_tick_and_wait_until(due, deadline).await?,
@@ -384,46 +338,8 @@ impl Shard {
         running.await.expect("a panic in a read is one of its request")
     }
 
-    /// Counts reads as hits or misses.
-    pub fn count_hits_and_misses<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
-        let counted = Q::hit_flags(body).enumerate().filter(|(index, _)| query.is_counted(*index));
-        let (reads, misses) = counted.fold((0, 0), |sum, (_, is_hit)| (sum.0 + 1, sum.1 + u64::from(!is_hit)));
-        self.inner.counts.record_lookups(reads, misses);
-        self.hot_keys().record(Q::hit_flags(body).count(), |index| query.keys(index));
-        self.record_namespace_reads(query, body);
-        if self.inner.replica.idle_times.is_asked() {
-            let used = (0..Q::hit_flags(body).count()).filter(|index| query.is_use(*index));
-            let (now, count) =
-                (self.time().estimate().unwrap_or_default(), self.read_applied_state().state.key_count());
-            self.inner.replica.idle_times.record(used.flat_map(|index| query.keys(index)), now, count);
-        }
-    }
-
     pub fn hot_keys(&self) -> &HotKeys {
         &self.inner.replica.hot_keys
-    }
-
-    /// Tells eviction which keys were found.
-    pub(super) fn record_hits_for_eviction<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
-        self.inner.eviction.record_hits(|| {
-            let hits = Q::hit_flags(body).enumerate().filter(|(_, is_hit)| *is_hit);
-            hits.flat_map(|(index, _)| query.keys(index)).collect()
-        });
-    }
-
-    /// Counts the read-only calls of a write request as hits or misses, and as uses of their keys.
-    pub(crate) fn count_reads_in_write_batch(&self, request: &WriteRequest, result: &WriteResult) {
-        if request.commands.len() != result.results().len() || request.calls().all(RedisCall::is_write) {
-            return;
-        }
-        let calls = request.calls().zip(result.call_replies());
-        let reads = calls.filter(|(call, _)| !call.is_write() && call.slot().is_some());
-        let outcome = |output: &RedisReply| if *output == RedisReply::Nil { RedisReply::Nil } else { RedisReply::Done };
-        let (calls, outputs): (Vec<_>, Vec<_>) = reads.map(|(call, output)| (call.clone(), outcome(output))).unzip();
-        if !calls.is_empty() {
-            self.count_hits_and_misses(&calls, &outputs);
-            self.record_hits_for_eviction(&calls, &outputs);
-        }
     }
 
     pub(super) async fn propose_tick_and_wait_until(
@@ -447,16 +363,21 @@ impl Shard {
     }
 }
 
-pub(super) fn run_read_commands(
-    mut header: ResponseHeader,
-    state: &ShardStateMachine,
-    calls: &[RedisCall],
-    stamp: Option<LogTime>,
-    context: CommandContext,
-) -> UnconfirmedReadResult<Vec<RedisReply>> {
-    header.applied = state.revision();
-    let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
-    Ok(state.run_reads(calls, now, context)?.map(|outputs| (header, outputs)))
+impl SharedReplicaState {
+    /// Runs read-only calls as of `stamp`, and counts their lookups.
+    pub(super) fn run_reads(
+        &self,
+        header: ResponseHeader,
+        state: &ShardStateMachine,
+        calls: &[RedisCall],
+        (stamp, context): (Option<LogTime>, CommandContext),
+    ) -> UnconfirmedReadResult<Vec<RedisReply>> {
+        let (now, lookups) = (stamp.ok_or(ShardReadError::NotLeader)?.max(state.now()), KeyLookups::default());
+        Ok(state.run_reads(calls, now, context, &lookups)?.map(|outputs| {
+            let hits = self.count_read(lookups, state, now);
+            (ResponseHeader { applied: state.revision(), hits, ..header }, outputs)
+        }))
+    }
 }
 
 fn get_key(

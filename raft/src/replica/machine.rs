@@ -14,7 +14,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
-use steadfast_codec::types::{GroupId, LogPosition, LogTime, Revision, ShardId};
+use steadfast_codec::types::{GroupId, Key, LogPosition, LogTime, Revision, ShardId};
 use steadfast_io::snapshot::{DiskIoThreadMode, SnapshotError};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -31,6 +31,7 @@ use super::content::{AppliedMembership, AppliedReplicaState, CommittedEntry};
 use super::counts;
 use super::hashes::StateHashes;
 use super::history::{ShardEventHistory, WatchEventCursor};
+use super::hits::{HitCounters, NamespaceHits};
 use super::hot_keys::HotKeys;
 use super::idle_times::IdleTimes;
 use super::load::WrittenSlots;
@@ -43,6 +44,7 @@ use super::snapshots::compaction::SnapshotQueue;
 use super::snapshots::snapshot_data::SnapshotData;
 use super::time::ShardClock;
 use super::types::{OpenraftTypeConfig, RaftLogId, to_raft_log_id};
+use super::uses::PendingUses;
 use super::waits::KeyWaitQueues;
 use super::write::capacity::NodeMemoryCapacity;
 use super::write::headroom::{MemoryHeadroom, retained_by_part};
@@ -71,6 +73,13 @@ pub struct SharedReplicaState {
     recency: Mutex<KeyRecencyTable>,
     pub(super) idle_times: IdleTimes,
     pub(super) hot_keys: HotKeys,
+    pub(super) hits: HitCounters,
+    pub(super) namespace_hits: NamespaceHits,
+    /// The hits and misses of the node's clients.
+    pub(super) node_hits: Arc<HitCounters>,
+    pub(super) uses: Mutex<PendingUses>,
+    /// Whether a node recently limited growth: reads then matter even if this node has free memory.
+    pub(super) has_remote_budget: AtomicBool,
     pub(super) written_slots: WrittenSlots,
     pub(super) outcomes: Arc<Mutex<WriteOutcomes>>,
     evicted: AtomicU64,
@@ -142,6 +151,11 @@ impl SharedReplicaState {
             marks: KeptMarks::default(),
             journal: Mutex::default(),
             hot_keys: HotKeys::default(),
+            hits: HitCounters::default(),
+            namespace_hits: NamespaceHits::default(),
+            node_hits: Arc::default(),
+            uses: Mutex::default(),
+            has_remote_budget: AtomicBool::new(false),
             written_slots: WrittenSlots::default(),
             outcomes: Arc::new(Mutex::new(outcomes)),
             evicted: AtomicU64::new(0),
@@ -163,6 +177,11 @@ impl SharedReplicaState {
 
     pub(super) fn with_waits(mut self, waits: KeyWaitQueues) -> Self {
         self.waits = waits;
+        self
+    }
+
+    pub(super) fn with_node_hits(mut self, hits: Arc<HitCounters>) -> Self {
+        self.node_hits = hits;
         self
     }
 
@@ -198,10 +217,15 @@ impl SharedReplicaState {
         self
     }
 
-    /// Returns how long to wait after proposing an entry, if copies of the state, as for a snapshot, use up the memory.
+    /// Returns how long to wait after proposing an entry, if memory is short.
     pub(super) fn write_pause(&self, entry: &TimestampedLogCommands) -> Option<Duration> {
-        let content = self.headroom.is_limited().then(|| self.read_content()).filter(|it| it.state.has_views())?;
+        let content = self.headroom.is_limited().then(|| self.read_content()).filter(|it| self.may_pause(&it.state))?;
         self.headroom.pause_after(entry, retained_by_part(&content.state, entry))
+    }
+
+    /// Whether waiting frees memory: views, as of a snapshot, will end, or the node is making room.
+    pub(super) fn may_pause(&self, state: &ShardStateMachine) -> bool {
+        state.has_views() || self.capacity.is_making_room()
     }
 
     /// Frees the state that a snapshot of `snapshot_bytes` is about to replace, unless both fit in memory. The replica
@@ -304,13 +328,16 @@ impl SharedReplicaState {
             self.history.append_entry_events(committed.position().index, &changes.events);
         }
         self.waits.wake(&changes.wakeups);
-        self.hot_keys.record(changes.keys.len(), |index| [changes.keys[index].as_bytes()]);
+        let hash_of = |key: &Key| access_stats::key_hash(key.as_bytes());
+        // Evicted keys come last.
+        let written = &changes.keys[..changes.keys.len() - usize::try_from(changes.evicted).unwrap_or(0)];
+        self.hot_keys.record(written.len(), |index| hash_of(&written[index]));
         if let Some(entry) = committed.command_batch() {
             self.written_slots.record(committed.position().index, &entry.commands);
         }
         let state = &content.state;
         if self.idle_times.is_asked() {
-            self.idle_times.record(changes.keys.iter().map(|key| key.as_bytes()), state.now(), state.key_count());
+            self.idle_times.record(written.iter().map(hash_of), state.now(), state.key_count());
             changes.is_incomplete.then(|| self.idle_times.record_all(state.now()));
         }
         if state.seal().is_some() {
@@ -318,9 +345,7 @@ impl SharedReplicaState {
         }
         let eviction = committed.command_batch().and_then(|entry| entry.eviction.as_ref());
         if let Some(eviction) = eviction.filter(|it| it.policy != EvictionPolicy::NoEviction) {
-            // Evicted keys come last.
-            let written = changes.keys.len() - usize::try_from(changes.evicted).unwrap_or(0);
-            let written = changes.keys[..written].iter().map(|key| access_stats::key_hash(key.as_bytes()));
+            let written = written.iter().map(hash_of);
             let keys = usize::try_from(state.key_count()).unwrap_or(usize::MAX);
             self.lock_recency().record_uses(eviction.reads.iter().copied().chain(written), state.now(), keys);
         }

@@ -42,6 +42,7 @@ pub mod counts;
 pub mod election;
 mod hashes;
 pub mod history;
+pub mod hits;
 mod hot_keys;
 mod idle_times;
 pub(crate) mod load;
@@ -56,6 +57,7 @@ pub mod network;
 pub mod outcomes;
 pub mod read;
 mod recency;
+pub(crate) mod relocation;
 pub mod response;
 pub mod rpc;
 pub mod scrub;
@@ -63,6 +65,7 @@ pub(crate) mod sealed;
 pub mod snapshots;
 pub mod time;
 pub mod types;
+pub mod uses;
 pub mod waits;
 pub mod work;
 pub mod workspaces;
@@ -75,6 +78,7 @@ use steadfast_codec::types::{GroupId, ReplicaId};
 use steadfast_codec::{CollectMap, limits};
 use steadfast_io::wal::{GroupLog, GroupsDueForSnapshot};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
+use steadfast_state::keyspace::lookups::HitCounts;
 use steadfast_sys::runtime::{Task, watch};
 
 use self::content::AppliedReplicaState;
@@ -153,6 +157,7 @@ pub(crate) struct ShardOpenParams {
     pub cursors: ShardScanCursors,
     pub waits: KeyWaitQueues,
     pub marks: marks::KeptMarks,
+    pub node_hits: Arc<hits::HitCounters>,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
     pub load: Arc<load::ReplicaLoad>,
@@ -234,7 +239,7 @@ impl Shard {
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
         let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history).with_waits(parts.waits);
-        let replica = replica.with_marks(parts.marks);
+        let replica = replica.with_marks(parts.marks).with_node_hits(parts.node_hits);
         let replica = Arc::new(replica.with_scripts(parts.script_runner, parts.cursors).with_headroom(parts.headroom));
         let store = RaftLogStore { log: log.clone(), gate: network.gate.clone() };
         let machine = StateMachineAdapter {
@@ -400,7 +405,8 @@ impl Shard {
     pub fn stats(&self) -> ShardStats {
         let replica = &self.inner.replica;
         let (evicted, expired) = (replica.evicted_count(), replica.expired_count());
-        ShardStats { evicted, expired, ..self.inner.counts.to_stats() }
+        let HitCounts { hits, misses } = self.inner.replica.hits.get();
+        ShardStats { hits, misses, evicted, expired, ..self.inner.counts.to_stats() }
     }
 
     pub fn histograms(&self) -> &ShardHistograms {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use steadfast_codec::types::{LeaderTerm, LogTime, NodeId, Revision, ShardId, SlotMapEpoch, TtlMs, Value};
+use steadfast_state::keyspace::lookups::HitCounts;
 use steadfast_state::values::collection::ReportedValue;
 
 /// A shard's answer, and where it comes from.
@@ -35,6 +36,8 @@ pub struct ResponseHeader {
     pub log_time: LogTime,
     /// The version of the slot map.
     pub map_epoch: SlotMapEpoch,
+    /// The hits and misses of a read.
+    pub hits: HitCounts,
 }
 
 impl ResponseHeader {

@@ -124,7 +124,10 @@ impl Shard {
 
     /// Drops the shard's copy named `token`, and returns its pause of the shard's writes, unless that has lapsed.
     pub(crate) fn close_workspace(&self, token: u64) -> Option<Hold> {
-        let HeldWorkspace { hold, workspace, has_run, .. } = self.inner.workspaces.held.lock().remove(&token)?;
+        let HeldWorkspace { hold, mut workspace, has_run, .. } = self.inner.workspaces.held.lock().remove(&token)?;
+        if has_run {
+            self.count_lookups(workspace.take_lookups());
+        }
         let hold = hold.filter(Hold::is_intact);
         if has_run || hold.is_none() {
             self.inner.replica.blocking_thread().drop_in_background(workspace);

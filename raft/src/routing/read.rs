@@ -5,9 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Key, ShardId, SlotMapEpoch};
-use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, LIST32};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, Feature, LIST32};
 use steadfast_io::transport::offload::wait_for_second_poll;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::keyspace::lookups::HitCounts;
+use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
@@ -48,8 +50,8 @@ pub(crate) trait ReadQueryWireCodec: ReadQuery + Encode {
     const REQUEST_TAG: u8;
     const RESPONSE_TAG: u8;
 
-    fn encode_body(body: &Self::Body, out: &mut impl ByteSink);
-    fn decode_body(input: &mut Bytes) -> Result<Self::Body, DecodeError>;
+    fn encode_body(body: &Self::Body, hits: HitCounts, out: &mut impl ByteSink);
+    fn decode_body(input: &mut Bytes) -> Result<(Self::Body, HitCounts), DecodeError>;
 
     fn calls(&self) -> &[RedisCall] {
         &[]
@@ -61,31 +63,40 @@ impl ReadQueryWireCodec for Key {
     const REQUEST_TAG: u8 = request_tag::GET;
     const RESPONSE_TAG: u8 = response_tag::FOUND;
 
-    fn encode_body(found: &Option<FoundKey>, out: &mut impl ByteSink) {
+    fn encode_body(found: &Option<FoundKey>, _hits: HitCounts, out: &mut impl ByteSink) {
         match found {
             Some(found) => found.put(out),
             None => 0_u8.put(out),
         }
     }
 
-    fn decode_body(input: &mut Bytes) -> Result<Option<FoundKey>, DecodeError> {
-        if input.starts_with(&[0]) { input.skip(1).map(|()| None) } else { input.read().map(Some) }
+    fn decode_body(input: &mut Bytes) -> Result<(Option<FoundKey>, HitCounts), DecodeError> {
+        let found = if input.starts_with(&[0]) { input.skip(1).map(|()| None) } else { input.read().map(Some) }?;
+        let hits = HitCounts::of_one(found.is_some());
+        Ok((found, hits))
     }
 }
 
-/// The response's body is the byte 1 and the list of the calls' replies.
+/// The response's body is the byte 1 and the list of the calls' replies; or the byte 2, the hits and misses, and that list.
 impl ReadQueryWireCodec for Vec<RedisCall> {
     const REQUEST_TAG: u8 = request_tag::CALLS;
     const RESPONSE_TAG: u8 = response_tag::RESPONSE_OUTPUTS;
 
-    fn encode_body(outputs: &Vec<RedisReply>, out: &mut impl ByteSink) {
-        true.put(out);
+    fn encode_body(outputs: &Vec<RedisReply>, hits: HitCounts, out: &mut impl ByteSink) {
+        if hits == HitCounts::default() {
+            1_u8.put(out)
+        } else {
+            (2_u8, hits).put(out)
+        }
         LIST32.put(outputs, out);
     }
 
-    fn decode_body(input: &mut Bytes) -> Result<Vec<RedisReply>, DecodeError> {
-        expect_tag(input.read()?, 1)?;
-        LIST32.get(input)
+    fn decode_body(input: &mut Bytes) -> Result<(Vec<RedisReply>, HitCounts), DecodeError> {
+        let hits = match input.read()? {
+            2 => input.read()?,
+            tag => expect_tag(tag, 1).map(|()| HitCounts::default())?,
+        };
+        Ok((LIST32.get(input)?, hits))
     }
 
     fn calls(&self) -> &[RedisCall] {
@@ -102,12 +113,13 @@ impl<Q: ReadQueryWireCodec> ShardCodec for ReadRequest<Q> {
 
     fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
         (Q::RESPONSE_TAG, &response.header, response.guarantee).put(out);
-        Q::encode_body(&response.body, out);
+        Q::encode_body(&response.body, response.header.hits, out);
     }
 
     fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
         expect_tag(tag, Q::RESPONSE_TAG)?;
-        Ok(ShardResponse::new(input.read()?, input.read()?, Q::decode_body(input)?))
+        let (header, guarantee, (body, hits)) = (input.read()?, input.read()?, Q::decode_body(input)?);
+        Ok(ShardResponse::new(ResponseHeader { hits, ..header }, guarantee, body))
     }
 }
 
@@ -134,8 +146,7 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        let response = read_shard(shard, &self.query, self.consistency, deadline).await;
-        router.count_hits_or_map_read_error(shard, &self.query, response)
+        read_shard(shard, &self.query, self.consistency, deadline).await.map_err(|it| router.map_read_error(shard, it))
     }
 
     async fn serve_with_vote(
@@ -146,11 +157,16 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
         deadline: Instant,
     ) -> AttemptResult<Self::Response> {
         let wants_quorum = self.consistency == ReadConsistency::Linearizable;
-        if !wants_quorum || !sender.is_some_and(|sender| shard.has_majority_with(sender)) {
-            return self.serve(router, shard, deadline).await;
+        let mut response = if wants_quorum && sender.is_some_and(|sender| shard.has_majority_with(sender)) {
+            wait_for_second_poll().await;
+            shard.read_confirmed(&self.query, deadline).await.map_err(|it| router.map_read_error(shard, it))?
+        } else {
+            self.serve(router, shard, deadline).await?
+        };
+        if !router.ctx.with_cluster_map(ClusterMap::release).has(Feature::KeyLookups) {
+            response.header.hits = HitCounts::default();
         }
-        wait_for_second_poll().await;
-        router.count_hits_or_map_read_error(shard, &self.query, shard.read_confirmed(&self.query, deadline).await)
+        Ok(response)
     }
 
     /// Only a leader has a lease, so a follower reads by a read index, and its response reports that guarantee.
@@ -161,7 +177,7 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
         deadline: Instant,
     ) -> Option<BoxFuture<'a, AttemptResult<Self::Response>>> {
         Some(Box::pin(async move {
-            router.count_hits_or_map_read_error(shard, &self.query, shard.read_by_index(&self.query, deadline).await)
+            shard.read_by_index(&self.query, deadline).await.map_err(|it| router.map_read_error(shard, it))
         }))
     }
 
@@ -263,17 +279,6 @@ impl ShardRequest for ClusterMapVersionRequest {
 }
 
 impl RequestRouter {
-    fn count_hits_or_map_read_error<Q: ReadQuery>(
-        &self,
-        shard: &Shard,
-        query: &Q,
-        response: Result<ShardResponse<Q::Body>, ShardReadError>,
-    ) -> AttemptResult<ShardResponse<Q::Body>> {
-        let response = response.map_err(|failure| self.map_read_error(shard, failure))?;
-        shard.count_hits_and_misses(query, &response.body);
-        Ok(response)
-    }
-
     pub fn map_read_error(&self, replica: &Shard, failure: ShardReadError) -> ServeAttemptError {
         let (shard, node) = (replica.group().shard, self.ctx.node_id());
         match failure {

@@ -12,6 +12,7 @@ use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::session::{
     ClaimState, LockInfo, LockSummary, SessionCommand, SessionError, SessionInfo, SessionQuery, SessionResult,
 };
+use steadfast_state::keyspace::lookups::HitCounts;
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -141,14 +142,14 @@ impl ReadQueryWireCodec for SessionQuery {
     const REQUEST_TAG: u8 = request_tag::SESSIONS;
     const RESPONSE_TAG: u8 = response_tag::SESSIONS;
 
-    fn encode_body(body: &Result<SessionResult, SessionError>, out: &mut impl ByteSink) {
+    fn encode_body(body: &Result<SessionResult, SessionError>, _hits: HitCounts, out: &mut impl ByteSink) {
         match body {
             Ok(result) => (true, result).put(out),
             Err(error) => (false, error).put(out),
         }
     }
 
-    fn decode_body(input: &mut Bytes) -> Result<Result<SessionResult, SessionError>, DecodeError> {
-        if input.read()? { input.read().map(Ok) } else { input.read().map(Err) }
+    fn decode_body(input: &mut Bytes) -> Result<(Result<SessionResult, SessionError>, HitCounts), DecodeError> {
+        Ok((if input.read()? { Ok(input.read()?) } else { Err(input.read()?) }, HitCounts::default()))
     }
 }

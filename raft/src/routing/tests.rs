@@ -73,6 +73,7 @@ fn ok_response<T>(guarantee: FreshnessGuarantee, body: T) -> AttemptResult<Shard
         applied: Revision(9),
         log_time: LogTime(1_000),
         map_epoch: SlotMapEpoch(1),
+        hits: Default::default(),
     };
     Ok(ShardResponse::new(header, guarantee, body))
 }

@@ -195,9 +195,7 @@ impl RequestRouter {
         if request.has_scripts() {
             return Box::pin(self.propose_write_with_scripts(shard, request, tag, deadline)).await;
         }
-        let response = self.write(shard, request.clone(), tag, deadline).await?;
-        shard.count_reads_in_write_batch(request, &response.body);
-        Ok(response)
+        self.write(shard, request.clone(), tag, deadline).await
     }
 
     /// Gives scripts a brief run, and the full time only once they are known to end. A script that meets a slot locked
@@ -224,7 +222,6 @@ impl RequestRouter {
             } else if response.body.was_undone_by(FailureKind::Locked) {
                 has_met_lock = true;
             } else {
-                shard.count_reads_in_write_batch(request, &response.body);
                 return Ok(response);
             }
         }
@@ -270,7 +267,16 @@ impl RequestRouter {
         log_time: LogTime,
     ) -> ResponseHeader {
         let (node, map_epoch) = (self.ctx.node_id(), shard.read_applied_state().state.epoch());
-        ResponseHeader { shard: shard.group().shard, node, leader: Some(node), term, applied, log_time, map_epoch }
+        ResponseHeader {
+            shard: shard.group().shard,
+            node,
+            leader: Some(node),
+            term,
+            applied,
+            log_time,
+            map_epoch,
+            hits: Default::default(),
+        }
     }
 
     pub(super) async fn propose(

@@ -24,6 +24,7 @@ pub mod keyspace;
 pub mod limit;
 pub mod machine;
 pub mod permissions;
+pub mod relocation;
 pub mod sessions;
 pub mod values;
 

@@ -58,6 +58,7 @@ impl ValidatedConfig {
             segments_max: self.segments_max,
             log_memory_bytes_max: self.log_memory_bytes_max,
             memory_bytes_max: self.memory_max,
+            lendable_bytes: self.lendable_bytes,
             request_limits: RequestLimits {
                 value_bytes_max,
                 request_bytes_max,

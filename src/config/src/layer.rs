@@ -30,7 +30,7 @@ redis_split_multi_key (false), redis_lease_reads (false), order_per_shard (false
 idempotency_ttl_ms (600000), scrub_interval_ms (3600000), hold_upgrade (false),
 cluster_shards (automatic), correctness_probe (true), script_timeout_ms (5000),
 script_bytes_max (256MiB), script_writes_max (4000000), replace_after_ms (300000),
-key_bytes_max (64KiB), value_bytes_max (32MiB),
+connections_max (10000), idle_timeout_ms (0), key_bytes_max (64KiB), value_bytes_max (32MiB),
 request_bytes_max (64MiB), command_args_max (1048576), transaction_commands_max (100000).
 STEADFAST_LOG sets the log filter, such as info,openraft=debug.
 

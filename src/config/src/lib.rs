@@ -175,6 +175,7 @@ mod tests {
             segments_max: Some(9),
             log_memory_bytes_max: 64 << 20,
             memory_bytes_max: Some(1 << 30),
+            lendable_bytes: 0,
             busy_requests_min: limits::BUSY_REQUESTS_MIN,
             script_limits: limits::ScriptLimits {
                 time_max: Duration::from_millis(700),

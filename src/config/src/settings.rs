@@ -15,7 +15,7 @@ use super::effective::EffectiveValue;
 use super::error::ConfigError;
 use super::values::{ByteSizeSetting, IntegerSetting, Switch, deserialize_list};
 use crate::logging::LogFormat;
-use crate::memory::default_memory_max;
+use crate::memory::{default_memory_max, lendable_bytes};
 
 const MIB: u64 = 1 << 20;
 /// Lowest `request_bytes_max`: what release 0.2 took for a command on many keys.
@@ -43,6 +43,15 @@ pub(super) struct Sources {
     pub(super) container_bytes: Option<u64>,
 }
 
+impl Sources {
+    /// A `memory_max` that the operator has chosen is never exceeded.
+    fn lendable_bytes(&self) -> Result<u64, ConfigError> {
+        let log_bytes = self.log_memory_bytes_max()?;
+        let limit = self.memory_limit()?.filter(|_| self.layer.memory_max.is_none());
+        Ok(limit.map_or(0, |limit| lendable_bytes(limit, log_bytes)))
+    }
+}
+
 /// Declares settings as `name: TypeAsGiven => TypeInEffect { .. }`. The doc comment is the help of the flag, and
 /// `#[arg(skip)]` means that there is no flag. `check` gets what was given, and may ask [`Sources`] for other settings.
 macro_rules! settings {
@@ -62,6 +71,8 @@ macro_rules! settings {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct ValidatedConfig {
             $(pub $name: $effective,)*
+            /// What a cache may borrow beyond `memory_max`.
+            pub lendable_bytes: u64,
         }
 
         /// All settings, in the order in which they are documented and checked.
@@ -78,7 +89,7 @@ macro_rules! settings {
 
         impl Sources {
             pub(super) fn validate(&self) -> Result<ValidatedConfig, ConfigError> {
-                Ok(ValidatedConfig { $($name: self.$name()?,)* })
+                Ok(ValidatedConfig { $($name: self.$name()?,)* lendable_bytes: self.lendable_bytes()? })
             }
 
             $(pub(super) fn $name(&self) -> Result<$effective, ConfigError> {
@@ -373,7 +384,7 @@ settings! {
     memory_max: ByteSizeSetting => Option<u64> {
         unit: "bytes", default: "derived from `memory_limit`; else none", example: "1GiB",
         meaning: "data size limit for all shards on this node; at the limit, writes that grow the data are refused or \
-                  [keys are evicted](operate/memory.md#eviction); at least 1MiB",
+                  [keys are evicted](operate/memory.md#eviction); a cache borrows more only if it is unset; at least 1MiB",
         check: |set, all| {
             let log_bytes = all.log_memory_bytes_max()?;
             let derived = all.memory_limit()?.map(|limit| default_memory_max(limit, log_bytes).max(MIB));
@@ -387,6 +398,22 @@ settings! {
         unit: "count", default: "as the load needs, up to one per core and 16", example: "17",
         meaning: "[threads](operate/linux.md#tuning) for shards and connections; 1 to 64",
         check: |set, _| set.thread_count(),
+    }
+
+    #[arg(skip)]
+    connections_max: IntegerSetting => Option<usize> {
+        unit: "count", default: "10000, or fewer under a `memory_limit` below 1GiB", example: "20000",
+        meaning: "most client connections of each port, as far as the open file limit allows; Redis calls it \
+                  `maxclients`",
+        check: |set, _| set.if_set().map(|it| it.at_least(1, "one client").at_most(1_000_000, "a million").size()).transpose(),
+    }
+
+    #[arg(skip)]
+    idle_timeout_ms: IntegerSetting => Duration {
+        unit: "milliseconds", default: "0", example: "300000",
+        meaning: "closes a Redis or memcached connection that has been idle for this long, unless it is subscribed or \
+                  blocked; 0 for never; Redis calls it `timeout`",
+        check: |set, _| set.or_default().at_most(365 * 86_400_000, "a year").millis(),
     }
 
     #[arg(skip)]

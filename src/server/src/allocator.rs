@@ -161,6 +161,23 @@ mod tests {
     }
 
     #[test]
+    fn size_classes_are_those_that_the_defragmenter_expects() {
+        use steadfast_sys::memory::SizeClass;
+        for bytes in (1..3_000).chain((3_000..=512 << 10).step_by(499)) {
+            assert_eq!(SizeClass::of(bytes).unwrap().block_bytes, unsafe { libmimalloc_sys::mi_good_size(bytes) });
+        }
+        for bytes in [96, 10_240, 10_241, 81_920, 81_921, 400_000] {
+            let SizeClass { block_bytes, page_bytes } = SizeClass::of(bytes).unwrap();
+            let blocks: Vec<_> = (0..8 * page_bytes / bytes).map(|_| Vec::<u8>::with_capacity(bytes)).collect();
+            let mut addresses: Vec<_> = blocks.iter().map(|it| it.as_ptr().addr()).collect();
+            addresses.sort_unstable();
+            let pages = addresses.chunk_by(|one, next| one / page_bytes == next / page_bytes);
+            assert!(pages.clone().any(|page| page_bytes / block_bytes * 7 / 8 <= page.len()), "{bytes}");
+            assert!(pages.into_iter().all(|page| page.iter().all(|it| (it - page[0]) % block_bytes == 0)), "{bytes}");
+        }
+    }
+
+    #[test]
     fn sparse_blocks_are_zeroed_when_reused_and_leave_their_neighbours_alone() {
         for size in [100, 150_000, SPARSE_BYTES_MIN, SPARSE_BYTES_MIN + 1, 3_000_001] {
             let (zeros, ones) = (vec![0_u8; size], vec![1_u8; size]);

@@ -81,7 +81,7 @@ impl DiagnosticsSource {
                 swapped_bytes: 0,
                 limit_bytes: self.memory_limit_bytes,
                 data_bytes: measured.data_bytes,
-                data_bytes_max: node.memory_bytes_max(),
+                data_bytes_max: node.data_bytes_max(),
                 evicts: node.settings().eviction_policy() != EvictionPolicy::NoEviction,
                 overcommit: self.memory_limit_bytes.and_then(|limit| memory::explain_overcommit(limit, node.tuning())),
             },

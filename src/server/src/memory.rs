@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use steadfast_client::api::units::format_size;
@@ -16,19 +16,19 @@ use steadfast_config::memory::{
     BASE_BYTES, CLIENTS_BYTES_MAX, available_data_bytes, bytes_for_clients, client_budget_bytes,
 };
 use steadfast_raft::node::NodeTuning;
-use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_service::Node;
 use steadfast_service::events::pubsub::PubSubMemoryBudget;
 use steadfast_sys::memory::ProcessMemory;
 use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
 use crate::allocator;
 use crate::sys::resident_bytes;
 
-/// Estimated memory per connection, without large requests.
-const CONNECTION_BYTES: u64 = 64 << 10;
+/// The memory of an idle connection with TLS.
+const CONNECTION_BYTES: u64 = 12 << 10;
+/// How many connections a port has at most, unless the settings say otherwise.
+pub(crate) const CONNECTIONS_DEFAULT: u32 = 10_000;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
 const REQUESTS_DIVISOR: u64 = 16;
 /// Maximum bytes of large Redis commands, on a node without a memory limit.
@@ -57,10 +57,6 @@ const ARRIVING_BYTES: u64 = 40 << 20;
 const TIGHT_DIVISOR: u64 = 8;
 const TIGHT_BELOW_BYTES_MIN: u64 = 72 << 20;
 const TIGHT_BELOW_BYTES_MAX: u64 = 4 * limits::VALUE_BYTES_DEFAULT as u64;
-/// What four of the largest values take under the smallest memory limit. `ARRIVING_BYTES` covers that much.
-const COVERED_VALUES_BYTES: u64 = 32 << 20;
-/// How long the shards leave room for larger values too, after the process has used up its memory for writes.
-const MARGIN_TIME: Duration = Duration::from_secs(10);
 const TIGHT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// With less than this left of the memory limit, freed pages are released at once: large writes can free as much between
 /// two checks.
@@ -68,13 +64,12 @@ const PROMPT_RELEASE_BYTES: u64 = 384 << 20;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the shards leave free for now, besides `ARRIVING_BYTES`.
-static MARGIN_BYTES: AtomicU64 = AtomicU64::new(0);
-
 /// What clients may take of a node's memory. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientMemoryPools {
     pub(crate) limit_bytes: Option<u64>,
+    /// How many connections a port may have, if there are descriptors for them.
+    pub(crate) connections_max: u32,
     /// The pool for large HTTP bodies.
     pub(crate) http: Arc<ClientMemoryBudget>,
     /// The pool for what JSON bodies take once they are parsed.
@@ -122,8 +117,11 @@ impl ClientMemoryPools {
             .map(|(limit, share)| (2 * share).min((bytes_for_clients(limit) - 4 * budget_bytes(share) as u64) / 2));
         let replies = two_shares.unwrap_or(REPLIES_BYTES_MAX);
         let values = share.unwrap_or(CLIENTS_BYTES_MAX);
+        let affordable = limit_bytes.map(|limit| client_budget_bytes(limit) / 2 / CONNECTION_BYTES);
+        let affordable = affordable.and_then(|count| u32::try_from(count).ok()).unwrap_or(u32::MAX);
         Self {
             limit_bytes,
+            connections_max: affordable.clamp(1, CONNECTIONS_DEFAULT),
             // Slow uploads hold their part for seconds; slow Redis clients are cut off.
             http: pool(CLIENTS_BYTES_MAX),
             http_parsed: pool(CLIENTS_BYTES_MAX),
@@ -138,12 +136,6 @@ impl ClientMemoryPools {
             redis_in_flight: limit_bytes
                 .map(|limit| ClientMemoryBudget::new(client_budget_bytes(limit.saturating_sub(BASE_BYTES)))),
         }
-    }
-
-    /// Returns how many connections a port may have, as far as memory goes.
-    pub(crate) fn connections_max(&self) -> u32 {
-        let count = self.limit_bytes.map(|limit| client_budget_bytes(limit) / 2 / CONNECTION_BYTES);
-        count.and_then(|count| u32::try_from(count.max(1)).ok()).unwrap_or(u32::MAX)
     }
 
     /// Returns what subscribers may take.
@@ -173,20 +165,11 @@ impl ClientMemoryPools {
         budgets.into_iter().for_each(|it| it.is_tight.store(is_tight, Relaxed));
     }
 
-    /// Keeps the budgets tight for as long as the process is near its limit, and sets the shards' margin.
+    /// Keeps the budgets tight for as long as the process is near its limit.
     pub(crate) async fn tighten_near_limit(self, limit_bytes: u64) {
-        let values_bytes = (limit_bytes / TIGHT_DIVISOR).min(TIGHT_BELOW_BYTES_MAX);
-        let tight_below_bytes = values_bytes.max(TIGHT_BELOW_BYTES_MIN);
-        let headroom = MemoryHeadroom(Some(process_memory(limit_bytes)));
-        let mut margin_end = Instant::now();
+        let tight_below_bytes = (limit_bytes / TIGHT_DIVISOR).clamp(TIGHT_BELOW_BYTES_MIN, TIGHT_BELOW_BYTES_MAX);
         loop {
-            if headroom.is_used_up() {
-                margin_end = Instant::now() + MARGIN_TIME;
-            }
-            let margin_bytes =
-                if Instant::now() < margin_end { values_bytes.saturating_sub(COVERED_VALUES_BYTES) } else { 0 };
-            MARGIN_BYTES.store(margin_bytes, Relaxed);
-            let left_bytes = limit_bytes.saturating_sub(resident_bytes() + margin_bytes);
+            let left_bytes = limit_bytes.saturating_sub(resident_bytes());
             self.set_tight(left_bytes < tight_below_bytes);
             let is_near = left_bytes < tight_below_bytes + TIGHT_BELOW_BYTES_MIN;
             tokio::time::sleep(if is_near { TIGHT_CHECK_INTERVAL } else { RELEASE_INTERVAL }).await;
@@ -236,11 +219,8 @@ pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Opt
 
 /// Returns the limit by which shards hold back large writes and scripts.
 pub(crate) fn process_memory(limit_bytes: u64) -> ProcessMemory {
-    ProcessMemory {
-        limit_bytes: limit_bytes.saturating_sub(ARRIVING_BYTES),
-        resident_bytes,
-        margin_bytes: || MARGIN_BYTES.load(Relaxed),
-    }
+    let memory = ProcessMemory::new(limit_bytes.saturating_sub(ARRIVING_BYTES), resident_bytes);
+    ProcessMemory { release_empty_pages: Some(allocator::release_freed_pages), ..memory }
 }
 
 /// Keeps freed memory from counting against the limit: under load, a second of it is hundreds of MiB.
@@ -258,11 +238,11 @@ pub(crate) async fn release_freed_pages_near_limit(limit_bytes: u64) {
 
 /// Says what to do before a container would kill a node that is loading its data.
 pub(crate) async fn warn_if_loading_nears(limit_bytes: u64) {
-    while resident_bytes() < limit_bytes - limit_bytes / RELEASE_DIVISOR {
+    while resident_bytes() < limit_bytes - limit_bytes / TIGHT_DIVISOR {
         tokio::time::sleep(STARTUP_CHECK_INTERVAL).await;
     }
     tracing::warn!(
-        "this node is still starting, and has taken three quarters of its memory limit of {}; if it is killed, its data \
+        "this node is still starting, and has taken seven eighths of its memory limit of {}; if it is killed, its data \
          is safe on disk: raise the limit of its container or service, and memory_limit, and start it again",
         format_size(limit_bytes)
     );
@@ -274,7 +254,7 @@ pub(crate) async fn warn_if_data_exceeds_its_limit(node: &Node) {
     loop {
         let is_ready = node.status().why_not_ready().is_none();
         let bytes = node.status().data_bytes();
-        if bytes_max + bytes_max / OVERSHOOT_DIVISOR < bytes {
+        if bytes_max + bytes_max / OVERSHOOT_DIVISOR + node.tuning().lendable_bytes < bytes {
             return tracing::warn!(
                 "this node holds {} of data, and its memory_max is {}: it evicts keys if the cluster has a policy for \
                  that, and otherwise refuses writes that add data; raise memory_limit or memory_max and restart it, \
@@ -351,11 +331,12 @@ mod tests {
     fn clients_get_a_fraction_of_the_memory_limit() {
         let parts = |limit| {
             let memory = ClientMemoryPools::new(limit);
-            (memory.connections_max(), memory.http.bytes >> 20, memory.redis.bytes >> 20)
+            (memory.connections_max, memory.http.bytes >> 20, memory.redis.bytes >> 20)
         };
-        assert_eq!(parts(None), (u32::MAX, 1_024, 128));
-        assert_eq!(parts(Some(2 << 30)), (4_096, 32, 32));
-        assert_eq!(parts(Some(64 << 20)), (128, 16, 16));
+        assert_eq!(parts(None), (10_000, 1_024, 128));
+        assert_eq!(parts(Some(2 << 30)), (10_000, 32, 32));
+        assert_eq!(parts(Some(1 << 30)), (10_000, 16, 16));
+        assert_eq!(parts(Some(64 << 20)), (682, 16, 16));
     }
 
     #[test]

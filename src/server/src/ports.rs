@@ -10,10 +10,9 @@ use steadfast_service::Node;
 
 use crate::access::Authenticator;
 use crate::diagnostics::DiagnosticsSource;
-use crate::http::{AllowedHosts, FILES_WANTED, HttpSharedState};
-use crate::listener::CONNECTIONS_MAX;
+use crate::http::{AllowedHosts, HttpSharedState, OTHER_FILES};
 use crate::memcached::MemcachedPort;
-use crate::memory::ClientMemoryPools;
+use crate::memory::{CONNECTIONS_DEFAULT, ClientMemoryPools};
 use crate::resp::{HttpToRedisClusterPortOffset, RedisPortSettings, RedisPortState, RedisPorts, describe_commands};
 use crate::tls::TlsContext;
 
@@ -45,12 +44,15 @@ impl PortStates {
     /// Makes the states, and starts the tasks that watch the node for its clients.
     pub(crate) fn start(node: &Node, config: &ValidatedConfig, resources: PortResources) -> anyhow::Result<Self> {
         let PortResources { authenticator, tls, files, numbers, sentinel_port, dev_console_port } = resources;
-        let ([redis, redis_cluster, memcached], memory) = (numbers, ClientMemoryPools::new(config.memory_limit));
+        let ([redis, redis_cluster, memcached], mut memory) = (numbers, ClientMemoryPools::new(config.memory_limit));
+        let wanted = config.connections_max.and_then(|count| u32::try_from(count).ok());
+        memory.connections_max = wanted.unwrap_or(memory.connections_max);
         node.events().set_channel_budget(memory.pubsub_memory_budget());
         node.commands().script_host().describe_commands.get_or_init(|| describe_commands);
         node.status().set_advertised_client_ports(ClientPorts { http: config.http.port(), redis_cluster });
         let count = numbers.into_iter().flatten().count() as u64;
-        let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, count)).unzip();
+        let files_wanted = recommended_file_limit(count, wanted.unwrap_or(CONNECTIONS_DEFAULT));
+        let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, count, files_wanted)).unzip();
         let start = |protocol, number, cluster: Option<HttpToRedisClusterPortOffset>| {
             let settings =
                 RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout: config.redis_timeout() };
@@ -64,7 +66,7 @@ impl PortStates {
         let all = RedisPorts([&redis, &redis_cluster, &memcached].into_iter().flatten().cloned().collect());
         let mut http = HttpSharedState::new(node.clone(), authenticator, tls, (files, memory.clone()), all);
         http.hosts = Arc::new(AllowedHosts { names: config.host_names(), console_port: dev_console_port });
-        http.diagnostics = Arc::new(DiagnosticsSource::new(config, recommended_file_limit(count)));
+        http.diagnostics = Arc::new(DiagnosticsSource::new(config, files_wanted));
         let http = Arc::new(if dev_console_port.is_some() { http.linked_to_dev()? } else { http });
         drop(http.start_monitoring());
         if config.correctness_probe {
@@ -80,6 +82,7 @@ fn configure_redis_port(
     sentinel_port: Option<u16>,
     is_plain: bool,
 ) -> Arc<RedisPortState> {
+    port.idle_timeout = Some(config.idle_timeout_ms).filter(|it| !it.is_zero());
     port.splits_multi_key = config.redis_split_multi_key;
     if config.order_per_shard {
         port.order = PipelineOrder::Shard;
@@ -96,8 +99,7 @@ fn configure_redis_port(
 }
 
 /// Returns the descriptors for HTTP and the node itself, and for each Redis or memcached port: those ports share half.
-fn split_fds_for_http_and_redis(files: u64, redis_ports: u64) -> (u64, u64) {
-    let wanted = recommended_file_limit(redis_ports);
+fn split_fds_for_http_and_redis(files: u64, redis_ports: u64, wanted: u64) -> (u64, u64) {
     if files < wanted {
         tracing::warn!(
             "the open file limit of {files} lowers the limit on client connections; raise it to \
@@ -108,8 +110,8 @@ fn split_fds_for_http_and_redis(files: u64, redis_ports: u64) -> (u64, u64) {
 }
 
 /// Returns the lowest file limit that lets every port serve its most connections.
-fn recommended_file_limit(redis_ports: u64) -> u64 {
-    let (http, redis) = (FILES_WANTED, redis_ports * u64::from(CONNECTIONS_MAX));
+fn recommended_file_limit(redis_ports: u64, connections_max: u32) -> u64 {
+    let (http, redis) = (u64::from(connections_max) + OTHER_FILES, redis_ports * u64::from(connections_max));
     if redis_ports == 0 { http } else { 2 * http.max(redis) }
 }
 
@@ -119,8 +121,9 @@ mod tests {
 
     #[test]
     fn the_advised_file_limit_is_the_least_that_serves_all_connections() {
-        assert_eq!([0, 1, 2].map(recommended_file_limit), [10_576, 21_152, 40_000]);
-        let shares = [0, 1, 2].map(|ports| split_fds_for_http_and_redis(recommended_file_limit(ports), ports));
+        let advised = |ports| recommended_file_limit(ports, CONNECTIONS_DEFAULT);
+        assert_eq!([0, 1, 2].map(advised), [10_576, 21_152, 40_000]);
+        let shares = [0, 1, 2].map(|ports| split_fds_for_http_and_redis(advised(ports), ports, advised(ports)));
         assert_eq!(shares, [(10_576, 0), (10_576, 10_576), (20_000, 10_000)]);
     }
 }

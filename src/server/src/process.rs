@@ -119,7 +119,7 @@ async fn serve_node(
     ignore_sighup()?;
     let authenticator = Arc::new(Authenticator::new(open_audit_log(&config)?));
     let http = config.http;
-    let http_socket = TcpListener::bind(http)
+    let http_socket = listen(http)
         .await
         .with_context(|| format!("cannot listen for clients at {http}; choose another address with --http"))?;
     let redis = listen_if_set(config.redis, "Redis", "--redis").await?;
@@ -253,6 +253,13 @@ fn open_audit_log(config: &ValidatedConfig) -> anyhow::Result<AuditLog> {
     })
 }
 
+/// After a failover, all clients connect at once. Those for which the queue has no room lose a second or more.
+async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let listener = TcpListener::bind(address).await?;
+    socket2::SockRef::from(&listener).listen(memory::CONNECTIONS_DEFAULT.cast_signed())?;
+    Ok(listener)
+}
+
 /// Returns the listener with its port.
 async fn listen_if_set(
     address: Option<SocketAddr>,
@@ -260,7 +267,7 @@ async fn listen_if_set(
     flag: &str,
 ) -> anyhow::Result<Option<(TcpListener, u16)>> {
     let Some(address) = address else { return Ok(None) };
-    let listener = TcpListener::bind(address).await.with_context(|| {
+    let listener = listen(address).await.with_context(|| {
         format!("cannot listen for {protocol} clients at {address}; choose another address with {flag}")
     })?;
     let number = listener.local_addr().unwrap_or(address).port();

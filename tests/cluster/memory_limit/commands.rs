@@ -129,7 +129,7 @@ impl Amplifier {
 
 fn to_call(words: &Words) -> RedisCall {
     let (operation, _) = CommandSpec::by_name(words[0].as_bytes()).expect("it is declared");
-    RedisCall { operation, db: Database::ZERO, args: words[1..].iter().cloned().map(Bytes::from).collect() }
+    RedisCall::in_db(operation, Database::ZERO, words[1..].iter().cloned().map(Bytes::from).collect())
 }
 
 #[test]

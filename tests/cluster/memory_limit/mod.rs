@@ -7,6 +7,7 @@ mod cgroup;
 mod clients;
 mod commands;
 mod neighbours;
+mod sizes;
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -57,6 +58,10 @@ impl LimitedCluster {
 fn check_peak(limit_mib: u64, shards: u32, policy: &str) {
     let (seed, limited) = (test_seed(), LimitedCluster::start(limit_mib, shards, policy));
     let (ports, random) = (limited.ports, &mut StdRng::seed_from_u64(seed));
+    if policy != "noeviction" {
+        // The clients need the memory that a full cache has borrowed.
+        sizes::store(ports.redis, "full", 0..(limit_mib << 20) / 4_000, 4_000, || {});
+    }
     let stalling = (0..3).flat_map(|_| ports.stalling_requests(random));
     let _stalled: Vec<_> = stalling.map(|(address, request)| connect_and_send(address, &request)).collect();
     let end = Instant::now() + Duration::from_secs(30);

@@ -15,7 +15,7 @@ use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::Node;
 use steadfast_service::keys::blocking::read::LongPollRead;
 use steadfast_service::sessions::SessionTtl;
-use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
+use steadfast_state::keyspace::charge::KEY_OVERHEAD_BYTES;
 use steadfast_sys::runtime::task_rng;
 use tokio::time::{Instant, sleep};
 

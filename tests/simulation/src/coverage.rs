@@ -58,10 +58,11 @@ const TYPES: [(&str, AclCategory); 7] = [
     ("Bloom filter", AclCategory::Bloom),
 ];
 /// The features that concern each key of a run.
-const OF_RUNS: [(&str, &[&str]); 16] = [
+const OF_RUNS: [(&str, &[&str]); 17] = [
     ("one shard", &["shards=1 "]),
     ("several shards", &["shards=2", "shards=3", "shards=4", "shards=5", "shards=6"]),
     ("memory limit", &["memory_max"]),
+    ("memory loans", &["borrows"]),
     ("eviction", &["allkeys-", "volatile-"]),
     ("namespace", &["/v1/namespaces/n"]),
     ("watch", &["connect watch"]),

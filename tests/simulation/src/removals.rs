@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
+use steadfast_state::keyspace::charge::KEY_OVERHEAD_BYTES;
 use steadfast_sys::runtime::task_rng;
 use tokio::time::sleep;
 

@@ -252,7 +252,7 @@ pub(super) fn analyse(input: &mut impl Read, now: LogTime) -> io::Result<Analyse
         for stored in &next.keys {
             needs::raise_needs(&mut needs, stored)?;
             if stored.deadline().is_none_or(|deadline| now < deadline) {
-                footprint.add(stored, reader.meta().cluster_map().namespaces());
+                footprint.add(stored, reader.meta().cluster_map());
             }
         }
     }

@@ -11,9 +11,9 @@ use steadfast_client::api::units::format_size;
 use steadfast_codec::limits::{FREE_MEMORY_DIVISOR, OVERSHOOT_DIVISOR};
 use steadfast_codec::types::{NodeId, Slot};
 use steadfast_state::entry::eviction::EvictionPolicy;
-use steadfast_state::entry::namespace::NamespaceTable;
-use steadfast_state::keyspace::accounted_bytes;
+use steadfast_state::keyspace::charge::Charge;
 use steadfast_state::machine::StoredKeyValue;
+use steadfast_state::machine::meta::ClusterMap;
 
 /// What a backup's keys count against `memory_max` and quotas.
 #[derive(Debug, Default)]
@@ -46,11 +46,12 @@ impl BytesBySlot {
 }
 
 impl Footprint {
-    pub(super) fn add(&mut self, stored: &StoredKeyValue, namespaces: &NamespaceTable) {
+    /// Charges a key as the cluster did whose map this is. No later release charges more.
+    pub(super) fn add(&mut self, stored: &StoredKeyValue, map: &ClusterMap) {
         let slot = usize::from(Slot::for_key_bytes(stored.key()).number());
-        let bytes = accounted_bytes(stored);
+        let bytes = Charge::of(stored).under(map.release());
         self.all.0[slot] += bytes;
-        if let Ok(index) = namespaces.binary_search_by_key_prefix(stored.sort_key()) {
+        if let Ok(index) = map.namespaces().binary_search_by_key_prefix(stored.sort_key()) {
             self.namespaces.entry(index).or_default().0[slot] += bytes;
         }
     }

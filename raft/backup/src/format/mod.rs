@@ -121,6 +121,20 @@ pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
     })
 }
 
+/// Passes on the same bytes as [`compress`], and lets go of the keys as it passes them.
+pub fn drain_and_compress<E>(state: ShardStateMachine, mut emit: impl FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
+    let mut content = Vec::new();
+    state.drain_into_chunks(FORMAT_RELEASE, &mut |chunk| {
+        content.extend_from_slice(&chunk);
+        if CHUNKS_PER_BLOCK * limits::CHUNK_BYTES <= content.len() {
+            emit(compress_block(&content))?;
+            content.clear();
+        }
+        Ok(())
+    })?;
+    if content.is_empty() { Ok(()) } else { emit(compress_block(&content)) }
+}
+
 /// Passes on the bytes of the [`BackupBlock::Changes`] with the calls that `produce` passes on.
 pub fn compress_changes(produce: impl FnOnce(&mut dyn FnMut(RedisCall)), mut emit: impl FnMut(Bytes)) {
     let mut content = BytesMut::new();

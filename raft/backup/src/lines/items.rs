@@ -143,7 +143,7 @@ impl ImportItems {
 pub fn call_on(key: &Key, name: &str, more: impl IntoIterator<Item = Bytes>) -> RedisCall {
     let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
     let args = std::iter::once(Bytes::copy_from_slice(key.as_bytes())).chain(more).collect();
-    RedisCall { operation, db: key.db(), args }
+    RedisCall::in_db(operation, key.db(), args)
 }
 
 pub(super) fn check_word(

@@ -16,13 +16,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
 use steadfast_codec::{Feature, limits};
-use steadfast_io::transport::bootstrap::{FREE_DISK_SPACE, MEMORY_LIMIT};
+use steadfast_io::transport::bootstrap::{CACHE_MEMORY_LIMIT, FREE_DISK_SPACE, MEMORY_LIMIT};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::hello::HandshakeInfo;
 use steadfast_io::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::node::context::RoutingTable;
 use steadfast_raft::node::{build_release, format_node_ids};
+use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
@@ -197,7 +198,10 @@ impl LocalMembershipReconciler {
                 return Err(self.already_done_error(&table, found));
             }
             let (requests, warning) = self.validate_and_resolve_request(&table, asked, deadline).await?;
-            let joining_bytes_max = self.ask_joining_node(asked, MEMORY_LIMIT, deadline).await?;
+            let borrows =
+                map.eviction_policy() != EvictionPolicy::NoEviction && map.release().has(Feature::MemoryLoans);
+            let question = if borrows { CACHE_MEMORY_LIMIT } else { MEMORY_LIMIT };
+            let joining_bytes_max = self.ask_joining_node(asked, question, deadline).await?;
             facts.memory_bytes_max.extend(joining_bytes_max.map(|bytes| (plan::JOINING_NODE, bytes)));
             let mut plan = plan::plan_requests(map, &requests, &facts);
             if plan.as_ref().is_some_and(|plan| plan.makes_room) {

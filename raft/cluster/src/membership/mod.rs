@@ -216,7 +216,7 @@ async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Sh
         let map = Arc::clone(meta.read_applied_state().state.cluster_map());
         if membership.ctx.routing_table().version() != map.version() {
             tracing::info!(version = %map.version(), "the map has changed");
-            membership.replicas.set_eviction_policy(map.eviction_policy());
+            membership.replicas.set_eviction_rules(&map);
             membership.ctx.set_routing_table(RoutingTable::from_map(map));
             membership.replicas.divide_watch_history();
         }

@@ -127,7 +127,7 @@ impl StatusMonitor {
         NodeHealthReport {
             unready: self.why_not_ready(),
             memory_bytes: self.replicas.state_bytes(),
-            memory_bytes_max: self.ctx.config.settings.memory_bytes_max,
+            memory_bytes_max: self.replicas.capacity.ceiling_bytes(),
             is_memory_full: self.is_memory_full(),
             import_evicted_keys: self.evicted_by_imports(),
             ports: self.ports.get().copied(),
@@ -199,7 +199,7 @@ impl StatusMonitor {
 
     /// Whether writes that add data are refused for lack of memory: one just was, or nearly any would be.
     fn is_memory_full(&self) -> bool {
-        let Some(bytes_max) = self.ctx.config.settings.memory_bytes_max else { return false };
+        let Some(bytes_max) = self.replicas.capacity.bytes_max() else { return false };
         let bytes = self.replicas.state_bytes();
         let policy = self.ctx.routing_table().cluster_map().eviction_policy();
         let bytes_with_margin = bytes + bytes_max / FREE_MEMORY_DIVISOR;

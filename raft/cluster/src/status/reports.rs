@@ -266,7 +266,7 @@ impl StatusMonitor {
         let latest = self.peer_reports.latest.lock();
         // Of whatever age: a node that seemed to have no limit for a moment would get replicas, and lose them again.
         let limits = latest.iter().map(|(node, report)| (*node, report.memory_bytes_max));
-        let limits = limits.chain([(own, self.ctx.config.settings.memory_bytes_max)]);
+        let limits = limits.chain([(own, self.replicas.capacity.ceiling_bytes())]);
         let limits = limits.filter(|(node, _)| table.cluster_map().nodes().contains_key(node));
         let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect_map();
         let unreported = reachable.iter().copied().filter(|node| *node != own && !latest.contains_key(node)).collect();

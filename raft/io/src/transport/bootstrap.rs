@@ -16,6 +16,8 @@ pub const UNCLAIM: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::Unc
 pub const INIT_META_SHARD: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::InitMetaShard).version(2);
 /// Asks a node that is to join for its `memory_max`. A release before 0.4 refuses the question.
 pub const MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::MemoryLimit);
+/// Asks it for the most data that it holds as part of a cache, with all that it [lends](steadfast_codec::Feature::MemoryLoans).
+pub const CACHE_MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::CacheMemoryLimit);
 /// Asks a node that is to join for the free bytes of its disk, if it knows them. A release before 0.6 refuses the question.
 pub const FREE_DISK_SPACE: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::FreeDiskSpace);
 /// "Add the node at this address, or let it replace the one that was there": `2 | address text`. Done means that the

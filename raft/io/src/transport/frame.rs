@@ -140,10 +140,14 @@ pub enum PeerRequestKind {
     Ping = 61,
     /// Before a node joins: how much does your disk have free?
     FreeDiskSpace = 62,
+    /// Before a node joins a cache: how much data can you hold?
+    CacheMemoryLimit = 63,
+    /// Tells a shard's leader which keys a follower has read.
+    KeyUses = 64,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 46] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -188,6 +192,8 @@ impl PeerRequestKind {
         Self::IsAbandoned,
         Self::Ping,
         Self::FreeDiskSpace,
+        Self::CacheMemoryLimit,
+        Self::KeyUses,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

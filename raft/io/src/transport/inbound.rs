@@ -395,6 +395,7 @@ impl InboundPeerConnection<'_> {
                 | PeerRequestKind::InitMetaShard
                 | PeerRequestKind::MemoryLimit
                 | PeerRequestKind::FreeDiskSpace
+                | PeerRequestKind::CacheMemoryLimit
                 | PeerRequestKind::Join
                 | PeerRequestKind::IsAbandoned
         );

@@ -71,15 +71,15 @@ impl<'a> AdminHandle<'a> {
                     (BackupCutRequest::Mark { previous, is_incremental }, base)
                 }
             };
+            let memory_limits = self.configured_memory_limits().await;
             loop {
                 self.wait_for_whole_copy(deadline).await?;
                 let cut = self.inner.router.cut_all_shards(request, deadline).await?;
                 let mark = (kind != BackupKind::Plain).then(|| FileMark { id: cut[0].1.token, base });
                 // Until an upgrade ends, the former release can restore the file.
                 let release = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().release();
-                let limits = release
-                    .has(Feature::BackupMemoryLimits)
-                    .then(|| BackupBlock::MemoryLimits(self.memory_limits_of_nodes()));
+                let limits =
+                    release.has(Feature::BackupMemoryLimits).then(|| BackupBlock::MemoryLimits(memory_limits.clone()));
                 let header = BackupHeader {
                     cluster: self.node.cluster_id().unwrap_or_default(),
                     release: release.min(FORMAT_RELEASE),
@@ -137,7 +137,9 @@ impl<'a> AdminHandle<'a> {
 
     /// Whether the process is so far below its memory limit that it can take `bytes` more.
     pub fn has_room_for(self, bytes: u64) -> bool {
-        MemoryHeadroom(self.inner.ctx.io.memory).unless_overcommitted(self.node.memory_bytes_max()).has_room_for(bytes)
+        MemoryHeadroom(self.inner.ctx.io.memory)
+            .unless_overcommitted(self.node.memory_bytes_max())
+            .has_room_or_asks(bytes)
     }
 
     /// Records that a backup is safely stored, which only the client that took it knows.

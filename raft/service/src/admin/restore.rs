@@ -11,10 +11,12 @@
 //! Settings come last, so that no quota or default TTL changes a key on its way in.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
-use steadfast_codec::types::{Database, LogTime, NodeId, Revision, ShardId, Slot};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
+use steadfast_codec::types::{Database, GroupId, LogTime, NodeId, Revision, ShardId, Slot};
 use steadfast_codec::{Encode, Feature, layout, limits};
+use steadfast_io::transport::bootstrap::MEMORY_LIMIT;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::entry::access::UserDirectory;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -28,6 +30,9 @@ use tokio::time::Instant;
 use super::AdminHandle;
 use crate::misplaced::retry_misplaced;
 use crate::settings::send_to_data_shards;
+
+/// How long a backup waits for a node to name its `memory_max`.
+const QUESTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The record that an abandoned restore leaves: complete, and of no backup.
 const ABANDONED: RestoreRecord = RestoreRecord { backup: 0, is_complete: true };
@@ -111,7 +116,23 @@ impl<'a> AdminHandle<'a> {
         })
     }
 
-    /// Returns the `memory_max` of each node that has one. A node that has not reported gets the lowest reported limit.
+    /// Returns the `memory_max` of each node that has one, without what a cache borrows: a backup is compared with a
+    /// cluster that has no policy yet.
+    pub(crate) async fn configured_memory_limits(self) -> Vec<(NodeId, u64)> {
+        let configured = async |(node, reported): (NodeId, u64)| {
+            let told = match self.inner.ctx.transport().peer(node) {
+                _ if !self.inner.replicas.capacity.evicts() => None,
+                Some(peer) => {
+                    peer.call(MEMORY_LIMIT.timeout(QUESTION_TIMEOUT), GroupId::default(), &()).await.ok().flatten()
+                }
+                None => self.node.memory_bytes_max(),
+            };
+            (node, told.unwrap_or(reported))
+        };
+        join_all(self.memory_limits_of_nodes().into_iter().map(configured)).await
+    }
+
+    /// Returns the most data that each node holds, if it has a limit. A node that has not reported gets the lowest reported limit.
     pub fn memory_limits_of_nodes(self) -> Vec<(NodeId, u64)> {
         let table = self.inner.ctx.routing_table();
         let reports = self.inner.monitor.health_of_nodes();

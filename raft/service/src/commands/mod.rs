@@ -53,7 +53,7 @@ impl CommandsHandle<'_> {
 
     /// Validates a call from an operation's number and arguments.
     pub fn validate_call(self, db: Database, operation: u16, args: Vec<Bytes>) -> Result<RedisCall, Failure> {
-        self.prepare_call(RedisCall { operation, db, args }).map(|prepared| prepared.call)
+        self.prepare_call(RedisCall::in_db(operation, db, args)).map(|prepared| prepared.call)
     }
 
     /// Validates a call, and returns it as it is to be run.
@@ -69,7 +69,7 @@ impl CommandsHandle<'_> {
         call.keys().try_for_each(|name| self.check_key_size(name))?;
         if let Some(args) = call.geosearchstore_args() {
             let (operation, _) = commands::CommandSpec::by_name(b"GEOSEARCHSTORE").expect("it is listed");
-            return self.prepare_call(RedisCall { operation, db: call.db, args });
+            return self.prepare_call(RedisCall { operation, args, ..call });
         }
         // Before it is measured: a script may be much longer than its name.
         let call = match spec.keys {

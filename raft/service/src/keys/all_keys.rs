@@ -205,7 +205,7 @@ impl<'a> KeysHandle<'a> {
             self.node.commands().check_calls_supported([&call].into_iter())?;
             let bytes_in = |shard: &Shard| shard.read_applied_state().state.keyspace().bytes_of(dbs);
             if !MemoryHeadroom(self.inner.ctx.io.memory)
-                .has_room_for(self.node.local_data_shards().iter().map(bytes_in).sum())
+                .has_room_or_asks(self.node.local_data_shards().iter().map(bytes_in).sum())
             {
                 let why = NO_ROOM_FOR_SWAP.to_owned();
                 return Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }));

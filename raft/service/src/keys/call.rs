@@ -30,7 +30,9 @@ impl<'a> KeysHandle<'a> {
             self.node.commands().check_calls_supported(calls.iter())?;
             self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
             self.wait_for_due_flush_to_read(consistency, deadline).await?;
-            retry_misplaced!(self.node, self.read_calls(calls, consistency, deadline).await)
+            let response = retry_misplaced!(self.node, self.read_calls(calls, consistency, deadline).await)?;
+            self.inner.replicas.hits.add(response.header.hits);
+            Ok(response)
         })
     }
 
@@ -79,7 +81,7 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Condition, RequestError>> {
         Box::pin(async move {
-            let read = self.get(key.clone(), ReadConsistency::Linearizable, deadline).await?;
+            let read = self.read_key(key.clone(), ReadConsistency::Linearizable, deadline).await?;
             let revision = read.body.map_or(Revision(0), |found| found.revision);
             let since = Some(read.header.applied);
             Ok(Condition { key, predicate: Predicate::Unchanged { revision, since } })

@@ -1,7 +1,7 @@
 //! Compresses a view of a shard off the runtime, one block ahead of its reader.
 
 use bytes::Bytes;
-use steadfast_backup::format::{compress, compress_changes};
+use steadfast_backup::format::{compress_changes, drain_and_compress};
 use steadfast_raft::replica::marks::ShardChanges;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::disk::DiskIoThreadMode;
@@ -33,7 +33,7 @@ impl ShardCompressor {
     pub(crate) async fn next_page(&mut self) -> Option<Bytes> {
         if let Some((pages, mode)) = self.unread.take() {
             self.job = Some(Job::start(mode, move |caller| match pages {
-                ShardPages::Whole(state) => _ = compress(&state).try_for_each(|it| caller.ask(it)),
+                ShardPages::Whole(state) => _ = drain_and_compress(state, |it| caller.ask(it).ok_or(())),
                 ShardPages::Changes(changes) => {
                     compress_changes(|emit| changes.for_each_call(emit), |it| _ = caller.ask(it))
                 }

@@ -14,7 +14,6 @@
 //!
 //! A node that leads all the shards needs no versions: it reads them [together].
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
@@ -30,12 +29,10 @@ use steadfast_state::commands::KeySplit;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::key::exists::KEYVERSION;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::limit::REPLIES_TOO_LARGE;
 use steadfast_sys::mutant::Mutant;
-use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::KeysHandle;
@@ -45,8 +42,6 @@ use crate::commands::placement::owners;
 pub(super) const READ_ATTEMPTS_MAX: usize = 2;
 /// How long a read waits for a local replica's values: a replica that lags may have locks that are long gone.
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_millis(20);
-/// The timeout of the read that tells eviction which keys a request across shards has read.
-const USE_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// For how many bytes of a request across shards its deadline is extended by its original timeout.
 const BYTES_PER_TIMEOUT: usize = 4 << 20;
 
@@ -79,41 +74,7 @@ impl<'a> KeysHandle<'a> {
         let _permit = self.admit_large_request(request, bytes, deadline).await?;
         let more = u32::try_from(bytes / BYTES_PER_TIMEOUT).expect("a request is bounded");
         let extra = deadline.saturating_duration_since(Instant::now()) * more;
-        let response =
-            self.inner.router.write_across_shards(request, deadline + extra.min(limits::TIMEOUT_MAX)).await?;
-        self.count_reads_of_commit(request, &response.body);
-        Ok(response)
-    }
-
-    /// Counts the reads among a request's calls as their shards would have. They ran on copies of the shards, so
-    /// eviction learns of the hits by a read of their versions, which nobody waits for.
-    fn count_reads_of_commit(self, request: &WriteRequest, result: &WriteResult) {
-        let owner_of = owners(self.inner.ctx.routing_table());
-        let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
-        for (call, reply) in request.calls().zip(result.call_replies()).filter(|(call, _)| !call.is_write()) {
-            let Some(shard) = call.only_shard(&owner_of) else { continue };
-            let (calls, outcomes) = by_shard.entry(shard).or_default();
-            calls.push(call.clone());
-            outcomes.push(if *reply == RedisReply::Nil { RedisReply::Nil } else { RedisReply::Done });
-        }
-        for (shard, (calls, outcomes)) in by_shard {
-            self.inner.replicas.get(shard).inspect(|replica| replica.count_hits_and_misses(&calls, &outcomes));
-            let hits = calls.iter().zip(&outcomes).filter(|(_, outcome)| **outcome != RedisReply::Nil);
-            let versions: Vec<_> =
-                hits.map(|(call, _)| RedisCall::of(&KEYVERSION, call.db, call.key_args().cloned().collect())).collect();
-            let may_evict = self.node.settings().eviction_policy() != EvictionPolicy::NoEviction
-                || !self.node.settings().namespaces().list().is_empty();
-            if may_evict && !versions.is_empty() {
-                let node = self.node.clone();
-                self.inner.ctx.tasks.add(runtime::spawn(async move {
-                    let read = node
-                        .keys()
-                        .read_shard(versions, ReadConsistency::Lease, Instant::now() + USE_REPORT_TIMEOUT)
-                        .await;
-                    drop(read.inspect_err(|error| tracing::debug!(%error, "eviction has missed some reads")));
-                }));
-            }
-        }
+        self.inner.router.write_across_shards(request, deadline + extra.min(limits::TIMEOUT_MAX)).await
     }
 
     /// Runs some of the read-only `calls` at one instant: the first, and as many more as possible. `None`: the
@@ -218,7 +179,7 @@ impl<'a> KeysHandle<'a> {
         for ((replica, (_, calls)), response) in replicas.iter().zip(&split.shards).zip(&mut found) {
             response.body.truncate(calls.len());
             calls.complete_as_leader(replica, &mut response.body);
-            replica.count_read_together(calls, &response.body);
+            replica.count_read_together();
         }
         Some(found)
     }
@@ -326,6 +287,7 @@ impl SplitReads {
         });
         let mut header = found[0].header.clone();
         (header.shard, header.leader, header.applied) = (ShardId::META, None, Revision(0));
+        header.hits = found.iter().map(|response| response.header.hits).sum();
         let mut replies: Vec<_> = found.into_iter().map(|response| response.body.into_iter()).collect();
         let merged = self.merges.iter().map(|(indexes, merge)| {
             let mut next = |index: &usize| replies[*index].next().expect("each part has a reply");

@@ -84,13 +84,24 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ShardResponse<Option<FoundKey>>, RequestError>> {
         runtime::box_in_place(|| async move {
-            self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
-            if key.is_extended() {
-                self.node.require(Feature::ExtendedKeys, deadline).await?;
-            }
-            self.wait_for_due_flush_to_read(consistency, deadline).await?;
-            self.inner.router.send(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline).await
+            let response = self.read_key(key, consistency, deadline).await?;
+            self.inner.replicas.hits.add(response.header.hits);
+            Ok(response)
         })
+    }
+
+    async fn read_key(
+        self,
+        key: Key,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
+        self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
+        if key.is_extended() {
+            self.node.require(Feature::ExtendedKeys, deadline).await?;
+        }
+        self.wait_for_due_flush_to_read(consistency, deadline).await?;
+        self.inner.router.send(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline).await
     }
 
     /// Runs a request, owned or borrowed, on the shards of its keys. Of a batch's options, the caller sets only

@@ -16,7 +16,7 @@ use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::failure::FailureKind;
-use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
+use steadfast_state::keyspace::charge::KEY_OVERHEAD_BYTES_MAX;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::Instant;
 
@@ -123,7 +123,7 @@ impl<'a> KeysHandle<'a> {
         for (key, bytes) in request.all_commands().flat_map(|command| estimate_growth(command, &owner_of)) {
             let Some(namespace) = lending_namespace(table.cluster_map(), &key) else { continue };
             let sum = wanted.entry((namespace.name.clone(), owner_of(key.as_bytes()))).or_default();
-            *sum = sum.saturating_add(factor.saturating_mul(bytes as u64 + KEY_OVERHEAD_BYTES));
+            *sum = sum.saturating_add(factor.saturating_mul(bytes as u64 + KEY_OVERHEAD_BYTES_MAX));
         }
         let (bytes, keys) = (request.encoded_len() as u64, request.written_keys().count() as u64);
         QuotaLoanRequest {

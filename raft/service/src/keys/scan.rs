@@ -258,6 +258,7 @@ mod tests {
             applied: Revision(1),
             log_time: LogTime(1),
             map_epoch: SlotMapEpoch(1),
+            hits: Default::default(),
         };
         let page = ShardScanPage {
             keys: keys.iter().map(listed).collect(),

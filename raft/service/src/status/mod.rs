@@ -307,7 +307,7 @@ impl<'a> StatusHandle<'a> {
             ("log", self.node.tuning().log_memory_bytes_max),
             ("events", data_shards * history_bytes_max),
         ];
-        self.node.memory_bytes_max().map(|bytes| ("data", bytes)).into_iter().chain(others).collect()
+        self.node.data_bytes_max().map(|bytes| ("data", bytes)).into_iter().chain(others).collect()
     }
 
     /// Returns the metrics in the OpenMetrics text format, without the closing `# EOF`.
@@ -322,7 +322,7 @@ impl<'a> StatusHandle<'a> {
         self.inner.membership.scrubber.register(&mut registry);
         let active_threads = ConstGauge::new(self.inner.ctx.io.threads.active_count() as f64);
         registry.register("active_threads", "Threads that serve connections and replicas now", active_threads);
-        let memory_max = self.node.memory_bytes_max().map_or(f64::INFINITY, |bytes| bytes as f64);
+        let memory_max = self.node.data_bytes_max().map_or(f64::INFINITY, |bytes| bytes as f64);
         registry.register(
             "memory_max_bytes",
             "The memory_max in effect; infinite without a limit",

@@ -56,6 +56,7 @@ mod headroom;
 mod heavy;
 mod isolation;
 mod leaders;
+mod loans;
 mod membership;
 mod namespaces;
 mod paging;
@@ -74,6 +75,7 @@ mod scrub;
 mod sessions;
 mod stale;
 mod uploads;
+mod uses;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -246,6 +248,7 @@ struct SimHostOptions {
     unreadable: Option<(ShardId, io::ErrorKind)>,
     memory: Option<ProcessMemory>,
     memory_bytes_max: Option<u64>,
+    lendable_bytes: u64,
     /// Whether its values have at most a MiB.
     has_small_values: bool,
     /// The limits on its scripts, if not the default ones.
@@ -274,6 +277,7 @@ impl SimHostOptions {
             segment_bytes,
             segments_max,
             memory_bytes_max: self.memory_bytes_max,
+            lendable_bytes: self.lendable_bytes,
             request_limits: if self.has_small_values { limits::RequestLimits::V0_2 } else { default.request_limits },
             script_limits: self.script_limits.unwrap_or(default.script_limits),
             log_memory_bytes_max: self.log_memory_bytes_max.unwrap_or(default.log_memory_bytes_max),

@@ -139,7 +139,15 @@ impl LocalReplicas {
     }
 
     async fn wait_for_process_room(&self, bytes: u64) {
-        headroom::wait_while(|| self.capacity.process_growth_max() < bytes.min(self.awaited_bytes_max())).await;
+        let bytes = bytes.min(self.awaited_bytes_max());
+        let lacks_room = || {
+            let lacks_room = self.capacity.process_growth_max() < bytes;
+            if lacks_room {
+                self.capacity.headroom().ask_for_growth(bytes);
+            }
+            lacks_room
+        };
+        headroom::wait_while(lacks_room).await;
     }
 
     /// Returns the most room in the process that a write waits for, which is that of the largest value. More may never
@@ -156,7 +164,13 @@ impl LocalReplicas {
         growth: MemoryGrowth,
         used_bytes: u64,
     ) -> Result<Option<GrowthReservation>, RequestRefusal> {
-        self.check_growth_fits(shard, growth)?;
+        let growth =
+            MemoryGrowth { bytes: self.capacity.counted_growth(growth.bytes, growth.deadline_bytes), ..growth };
+        match self.check_growth_fits(shard, growth) {
+            // Evictions are under way.
+            Err(RequestRefusal::MemoryFull { .. }) if self.can_evict_for(shard, growth.bytes) => return Ok(None),
+            checked => checked?,
+        }
         // The trial has not seen the writes that go before the command, which may grow the keys that it copies.
         let unseen_bytes = self.state_bytes().saturating_sub(used_bytes) + self.capacity.in_flight().bytes();
         let bytes = growth.bytes + ShardStateMachine::copying_call_count(command).saturating_mul(unseen_bytes);
@@ -177,7 +191,7 @@ impl LocalReplicas {
 
     /// Refuses growth that does not fit into memory, even with eviction and without other writes in flight.
     pub(crate) fn check_growth_fits(&self, shard: &Shard, growth: MemoryGrowth) -> Result<(), RequestRefusal> {
-        let Some(bound_bytes) = self.ctx.config.settings.memory_bytes_max else { return Ok(()) };
+        let Some(bound_bytes) = self.capacity.bytes_max() else { return Ok(()) };
         if let Some(bytes_max) = self.capacity.max_stored_bytes_per_key().filter(|max| *max < growth.key_bytes) {
             return Err(RequestRefusal::KeyFull { node: self.ctx.node_id(), bytes_max });
         }
@@ -189,14 +203,15 @@ impl LocalReplicas {
 
     /// Whether `growth` more bytes fit beside `reserved` ones, now or after eviction.
     fn has_memory_for(&self, shard: &Shard, growth: u64, reserved: u64) -> bool {
-        let bound_bytes = self.ctx.config.settings.memory_bytes_max.unwrap_or(u64::MAX);
-        let bytes = self.state_bytes();
-        if growth == 0 || (bytes + reserved).saturating_add(growth) <= bound_bytes {
-            return true;
-        }
-        // One command may take the place of many keys, but not of most.
+        let bound_bytes = self.capacity.bytes_max().unwrap_or(u64::MAX);
+        growth == 0
+            || (self.state_bytes() + reserved).saturating_add(growth) <= bound_bytes
+            || self.capacity.is_within_overshoot() && self.can_evict_for(shard, growth)
+    }
+
+    /// One command may take the place of many keys, but not of most.
+    fn can_evict_for(&self, shard: &Shard, growth: u64) -> bool {
         self.capacity.max_stored_bytes_per_key().is_some_and(|max| growth <= max)
-            && bytes <= bound_bytes + self.capacity.overshoot_bytes_max()
             && growth <= self.capacity.evictable_bytes(&shard.read_applied_state().state)
     }
 

@@ -168,7 +168,10 @@ impl LocalReplicas {
             };
             let mut states: Vec<_> = parents.iter().map(|parent| parent.read_applied_state().state.clone()).collect();
             let draft_bytes = draft_bytes(&parents);
-            if !has_begun && reshard.seal().is_none() && !MemoryHeadroom(self.ctx.io.memory).has_room_for(draft_bytes) {
+            if !has_begun
+                && reshard.seal().is_none()
+                && !MemoryHeadroom(self.ctx.io.memory).has_room_or_asks(draft_bytes)
+            {
                 self.lineage.drafts.lock().insert(child.group, ChildProgress::LacksMemory);
                 drop(states);
                 sleep(FOLLOW_INTERVAL).await;

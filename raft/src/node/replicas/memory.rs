@@ -2,26 +2,43 @@
 //! each shard's leader evicts. See [`crate::replica::write::eviction`].
 
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
+use steadfast_codec::{Feature, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
-use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::keyspace::lookups::{HitCounts, KeyLookups};
+use steadfast_state::machine::meta::ClusterMap;
 
 use super::LocalReplicas;
 use crate::replica::Shard;
+use crate::replica::uses::KeyUses;
 use crate::replica::write::capacity::ReplicaGrowthBudget;
 
 /// Tells a shard's leader by how many bytes the shard may grow at this node, or must shrink.
 pub const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
+
+/// How many calls pass on the uses of one replica at once.
+const USE_CALLS_MAX: usize = 4;
+
+/// Tells a shard's leader which keys a follower has read.
+pub const KEY_USES: PeerCall<KeyUses, ()> = PeerCall::new(PeerRequestKind::KeyUses).needs(Feature::KeyLookups);
 
 impl LocalReplicas {
     pub fn state_bytes(&self) -> u64 {
         self.capacity.used_bytes()
     }
 
-    pub fn set_eviction_policy(&self, policy: EvictionPolicy) {
-        self.capacity.set_policy(policy);
+    pub fn set_eviction_rules(&self, map: &ClusterMap) {
+        self.capacity.allow_loans(map.release().has(Feature::MemoryLoans));
+        self.capacity.set_policy(map.eviction_policy());
+    }
+
+    /// Counts what a request across shards has looked up in copies of a shard's keys.
+    pub(crate) fn count_lookups(&self, shard: ShardId, mut lookups: KeyLookups) {
+        match self.get(shard) {
+            Some(replica) => replica.count_lookups(lookups),
+            None => self.hits.add(HitCounts::of(lookups.as_slice())),
+        }
     }
 
     /// Has the leaders of the data shards evict keys if this node is nearly full.
@@ -30,6 +47,7 @@ impl LocalReplicas {
             if let Some(budget) = budget {
                 self.send_memory_budget(&shard, budget.growth);
             }
+            self.send_uses(&shard);
             shard.trigger_eviction_entry();
         }
     }
@@ -44,11 +62,15 @@ impl LocalReplicas {
                 for (shard, budget) in &budgets {
                     // A replica that lags would ask for the same bytes again and again.
                     let is_current = shard.is_leader() && !self.capacity.is_over_limit_and_replicas_lag();
-                    if let Some(budget) = budget.filter(|it| it.is_warm || is_current) {
+                    if let Some(budget) = budget.filter(|it| it.is_warm || is_current || 0 <= it.growth) {
                         self.send_memory_budget(shard, budget.growth);
                         if budget.growth < 0 {
                             shard.trigger_eviction_entry();
                         }
+                    }
+                    self.send_uses(shard);
+                    if shard.has_uses_for_an_entry() {
+                        shard.trigger_eviction_entry();
                     }
                 }
                 let replicas = u32::try_from(budgets.len()).expect("shards are few");
@@ -85,11 +107,33 @@ impl LocalReplicas {
         }
     }
 
+    /// Passes the reads that a follower has served on to its leader, also those from the time when it led.
+    fn send_uses(&self, shard: &Shard) {
+        let leader = shard.leadership().leader.filter(|leader| *leader != shard.replica_id());
+        let Some(peer) = leader.and_then(|leader| self.ctx.transport().peer(leader.node())) else { return };
+        for uses in std::iter::repeat_with(|| shard.take_uses()).take_while(|uses| !uses.is_empty()).take(USE_CALLS_MAX)
+        {
+            // If they are lost, eviction only chooses a little worse.
+            drop(peer.call(KEY_USES, shard.group(), &uses));
+        }
+    }
+
+    pub fn handle_key_uses(&self, group: GroupId, uses: KeyUses) {
+        if let Some(shard) = self.get_by_group(group) {
+            shard.add_uses(uses);
+            if shard.has_uses_for_an_entry() {
+                self.capacity.signal_pressure();
+            }
+        }
+    }
+
     /// Takes a peer's limit on the growth of a shard that this node leads.
     pub fn handle_memory_budget(&self, node: NodeId, group: GroupId, growth: i64) {
         if let Some(shard) = self.get_by_group(group) {
             shard.record_node_memory_budget(node, growth);
-            shard.trigger_eviction_entry();
+            if growth < 0 {
+                shard.trigger_eviction_entry();
+            }
         }
     }
 }

@@ -33,6 +33,7 @@ use super::api::RequestRefusal;
 use super::context::NodeContext;
 use super::is_age_within;
 use crate::replica::election::gate::ElectionGate;
+use crate::replica::hits::HitCounters;
 use crate::replica::load::ReplicaLoad;
 use crate::replica::marks::KeptMarks;
 use crate::replica::network::ReplicaNetwork;
@@ -50,8 +51,10 @@ use crate::replica::{Shard, ShardOpenParams, ShardStartError};
 
 mod admission;
 pub mod children;
+pub(crate) mod defragment;
 mod log_owners;
 pub mod memory;
+pub(crate) mod room;
 pub mod snapshot;
 mod threads;
 
@@ -121,6 +124,8 @@ pub struct LocalReplicas {
     /// A permit for each read that may run off the runtimes.
     long_reads: Arc<Semaphore>,
     pub capacity: NodeMemoryCapacity,
+    /// The hits and misses of the reads that this node has received, and of the scripts and transactions that it has run.
+    pub hits: Arc<HitCounters>,
     pub cursors: Arc<ScanCursors>,
     pub script_runner: ScriptRunner,
     snapshot_queue: SnapshotQueue,
@@ -143,7 +148,12 @@ impl LocalReplicas {
             cursors: Arc::default(),
             script_runner: ScriptRunner::new(ctx.config.settings.script_limits, headroom, script_host(&ctx)),
             long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
-            capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max, headroom),
+            capacity: NodeMemoryCapacity::new(
+                ctx.config.settings.memory_bytes_max,
+                ctx.config.settings.lendable_bytes,
+                headroom,
+            ),
+            hits: Arc::default(),
             snapshot_queue: SnapshotQueue::default(),
             waits: KeyWaitQueues::default(),
             marks: KeptMarks::default(),
@@ -501,6 +511,7 @@ impl LocalReplicas {
             cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, &[group.shard]),
             waits: self.waits.clone(),
             marks: self.marks.clone(),
+            node_hits: Arc::clone(&self.hits),
             history_bytes_max: self.watch_history_bytes_max(),
             load,
         };

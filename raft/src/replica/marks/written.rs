@@ -6,7 +6,8 @@ use hashbrown::HashTable;
 use steadfast_codec::types::{Key, LogTime, Revision};
 use steadfast_state::commands::following::patch::calls_that_change;
 use steadfast_state::entry::call::RedisCall;
-use steadfast_state::keyspace::{AppliedKeyChanges, KEY_OVERHEAD_BYTES, accounted_bytes};
+use steadfast_state::keyspace::AppliedKeyChanges;
+use steadfast_state::keyspace::charge::{Charge, KEY_OVERHEAD_BYTES_MAX};
 use steadfast_state::machine::changes::is_lasting;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -88,7 +89,7 @@ impl WrittenKeys {
         for key in &self.keys {
             if let LastVersion::Collection(sort_key) = &key.version {
                 let stored = state.stored(sort_key).expect("its removal would have been noted");
-                self.bytes += accounted_bytes(stored);
+                self.bytes += Charge::of(stored).highest();
                 self.collections.push(stored.clone());
             }
         }
@@ -136,8 +137,8 @@ impl LastVersion {
 
     fn bytes(&self) -> u64 {
         match self {
-            Self::Stored(stored) => accounted_bytes(stored),
-            Self::Removed(sort_key) | Self::Collection(sort_key) => sort_key.len() as u64 + KEY_OVERHEAD_BYTES,
+            Self::Stored(stored) => Charge::of(stored).highest(),
+            Self::Removed(sort_key) | Self::Collection(sort_key) => sort_key.len() as u64 + KEY_OVERHEAD_BYTES_MAX,
         }
     }
 }

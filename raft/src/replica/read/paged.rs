@@ -71,21 +71,6 @@ impl ReadQuery for PagedRead {
         });
         read.await
     }
-
-    fn keys(&self, _index: usize) -> impl Iterator<Item = &[u8]> {
-        std::iter::empty()
-    }
-
-    fn db(&self, _index: usize) -> Database {
-        match &self.query {
-            PagedQuery::Call(call) => call.db,
-            PagedQuery::Keys { db, .. } => *db,
-        }
-    }
-
-    fn hit_flags(_reply: &PagedReply) -> impl Iterator<Item = bool> {
-        std::iter::empty()
-    }
 }
 
 /// Lists the matching keys as copies: a view of the state would keep the values alive too. The error is the deadline of

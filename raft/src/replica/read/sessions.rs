@@ -1,6 +1,6 @@
 //! Reads of sessions and locks, which bypass the log as reads of keys do.
 
-use steadfast_codec::types::{Database, LogTime, Slot};
+use steadfast_codec::types::{LogTime, Slot};
 use steadfast_state::entry::session::{self, SessionError, SessionQuery, SessionResult};
 use steadfast_state::machine::ShardStateMachine;
 use tokio::time::Instant;
@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use crate::replica::Shard;
 use crate::replica::lookup::{LockedSlots, ReadQuery, ShardReadError, UnconfirmedReadResult};
 
-/// A query names no key, so it is neither a hit nor a miss.
 impl ReadQuery for SessionQuery {
     type Body = Result<SessionResult, SessionError>;
 
@@ -26,17 +25,5 @@ impl ReadQuery for SessionQuery {
         let (header, content) = shard.response_header_and_state();
         let now = stamp(&content.state).ok_or(ShardReadError::NotLeader)?.max(content.state.now());
         Ok(Ok((header, locked.view(&content.state).read_sessions(self, now)?)))
-    }
-
-    fn keys(&self, _index: usize) -> impl Iterator<Item = &[u8]> {
-        std::iter::empty()
-    }
-
-    fn db(&self, _index: usize) -> Database {
-        Database::ZERO
-    }
-
-    fn hit_flags(_body: &Self::Body) -> impl Iterator<Item = bool> {
-        std::iter::empty()
     }
 }

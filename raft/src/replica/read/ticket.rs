@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::coalesce::CoalescedRequest;
 use super::linearizable::ReadConfirmResult;
 use crate::replica::Shard;
-use crate::replica::lookup::{ReadQuery as _, ShardReadError, run_read_commands};
+use crate::replica::lookup::{ReadQuery as _, ShardReadError};
 
 /// A read's place in a quorum check that had not begun when the ticket was taken.
 #[derive(Debug)]
@@ -55,14 +55,14 @@ impl Shard {
     pub fn read_at_once(&self, calls: &Vec<RedisCall>, Confirmation { stamp }: Confirmation) -> Vec<RedisReply> {
         let context = CommandContext::with_default_limits(runtime::task_rng().random()).with_quick_limits();
         let (header, content) = self.response_header_and_state();
-        let Ok(Ok((_, mut replies))) = run_read_commands(header, &content.state, calls, stamp, context) else {
+        let read = self.inner.replica.run_reads(header, &content.state, calls, (stamp, context));
+        let Ok(Ok((header, mut replies))) = read else {
             return Vec::new();
         };
         drop(content);
         replies.pop_if(|last| last.failed_with(FailureKind::TooManyVisits));
         calls.complete_as_leader(self, &mut replies);
-        self.record_hits_for_eviction(calls, &replies);
-        self.count_hits_and_misses(calls, &replies);
+        self.inner.replica.node_hits.add(header.hits);
         replies
     }
 
@@ -74,8 +74,8 @@ impl Shard {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Vec<RedisReply>, ShardReadError>> {
         Box::pin(async move {
-            let (_, replies) = self.read_as_leader(calls, stamp, deadline).await?;
-            self.count_hits_and_misses(calls, &replies);
+            let (header, replies) = self.read_as_leader(calls, stamp, deadline).await?;
+            self.inner.replica.node_hits.add(header.hits);
             Ok(replies)
         })
     }

@@ -21,7 +21,6 @@ use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use crate::replica::Shard;
-use crate::replica::lookup::run_read_commands;
 use crate::replica::response::{FreshnessGuarantee, ShardResponse};
 
 type ShardReplies = ShardResponse<Vec<RedisReply>>;
@@ -55,7 +54,7 @@ fn read_at_one_instant(reads: &[(&Shard, &Vec<RedisCall>)]) -> Option<Vec<ShardR
     for ((shard, calls), (_, (header, content))) in reads.iter().zip(locked) {
         content.position.filter(|applied| shard.inner.network.highest_commit_index_sent() <= applied.index)?;
         let (header, mut replies) =
-            run_read_commands(header, &content.state, calls, shard.next_stamp(), context).ok()?.ok()?;
+            shard.inner.replica.run_reads(header, &content.state, calls, (shard.next_stamp(), context)).ok()?.ok()?;
         replies.pop_if(|last| last.failed_with(FailureKind::TooManyVisits));
         found.push(ShardResponse::new(header, FreshnessGuarantee::Linearizable, replies));
     }
@@ -63,10 +62,8 @@ fn read_at_one_instant(reads: &[(&Shard, &Vec<RedisCall>)]) -> Option<Vec<ShardR
 }
 
 impl Shard {
-    /// Counts the calls of a [`read`] whose replies went to the client.
-    pub fn count_read_together(&self, calls: &Vec<RedisCall>, replies: &Vec<RedisReply>) {
-        self.count_hits_and_misses(calls, replies);
-        self.record_hits_for_eviction(calls, replies);
+    /// Counts the arrival of a [`read`] whose replies went to the client.
+    pub fn count_read_together(&self) {
         self.arrivals().count(false);
     }
 }

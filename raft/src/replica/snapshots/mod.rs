@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use steadfast_codec::types::{GroupId, LeaderTerm, LogPosition, ReplicaId};
+use steadfast_codec::types::{GroupId, LeaderTerm, LogPosition, ReleaseVersion, ReplicaId};
 use steadfast_codec::{CustomFieldCodec, DecodeError, Encode, Formatted, limits};
 use steadfast_io::snapshot::{
     self, DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
@@ -190,7 +190,7 @@ impl ShardSnapshots {
         let listed = self.list().await?;
         if !listed.contains(&position) {
             let (store, group) = (Arc::clone(&self.store), self.group);
-            let write = move || write_and_report_if_verified(&*store, group, position, &content);
+            let write = move || write_and_report_if_verified(&*store, group, position, content);
             let started = Instant::now();
             work.simulate(WorkStep::Writing).await;
             let (manifest, is_checked) = work.run(write).await?;
@@ -286,7 +286,7 @@ impl ShardSnapshots {
     ) -> Result<(), SnapshotError> {
         // In the term before the first election.
         let position = LogPosition { term: LeaderTerm { number: 0, leader: me }, index: 1 };
-        write_and_report_if_verified(store, group, position, &first_content(position, state, &[me]))?;
+        write_and_report_if_verified(store, group, position, first_content(position, state, &[me]))?;
         snapshot::verify_snapshot(&mut *store.open_reader(group, position)?)
     }
 
@@ -568,13 +568,13 @@ fn write_and_report_if_verified(
     store: &dyn SnapshotStore,
     group: GroupId,
     position: LogPosition,
-    content: &AppliedReplicaState,
+    content: AppliedReplicaState,
 ) -> Result<(SnapshotManifest, bool), SnapshotError> {
     progress::begin_step(WorkStep::Writing, content.state.estimate_snapshot_bytes());
     let mut writer = store.create_writer(group, position)?;
     let mut tally = SnapshotChunkHasher::default();
     let (mut unpaused_bytes, mut pace) = (0, BackgroundPace::begin(store.io_thread_mode()));
-    for chunk in content.state.snapshot_chunks() {
+    content.state.drain_into_chunks(ReleaseVersion::LATEST, &mut |chunk| {
         tally.add_chunk(&chunk);
         writer.write_chunk(&chunk)?;
         progress::advance(chunk.len() as u64);
@@ -584,7 +584,8 @@ fn write_and_report_if_verified(
             unpaused_bytes = 0;
             pacing_sleep();
         }
-    }
+        Ok::<_, SnapshotError>(())
+    })?;
     let manifest = tally.to_manifest(group, position, Formatted(RaftWireFormat, &content.membership).to_bytes());
     let is_checked = publish(writer, &manifest)?;
     Ok((manifest, is_checked))

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use super::growth::GrowthInFlight;
 use super::headroom::MemoryHeadroom;
+use super::loan::CacheLoan;
 
 /// Each time a full node divides its memory among its replicas, it reclaims 1/N of what it lacks of the memory that it
 /// aims to keep free.
@@ -34,8 +35,14 @@ pub struct NodeMemoryCapacity(Arc<NodeMemoryCapacityInner>);
 
 #[derive(Debug, Default)]
 struct NodeMemoryCapacityInner {
+    /// The node's `memory_max`.
     bytes_max: Option<u64>,
+    loan: CacheLoan,
     bytes: AtomicU64,
+    /// What the replicas held when they last got budgets.
+    budgeted_bytes: AtomicU64,
+    /// Whether the node is making room in its process, for which writes must leave it time.
+    is_making_room: AtomicBool,
     /// The cluster's eviction policy, as its number.
     policy: AtomicU8,
     /// What the cold replicas could evict, as of the last budgets.
@@ -48,8 +55,64 @@ struct NodeMemoryCapacityInner {
 }
 
 impl NodeMemoryCapacity {
-    pub(crate) fn new(bytes_max: Option<u64>, headroom: MemoryHeadroom) -> Self {
-        Self(Arc::new(NodeMemoryCapacityInner { bytes_max, headroom, ..NodeMemoryCapacityInner::default() }))
+    /// A node that evicts may hold `lendable_bytes` more than `bytes_max`.
+    pub(crate) fn new(bytes_max: Option<u64>, lendable_bytes: u64, headroom: MemoryHeadroom) -> Self {
+        let loan = CacheLoan::new(bytes_max.unwrap_or(u64::MAX), lendable_bytes);
+        Self(Arc::new(NodeMemoryCapacityInner { bytes_max, loan, headroom, ..NodeMemoryCapacityInner::default() }))
+    }
+
+    /// Returns how much data the node may hold now.
+    pub fn bytes_max(&self) -> Option<u64> {
+        self.0.bytes_max.map(|max| if self.evicts() { self.0.loan.bytes_max() } else { max })
+    }
+
+    /// Returns the most that [`Self::bytes_max`] can be under the present policy. It does not change with the load.
+    pub fn ceiling_bytes(&self) -> Option<u64> {
+        self.0.bytes_max.map(|max| if self.evicts() { self.0.loan.ceiling_bytes() } else { max })
+    }
+
+    pub fn evicts(&self) -> bool {
+        self.policy() != EvictionPolicy::NoEviction
+    }
+
+    pub(crate) fn headroom(&self) -> MemoryHeadroom {
+        self.0.headroom
+    }
+
+    /// Has a cache give back `bytes`, as far as it has borrowed them.
+    pub(crate) fn take_back(&self, bytes: u64) {
+        self.0.loan.lower_to(self.used_bytes().saturating_sub(bytes));
+    }
+
+    /// Has a cache give up a little of its own memory.
+    pub(crate) fn lower_limit_by_a_step(&self) {
+        self.0.loan.force_down_to(self.used_bytes() - self.used_bytes() / FREE_MEMORY_DIVISOR);
+    }
+
+    pub(crate) fn raise_limit_by(&self, bytes: u64) {
+        self.0.loan.raise_by(bytes);
+    }
+
+    /// Whether the node has keys to evict before it is within its limit.
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.eviction_limit_if_half_full().is_some_and(|(_, bytes_max)| bytes_max < self.used_bytes())
+    }
+
+    pub(crate) fn set_making_room(&self, is_making_room: bool) {
+        self.0.is_making_room.store(is_making_room, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_making_room(&self) -> bool {
+        self.0.is_making_room.load(Ordering::Relaxed)
+    }
+
+    /// Returns how much of a write's growth must fit. A full node takes `EXPIRE`, by which its operator makes room.
+    pub(crate) fn counted_growth(&self, bytes: u64, deadline_bytes: u64) -> u64 {
+        if self.is_within_overshoot() { bytes.saturating_sub(deadline_bytes) } else { bytes }
+    }
+
+    pub(crate) fn is_within_overshoot(&self) -> bool {
+        self.used_bytes() <= self.ceiling_bytes().unwrap_or(u64::MAX).saturating_add(self.overshoot_bytes_max())
     }
 
     pub(crate) fn update_usage(&self, before: u64, now: u64) {
@@ -82,7 +145,7 @@ impl NodeMemoryCapacity {
     /// Returns how much a write may add, as far as the limit on data goes. It is more than the node would
     /// admit, since a request may delete later what it has added.
     pub(crate) fn data_growth_max(&self) -> u64 {
-        let free = self.0.bytes_max.unwrap_or(u64::MAX).saturating_sub(self.used_bytes());
+        let free = self.bytes_max().unwrap_or(u64::MAX).saturating_sub(self.used_bytes());
         free.max(self.max_stored_bytes_per_key().unwrap_or(0)).saturating_add(self.overshoot_bytes_max())
     }
 
@@ -90,6 +153,10 @@ impl NodeMemoryCapacity {
     /// admit as much at the same time.
     pub(crate) fn in_flight_bytes_max(&self) -> u64 {
         self.overshoot_bytes_max() / 2
+    }
+
+    pub(crate) fn allow_loans(&self, is_allowed: bool) {
+        self.0.loan.set_allowed(is_allowed);
     }
 
     pub(crate) fn set_policy(&self, policy: EvictionPolicy) {
@@ -104,25 +171,25 @@ impl NodeMemoryCapacity {
 
     /// Returns the size limit for one key, if any: without eviction, a key cannot displace others.
     pub(crate) fn max_stored_bytes_per_key(&self) -> Option<u64> {
-        self.0.bytes_max.filter(|_| self.policy() != EvictionPolicy::NoEviction).map(|max| max / KEY_SIZE_DIVISOR)
+        self.0.bytes_max.filter(|_| self.evicts()).map(|max| max / KEY_SIZE_DIVISOR)
     }
 
     /// Returns the eviction policy and memory limit once the node is half full; below that, neither is enforced.
     pub(crate) fn eviction_limit_if_half_full(&self) -> Option<(EvictionPolicy, u64)> {
-        let bytes_max = self.0.bytes_max.filter(|max| max / 2 < self.used_bytes())?;
-        Some((self.policy(), bytes_max)).filter(|(policy, _)| *policy != EvictionPolicy::NoEviction)
+        self.0.bytes_max.filter(|max| max / 2 < self.used_bytes())?;
+        Some((self.policy(), self.0.loan.bytes_max())).filter(|(policy, _)| *policy != EvictionPolicy::NoEviction)
     }
 
     /// Whether `growth` more bytes would not fit, even after the shard evicts `evictable_bytes`.
     pub(crate) fn would_exceed_despite_eviction(&self, growth: u64, evictable_bytes: u64) -> bool {
-        let is_past = self.0.bytes_max.is_some_and(|max| max < self.used_bytes().saturating_add(growth));
+        let is_past = self.bytes_max().is_some_and(|max| max < self.used_bytes().saturating_add(growth));
         is_past && evictable_bytes < growth
     }
 
     /// Returns by how much a replica with this state may grow on a full node, because it or one with idler keys evicts
     /// as much.
     pub(crate) fn evictable_bytes(&self, state: &ShardStateMachine) -> u64 {
-        let over = self.used_bytes().saturating_sub(self.0.bytes_max.unwrap_or(u64::MAX));
+        let over = self.used_bytes().saturating_sub(self.bytes_max().unwrap_or(u64::MAX));
         let cold = self.0.cold_bytes.load(Ordering::Relaxed).saturating_sub(over);
         state.evictable_bytes(self.policy()).max(if state.restore_fence().is_following() { 0 } else { cold })
     }
@@ -141,8 +208,7 @@ impl NodeMemoryCapacity {
     /// Judges whether the node's excess over its memory limit is real. While replicas catch up, one may have grown by
     /// writes for which another has yet to apply the evictions: to evict that excess again would empty the cache.
     pub(crate) fn update_lag_flag(&self, are_in_step: impl FnOnce() -> bool) {
-        let is_over = self.eviction_limit_if_half_full().is_some_and(|(_, bytes_max)| bytes_max < self.used_bytes());
-        self.0.is_lagging.store(is_over && !are_in_step(), Ordering::Relaxed);
+        self.0.is_lagging.store(self.is_over_limit() && !are_in_step(), Ordering::Relaxed);
     }
 
     /// Whether the node is over its memory limit, but may only seem so because a replica lags.
@@ -152,13 +218,20 @@ impl NodeMemoryCapacity {
 
     /// Notes an applied entry, which may call for new memory budgets for the node's replicas.
     pub(crate) fn signal_pressure_after_apply(&self, has_grown: bool, has_evicted: bool) {
-        let is_short = |(_, max)| has_evicted || has_grown && max < self.used_bytes();
+        // Each shard was offered the same free memory.
+        let outdated_from =
+            |max: u64| max.min(self.0.budgeted_bytes.load(Ordering::Relaxed) + max / FREE_MEMORY_DIVISOR);
+        let is_short = |(_, max)| has_evicted || has_grown && outdated_from(max) < self.used_bytes();
         if self.eviction_limit_if_half_full().is_some_and(is_short) {
-            self.0.pressure.notify_one();
+            self.signal_pressure();
         }
     }
 
-    /// Waits until an entry has evicted keys or exceeded the node's memory limit.
+    pub(crate) fn signal_pressure(&self) {
+        self.0.pressure.notify_one();
+    }
+
+    /// Waits until the replicas need new budgets, or have many uses of keys to pass on.
     pub(crate) async fn wait_for_pressure(&self) {
         self.0.pressure.notified().await;
     }
@@ -169,12 +242,18 @@ impl NodeMemoryCapacity {
         &self,
         replicas: impl FnOnce(EvictionPolicy) -> Vec<ReplicaMemoryUsage>,
     ) -> Option<Vec<ReplicaGrowthBudget>> {
-        let Some((policy, bytes_max)) = self.eviction_limit_if_half_full() else {
+        let Some((policy, _)) = self.eviction_limit_if_half_full() else {
             self.0.cold_bytes.store(0, Ordering::Relaxed);
             return None;
         };
         let (replicas, all) = (replicas(policy), self.used_bytes());
+        self.0.loan.set_evictable_bytes(replicas.iter().map(|it| it.evictable_bytes).sum());
+        self.0.budgeted_bytes.store(all, Ordering::Relaxed);
+        let bytes_max = self.0.loan.bytes_max();
         let free = bytes_max.saturating_sub(all);
+        // Any one shard may take all the room. Only the last of it is divided.
+        let kept_free = free.min(bytes_max / FREE_MEMORY_DIVISOR);
+        let offered = free - kept_free + kept_free / replicas.len().max(1) as u64;
         let over = all.saturating_sub(bytes_max);
         // Not nothing, since a shard may be out of touch for long.
         let over = if self.is_over_limit_and_replicas_lag() { over.min(bytes_max / FREE_MEMORY_DIVISOR) } else { over };
@@ -188,7 +267,7 @@ impl NodeMemoryCapacity {
             } else {
                 // None must shrink while as much is free as is needed, or a split would evict keys.
                 let less = proportional_share(needed, it.evictable_bytes, cold_bytes);
-                ((free / replicas.len() as u64).max(if needed <= free { less } else { 0 }), less)
+                (offered.max(if needed <= free { less } else { 0 }), less)
             };
             ReplicaGrowthBudget { growth: more.checked_signed_diff(less).unwrap_or(i64::MAX), is_warm }
         };
@@ -249,7 +328,7 @@ mod tests {
     #[test]
     fn coldest_replicas_evict_first() {
         const MIB: u64 = 1 << 20;
-        let capacity = NodeMemoryCapacity::new(Some(64 * MIB), MemoryHeadroom(None));
+        let capacity = NodeMemoryCapacity::new(Some(64 * MIB), 0, MemoryHeadroom(None));
         capacity.set_policy(EvictionPolicy::AllKeysLru);
         capacity.update_usage(0, 66 * MIB);
         let shrinking = |replicas: [(u64, Option<u64>); 3]| {
@@ -268,8 +347,18 @@ mod tests {
     }
 
     #[test]
+    fn any_shard_may_take_the_room_that_its_node_has() {
+        let capacity = NodeMemoryCapacity::new(Some(64 << 20), 0, MemoryHeadroom(None));
+        capacity.set_policy(EvictionPolicy::AllKeysLru);
+        capacity.update_usage(0, 36 << 20);
+        let holding = ReplicaMemoryUsage { bytes: 6 << 20, evictable_bytes: 6 << 20, idle_ms: Some(900) };
+        let budgets = capacity.divide_budgets(|_| vec![holding; 6]).expect("it is half full");
+        assert!(budgets.iter().all(|it| it.growth >> 20 == 27), "{budgets:?}");
+    }
+
+    #[test]
     fn halves_of_a_replica_that_need_not_shrink_need_not_either() {
-        let capacity = NodeMemoryCapacity::new(Some(64 << 20), MemoryHeadroom(None));
+        let capacity = NodeMemoryCapacity::new(Some(64 << 20), 0, MemoryHeadroom(None));
         capacity.set_policy(EvictionPolicy::AllKeysLru);
         let bytes = (64 << 20) - (64 << 20) / FREE_MEMORY_DIVISOR / RECLAIM_DIVISOR;
         capacity.update_usage(0, bytes);
@@ -282,7 +371,7 @@ mod tests {
 
     #[test]
     fn node_with_lagging_replicas_requests_little_eviction() {
-        let capacity = NodeMemoryCapacity::new(Some(64 << 20), MemoryHeadroom(None));
+        let capacity = NodeMemoryCapacity::new(Some(64 << 20), 0, MemoryHeadroom(None));
         capacity.set_policy(EvictionPolicy::AllKeysLru);
         capacity.update_usage(0, 120 << 20);
         let holding = |idle_ms| ReplicaMemoryUsage { bytes: 60 << 20, evictable_bytes: 60 << 20, idle_ms };
@@ -298,7 +387,7 @@ mod tests {
     /// Scripts rely on this, since their writes are not known in advance.
     #[test]
     fn full_node_refuses_growth_that_its_policy_cannot_free() {
-        let capacity = NodeMemoryCapacity::new(Some(1_000), MemoryHeadroom(None));
+        let capacity = NodeMemoryCapacity::new(Some(1_000), 0, MemoryHeadroom(None));
         capacity.update_usage(0, 900);
         for (growth, evictable_bytes, lacks) in [(100, 0, false), (101, 0, true), (101, 100, true), (101, 101, false)] {
             assert_eq!(

@@ -3,7 +3,7 @@
 //! ```text
 //!   bytes of all replicas here, memory_max --> by how much each may grow --> its leader, here or elsewhere
 //!                                                                               |
-//!   reads, as hashes ------------------------------------------------------> next entry: keep within that
+//!   uses, as hashes -------------------------------------------------------> next entry: keep within that
 //! ```
 //!
 //! The leader records in each entry the shard's byte budget after that entry; the state machine picks the keys to
@@ -11,7 +11,7 @@
 //! they may grow. Its *cold* replicas, whose keys have been unused for longest, give memory back, and their writes
 //! displace their own data. The others are *warm*: they may grow a little past the limit meanwhile. So room is made
 //! where the cold keys are, and a node with less memory than the others is not overrun. Only the state's own bytes
-//! count: memory retained by the allocator causes no eviction.
+//! count here; the size of the process moves the [limit](super::loan).
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -22,13 +22,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId};
-use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest, NAMESPACE_READ_BYTES};
+use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::keyspace::access_stats;
 use tokio::time::Instant;
 
 use super::capacity::ReplicaMemoryUsage;
 use crate::replica::Shard;
 use crate::replica::machine::SharedReplicaState;
+use crate::replica::uses::{KeyUses, PendingUses};
 
 /// For how many reporting intervals a node's limit on a shard's growth is valid.
 const BUDGET_VALID_INTERVALS: u32 = 3;
@@ -38,13 +39,11 @@ const DEEP_CUT_TIME: Duration = Duration::from_millis(500);
 /// A replica's idle time is that which 1/N of its keys exceed.
 const COLD_KEYS_DIVISOR: usize = 8;
 
-/// What a leader evicts by: each node's limit on the shard's size, and the keys read recently.
+/// What a leader evicts by: each node's limit on the shard's size.
 #[derive(Debug)]
 pub(crate) struct EvictionTracker {
     replica: Arc<SharedReplicaState>,
     reports: Mutex<EvictionReports>,
-    /// Whether a node recently limited growth: reads then matter even if this node has free memory.
-    has_remote_budget: AtomicBool,
     /// Whether other replicas on this node have colder keys.
     is_warm: AtomicBool,
 }
@@ -58,12 +57,6 @@ struct EvictionReports {
     deep_cuts: BTreeMap<NodeId, (u64, Instant)>,
     /// The term in which `budgets` were set.
     term: LeaderTerm,
-    /// Hashes of the keys read.
-    reads: Vec<u32>,
-    /// Hashes of the keys read in namespaces, each after its namespace's index.
-    namespace_reads: Vec<(u8, u32)>,
-    /// When an entry last recorded reads.
-    reads_logged_at: Option<Instant>,
 }
 
 impl EvictionReports {
@@ -90,7 +83,7 @@ impl EvictionReports {
 
 impl EvictionTracker {
     pub(crate) fn new(replica: Arc<SharedReplicaState>) -> Self {
-        Self { replica, reports: Mutex::default(), has_remote_budget: false.into(), is_warm: false.into() }
+        Self { replica, reports: Mutex::default(), is_warm: false.into() }
     }
 
     pub(crate) fn replica(&self) -> &Arc<SharedReplicaState> {
@@ -106,7 +99,7 @@ impl EvictionTracker {
         reports.clear_budgets_if_new_term(term);
         let now = Instant::now();
         reports.budgets.retain(|_, (_, at)| now - *at < BUDGET_VALID_INTERVALS * limits::MEMORY_POLL_INTERVAL);
-        self.has_remote_budget.store(!reports.budgets.is_empty(), Ordering::Relaxed);
+        self.replica.has_remote_budget.store(!reports.budgets.is_empty(), Ordering::Relaxed);
         let asked = reports.budgets.values().map(|(bytes_max, _)| *bytes_max).min();
         let is_warm = self.is_warm.load(Ordering::Relaxed);
         let allowed = in_force.map(|(_, max)| self.replica.capacity.allowed_replica_bytes(max, bytes, is_warm));
@@ -114,46 +107,17 @@ impl EvictionTracker {
             Some(bytes_max) => (self.replica.capacity.policy(), bytes_max),
             None => (EvictionPolicy::NoEviction, u64::MAX),
         };
+        let mut pending = self.replica.uses.lock();
         if policy == EvictionPolicy::NoEviction && !has_quotas {
-            reports.namespace_reads.clear();
+            *pending = PendingUses::default();
             return None;
         }
-        let (mut reads, mut namespace_reads) = (Vec::new(), Vec::new());
-        if reports.reads_logged_at.is_none_or(|at| limits::READS_INTERVAL_MIN <= now - at) {
-            reads = mem::take(&mut reports.reads);
-            reads.truncate(reads_bytes / size_of::<u32>());
-            let left_bytes = reads_bytes.saturating_sub(size_of_val(&reads[..]) + size_of::<u16>());
-            namespace_reads = mem::take(&mut reports.namespace_reads);
-            namespace_reads.truncate(left_bytes / NAMESPACE_READ_BYTES);
-            reports.reads_logged_at = Some(now);
+        let KeyUses { reads, namespace_reads } = pending.take(reads_bytes);
+        if pending.fills_an_entry() {
+            self.replica.capacity.signal_pressure();
         }
         let keys_max = limits::EVICTED_PER_ENTRY_MAX;
         Some(EvictionRequest { policy, bytes_max, keys_max, reads, namespace_reads })
-    }
-
-    pub(crate) fn record_namespace_hit(&self, index: usize, key: &[u8]) {
-        let reads = &mut self.reports.lock().namespace_reads;
-        if reads.len() < limits::READS_PER_ENTRY_MAX {
-            reads.push((u8::try_from(index).expect("namespaces are few"), access_stats::key_hash(key)));
-        }
-    }
-
-    /// Records read hits, while eviction needs them.
-    pub(crate) fn record_hits<'a>(&self, keys: impl FnOnce() -> Vec<&'a [u8]>) {
-        if !self.is_tracking_reads() {
-            return;
-        }
-        let reads = &mut self.reports.lock().reads;
-        let room = limits::READS_PER_ENTRY_MAX.saturating_sub(reads.len());
-        if 0 < room {
-            reads.extend(keys().into_iter().take(room).map(access_stats::key_hash));
-        }
-    }
-
-    fn is_tracking_reads(&self) -> bool {
-        (self.replica.capacity.eviction_limit_if_half_full().is_some()
-            || self.has_remote_budget.load(Ordering::Relaxed))
-            && self.replica.capacity.policy().needs_access_stats()
     }
 
     /// Whether eviction needs a log entry even without writes.
@@ -161,9 +125,8 @@ impl EvictionTracker {
         let is_over_quota =
             self.replica.read_content().state.namespaces().evictable_over_quota_indexes().next().is_some();
         let bytes = self.replica.state_bytes();
-        let reports = self.reports.lock();
-        let has_reads = self.is_tracking_reads() && !reports.reads.is_empty() || !reports.namespace_reads.is_empty();
-        is_over_quota || has_reads || reports.budgets.values().any(|(bytes_max, _)| *bytes_max < bytes)
+        let has_reads = !self.replica.uses.lock().is_empty();
+        is_over_quota || has_reads || self.reports.lock().budgets.values().any(|(bytes_max, _)| *bytes_max < bytes)
     }
 }
 
@@ -196,7 +159,21 @@ impl Shard {
         let mut reports = evicting.reports.lock();
         reports.clear_budgets_if_new_term(term);
         reports.set_budget(node, bytes, growth);
-        evicting.has_remote_budget.store(true, Ordering::Relaxed);
+        evicting.replica.has_remote_budget.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes some of the uses that wait for an entry, to pass them to the leader.
+    pub(crate) fn take_uses(&self) -> KeyUses {
+        self.inner.replica.uses.lock().take(usize::MAX)
+    }
+
+    /// Takes the uses that a follower has passed on.
+    pub(crate) fn add_uses(&self, uses: KeyUses) {
+        self.inner.replica.uses.lock().add(uses);
+    }
+
+    pub(crate) fn has_uses_for_an_entry(&self) -> bool {
+        self.inner.replica.uses.lock().fills_an_entry()
     }
 
     /// Ensures that recorded reads and the shard's memory budget reach the log even without writes.

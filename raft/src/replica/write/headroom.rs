@@ -7,7 +7,16 @@
 //!
 //! A short command can write megabytes at once. So a large write also waits until the process has room for it: at its
 //! leader before it is admitted, and at a follower that has views before it is applied.
+//!
+//! ```text
+//!   0 ........................... aim ................... no writes ............. limit
+//!   the node [makes room] if it   | for views, scripts    | for all but writes    |
+//!   passes its aim                | and large writes      |                       |
+//! ```
+//!
+//! [makes room]: crate::node::replicas::room
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use steadfast_codec::{Encode, limits};
@@ -22,7 +31,10 @@ const SLOW_BELOW_DIVISOR: u64 = 4;
 const RESERVE_DIVISOR: u64 = 16;
 /// Views are given up at the process's memory limit if it has grown by 1/N of that limit while they were kept.
 const BLAMED_GROWTH_DIVISOR: u64 = 16;
-const FILL_TIME: Duration = Duration::from_secs(2);
+/// A node aims to leave 1/N of the process's memory limit for writes, and at least so many bytes.
+const WRITE_ROOM_DIVISOR: u64 = 16;
+const WRITE_ROOM_BYTES_MIN: u64 = 48 << 20;
+const FILL_TIME: Duration = Duration::from_secs(1);
 /// The longest pause after an entry, so that writes do not time out, and a follower that is elected can soon take over.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// What a command may copy besides its own bytes: a tree's leaf that a copy of the state shares.
@@ -53,9 +65,36 @@ impl MemoryHeadroom {
         self.0.map_or(0, |memory| (memory.resident_bytes)())
     }
 
-    /// Whether the process has no memory left for writes, even without its margin.
+    /// Whether the process has no memory left for writes.
     pub fn is_used_up(self) -> bool {
-        self.0.is_some_and(|memory| usable_bytes(ProcessMemory::new(memory.limit_bytes, memory.resident_bytes)) == 0)
+        self.0.is_some_and(|memory| usable_bytes(memory) == 0)
+    }
+
+    /// Returns by how much the process is larger than its aim, which leaves at least `wanted_bytes` free. A negative
+    /// result is room.
+    pub(crate) fn excess_bytes(self, wanted_bytes: u64) -> i64 {
+        self.0.map_or(i64::MIN, |memory| {
+            let aim_bytes = write_limit_bytes(memory).saturating_sub(write_room_bytes(memory).max(wanted_bytes));
+            (memory.resident_bytes)().checked_signed_diff(aim_bytes).unwrap_or_default()
+        })
+    }
+
+    /// Asks the node to make room, so that `bytes` are free.
+    pub fn ask_for_room(self, bytes: u64) {
+        // No cache can give that much.
+        if let Some(memory) = self.0.filter(|memory| bytes < memory.limit_bytes / 2) {
+            memory.wanted_bytes.fetch_max(bytes, Relaxed);
+        }
+    }
+
+    /// Asks for the room that [`Self::growth_max`] needs to allow `bytes`.
+    pub fn ask_for_growth(self, bytes: u64) {
+        self.ask_for_room(bytes.saturating_mul(COPIES));
+    }
+
+    /// Returns the most that was asked for since the last call.
+    pub(crate) fn take_wanted_bytes(self) -> u64 {
+        self.0.map_or(0, |memory| memory.wanted_bytes.swap(0, Relaxed))
     }
 
     /// If the process has no memory left for writes, returns a resident size: the views that were opened when it had at
@@ -73,6 +112,15 @@ impl MemoryHeadroom {
     /// Whether `bytes` more fit within the process's memory limit.
     pub fn has_room_for(self, bytes: u64) -> bool {
         self.0.is_none_or(|memory| bytes <= usable_bytes(memory))
+    }
+
+    /// Like [`Self::has_room_for`], and asks for the room if it is lacking.
+    pub fn has_room_or_asks(self, bytes: u64) -> bool {
+        let has_room = self.has_room_for(bytes);
+        if !has_room {
+            self.ask_for_room(bytes);
+        }
+        has_room
     }
 
     /// Returns how much a write may add now, beside writes in flight that add `reserved_bytes`.
@@ -137,9 +185,17 @@ pub(crate) async fn wait_while(lacks_room: impl Fn() -> bool) {
     }
 }
 
+/// Returns the resident size from which nothing is left for writes.
+fn write_limit_bytes(memory: ProcessMemory) -> u64 {
+    memory.limit_bytes - memory.limit_bytes / RESERVE_DIVISOR
+}
+
+fn write_room_bytes(memory: ProcessMemory) -> u64 {
+    (memory.limit_bytes / WRITE_ROOM_DIVISOR).max(WRITE_ROOM_BYTES_MIN.min(memory.limit_bytes / SLOW_BELOW_DIVISOR))
+}
+
 fn usable_bytes(memory: ProcessMemory) -> u64 {
-    let taken_bytes = (memory.resident_bytes)() + (memory.margin_bytes)();
-    (memory.limit_bytes - memory.limit_bytes / RESERVE_DIVISOR).saturating_sub(taken_bytes)
+    write_limit_bytes(memory).saturating_sub((memory.resident_bytes)())
 }
 
 #[cfg(test)]
@@ -147,10 +203,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn margin_holds_back_large_writes_but_ends_no_view() {
-        let memory = ProcessMemory::new(160 << 20, || 120 << 20);
-        assert_eq!(MemoryHeadroom(Some(memory)).growth_max(0), 10 << 20);
-        let headroom = MemoryHeadroom(Some(ProcessMemory { margin_bytes: || 40 << 20, ..memory }));
-        assert_eq!((headroom.growth_max(0), headroom.resident_bytes_to_blame()), (SMALL_WRITE_BYTES, None));
+    fn a_write_that_lacks_room_lowers_the_aim_until_it_is_heard() {
+        let headroom = MemoryHeadroom(Some(ProcessMemory::new(1_024 << 20, || 890 << 20)));
+        let excess_mib = || headroom.excess_bytes(headroom.take_wanted_bytes()) >> 20;
+        assert_eq!((excess_mib(), headroom.growth_max(0) >> 20), (-6, 23));
+        headroom.ask_for_growth(32 << 20);
+        assert_eq!([excess_mib(), excess_mib()], [26, -6]);
     }
 }

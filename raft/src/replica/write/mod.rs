@@ -6,6 +6,7 @@ pub mod gather;
 pub(crate) mod growth;
 pub mod headroom;
 pub mod hold;
+mod loan;
 pub mod pacer;
 pub mod propose;
 pub(crate) mod script_runner;

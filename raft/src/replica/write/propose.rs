@@ -478,7 +478,7 @@ impl ProposeLoop {
         let Some((effects, _growth)) = self.run_scripts(entry, leader.as_ref()).await else {
             return self.fail_batch_as_not_leader(waiting);
         };
-        let ResolvedEntry { pieces, entry, script_replies, overflow } = effects;
+        let ResolvedEntry { pieces, entry, script_replies, overflow, lookups: _ } = effects;
         if self.propose_pieces(pieces, stamp, leader.as_ref(), &waiting[0].reservation).await.is_none() {
             return self.fail_batch_as_not_leader(waiting);
         }

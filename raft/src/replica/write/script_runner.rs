@@ -76,7 +76,7 @@ pub(crate) enum TrialVerdict {
 
 impl ScriptRunner {
     pub(crate) fn new(limits: ScriptLimits, headroom: MemoryHeadroom, mut host: ScriptHost) -> Self {
-        host.has_room_for = Box::new(move |bytes| headroom.has_room_for(bytes));
+        host.has_room_for = Box::new(move |bytes| headroom.has_room_or_asks(bytes));
         Self { limits, headroom, host: host.into(), ..Self::default() }
     }
 
@@ -107,7 +107,13 @@ impl ScriptRunner {
                 Some(trial) => Some(Arc::clone(&trial.interrupt)),
                 None => (!stage.has_brief_time_limit()).then(|| runner.register()),
             };
-            steadfast_lua::run_interruptible_script(script, stage, interrupt)
+            let (result, stage) = steadfast_lua::run_interruptible_script(script, stage, interrupt);
+            let is_limit = |why: &Failure| matches!(why.kind(), FailureKind::Limit | FailureKind::OutOfMemory);
+            if share_bytes < limits.bytes_max && result.as_ref().is_err_and(is_limit) {
+                // It may have failed for lack of room, which a cache can make for the next attempt.
+                runner.headroom.ask_for_room(2 * limits.bytes_max as u64);
+            }
+            (result, stage)
         })
     }
 

@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::growth::GrowthReservation;
 use super::propose::ProposeLoop;
-use super::script_runner::{ScriptTrial, TrialControl, TrialVerdict};
+use super::script_runner::{ScriptTrial, TrialControl, TrialVerdict, can_answer_by_trial};
 use crate::replica::Shard;
 use crate::replica::machine::SharedReplicaState;
 use crate::replica::types::{self, EncodedEntry, OpenraftLeaderId, ProposalCallback};
@@ -66,7 +66,11 @@ impl ProposeLoop {
             mutant_unlock_copy(&mut state, &entry);
         }
         let replica = Arc::clone(&self.replica);
-        let run = move || Ok::<_, io::Error>(replica.expand_scripts(state, entry, None));
+        let run = move || {
+            let (mut resolved, reservations) = replica.expand_scripts(state, entry, None);
+            replica.count_lookups(std::mem::take(&mut resolved.lookups), &replica.read_content().state);
+            Ok::<_, io::Error>((resolved, reservations))
+        };
         let started = Instant::now();
         let effects = self.replica.blocking_thread().run(run).await;
         *self.replica.script_time.lock() += started.elapsed();
@@ -123,11 +127,15 @@ impl Shard {
         let ScriptTrial { batch: tried, control } = replica.script_runner.trial_of(batch, deadline);
         let commands = vec![LogCommand::Write(tried)];
         let entry = TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands };
-        let of_scripts = Some(control.clone());
+        let (of_scripts, is_answer) = (Some(control.clone()), can_answer_by_trial(batch));
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
             let _turn = turn;
-            let outcome = replica.expand_scripts(state, entry, of_scripts).0.script_replies.pop().flatten();
+            let mut resolved = replica.expand_scripts(state, entry, of_scripts).0;
+            if is_answer {
+                replica.count_lookups(resolved.lookups, &replica.read_content().state);
+            }
+            let outcome = resolved.script_replies.pop().flatten();
             Ok::<_, io::Error>(outcome.as_ref().and_then(ScriptOutcome::write_result).cloned())
         });
         let result = control.supervise(trial, self.wait_until_deposed()).await.ok_or(TrialError::Deposed)?;
@@ -145,7 +153,7 @@ impl SharedReplicaState {
     ) -> (ResolvedEntry, Vec<GrowthReservation>) {
         let capacity = self.capacity.clone();
         let cursors = Arc::clone(&self.cursors);
-        let bytes = state.bytes();
+        let (bytes, deadline_bytes) = (state.bytes(), state.deadline_bytes());
         let evictable_bytes = capacity.evictable_bytes(&state);
         let bytes_max = bytes.saturating_add(capacity.trial_growth_max());
         let mut within_budget = self.script_runner.for_batch(trial);
@@ -158,7 +166,8 @@ impl SharedReplicaState {
             if result.as_ref().is_err_and(|it| matches!(it.kind(), FailureKind::Slow | FailureKind::Busy)) {
                 return (result, stage);
             }
-            let growth = stage.data_bytes().saturating_sub(bytes);
+            let for_deadlines = stage.deadline_bytes().saturating_sub(deadline_bytes);
+            let growth = capacity.counted_growth(stage.data_bytes().saturating_sub(bytes), for_deadlines);
             let fits = |reserved: u64| {
                 // What is reserved for others is an upper bound, by which a small script should not fail.
                 let others = if growth <= capacity.in_flight_bytes_max() { 0 } else { reserved - own_bytes };

@@ -264,6 +264,7 @@ impl RequestRouter {
             applied: Revision(0),
             log_time: meta.and_then(|meta| meta.time().estimate()).unwrap_or_default(),
             map_epoch: self.ctx.slot_map_epoch(),
+            hits: Default::default(),
         };
         ShardResponse::new(header, FreshnessGuarantee::Linearizable, result)
     }

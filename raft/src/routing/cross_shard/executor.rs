@@ -174,6 +174,7 @@ impl<'a> BatchExecutor<'a> {
         let shards = table.data_shards();
         let runner = replicas.script_runner.clone();
         let trial = self.trial.clone();
+        let is_final = trial.is_none() || requests.iter().all(|it| it.can_run_on_views());
         let growth_max = replicas.trial_growth_max();
         let cursors = ShardScanCursors::new(Arc::clone(&replicas.cursors), table.cluster_map().cluster(), &shards);
         let (release, now) = (self.options.release, meta.time().current_log_time()?);
@@ -184,7 +185,13 @@ impl<'a> BatchExecutor<'a> {
         });
         loop {
             let answer = match job.next_event().await? {
-                JobEvent::Done(ran) => return Some(ran),
+                JobEvent::Done(mut ran) => {
+                    // A trial that is not the answer runs again.
+                    if is_final {
+                        ran.shards.take_lookups().into_iter().for_each(|(shard, it)| replicas.count_lookups(shard, it));
+                    }
+                    return Some(ran);
+                }
                 JobEvent::Asked(WorkerRequest::Open(shard)) => {
                     let held = self.hold(shard).await;
                     WorkerReply::Opened(self.keep_grant(shard, held).into())

@@ -192,7 +192,7 @@ impl ParticipantRequest {
             }
             ParticipantStep::Prepare { token, growth_bytes, grown_key_bytes, step } => {
                 let Some(hold) = shard.close_workspace(*token) else { return Ok(ParticipantReply::Refused) };
-                let growth = MemoryGrowth { bytes: *growth_bytes, key_bytes: *grown_key_bytes };
+                let growth = MemoryGrowth { bytes: *growth_bytes, key_bytes: *grown_key_bytes, deadline_bytes: 0 };
                 router.replicas.check_growth_fits(shard, growth)?;
                 let room = router.reserve_log(step.encoded_len(), false)?;
                 let entry = HeldEntry { commands: vec![LogCommand::TwoPhase(step.clone())], tags: Vec::new() };

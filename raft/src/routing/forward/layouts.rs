@@ -29,7 +29,19 @@ pub(super) const LEADER: OptionalValueCodec<ConvertingCodec<NodeId, u64>> = Opti
     |id| id.try_into().map(NodeId).map_err(|_wide| DecodeError::OutOfBounds { what: "node id" }),
 ));
 
-layout!(struct ResponseHeader { shard, node, leader: LEADER, term, applied, log_time, map_epoch });
+layout!(struct ResponseHeader { shard, node, leader: LEADER, term, applied, log_time, map_epoch, hits: Omitted });
+
+/// Leaves a field out, which then has its default.
+struct Omitted;
+
+impl<T: Default> CustomFieldCodec<T> for Omitted {
+    fn put(&self, _value: &T, _out: &mut impl ByteSink) {}
+
+    fn get(&self, _input: &mut impl ByteSource) -> Result<T, DecodeError> {
+        Ok(T::default())
+    }
+}
+
 layout!(struct FoundKey { content, revision, expires_in: EXPIRES_IN });
 layout!(enum ReadConsistency, "consistency" {
     0 => Linearizable,

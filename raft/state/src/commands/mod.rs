@@ -65,6 +65,7 @@ use cost::CommandCost;
 use script::ScriptScratchKeyspace;
 
 use crate::context::CommandContext;
+use crate::keyspace::lookups::{KeyLookups, LookupKind};
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView, KeyspaceWriteView};
 
 macro_rules! operations {
@@ -596,6 +597,7 @@ pub(crate) fn run_read_calls(
     keyspace: &Keyspace,
     now: LogTime,
     mut context: CommandContext,
+    lookups: &KeyLookups,
 ) -> ReadAttempt {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
     let (mut visited, mut built) = (0, 0);
@@ -606,7 +608,7 @@ pub(crate) fn run_read_calls(
         keyspace.prefetch(first_keys, |item| prefetched.push(item));
     }
     for (index, call) in calls.iter().enumerate() {
-        let mut view = keyspace.read_view(now, context);
+        let (mut view, noted) = (keyspace.read_view(now, context).noting(lookups, call.lookup_kind()), lookups.len());
         view.prefetched = prefetched.get(index).copied().flatten();
         let steps = usize::try_from(call.string_scan_work_estimate()).unwrap_or(usize::MAX);
         let output = view.visit_budget().charge(steps).map_or_else(RedisReply::from, |()| run_read_call(call, &view));
@@ -614,7 +616,11 @@ pub(crate) fn run_read_calls(
         let output = if is_too_long { limit::STRING_REPLY_TOO_LARGE.into() } else { output };
         (bytes, visited) = (bytes + output.approx_bytes(), visited + view.visited_count());
         let ran_out = output.failed_with(FailureKind::TooManyVisits);
-        if (context.reply_bytes_max < bytes || ran_out) && !outputs.is_empty() {
+        let is_left = (context.reply_bytes_max < bytes || ran_out) && !outputs.is_empty();
+        if is_left || ran_out {
+            lookups.truncate(noted);
+        }
+        if is_left {
             break;
         }
         // A single value is shared, not built.
@@ -650,14 +656,20 @@ pub(crate) fn run_call(
     context: CommandContext,
 ) -> RedisReply {
     if !call.is_write() {
-        let output = run_read_call(call, &keyspace.read_view(keyspace.now(), context));
+        let view = keyspace.read_view(keyspace.now(), context).noting(&changes.lookups, call.lookup_kind());
+        let output = run_read_call(call, &view);
         return check_reply_size(output, context.reply_bytes_max).unwrap_or_else(RedisReply::from);
     }
     if let Err(why) = keyspace.check_trial_limit(0) {
         return why.into();
     }
     let checkpoint = keyspace.savepoint_for_limits(|| quota_checked_keys(call), changes);
+    let (revision, noted) = (keyspace.revision(), changes.lookups.len());
     let output = write_or_undo_if_reply_too_big(call, keyspace, changes, context);
+    if (revision, noted) == (keyspace.revision(), changes.lookups.len()) && call.lookup_kind() == Some(LookupKind::Read)
+    {
+        keyspace.note_touches(&changes.lookups, call.db, call.keys());
+    }
     match keyspace.roll_back_if_over_limits(checkpoint, changes) {
         Ok(()) => output,
         Err(violation) => violation.to_failure(keyspace.release()).into(),
@@ -698,7 +710,8 @@ pub(crate) fn check_reply_size(output: RedisReply, bytes_max: usize) -> Result<R
     if fits { Ok(output) } else { Err(limit::REPLIES_TOO_LARGE) }
 }
 
-fn run_write_call(call: &RedisCall, mut edit: KeyspaceWriteView<'_>) -> RedisReply {
+fn run_write_call(call: &RedisCall, edit: KeyspaceWriteView<'_>) -> RedisReply {
+    let mut edit = edit.noting_reads_as(call.lookup_kind());
     let run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
         let (CommandHandler::Write(parse) | CommandHandler::Copy(parse)) = operation.handler else {
@@ -715,7 +728,7 @@ impl RedisCall {
     /// Returns a call of `operation`, which must be listed in `OPERATIONS`.
     pub fn of(operation: &CommandSpec, db: Database, args: Vec<Bytes>) -> Self {
         let (operation, _) = CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
-        Self { operation, db, args }
+        Self::in_db(operation, db, args)
     }
 
     /// Returns the name of the call's operation, or an empty string if the operation is unknown.

@@ -4,7 +4,6 @@
 //! beside the keys, so it is never listed, evicted, flushed or exported, and it changes no revision.
 
 use bytes::Bytes;
-use steadfast_codec::types::Database;
 
 use super::cost::CommandCost;
 use super::{CommandHandler, CommandSpec, KeySpec};
@@ -51,7 +50,7 @@ impl RedisCall {
     /// Returns a call that reads or increments the linearizability probe's counter. The key only selects the shard.
     pub fn probe(key: Bytes, increments: bool) -> Self {
         let operation = if increments { INCREMENT_NUMBER } else { READ_NUMBER };
-        Self { operation, db: Database::default(), args: vec![key] }
+        Self::new(operation, vec![key])
     }
 
     pub fn is_probe(&self) -> bool {

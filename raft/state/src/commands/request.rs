@@ -20,6 +20,7 @@ use crate::entry::request::{
 };
 use crate::entry::session::{self, SessionError};
 use crate::failure::{Failure, FailureKind};
+use crate::keyspace::lookups::LookupKind;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::limit;
@@ -282,7 +283,8 @@ fn run_command(
     context: &mut CommandContext,
 ) -> Result<KeyCommandResult, AbortReason> {
     let room = context.reply_bytes_max;
-    let mut edit = keyspace.begin_write(changes, *context).share_revision_if_advanced(before);
+    let edit = keyspace.begin_write(changes, *context).share_revision_if_advanced(before);
+    let mut edit = edit.noting_reads_as(Some(LookupKind::Read));
     Ok(match command {
         KeyCommand::Get(key) => {
             let found = get_versioned_value(&edit, key)?;
@@ -313,7 +315,7 @@ fn run_command(
 }
 
 fn get_versioned_value(edit: &KeyspaceWriteView<'_>, key: &Key) -> Result<Option<VersionedValue>, AbortReason> {
-    let Some(stored) = edit.get(key) else { return Ok(None) };
+    let Some(stored) = edit.read(key) else { return Ok(None) };
     let value = stored.as_string().ok_or(AbortReason::WrongType)?.value();
     Ok(Some(VersionedValue { value, revision: stored.revision(), deadline: stored.deadline() }))
 }

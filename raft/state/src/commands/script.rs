@@ -40,6 +40,7 @@ use crate::entry::call::{
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::event::{FIELD_EXPIRY, KeyEvent};
+use crate::keyspace::lookups::{KeyLookups, LookupKind};
 use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView};
 use crate::limit::{NEEDS_FULL_RUN, NEEDS_LOCKED_KEYS, NEEDS_OTHER_SHARDS};
@@ -165,6 +166,10 @@ pub struct ScriptScratchKeyspace {
     written: Vec<RedisCall>,
     /// What undoes the innermost [`ScriptScratchKeyspace::run_atomically`], while there is one.
     undo: Option<UndoLog>,
+    /// What the calls that are not recorded have looked up.
+    lookups: KeyLookups,
+    /// Whether the running script is no use of the keys that it reads.
+    is_no_touch: bool,
     /// Messages to publish once the calls are logged.
     published: Vec<ScriptPublishedMessage>,
     /// The keys that the running script has read. `None`: they are not asked for, or are too many.
@@ -248,9 +253,10 @@ impl ScriptScratchKeyspace {
         self.keyspace.limit_trial_bytes(Some(bytes_max));
     }
 
-    /// Returns the resulting keyspace and the recorded calls.
-    pub(crate) fn into_keyspace_and_writes(mut self) -> (Keyspace, Vec<RedisCall>) {
+    /// Returns the resulting keyspace and the recorded calls, and adds the lookups of the other calls to `lookups`.
+    pub(crate) fn into_keyspace_and_writes(mut self, lookups: &mut KeyLookups) -> (Keyspace, Vec<RedisCall>) {
         self.keyspace.remove_trial_limit();
+        lookups.extend(self.lookups);
         (self.keyspace, self.written)
     }
 
@@ -283,6 +289,11 @@ impl ScriptScratchKeyspace {
 
     pub fn data_bytes(&self) -> u64 {
         self.keyspace.bytes()
+    }
+
+    /// Returns the part of [`Self::data_bytes`] that is charged for deadlines.
+    pub fn deadline_bytes(&self) -> u64 {
+        self.keyspace.deadline_bytes()
     }
 
     /// Returns the peak accounted size of the largest key that the last script grew; 0 if it grew none.
@@ -330,7 +341,7 @@ impl ScriptScratchKeyspace {
             return command.check_rights(rights, self.db, args);
         }
         if let Some((operation, _)) = CommandSpec::by_name(name) {
-            let call = RedisCall { operation, db: self.db, args: args.to_vec() };
+            let call = RedisCall::in_db(operation, self.db, args.to_vec());
             rights.check_call(&call)?;
             return call.geosearchstore_args().map_or(Ok(()), |args| self.check_permission(b"GEOSEARCHSTORE", &args));
         }
@@ -358,7 +369,7 @@ impl ScriptScratchKeyspace {
         if operation.keys == KeySpec::NONE || matches!(operation.handler, CommandHandler::Script(_)) {
             return Err(NOT_ALLOWED.into());
         }
-        let call = RedisCall { operation: number, db: self.db, args };
+        let call = RedisCall { operation: number, db: self.db, args, is_no_touch: self.is_no_touch };
         let limits = RequestLimits { value_bytes_max: self.write_limits().value_bytes_max, ..RequestLimits::V0_2 };
         super::validate_call_within(&call, self.keyspace.release(), limits)
             .map_err(|why| if why.kind() == FailureKind::WrongArity { WRONG_ARITY.into() } else { why })?;
@@ -405,7 +416,9 @@ impl ScriptScratchKeyspace {
         let reply_bytes_max = context.reply_bytes_max.max(aside.value_bytes_max + limits::COMMAND_HEADER_BYTES_MAX);
         match &mut self.shards {
             Some(shards) => shards.run_call(call, CommandContext { reply_bytes_max, ..aside }),
-            None => run_read_call(call, &self.keyspace.read_view(now, context)),
+            None => {
+                run_read_call(call, &self.keyspace.read_view(now, context).noting(&self.lookups, call.lookup_kind()))
+            }
         }
     }
 
@@ -564,8 +577,8 @@ impl ScriptScratchKeyspace {
 
     /// Returns what a read would see now.
     pub(crate) fn view(&self) -> KeyspaceReadView<'_> {
-        self.keyspace
-            .read_view(self.keyspace.now(), self.unlogged_context.expect("a stage begins with what calls are given"))
+        let context = self.unlogged_context.expect("a stage begins with what calls are given");
+        self.keyspace.read_view(self.keyspace.now(), context).noting(&self.lookups, Some(LookupKind::Read))
     }
 
     /// Queues a message that a script publishes, and returns how many would receive it now.
@@ -667,7 +680,11 @@ impl ScriptScratchKeyspace {
         self.note_changes(changes.events);
         let largest = Some(largest(&self.keyspace)).filter(|now| largest_before < *now);
         self.largest_grown_key_size = self.largest_grown_key_size.max(largest.unwrap_or(0));
-        (output, self.keyspace.revision() != before)
+        let has_changed = self.keyspace.revision() != before;
+        if !has_changed {
+            self.lookups.extend(changes.lookups);
+        }
+        (output, has_changed)
     }
 
     /// Runs the calls of a batch with scripts, and returns their replies, or the failure that has undone them all.
@@ -703,7 +720,9 @@ impl ScriptScratchKeyspace {
             }
             Ok(RedisReply::Done)
         });
-        if let RedisReply::Failed(why) = whole { Err(why) } else { Ok(outputs) }
+        let RedisReply::Failed(why) = whole else { return Ok(outputs) };
+        self.lookups.truncate(0);
+        Err(why)
     }
 
     /// Runs steps atomically, rolling back if they fail.
@@ -743,7 +762,7 @@ impl ScriptScratchKeyspace {
     ) -> Result<RedisReply, Failure> {
         let Some(script) = call.as_script() else { return Ok(self.execute_and_record(call)) };
         (self.key_scope, self.is_read_only, self.largest_grown_key_size) = (key_scope, script.is_read_only, 0);
-        (self.db, self.reported_time) = (script.db, None);
+        (self.db, self.reported_time, self.is_no_touch) = (script.db, None, call.is_no_touch);
         // Each script draws its own random numbers.
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
         let (result, after) = run(&script, std::mem::take(self));

@@ -41,7 +41,7 @@ impl AwaitedKey {
         let (operation, _) = CommandSpec::by_name(count.as_bytes()).expect("it is listed");
         // A slice would pin the whole read buffer.
         let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-        Self { key: Bytes::copy_from_slice(key), probe: RedisCall { operation, db, args } }
+        Self { key: Bytes::copy_from_slice(key), probe: RedisCall::in_db(operation, db, args) }
     }
 }
 

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //!   call     database u4 | operation u12 | words u16, or 65,535 and u32 | (length u32 | bytes) ...
+//!            since 0.6: 1,024 is added to the operation of a call that is no use of the keys that it reads
 //!   output   0 nil | 1 done | 2 integer i64 | 3 bytes: length u32 | bytes | 4 list: count u32 | output ...
 //!            5 failed: length u32 | text | 6 status: length u32 | text
 //!            7 map: count u32 | (output | output) ...   8 pairs: the same   9 set: as a list
@@ -33,6 +34,8 @@ pub struct RedisCall {
     /// The database of its keys.
     pub db: Database,
     pub args: Vec<Bytes>,
+    /// Whether the call is no use of the keys that it reads, as after `CLIENT NO-TOUCH ON`.
+    pub is_no_touch: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,11 +160,19 @@ pub const DEPTH_MAX: u8 = 32;
 /// The number of bits in an operation's number. A call's database is encoded above them, where releases before 0.3 have
 /// zeros.
 const OPERATION_BITS: u32 = 12;
+/// Added to an operation's number for [`RedisCall::is_no_touch`]. Clients' operations lie below, and internal ones beyond
+/// twice as much.
+const NO_TOUCH: u16 = 1 << 10;
 
 impl RedisCall {
     /// Returns a call in database 0.
     pub fn new(operation: u16, args: Vec<Bytes>) -> Self {
-        Self { operation, db: Database::ZERO, args }
+        Self::in_db(operation, Database::ZERO, args)
+    }
+
+    #[inline]
+    pub fn in_db(operation: u16, db: Database, args: Vec<Bytes>) -> Self {
+        Self { operation, db, args, is_no_touch: false }
     }
 
     /// Moves the call out, and leaves one without arguments.
@@ -183,7 +194,8 @@ impl Encode for RedisCall {
     #[inline]
     fn put(&self, out: &mut impl ByteSink) {
         out.assert_encodable(|| self.operation >> OPERATION_BITS == 0, "number of an operation");
-        (u16::from(self.db.number()) << OPERATION_BITS | self.operation).put(out);
+        let flag = if self.is_no_touch && self.operation < NO_TOUCH { NO_TOUCH } else { 0 };
+        (u16::from(self.db.number()) << OPERATION_BITS | flag | self.operation).put(out);
         LongListCodec.put(&self.args, out);
     }
 }
@@ -193,7 +205,10 @@ impl Decode for RedisCall {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let head: u16 = input.read()?;
         let db = Database::new((head >> OPERATION_BITS) as u8).expect("four bits are a database");
-        Ok(Self { operation: head % (1 << OPERATION_BITS), db, args: LongListCodec.get(input)? })
+        let number = head % (1 << OPERATION_BITS);
+        let is_no_touch = number / NO_TOUCH == 1;
+        let operation = if is_no_touch { number - NO_TOUCH } else { number };
+        Ok(Self { operation, db, args: LongListCodec.get(input)?, is_no_touch })
     }
 }
 

@@ -7,6 +7,8 @@
 //!   s3-fifo    one more     by half, as keys earn a place in the main part
 //! ```
 //!
+//! Only a use that raises a count makes the others decay, so a hot key does not wipe out what is known of the rest.
+//!
 //! [S3-FIFO](https://doi.org/10.1145/3600006.3613147) has three queues:
 //!
 //! ```text
@@ -17,6 +19,7 @@
 //!
 //! Only the small one is a list of keys here. The main part is all other keys, and is sampled; ghosts are in a sketch.
 
+use steadfast_codec::types::ReleaseVersion;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::event::{KeyEffect, KeyEvent};
@@ -31,7 +34,8 @@ const FIFO_COUNTERS_PER_KEY: usize = 24;
 /// LFU: uses per stored key after which all counts are halved.
 const LFU_HALVING_USES: u64 = 16;
 /// LRU: decrements of all counts per pass of one use per stored key.
-const LRU_DECAYS: u64 = 2;
+const LRU_DECAYS: u64 = 6;
+const LRU_DECAYS_BEFORE_0_6: u64 = 2;
 /// S3-FIFO: decays of a sketch while as many keys are promoted, or become ghosts, as are stored.
 const FIFO_DECAYS: u64 = 4;
 /// S3-FIFO: decays of the sketch of recently evicted keys (ghosts) after which such a key is forgotten.
@@ -45,6 +49,14 @@ pub struct EvictionAccessStats {
     pub ghosts: FrequencySketch,
     /// S3-FIFO: the sort keys of the newest keys, oldest first. Some may be gone.
     pub small_queue: ItemSequence,
+}
+
+/// What decides how fast counts decay, besides the number of keys.
+#[derive(Clone, Copy, Debug)]
+pub struct AgingRule {
+    /// Aging assumes at least so many keys.
+    pub keys_min: u64,
+    pub release: ReleaseVersion,
 }
 
 /// Returns the hash that identifies a key in the sketches that count uses: that of its name, whatever its database.
@@ -63,29 +75,31 @@ impl EvictionAccessStats {
         !self.small_queue.is_empty() || !self.ghosts.pages().is_empty()
     }
 
-    /// Counts a use of each of these keys. `keys` is the number stored; aging assumes at least `keys_min`.
+    /// Counts a use of each of these keys. `keys` is the number stored.
     pub fn record_accesses(
         &mut self,
         order: EvictionAlgorithm,
         hashes: impl Iterator<Item = u32>,
         keys: usize,
-        keys_min: u64,
+        aging: AgingRule,
     ) {
         let is_fifo = order == EvictionAlgorithm::S3Fifo;
         if !is_fifo && self.has_s3_fifo_state() {
             (self.ghosts, self.small_queue) = Default::default();
         }
         self.counts.reserve(keys * if is_fifo { FIFO_COUNTERS_PER_KEY } else { COUNTERS_PER_KEY });
-        let mut uses = 0;
+        let (mut uses, mut raised) = (0, 0);
         for hash in hashes {
-            let count = if order == EvictionAlgorithm::Lru { COUNT_MAX } else { self.estimate(hash) + 1 };
-            self.counts.raise_to(hash, count);
-            uses += 1;
+            let before = self.estimate(hash);
+            self.counts.raise_to(hash, if order == EvictionAlgorithm::Lru { COUNT_MAX } else { before + 1 });
+            (uses, raised) = (uses + 1, raised + u64::from(before < COUNT_MAX));
         }
-        let keys = keys_min.max(keys as u64);
+        let (ticks, lru_decays) =
+            if aging.release < ReleaseVersion::V0_6 { (uses, LRU_DECAYS_BEFORE_0_6) } else { (raised, LRU_DECAYS) };
+        let keys = aging.keys_min.max(keys as u64);
         match order {
-            EvictionAlgorithm::Lfu => self.counts.age(uses, keys * LFU_HALVING_USES, SketchDecayMode::Halve),
-            EvictionAlgorithm::Lru => self.counts.age(uses, keys / LRU_DECAYS, SketchDecayMode::Decrement),
+            EvictionAlgorithm::Lfu => self.counts.age(ticks, keys * LFU_HALVING_USES, SketchDecayMode::Halve),
+            EvictionAlgorithm::Lru => self.counts.age(ticks, keys / lru_decays, SketchDecayMode::Decrement),
             EvictionAlgorithm::S3Fifo | EvictionAlgorithm::Random | EvictionAlgorithm::Ttl => {}
         }
     }
@@ -101,7 +115,8 @@ impl EvictionAccessStats {
             self.age_counts_on_promotion(keys);
         } else if 0 < self.estimate(hash) || !event.operation.contains("EXPIRE") {
             // Collections get their first time to live by a second command.
-            self.record_accesses(EvictionAlgorithm::S3Fifo, [hash].into_iter(), keys, 0);
+            self.counts.reserve(keys * FIFO_COUNTERS_PER_KEY);
+            self.counts.raise_to(hash, self.estimate(hash) + 1);
         }
     }
 

@@ -57,7 +57,8 @@ impl Keyspace {
 
     /// Returns a keyspace that has only this one's time, revision, totals and checkpoints.
     pub(crate) fn without_keys(&self) -> Self {
-        Self { totals: self.totals, checkpoints: self.checkpoints.clone(), ..Self::new(self.now, self.applied) }
+        let (totals, checkpoints) = (self.totals, self.checkpoints.clone());
+        Self { totals, checkpoints, release: self.release, ..Self::new(self.now, self.applied) }
     }
 }
 

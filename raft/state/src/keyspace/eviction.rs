@@ -22,10 +22,10 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Key, Revision};
 
-use super::access_stats::{EvictionAccessStats, key_hash};
+use super::access_stats::{AgingRule, EvictionAccessStats, key_hash};
 use super::event::KeyEffect;
 use super::namespaces::EvictableKeyRange;
-use super::{AppliedKeyChanges, Keyspace, accounted_bytes};
+use super::{AppliedKeyChanges, Keyspace};
 use crate::context::SeededRng;
 use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionPolicy, EvictionRequest};
 use crate::keyspace::stored::StoredKeyValue;
@@ -65,16 +65,17 @@ impl Keyspace {
         let EvictionRequest { policy, bytes_max, keys_max, .. } = *eviction;
         if let Some(order) = policy.order().filter(|_| policy.needs_access_stats()) {
             let reads = eviction.reads.iter().copied();
+            let aging = AgingRule { keys_min: AGING_KEYS_MIN, release: self.release };
             let (uses, keys) = self.access_stats_mut(None);
             if order == EvictionAlgorithm::S3Fifo {
-                uses.record_accesses(order, reads, keys, AGING_KEYS_MIN);
+                uses.record_accesses(order, reads, keys, aging);
                 changes.events.iter().for_each(|event| uses.record_s3_fifo_write(event, keys));
             } else {
                 let written = changes.keys.iter().map(|key| key_hash(key.as_bytes()));
-                uses.record_accesses(order, reads.chain(written), keys, AGING_KEYS_MIN);
+                uses.record_accesses(order, reads.chain(written), keys, aging);
             }
         }
-        self.namespaces.record_accesses(&eviction.namespace_reads, changes, self.release);
+        self.namespaces.record_accesses(&eviction.namespace_reads, changes);
         let over_quota: Vec<_> = self.namespaces.evictable_over_quota_indexes().collect();
         for index in &over_quota {
             let namespace = &self.namespaces.settings().list()[*index];
@@ -113,7 +114,7 @@ impl Keyspace {
         }
         // If this shard has too little, the others are sure to make room.
         let is_unlimited = policy.scope() == EvictableKeyClass::All && self.totals.ephemeral_keys == 0;
-        if is_unlimited { u64::MAX } else { self.totals.in_scope(policy.scope()).bytes }
+        if is_unlimited { u64::MAX } else { self.totals().in_scope(policy.scope()).bytes }
     }
 
     /// Returns some of the keys that the cluster's `policy` may evict.
@@ -179,7 +180,7 @@ impl Keyspace {
             }
             let stored = self.stored_key_for_deadline_entry(due);
             if self.is_settled(stored, before) {
-                bytes += accounted_bytes(stored);
+                bytes += self.accounted_bytes(stored);
                 going.push(stored.clone());
             }
         }
@@ -302,7 +303,7 @@ impl Keyspace {
     fn sample_narrowed(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
         let segments = if self.namespaces.is_empty() {
             let scope = goal.policy.scope();
-            vec![EvictableKeyRange { scope, start: 0, usage: self.totals.in_scope(scope) }]
+            vec![EvictableKeyRange { scope, start: 0, usage: self.totals().in_scope(scope) }]
         } else {
             self.namespaces.eviction_candidates(goal.policy, goal.namespace)
         };

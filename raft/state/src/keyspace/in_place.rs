@@ -6,7 +6,7 @@ use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
 use super::event::KeyEffect;
 use super::stored::{StoredKeyValue, StoredString};
 use super::tree::{DeadlineOrder, TreeOrder};
-use super::usage::KeyTotals;
+use super::usage::StoredTotals;
 use super::{Keyspace, KeyspaceWriteView};
 
 /// A shorter string is stored anew when it changes, and so takes no room to grow.
@@ -22,7 +22,7 @@ impl Keyspace {
     /// Changes a stored key, and keeps the index of deadlines and the totals right.
     fn change_in_place<R>(&mut self, key: &Key, change: impl FnOnce(&mut StoredKeyValue) -> R) -> R {
         let stored = self.stored.get_mut(key.sort_key()).expect("the caller has seen it");
-        let before = KeyTotals::for_key(stored);
+        let before = StoredTotals::for_key(stored);
         // First, since the index shares a string's allocation.
         if stored.deadline().is_some() {
             self.deadlines.remove_present(&DeadlineOrder::sort_key(stored));
@@ -31,7 +31,7 @@ impl Keyspace {
         if stored.deadline().is_some() {
             self.deadlines.insert(stored.to_deadline_index_entry());
         }
-        let after = KeyTotals::for_key(stored);
+        let after = StoredTotals::for_key(stored);
         self.stored.update_usage(key.sort_key(), before, after);
         self.update_totals(key.sort_key(), before, after);
         result

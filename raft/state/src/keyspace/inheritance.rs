@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{LogTime, ReleaseVersion, Slot};
 
+use super::Keyspace;
 use super::difference::KeyDifference;
 use super::namespaces::NamespaceEvictionState;
 use super::removals::RemovedKeyTable;
 use super::stored::StoredKeyValue;
 use super::tree::KeyTreeNode;
-use super::{Keyspace, accounted_bytes};
 use crate::entry::namespace::NamespaceTable;
 use crate::entry::session;
 use crate::idempotency::IdempotencyTable;
@@ -180,8 +180,10 @@ impl Keyspace {
         let mut node = &self.stored.root;
         loop {
             match &**node {
-                KeyTreeNode::Branch(children) => node = &children.iter().find(|it| is_within(it.usage.bytes))?.node,
-                KeyTreeNode::Leaf(leaf) => return leaf.items.iter().find(|it| is_within(accounted_bytes(it))),
+                KeyTreeNode::Branch(children) => {
+                    node = &children.iter().find(|it| is_within(it.usage.bytes.under(self.release)))?.node;
+                }
+                KeyTreeNode::Leaf(leaf) => return leaf.items.iter().find(|it| is_within(self.accounted_bytes(it))),
             }
         }
     }

@@ -9,7 +9,7 @@
 //! 2. `deadlines` holds one item for each stored key with a deadline, and no other.
 //! 3. `applied` counts the operations that changed a key, and since 0.3 the removals of expired fields (decision 4).
 //!    The revision of a key is that count right after its last change, except memcached's `touch` and claim.
-//! 4. `totals` is the sum over all stored keys of what [`KeyTotals::for_key`] returns.
+//! 4. `totals` is the sum over all stored keys of what [`StoredTotals::for_key`] returns.
 //! 5. Keys and values are copies of the entry's: a slice would pin the buffer it came in.
 //! 6. No collection is empty except a lease.
 //! 7. A key that has an [owner](owners) is never evicted.
@@ -18,16 +18,17 @@
 //!    of the key ends the lease.
 
 use std::borrow::Cow;
-use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, Slot, TtlMs, Value};
 
+use self::charge::{Charge, DEADLINE_OVERHEAD_BYTES};
+use self::lookups::{KeyLookups, LookupKind};
+pub use self::read_view::KeyspaceReadView;
 use self::stored::{CollectionDowncast, FromStoredValue, StoredKeyValue, StoredString};
 use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, KeyTreeNode, TreeOrder};
-use self::usage::KeyTotals;
+use self::usage::{KeyTotals, StoredTotals};
 use crate::context::{CommandContext, ItemVisitBudget, ReplyBudget, SeededRng};
 use crate::entry::eviction::EvictableKeyClass;
 use crate::entry::session::SessionId;
@@ -36,11 +37,10 @@ use crate::failure::{Failure, WRONG_TYPE};
 use crate::idempotency::IdempotencyTable;
 use crate::sessions::SessionTable;
 use crate::values::collection::{Collection, KeyContent};
-use crate::values::map::ORDERED_NAMES_MAX;
-use crate::values::range::{ItemForm, ItemRange};
 use crate::values::sequence::ItemSequence;
 
 pub mod access_stats;
+pub mod charge;
 pub mod checkpoints;
 pub(crate) mod difference;
 pub mod event;
@@ -50,10 +50,13 @@ pub mod following;
 mod in_place;
 pub(crate) mod inheritance;
 mod locks;
+pub mod lookups;
 pub mod namespaces;
 mod owners;
 mod prefix;
 pub mod quota;
+mod read_view;
+mod relocation;
 pub mod removals;
 pub mod sketch;
 pub(crate) mod sorted;
@@ -70,10 +73,6 @@ mod tests;
 use access_stats::EvictionAccessStats;
 use event::{KeyEffect, KeyEvent};
 use removals::RemovedKeyTable;
-
-/// Bytes counted per stored key besides key and value: their lengths, its tree slots and allocator overhead. Measured:
-/// 45 to 60 bytes without a deadline, and about 36 more with one.
-pub const KEY_OVERHEAD_BYTES: u64 = 96;
 
 /// Item count above which a collection is too slow to free on the apply path.
 const LAZY_FREE_ITEMS_MIN: usize = 1_000;
@@ -100,6 +99,7 @@ pub struct AppliedKeyChanges {
     pub marked_revision: Option<Revision>,
     /// Large collections as they were at that mark, if the entry is the first to change them.
     pub earlier_versions: Vec<StoredKeyValue>,
+    pub lookups: KeyLookups,
 }
 
 impl AppliedKeyChanges {
@@ -133,7 +133,7 @@ pub struct Keyspace {
     deadlines: KeyTree<DeadlineOrder>,
     /// Hashes with expiring fields, by earliest field deadline.
     field_deadlines: KeyTree<DeadlineOrder>,
-    totals: KeyTotals,
+    totals: StoredTotals,
     now: LogTime,
     applied: Revision,
     /// Key usage counts. Empty unless a policy needs them.
@@ -177,7 +177,7 @@ impl Keyspace {
     }
 
     /// Returns the release whose rules apply. Below 0.3, those are 0.2's.
-    pub(crate) fn release(&self) -> ReleaseVersion {
+    pub fn release(&self) -> ReleaseVersion {
         self.release
     }
 
@@ -191,6 +191,7 @@ impl Keyspace {
             self.removals = RemovedKeyTable::with_floor(self.applied);
         }
         self.release = self.release.max(release);
+        self.namespaces.release = self.release;
     }
 
     pub(crate) fn removals(&self) -> &RemovedKeyTable {
@@ -227,7 +228,7 @@ impl Keyspace {
     }
 
     pub fn expiring_bytes(&self) -> u64 {
-        self.totals.in_scope(EvictableKeyClass::Expiring).bytes
+        self.totals().in_scope(EvictableKeyClass::Expiring).bytes
     }
 
     pub(crate) fn expiring_len(&self) -> usize {
@@ -240,7 +241,26 @@ impl Keyspace {
 
     /// Returns the accounted bytes of all keys, including expired ones not yet removed.
     pub(crate) fn bytes(&self) -> u64 {
-        self.totals.bytes
+        self.totals.bytes.under(self.release)
+    }
+
+    /// Returns the part of [`Self::bytes`] that the keys are charged for having deadlines.
+    pub(crate) fn deadline_bytes(&self) -> u64 {
+        if self.release < ReleaseVersion::V0_6 { 0 } else { DEADLINE_OVERHEAD_BYTES * self.deadlines.len() as u64 }
+    }
+
+    /// Returns the [highest](Charge::highest) charge of all keys.
+    pub(crate) fn highest_bytes(&self) -> u64 {
+        self.totals.bytes.highest()
+    }
+
+    fn totals(&self) -> KeyTotals {
+        self.totals.under(self.release)
+    }
+
+    /// Returns what a key counts against `memory_max` and quotas in this shard.
+    pub fn accounted_bytes(&self, stored: &StoredKeyValue) -> u64 {
+        Charge::of(stored).under(self.release)
     }
 
     /// Returns the accounted bytes of two databases, which a swap copies.
@@ -280,14 +300,14 @@ impl Keyspace {
     /// Returns the accounted bytes of a key and its value; 0 if it does not exist.
     pub fn key_and_value_size(&self, db: Database, name: &[u8]) -> u64 {
         let stored = self.stored.get(&db.sort_key(name)).filter(|stored| stored.exists_at(self.now));
-        stored.map_or(0, accounted_bytes)
+        stored.map_or(0, |it| self.accounted_bytes(it))
     }
 
     /// Returns the accounted bytes of a string; 0 if the key holds none.
     pub(crate) fn string_bytes(&self, db: Database, name: &[u8]) -> u64 {
         let stored =
             self.stored.get(&db.sort_key(name)).filter(|it| it.as_string().is_some() && it.exists_at(self.now));
-        stored.map_or(0, accounted_bytes)
+        stored.map_or(0, |it| self.accounted_bytes(it))
     }
 
     /// Brings what is stored under these sort keys (database and name) into the processor's cache.
@@ -312,7 +332,7 @@ impl Keyspace {
             return 0;
         }
         let stored = self.stored.get(&db.sort_key(name)).filter(|stored| stored.is_collection());
-        stored.map_or(0, accounted_bytes)
+        stored.map_or(0, |it| self.accounted_bytes(it))
     }
 
     /// Returns all that is stored, ascending, what has expired included.
@@ -331,25 +351,12 @@ impl Keyspace {
         changes: &'a mut AppliedKeyChanges,
         context: CommandContext,
     ) -> KeyspaceWriteView<'a> {
-        KeyspaceWriteView { keyspace: self, changes, changed: false, context, operation: "" }
-    }
-
-    /// Returns what a read sees at `now`, the leader's time, which may be ahead of the log's.
-    pub(crate) fn read_view(&self, now: LogTime, context: CommandContext) -> KeyspaceReadView<'_> {
-        KeyspaceReadView {
-            keyspace: self,
-            now: now.max(self.now),
-            latest_overdue_deadline_seen: Cell::new(None),
-            visited: Cell::new(0),
-            deferred: None,
-            prefetched: None,
-            context,
-        }
+        KeyspaceWriteView { keyspace: self, changes, changed: false, context, operation: "", reads_as: None }
     }
 
     /// Stores `stored`, and returns what was under its key before.
     pub(crate) fn store(&mut self, stored: StoredKeyValue) -> Option<StoredKeyValue> {
-        self.update_totals(stored.sort_key(), KeyTotals::default(), KeyTotals::for_key(&stored));
+        self.update_totals(stored.sort_key(), StoredTotals::default(), StoredTotals::for_key(&stored));
         let due = stored.deadline().is_some().then(|| stored.to_deadline_index_entry());
         let field_due =
             stored.first_field_deadline().map(|end| StoredKeyValue::field_deadline_entry(stored.sort_key(), end));
@@ -403,7 +410,7 @@ impl Keyspace {
         update: &mut dyn FnMut(&mut Collection) -> Result<(), Failure>,
     ) -> Result<UpdateOutcome, Failure> {
         let stored = self.stored.get_mut(key.sort_key()).ok_or(WRONG_TYPE)?;
-        let (before, end_before) = (KeyTotals::for_key(stored), stored.first_field_deadline());
+        let (before, end_before) = (StoredTotals::for_key(stored), stored.first_field_deadline());
         let was_packed = stored.as_unpacked().is_none();
         let has_changed = stored.update_collection(revision, owner, &mut |collection| {
             update(collection).map(|()| collection.limit_order_to(self.release))
@@ -420,7 +427,7 @@ impl Keyspace {
         if stored.deadline().is_some() && (was_packed || stored.as_unpacked().is_none()) {
             self.deadlines.insert(stored.to_deadline_index_entry());
         }
-        let (after, end) = (KeyTotals::for_key(stored), stored.first_field_deadline());
+        let (after, end) = (StoredTotals::for_key(stored), stored.first_field_deadline());
         self.stored.update_usage(key.sort_key(), before, after);
         self.update_totals(key.sort_key(), before, after);
         if end != end_before {
@@ -436,14 +443,14 @@ impl Keyspace {
     }
 
     /// Corrects the totals of the shard and of a key's namespace.
-    fn update_totals(&mut self, sort_key: &[u8], before: KeyTotals, after: KeyTotals) {
+    fn update_totals(&mut self, sort_key: &[u8], before: StoredTotals, after: StoredTotals) {
         self.totals = self.totals + after - before;
         self.namespaces.update_usage(sort_key, |usage| usage + after - before);
     }
 
     /// Drops a removed value from the deadline indexes and the keyspace's totals.
     fn drop_accounting_and_deadlines(&mut self, gone: &StoredKeyValue) {
-        self.update_totals(gone.sort_key(), KeyTotals::for_key(gone), KeyTotals::default());
+        self.update_totals(gone.sort_key(), StoredTotals::for_key(gone), StoredTotals::default());
         if gone.deadline().is_some() {
             self.deadlines.remove_present(&DeadlineOrder::sort_key(gone));
         }
@@ -459,13 +466,15 @@ impl Keyspace {
         }
     }
 
+    /// Takes the keys out, to be read once. Nothing but the tables and the counts of use are valid afterwards.
+    pub(crate) fn take_keys(&mut self) -> Arc<KeyTreeNode> {
+        (self.deadlines, self.field_deadlines) = Default::default();
+        std::mem::take(&mut self.stored).root
+    }
+
     pub fn iter_by_deadline(&self) -> KeyTreeIter<'_> {
         self.deadlines.iter()
     }
-}
-
-pub fn accounted_bytes(stored: &StoredKeyValue) -> u64 {
-    stored.key().len() as u64 + stored.value_bytes() + KEY_OVERHEAD_BYTES
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -483,6 +492,8 @@ pub struct KeyspaceWriteView<'a> {
     changed: bool,
     context: CommandContext,
     operation: &'static str,
+    /// What the keys that the command reads are noted as.
+    reads_as: Option<LookupKind>,
 }
 
 impl KeyspaceWriteView<'_> {
@@ -513,9 +524,30 @@ impl KeyspaceWriteView<'_> {
         LogTime(self.now().0.saturating_add(ttl.0))
     }
 
+    pub(crate) fn noting_reads_as(self, kind: Option<LookupKind>) -> Self {
+        Self { reads_as: kind, ..self }
+    }
+
     /// Returns what a read would see now.
     pub(crate) fn read_view(&self) -> KeyspaceReadView<'_> {
-        self.keyspace.read_view(self.now(), self.context)
+        self.keyspace.read_view(self.now(), self.context).noting(&self.changes.lookups, self.reads_as)
+    }
+
+    /// Looks up a key whose content the command returns or copies, which is a hit or a miss.
+    pub(crate) fn read(&self, key: &Key) -> Option<&StoredKeyValue> {
+        let stored = self.get(key);
+        if let Some(kind) = self.reads_as {
+            self.keyspace.note_lookup(&self.changes.lookups, key.sort_key(), kind, stored.is_some());
+        }
+        stored
+    }
+
+    pub(crate) fn read_typed<T: FromStoredValue>(&self, key: &Key) -> Result<Option<T::Ref<'_>>, Failure> {
+        check_type::<T>(self.read(key))
+    }
+
+    pub(crate) fn read_string(&self, key: &Key) -> Result<Option<&StoredString>, Failure> {
+        self.read_typed::<StoredString>(key)
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
@@ -687,100 +719,4 @@ impl KeyspaceWriteView<'_> {
 
 fn check_type<T: FromStoredValue>(stored: Option<&StoredKeyValue>) -> Result<Option<T::Ref<'_>>, Failure> {
     stored.map(|stored| T::from_stored(stored).ok_or(WRONG_TYPE)).transpose()
-}
-
-#[derive(Debug)]
-pub struct KeyspaceReadView<'a> {
-    keyspace: &'a Keyspace,
-    now: LogTime,
-    latest_overdue_deadline_seen: Cell<Option<LogTime>>,
-    visited: Cell<usize>,
-    pub(crate) context: CommandContext,
-    /// Takes the items of the reply, if that is [paged](crate::commands::paged).
-    deferred: Option<&'a OnceCell<ItemRange>>,
-    /// An item that the read is likely to ask for, which then needs no search.
-    pub(crate) prefetched: Option<&'a StoredKeyValue>,
-}
-
-impl<'a> KeyspaceReadView<'a> {
-    pub(crate) fn deferring_items_to(self, deferred: &'a OnceCell<ItemRange>) -> Self {
-        Self { deferred: Some(deferred), ..self }
-    }
-
-    pub(crate) fn is_paged(&self) -> bool {
-        self.deferred.is_some()
-    }
-
-    /// Offers to read these items of a key's collection later, as the reply is sent page by page. If that is accepted,
-    /// the command returns an empty reply of the right kind. A few items are not deferred, since some commands sort
-    /// them.
-    pub(crate) fn defer_items(&self, key: &Key, indexes: Range<usize>, is_reversed: bool, form: ItemForm) -> bool {
-        let Some(deferred) = self.deferred.filter(|_| ORDERED_NAMES_MAX < indexes.len()) else { return false };
-        let Some(collection) = self.get(key).and_then(StoredKeyValue::as_unpacked) else { return false };
-        deferred.set(ItemRange { collection: collection.clone(), indexes, is_reversed, form }).is_ok()
-    }
-
-    pub(crate) fn now(&self) -> LogTime {
-        self.now
-    }
-
-    pub(crate) fn release(&self) -> ReleaseVersion {
-        self.keyspace.release
-    }
-
-    pub(crate) fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
-        let known = self.prefetched.filter(|it| it.sort_key() == key.sort_key() && it.exists_at(self.keyspace.now));
-        let stored = known.or_else(|| self.keyspace.get(key))?;
-        if let Some(end) = stored.effective_deadline() {
-            self.check_live_noting_if_overdue(end);
-        }
-        Some(stored)
-    }
-
-    /// Whether something with this deadline still exists. If only the leader's time has passed it, the result is
-    /// invalid: see [`KeyspaceReadView::latest_overdue_deadline_seen`].
-    pub(crate) fn check_live_noting_if_overdue(&self, end: LogTime) -> bool {
-        let is_there = self.keyspace.now < end;
-        if is_there && end <= self.now {
-            self.latest_overdue_deadline_seen.set(self.latest_overdue_deadline_seen.get().max(Some(end)));
-        }
-        is_there
-    }
-
-    /// Returns the key's value, which must be of this type.
-    pub(crate) fn get_typed<T: FromStoredValue>(&self, key: &Key) -> Result<Option<T::Ref<'_>>, Failure> {
-        check_type::<T>(self.get(key))
-    }
-
-    pub(crate) fn get_string(&self, key: &Key) -> Result<Option<&StoredString>, Failure> {
-        self.get_typed::<StoredString>(key)
-    }
-
-    pub(crate) fn seeded_rng(&self) -> SeededRng {
-        SeededRng::new(self.context.seed)
-    }
-
-    pub(crate) fn visit_budget(&self) -> ItemVisitBudget<'_> {
-        ItemVisitBudget { left: self.context.visits_max, taken: Some(&self.visited) }
-    }
-
-    pub(crate) fn visited_count(&self) -> usize {
-        self.visited.get()
-    }
-
-    pub(crate) fn reply_budget(&self) -> ReplyBudget {
-        let mut budget = self.context.reply_budget();
-        budget.counts_memory = self.is_paged();
-        budget
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.keyspace.is_empty()
-    }
-
-    /// Returns the latest deadline encountered that has passed in the leader's time but not yet in log time. The read
-    /// is then invalid: log time must advance first, or a key could be absent in one reply and present in the next.
-    pub(crate) fn latest_overdue_deadline_seen(&self) -> Option<LogTime> {
-        self.latest_overdue_deadline_seen.get()
-    }
 }

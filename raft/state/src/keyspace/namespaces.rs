@@ -15,11 +15,11 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
-use super::access_stats::{EvictionAccessStats, key_hash};
+use super::access_stats::{AgingRule, EvictionAccessStats, key_hash};
 use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionPolicy};
 use crate::entry::namespace::{NamespaceConfig, NamespaceTable};
-use crate::keyspace::usage::KeyTotals;
+use crate::keyspace::usage::{KeyTotals, StoredTotals};
 use crate::values::collection::KeyContent;
 
 /// Minimum key count assumed when aging a namespace's counters. It may have very few keys in a shard.
@@ -28,7 +28,9 @@ const AGING_KEYS_MIN: u64 = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardNamespaces {
     pub(super) settings: Arc<NamespaceTable>,
-    segments: Vec<KeyTotals>,
+    segments: Vec<StoredTotals>,
+    /// The release of the shard, by whose rules its keys are charged.
+    pub(super) release: ReleaseVersion,
     /// One state for each namespace.
     eviction_states: Vec<NamespaceEvictionState>,
 }
@@ -62,7 +64,7 @@ impl ShardNamespaces {
     }
 
     pub fn usage(&self, index: usize) -> KeyTotals {
-        self.segments[2 * index + 1]
+        self.segments[2 * index + 1].under(self.release)
     }
 
     pub fn eviction_states(&self) -> &[NamespaceEvictionState] {
@@ -91,12 +93,12 @@ impl ShardNamespaces {
 
     /// Whether the namespace at `index` needs access stats: its policy uses them, and it is over half full. Since 0.5,
     /// a share does not tell how full a namespace is.
-    pub(crate) fn needs_access_stats_now(&self, index: usize, release: ReleaseVersion) -> bool {
+    pub fn needs_access_stats_now(&self, index: usize) -> bool {
         self.settings.list().get(index).is_some_and(|it| {
             it.eviction_policy_at_quota().needs_access_stats()
                 && it
                     .quota_bytes
-                    .is_some_and(|quota| ReleaseVersion::V0_5 <= release || quota / 2 < self.usage(index).bytes)
+                    .is_some_and(|quota| ReleaseVersion::V0_5 <= self.release || quota / 2 < self.usage(index).bytes)
         })
     }
 
@@ -105,7 +107,7 @@ impl ShardNamespaces {
     }
 
     /// Changes the totals of the namespace of `key`, or of the range outside all namespaces that `key` is in.
-    pub(super) fn update_usage(&mut self, key: &[u8], change: impl FnOnce(KeyTotals) -> KeyTotals) {
+    pub(super) fn update_usage(&mut self, key: &[u8], change: impl FnOnce(StoredTotals) -> StoredTotals) {
         if !self.is_empty() {
             let segment =
                 self.settings.binary_search_by_key_prefix(key).map_or_else(|before| 2 * before, |index| 2 * index + 1);
@@ -128,19 +130,13 @@ impl ShardNamespaces {
     }
 
     /// Counts the reads that an entry reports, and its writes.
-    pub(super) fn record_accesses(
-        &mut self,
-        reads: &[(u8, u32)],
-        changes: &AppliedKeyChanges,
-        release: ReleaseVersion,
-    ) {
+    pub(super) fn record_accesses(&mut self, reads: &[(u8, u32)], changes: &AppliedKeyChanges) {
         if self.is_empty() {
             return;
         }
         for event in &changes.events {
             let index = self.settings.binary_search_by_key_prefix(event.key.sort_key()).ok();
-            if let Some(index) = index.filter(|it| self.uses_s3_fifo(*it) && self.needs_access_stats_now(*it, release))
-            {
+            if let Some(index) = index.filter(|it| self.uses_s3_fifo(*it) && self.needs_access_stats_now(*it)) {
                 let keys = self.usage(index).keys;
                 self.eviction_states[index].access_stats.record_s3_fifo_write(event, keys);
             }
@@ -151,14 +147,14 @@ impl ShardNamespaces {
                 self.settings.binary_search_by_key_prefix(key.sort_key()).ok().filter(|it| !self.uses_s3_fifo(*it))?;
             Some((index, key_hash(key.as_bytes())))
         });
-        let mut uses: Vec<_> =
-            reads.chain(writes).filter(|(index, _)| self.needs_access_stats_now(*index, release)).collect();
+        let mut uses: Vec<_> = reads.chain(writes).filter(|(index, _)| self.needs_access_stats_now(*index)).collect();
         uses.sort_unstable();
         for group in uses.chunk_by(|a, b| a.0 == b.0) {
             let index = group[0].0;
             let order = self.settings.list()[index].eviction_policy_at_quota().order().expect("it counts uses");
             let (hashes, keys) = (group.iter().map(|(_, hash)| *hash), self.usage(index).keys);
-            self.eviction_states[index].access_stats.record_accesses(order, hashes, keys, AGING_KEYS_MIN);
+            let aging = AgingRule { keys_min: AGING_KEYS_MIN, release: self.release };
+            self.eviction_states[index].access_stats.record_accesses(order, hashes, keys, aging);
         }
     }
 
@@ -171,7 +167,7 @@ impl ShardNamespaces {
     /// namespace.
     pub(super) fn eviction_candidates(&self, policy: EvictionPolicy, only: Option<usize>) -> Vec<EvictableKeyRange> {
         let (mut found, mut before) = (Vec::new(), KeyTotals::default());
-        for (segment, usage) in self.segments.iter().enumerate() {
+        for (segment, usage) in self.segments.iter().map(|it| it.under(self.release)).enumerate() {
             let index = (segment % 2 == 1).then_some(segment / 2);
             if only.is_none() || only == index {
                 let own = index.and_then(|index| self.settings.list()[index].policy);
@@ -182,7 +178,7 @@ impl ShardNamespaces {
                     usage: usage.in_scope(scope),
                 });
             }
-            before = before + *usage;
+            before = before + usage;
         }
         found
     }
@@ -195,19 +191,15 @@ impl Keyspace {
 
     /// Returns the bytes that each namespace of `table` holds here, or would hold if the shard had that table.
     pub fn quota_usage(&self, table: &Arc<NamespaceTable>) -> Vec<u64> {
-        let mut copy = Self { stored: self.stored.clone(), ..Self::default() };
+        let mut copy = Self { stored: self.stored.clone(), release: self.release, ..Self::default() };
         copy.set_namespaces(Arc::clone(table));
         (0..table.list().len()).map(|index| copy.namespaces.usage(index).bytes).collect()
-    }
-
-    pub fn namespace_needs_access_stats(&self, index: usize) -> bool {
-        self.namespaces.needs_access_stats_now(index, self.release)
     }
 
     /// Replaces the shard's namespaces. Each takes two descents of the key tree, however many keys it has.
     pub(crate) fn set_namespaces(&mut self, settings: Arc<NamespaceTable>) {
         let total = self.stored.root.usage();
-        let (mut segments, mut eviction_states, mut before) = (Vec::new(), Vec::new(), KeyTotals::default());
+        let (mut segments, mut eviction_states, mut before) = (Vec::new(), Vec::new(), StoredTotals::default());
         for namespace in settings.list() {
             let prefix = namespace.prefix.as_bytes();
             let start = self.stored.totals_of_keys_before(prefix);
@@ -223,7 +215,7 @@ impl Keyspace {
         if !segments.is_empty() {
             segments.push(total - before);
         }
-        self.namespaces = ShardNamespaces { settings, segments, eviction_states };
+        self.namespaces = ShardNamespaces { settings, segments, release: self.release, eviction_states };
     }
 
     /// Restores the eviction state of each namespace from a snapshot.

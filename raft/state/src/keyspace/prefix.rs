@@ -32,7 +32,8 @@ impl Keyspace {
     /// Returns the same for the keys with a prefix, in two descents of the tree.
     pub fn prefix_totals(&self, db: Database, prefix: &[u8]) -> KeyTotals {
         let range = db.sort_key_range(prefix);
-        self.stored.totals_of_keys_before(&range.end) - self.stored.totals_of_keys_before(&range.start)
+        let [start, end] = [range.start, range.end].map(|place| self.stored.totals_of_keys_before(&place));
+        (end - start).under(self.release)
     }
 
     /// Removes the keys of `db` with `prefix`, and returns how many were stored. The cost is the height of the key

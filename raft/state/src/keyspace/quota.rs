@@ -8,16 +8,18 @@ use std::collections::BTreeMap;
 
 use steadfast_codec::types::Key;
 
+use super::charge::Charge;
 use super::undo::Savepoint;
 use super::{AppliedKeyChanges, Keyspace};
 use crate::entry::namespace::{NamespaceLimit, NamespaceViolation};
 use crate::keyspace::stored::StoredKeyValue;
-use crate::keyspace::usage::KeyTotals;
+use crate::keyspace::usage::{KeyTotals, StoredTotals};
 
 #[derive(Default)]
 struct NamespaceDelta {
-    removed: KeyTotals,
     written: KeyTotals,
+    /// What was removed and what was written, without the charge for deadlines: a full namespace takes `EXPIRE`.
+    bare: [KeyTotals; 2],
 }
 
 impl Keyspace {
@@ -75,15 +77,20 @@ impl Keyspace {
                 return Some(violation(index, NamespaceLimit::ValueSize, bytes_max));
             }
             let delta = deltas.entry(index).or_default();
-            delta.removed = delta.removed + before.map(KeyTotals::for_key).unwrap_or_default();
-            delta.written = delta.written + after.map(KeyTotals::for_key).unwrap_or_default();
+            let totals = |stored: Option<&StoredKeyValue>, charge: fn(&StoredKeyValue) -> Charge| {
+                stored.map(|it| StoredTotals::for_key_charged(it, charge(it))).unwrap_or_default().under(self.release)
+            };
+            delta.written = delta.written + totals(after, Charge::of);
+            for (sum, stored) in delta.bare.iter_mut().zip([before, after]) {
+                *sum = *sum + totals(stored, Charge::without_deadline);
+            }
         }
-        deltas.into_iter().find_map(|(index, NamespaceDelta { removed, written })| {
+        deltas.into_iter().find_map(|(index, NamespaceDelta { written, bare: [before, after] })| {
             let (namespace, usage) = (&settings.list()[index], self.namespaces.usage(index));
             let quota = namespace.quota_bytes?;
             let scope = namespace.eviction_policy_at_quota().scope();
             let pinned = |usage: KeyTotals| usage.bytes - usage.in_scope(scope).bytes;
-            let grows = removed.bytes < written.bytes || pinned(removed) < pinned(written);
+            let grows = before.bytes < after.bytes || pinned(before) < pinned(after);
             let exceeds = grows && quota < pinned(usage - written) + written.bytes;
             exceeds.then(|| violation(index, NamespaceLimit::Quota, quota))
         })

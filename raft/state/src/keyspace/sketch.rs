@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Bytes of a page of the frequency sketch. Each byte holds two counters.
 pub const PAGE_BYTES: usize = 4_096;
-pub(crate) const COUNT_MAX: u8 = 15;
+pub const COUNT_MAX: u8 = 15;
 
 pub type SketchPage = [u8; PAGE_BYTES];
 

@@ -10,7 +10,7 @@ use super::tree::{
     DeadlineOrder, FANOUT, KeyOrder, KeyTree, KeyTreeChild, KeyTreeLeaf, KeyTreeNode, TreeOrder, prefetch_items,
     recompute_separator_prefixes, short_hash,
 };
-use super::usage::KeyTotals;
+use super::usage::StoredTotals;
 
 /// Items that ascend in the order `O`, in full leaves.
 #[derive(Default)]
@@ -73,7 +73,7 @@ impl Keyspace {
             if let Some(end) = stored.first_field_deadline() {
                 self.field_deadlines.insert(StoredKeyValue::field_deadline_entry(stored.sort_key(), end));
             }
-            self.namespaces.update_usage(stored.sort_key(), |usage| usage + KeyTotals::for_key(stored));
+            self.namespaces.update_usage(stored.sort_key(), |usage| usage + StoredTotals::for_key(stored));
         }
         // The sort is stable, so keys with equal deadlines stay in their order.
         expiring.sort_by_key(|(deadline, _)| *deadline);

@@ -293,12 +293,21 @@ impl StoredKeyValue {
     }
 
     /// Returns the length of a string, or the accounted bytes of a collection.
-    pub(crate) fn value_bytes(&self) -> u64 {
+    pub fn value_bytes(&self) -> u64 {
+        self.packed_and_unpacked_bytes().1
+    }
+
+    /// Returns the bytes of the value as it is stored, and its [`Self::value_bytes`].
+    pub(super) fn packed_and_unpacked_bytes(&self) -> (u64, u64) {
         match self {
             Self::Flat(flat) => {
-                flat.packed().map_or(flat.value_bytes().len() as u64, PackedCollection::accounted_bytes)
+                let bytes = flat.value_bytes().len() as u64;
+                (bytes, flat.packed().map_or(bytes, PackedCollection::accounted_bytes))
             }
-            Self::Collection(collected) => collected.collection.accounted_bytes(),
+            Self::Collection(collected) => {
+                let bytes = collected.collection.accounted_bytes();
+                (bytes, bytes)
+            }
         }
     }
 

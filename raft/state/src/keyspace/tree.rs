@@ -37,7 +37,7 @@ use steadfast_codec::types::LogTime;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::stored::StoredKeyValue;
-use super::usage::KeyTotals;
+use super::usage::StoredTotals;
 use crate::entry::eviction::EvictableKeyClass;
 
 /// Most items of a leaf, or children of a branch. Wider nodes take less memory and more time to copy.
@@ -119,7 +119,7 @@ pub(crate) struct KeyTreeChild {
     head: SortKeyPrefix,
     pub(crate) node: Arc<KeyTreeNode>,
     /// The totals of what is stored below this child.
-    pub(crate) usage: KeyTotals,
+    pub(crate) usage: StoredTotals,
 }
 
 /// The first 16 bytes of a sort key, padded with zeros. Where two differ, their sort keys differ in the same way.
@@ -203,7 +203,7 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     /// Corrects the totals in the branches above the sort key `place`, after the item there was changed.
-    pub(crate) fn update_usage(&mut self, place: &[u8], before: KeyTotals, after: KeyTotals) {
+    pub(crate) fn update_usage(&mut self, place: &[u8], before: StoredTotals, after: StoredTotals) {
         if before == after {
             return;
         }
@@ -216,8 +216,8 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     /// Returns the totals of the keys that sort before `place`.
-    pub(crate) fn totals_of_keys_before(&self, place: &[u8]) -> KeyTotals {
-        let (mut usage, mut node) = (KeyTotals::default(), &self.root);
+    pub(crate) fn totals_of_keys_before(&self, place: &[u8]) -> StoredTotals {
+        let (mut usage, mut node) = (StoredTotals::default(), &self.root);
         loop {
             match &**node {
                 KeyTreeNode::Branch(children) => {
@@ -227,7 +227,7 @@ impl<O: TreeOrder> KeyTree<O> {
                 }
                 KeyTreeNode::Leaf(leaf) => {
                     let below = leaf.items.iter().take_while(|it| O::compare(it, place).is_lt());
-                    return usage + below.map(KeyTotals::for_key).sum();
+                    return usage + below.map(StoredTotals::for_key).sum();
                 }
             }
         }
@@ -261,7 +261,7 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     pub(crate) fn iter(&self) -> KeyTreeIter<'_> {
-        let mut iter = KeyTreeIter { path: Vec::new(), leaf: [].iter() };
+        let mut iter = KeyTreeIter::of(&[]);
         iter.descend(&self.root);
         iter
     }
@@ -382,9 +382,9 @@ impl KeyTreeNode {
         if let Self::Branch(children) = self { children } else { &[] }
     }
 
-    pub(crate) fn usage(&self) -> KeyTotals {
+    pub(crate) fn usage(&self) -> StoredTotals {
         match self {
-            Self::Leaf(leaf) => leaf.items.iter().map(KeyTotals::for_key).sum(),
+            Self::Leaf(leaf) => leaf.items.iter().map(StoredTotals::for_key).sum(),
             Self::Branch(children) => children.iter().map(|child| child.usage).sum(),
         }
     }
@@ -416,9 +416,9 @@ impl KeyTreeNode {
             Self::Branch(children) => {
                 let at = child_index(children, place);
                 let child = &mut children[at];
-                let added = KeyTotals::for_key(&item);
+                let added = StoredTotals::for_key(&item);
                 let below = Arc::make_mut(&mut child.node).insert::<O>(place, item);
-                child.usage = child.usage + added - below.0.as_ref().map(KeyTotals::for_key).unwrap_or_default();
+                child.usage = child.usage + added - below.0.as_ref().map(StoredTotals::for_key).unwrap_or_default();
                 let (replaced, Some(new)) = below else { return below };
                 child.usage = child.usage - new.usage;
                 let mut upper = insert_or_split(children, at + 1, new);
@@ -439,7 +439,7 @@ impl KeyTreeNode {
             Self::Branch(children) => {
                 let at = child_index(children, place);
                 let removed = Arc::make_mut(&mut children[at].node).remove::<O>(place);
-                children[at].usage = children[at].usage - KeyTotals::for_key(&removed);
+                children[at].usage = children[at].usage - StoredTotals::for_key(&removed);
                 merge_if_small(children, at);
                 removed
             }
@@ -621,7 +621,7 @@ fn prefix_number((high, low): SortKeyPrefix) -> u128 {
 }
 
 /// Returns the child that the sort key `place` belongs to. The first child's separator key is ignored.
-fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
+pub(super) fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
     let [_, second, ..] = children else { return 0 };
     let (prefix, rest) = place.split_at(second.skip.min(place.len()));
     match prefix.cmp(&second.from[..second.skip]) {
@@ -727,6 +727,10 @@ pub struct KeyTreeIter<'a> {
 }
 
 impl<'a> KeyTreeIter<'a> {
+    pub(crate) fn of(items: &'a [StoredKeyValue]) -> Self {
+        Self { path: Vec::new(), leaf: items.iter() }
+    }
+
     fn descend(&mut self, node: &'a KeyTreeNode) {
         match node {
             KeyTreeNode::Leaf(leaf) => self.leaf = leaf.items.iter(),

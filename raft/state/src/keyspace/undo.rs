@@ -33,6 +33,14 @@ pub struct Savepoint {
     pub undo: UndoLog,
     changed_keys: usize,
     events: usize,
+    lookups: usize,
+}
+
+impl Savepoint {
+    /// Has a rollback keep the lookups so far, for commands that will not run again.
+    pub(crate) fn keep_lookups(&mut self, changes: &AppliedKeyChanges) {
+        self.lookups = changes.lookups.len();
+    }
 }
 
 impl UndoLog {
@@ -97,8 +105,14 @@ impl Keyspace {
             handed_over: _,
             marked_revision: _,
             earlier_versions: _,
+            lookups,
         } = changes;
-        Savepoint { undo: self.begin_undo_log(), changed_keys: keys.len(), events: events.len() }
+        Savepoint {
+            undo: self.begin_undo_log(),
+            changed_keys: keys.len(),
+            events: events.len(),
+            lookups: lookups.len(),
+        }
     }
 
     /// Undoes the writes since a savepoint, and their events for watchers.
@@ -106,6 +120,7 @@ impl Keyspace {
         self.roll_back(savepoint.undo, changes);
         changes.keys.truncate(savepoint.changed_keys);
         changes.events.truncate(savepoint.events);
+        changes.lookups.truncate(savepoint.lookups);
     }
 
     /// Puts back what `undo` has saved. Large collections that this displaces go to `changes`, to be freed later.

@@ -3,31 +3,39 @@
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 
-use super::accounted_bytes;
+use steadfast_codec::types::ReleaseVersion;
+
+use super::charge::Charge;
 use super::stored::StoredKeyValue;
 use crate::entry::eviction::EvictableKeyClass;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyTotals {
+pub struct KeyTotals<Bytes = u64> {
     pub keys: usize,
     /// The keys' accounted bytes.
-    pub bytes: u64,
+    pub bytes: Bytes,
     /// How many keys hold collections, whatever the scope.
     pub collections: usize,
     /// How many keys have a deadline.
     pub expiring_keys: usize,
     /// How many keys have a deadline and are not ephemeral.
     volatile_keys: usize,
-    volatile_bytes: u64,
+    volatile_bytes: Bytes,
     /// How many keys belong to a session.
     pub ephemeral_keys: usize,
-    ephemeral_bytes: u64,
+    ephemeral_bytes: Bytes,
 }
 
-impl KeyTotals {
+/// Totals as they are kept: under the rules of all releases.
+pub type StoredTotals = KeyTotals<Charge>;
+
+impl StoredTotals {
     pub fn for_key(stored: &StoredKeyValue) -> Self {
-        let (bytes, expires, is_ephemeral) =
-            (accounted_bytes(stored), stored.deadline().is_some(), stored.owner().is_some());
+        Self::for_key_charged(stored, Charge::of(stored))
+    }
+
+    pub(super) fn for_key_charged(stored: &StoredKeyValue, bytes: Charge) -> Self {
+        let (expires, is_ephemeral) = (stored.deadline().is_some(), stored.owner().is_some());
         let is_volatile = expires && !is_ephemeral;
         Self {
             keys: 1,
@@ -35,12 +43,27 @@ impl KeyTotals {
             collections: stored.is_collection().into(),
             expiring_keys: expires.into(),
             volatile_keys: is_volatile.into(),
-            volatile_bytes: if is_volatile { bytes } else { 0 },
+            volatile_bytes: if is_volatile { bytes } else { Charge::default() },
             ephemeral_keys: is_ephemeral.into(),
-            ephemeral_bytes: if is_ephemeral { bytes } else { 0 },
+            ephemeral_bytes: if is_ephemeral { bytes } else { Charge::default() },
         }
     }
 
+    pub fn under(self, release: ReleaseVersion) -> KeyTotals {
+        KeyTotals {
+            keys: self.keys,
+            bytes: self.bytes.under(release),
+            collections: self.collections,
+            expiring_keys: self.expiring_keys,
+            volatile_keys: self.volatile_keys,
+            volatile_bytes: self.volatile_bytes.under(release),
+            ephemeral_keys: self.ephemeral_keys,
+            ephemeral_bytes: self.ephemeral_bytes.under(release),
+        }
+    }
+}
+
+impl<B: Copy + Default + Sub<Output = B>> KeyTotals<B> {
     /// Counts in `keys` and `bytes` only what an eviction policy for the keys in `scope` may evict.
     pub fn in_scope(self, scope: EvictableKeyClass) -> Self {
         match scope {
@@ -70,7 +93,7 @@ impl StoredKeyValue {
     }
 }
 
-impl Add for KeyTotals {
+impl<B: Add<Output = B>> Add for KeyTotals<B> {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
@@ -87,7 +110,7 @@ impl Add for KeyTotals {
     }
 }
 
-impl Sub for KeyTotals {
+impl<B: Sub<Output = B>> Sub for KeyTotals<B> {
     type Output = Self;
 
     fn sub(self, other: Self) -> Self {
@@ -104,7 +127,7 @@ impl Sub for KeyTotals {
     }
 }
 
-impl Sum for KeyTotals {
+impl<B: Default + Add<Output = B>> Sum for KeyTotals<B> {
     fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
         parts.fold(Self::default(), Add::add)
     }

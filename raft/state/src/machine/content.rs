@@ -96,8 +96,37 @@ impl ShardStateMachine {
     /// Returns the same, but names no later release than `reader`, which would refuse it. That suits only a reader that
     /// applies no log to the state, and that knows its format.
     pub fn chunks_for_release(&self, reader: ReleaseVersion) -> impl Iterator<Item = Bytes> {
+        let first = self.encoder_before_keys(self.encode_header(reader), reader);
+        SnapshotChunkEncoder { keys: self.keyspace.iter(), uses: self.access_stats_sections(), ..first }
+    }
+
+    /// Passes on the same chunks, and lets go of the keys as it passes them. Writes to the shard then keep old values
+    /// alive only in the part that is still to come.
+    pub fn drain_into_chunks<E>(
+        mut self,
+        reader: ReleaseVersion,
+        write: &mut dyn FnMut(Bytes) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (header, version) = (self.encode_header(reader), self.content_version());
+        let mut nodes = vec![self.keyspace.take_keys()];
+        let mut buffer = self.encoder_before_keys(header, reader).write_full_chunks(write)?;
+        while let Some(node) = nodes.pop() {
+            match &*node {
+                tree::KeyTreeNode::Branch(children) => nodes.extend(children.iter().rev().map(|it| it.node.clone())),
+                tree::KeyTreeNode::Leaf(leaf) => {
+                    let keys = tree::KeyTreeIter::of(&leaf.items);
+                    buffer = SnapshotChunkEncoder { keys, ..SnapshotChunkEncoder::new(buffer, version) }
+                        .write_full_chunks(write)?;
+                }
+            }
+        }
+        SnapshotChunkEncoder { uses: self.access_stats_sections(), ..SnapshotChunkEncoder::new(buffer, version) }
+            .try_for_each(write)
+    }
+
+    fn encode_header(&self, reader: ReleaseVersion) -> BytesMut {
         let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES);
-        let (version, all_uses, pieces) = (self.content_version(), self.all_access_stats(), self.uploads.pieces());
+        let (version, pieces) = (self.content_version(), self.uploads.pieces());
         let (access_stats, sessions) = (self.keyspace.access_stats(), &self.keyspace.sessions);
         let idempotency_records = self.keyspace.idempotency.encoded_records_for(reader);
         let checkpoints = self.keyspace.checkpoint_records();
@@ -128,17 +157,26 @@ impl ShardStateMachine {
             (self.seal, self.keyspace.idempotency.inherited, &self.direct).put(&mut buffer);
             buffer.put_len32(checkpoints.len());
         }
+        buffer
+    }
+
+    /// Returns an encoder of the header, and of what lies between that and the keys.
+    fn encoder_before_keys(&self, header: BytesMut, reader: ReleaseVersion) -> SnapshotChunkEncoder<'_> {
+        let records = [
+            self.keyspace.sessions.records.iter(),
+            self.keyspace.idempotency.encoded_records_for(reader),
+            self.keyspace.checkpoint_records(),
+        ];
         SnapshotChunkEncoder {
-            buffer,
-            version,
-            pieces: pieces.into_iter(),
+            pieces: self.uploads.pieces().into_iter(),
             prepared_writes: self.two_phase.writes.iter(),
-            records: [sessions.records.iter(), idempotency_records, checkpoints].into_iter().flatten(),
-            keys: self.keyspace.iter(),
-            items: None,
-            long: None,
-            uses: all_uses.flat_map(access_stats_sections),
+            records: Some(records.into_iter().flatten()),
+            ..SnapshotChunkEncoder::new(header, self.content_version())
         }
+    }
+
+    fn access_stats_sections(&self) -> AccessStatsSections<'_> {
+        Box::new(self.all_access_stats().flat_map(access_stats_sections))
     }
 
     /// Returns the earliest version of the format that can hold the state.
@@ -184,7 +222,7 @@ impl ShardStateMachine {
     /// Returns roughly how many bytes a snapshot takes.
     pub fn estimate_snapshot_bytes(&self) -> u64 {
         const SAVED_PER_KEY_BYTES: u64 = 72;
-        self.bytes().saturating_sub(SAVED_PER_KEY_BYTES * self.key_count())
+        self.keyspace.highest_bytes().saturating_sub(SAVED_PER_KEY_BYTES * self.key_count())
     }
 
     /// Returns [`Self::content_hash`], and calls `between` after each chunk.
@@ -203,20 +241,22 @@ impl ShardStateMachine {
     }
 }
 
-struct SnapshotChunkEncoder<'a, U> {
+struct SnapshotChunkEncoder<'a> {
     /// What the next chunk begins with. At most two chunks and one key.
     buffer: BytesMut,
     version: u8,
     pieces: std::vec::IntoIter<StagedPiece>,
     prepared_writes: std::slice::Iter<'a, Bytes>,
-    records: std::iter::Flatten<std::array::IntoIter<sequence::SequenceIter<'a>, 3>>,
+    records: Option<std::iter::Flatten<std::array::IntoIter<sequence::SequenceIter<'a>, 3>>>,
     keys: tree::KeyTreeIter<'a>,
     /// The remaining items of a collection.
     items: Option<(&'a Collection, CollectionItems<'a>)>,
     /// What is longer than a chunk, and the range of its encoding that is still to come.
     long: Option<(Payload<'a>, Range<usize>)>,
-    uses: U,
+    uses: AccessStatsSections<'a>,
 }
+
+type AccessStatsSections<'a> = Box<dyn Iterator<Item = AccessStatsSection<'a>> + Send + 'a>;
 
 /// The parts of a snapshot that hold what clients have sent, and so may be large.
 enum Payload<'a> {
@@ -235,7 +275,33 @@ impl Encode for Payload<'_> {
     }
 }
 
-impl<'a, U> SnapshotChunkEncoder<'a, U> {
+impl<'a> SnapshotChunkEncoder<'a> {
+    /// Returns an encoder of nothing but the bytes in `buffer`.
+    fn new(buffer: BytesMut, version: u8) -> Self {
+        Self {
+            buffer,
+            version,
+            pieces: Vec::new().into_iter(),
+            prepared_writes: [].iter(),
+            records: None,
+            keys: tree::KeyTreeIter::of(&[]),
+            items: None,
+            long: None,
+            uses: Box::new(std::iter::empty()),
+        }
+    }
+
+    /// Passes on all chunks but an incomplete last one, and returns the bytes of that.
+    fn write_full_chunks<E>(mut self, write: &mut dyn FnMut(Bytes) -> Result<(), E>) -> Result<BytesMut, E> {
+        loop {
+            self.fill_buffer();
+            if self.buffer.len() < CHUNK_BYTES {
+                return Ok(self.buffer);
+            }
+            write(self.buffer.split_to(CHUNK_BYTES).freeze())?;
+        }
+    }
+
     fn add(&mut self, payload: Payload<'a>) {
         match payload.encoded_len() {
             ..=CHUNK_BYTES => payload.put(&mut self.buffer),
@@ -257,10 +323,19 @@ fn access_stats_sections(uses: &EvictionAccessStats) -> impl Iterator<Item = Acc
         .chain(uses.small_queue.iter().map(|key| AccessStatsSection::Queued(key.bytes())))
 }
 
-impl<'a, U: Iterator<Item = AccessStatsSection<'a>>> Iterator for SnapshotChunkEncoder<'a, U> {
+impl Iterator for SnapshotChunkEncoder<'_> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
+        self.fill_buffer();
+        let len = self.buffer.len().min(CHUNK_BYTES);
+        (0 < len).then(|| self.buffer.split_to(len).freeze())
+    }
+}
+
+impl SnapshotChunkEncoder<'_> {
+    /// Encodes until the buffer has a chunk, or nothing is left.
+    fn fill_buffer(&mut self) {
         while self.buffer.len() < CHUNK_BYTES {
             if let Some((payload, rest)) = self.long.take() {
                 let end = rest.end.min(rest.start + CHUNK_BYTES);
@@ -283,7 +358,7 @@ impl<'a, U: Iterator<Item = AccessStatsSection<'a>>> Iterator for SnapshotChunkE
                 writes.put(&mut self.buffer);
                 continue;
             }
-            if let Some(record) = self.records.next() {
+            if let Some(record) = self.records.as_mut().and_then(Iterator::next) {
                 self.buffer.put_bytes32(record.bytes());
                 continue;
             }
@@ -312,8 +387,6 @@ impl<'a, U: Iterator<Item = AccessStatsSection<'a>>> Iterator for SnapshotChunkE
                 }
             }
         }
-        let len = self.buffer.len().min(CHUNK_BYTES);
-        (0 < len).then(|| self.buffer.split_to(len).freeze())
     }
 }
 

@@ -13,9 +13,10 @@ use crate::entry::meta::MetaCommand;
 use crate::entry::request::{Atomicity, KeyCommand, UploadStep, WriteRequest};
 use crate::entry::two_phase::TwoPhaseStep;
 use crate::entry::{LogCommand, TimestampedLogCommands};
-use crate::keyspace::{AppliedKeyChanges, KEY_OVERHEAD_BYTES};
+use crate::keyspace::AppliedKeyChanges;
+use crate::keyspace::charge::{KEY_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES_MAX};
 
-const STRING_KEY_BYTES_MAX: u64 = (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
+const STRING_KEY_BYTES_MAX: u64 = (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES_MAX;
 /// Estimated steps of work for a condition, or for a command that is not a Redis call.
 const ITEM_STEPS: u64 = 2;
 /// Estimated steps of work to join or apply an upload (a request sent in pieces): enough to do it off the runtime.
@@ -92,7 +93,7 @@ impl ShardStateMachine {
         let applied = share.map(|it| LogCommand::Write(WriteRequest { modifiers: None, ..it.clone() }));
         after.apply_command(applied.as_ref().unwrap_or(command), &mut changes);
         if after.keyspace.has_ended_trial() {
-            return MemoryGrowth { bytes: u64::MAX, key_bytes: 0 };
+            return MemoryGrowth { bytes: u64::MAX, ..MemoryGrowth::default() };
         }
         let largest = |state: &Self| {
             let keys = changes.keys.iter().map(|key| state.keyspace.key_and_value_size(key.db(), key.as_bytes()));
@@ -101,6 +102,7 @@ impl ShardStateMachine {
         let (before, now) = (largest(self), largest(&after));
         MemoryGrowth {
             bytes: after.bytes().saturating_sub(self.bytes()),
+            deadline_bytes: after.deadline_bytes().saturating_sub(self.deadline_bytes()),
             key_bytes: if before < now { now } else { 0 },
         }
     }
@@ -171,6 +173,6 @@ fn stored_bytes_max(request: &WriteRequest) -> u64 {
         return u64::MAX;
     }
     let args = request.calls().map(|call| call.args.len() as u64).sum::<u64>();
-    let items = request.transaction_item_count() as u64 * (KEY_OVERHEAD_BYTES + SUM_BYTES_MAX);
-    request.encoded_len() as u64 + args * KEY_OVERHEAD_BYTES + items
+    let items = request.transaction_item_count() as u64 * (KEY_OVERHEAD_BYTES_MAX + SUM_BYTES_MAX);
+    request.encoded_len() as u64 + args * KEY_OVERHEAD_BYTES_MAX + items
 }

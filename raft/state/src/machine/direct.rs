@@ -114,6 +114,9 @@ impl ShardStateMachine {
                 Arc::make_mut(&mut self.direct.decisions).insert(*id, participants.clone());
             }
             DirectRole::Part { id, home } => {
+                if request.written_keys().next().is_none() {
+                    savepoint.keep_lookups(changes);
+                }
                 self.keyspace.roll_back_to(savepoint, changes);
                 let writes = request.written_keys().next().map(|_| WriteRequest {
                     conditions: Vec::new(),

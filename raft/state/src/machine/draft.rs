@@ -60,6 +60,7 @@ impl ChildDraft {
             two_phase: Default::default(),
             direct: Default::default(),
             seal: None,
+            copies: Arc::default(),
         };
         child.heed_fence();
         Some(child)

@@ -29,6 +29,7 @@ use crate::entry::request::{BatchExecutionContext, Upload, WriteRequest};
 use crate::entry::session::SessionError;
 use crate::entry::{LogCommand, TimestampedLogCommands, codec};
 use crate::keyspace::AppliedKeyChanges;
+use crate::keyspace::lookups::KeyLookups;
 
 /// A log entry whose scripts have been replaced by their writes.
 #[derive(Debug)]
@@ -42,6 +43,8 @@ pub struct ResolvedEntry {
     pub script_replies: Vec<Option<ScriptOutcome>>,
     /// The trailing commands that did not fit in the entry. The first always fits.
     pub overflow: Vec<LogCommand>,
+    /// What the scripts have looked up, besides in the calls that go into the log.
+    pub lookups: KeyLookups,
 }
 
 /// A script's reply, and the revision of the state that it ran on.
@@ -93,19 +96,20 @@ impl ShardStateMachine {
         let mut changes = AppliedKeyChanges::default();
         self.keyspace.advance_time_and_expire_keys(stamp, expired_max, &mut changes);
         self.uploads.remove_expired(self.now());
-        let mut pieces = Vec::new();
+        let (mut pieces, mut lookups) = (Vec::new(), KeyLookups::default());
         let mut scripts = commands.iter().filter(|command| command.has_scripts()).count();
         let (mut done, mut script_replies) = (Vec::with_capacity(commands.len()), Vec::new());
         let mut bytes = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
         let mut commands = commands.into_iter();
         while let Some(command) = commands.next() {
             let (mut instead, mut reply, mut its_pieces) = (None, None, Vec::new());
+            let noted = lookups.len();
             if let LogCommand::Write(batch) = &command
                 && let Some(options) = batch.batch_options()
                 && batch.has_scripts()
             {
                 scripts -= 1;
-                let (calls, result) = self.run_script_batch_into_writes(batch, options, run);
+                let (calls, result) = self.run_script_batch_into_writes(batch, options, run, &mut lookups);
                 instead = Some(LogCommand::Write(upload_if_large(calls, batch, &mut its_pieces)));
                 reply = Some(ScriptOutcome { result, applied: self.revision() });
             } else if 0 < scripts {
@@ -116,11 +120,13 @@ impl ShardStateMachine {
             // An upload ends the entry, so that only one is in memory.
             if (limits::ENTRY_BYTES_MAX < bytes || !pieces.is_empty()) && !done.is_empty() {
                 let overflow = [command].into_iter().chain(commands).collect();
+                lookups.truncate(noted);
                 return ResolvedEntry {
                     pieces,
                     entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
                     script_replies,
                     overflow,
+                    lookups,
                 };
             }
             pieces = its_pieces;
@@ -132,6 +138,7 @@ impl ShardStateMachine {
             entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
             script_replies,
             overflow: Vec::new(),
+            lookups,
         }
     }
 
@@ -141,6 +148,7 @@ impl ShardStateMachine {
         batch: &WriteRequest,
         options: &BatchExecutionContext,
         run: &mut ScriptRunnerFn<'_>,
+        lookups: &mut KeyLookups,
     ) -> (WriteRequest, LogCommandResult) {
         let instead = |calls: Vec<RedisCall>| {
             let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
@@ -180,7 +188,7 @@ impl ShardStateMachine {
         let before = self.revision();
         let mut stage = ScriptScratchKeyspace::new(std::mem::take(&mut self.keyspace), options);
         let result = options.result(stage.run_batch(batch, options, |call| self.key_scope(call, options), run));
-        let (keyspace, calls) = stage.into_keyspace_and_writes();
+        let (keyspace, calls) = stage.into_keyspace_and_writes(lookups);
         self.keyspace = keyspace;
         let record = self.idempotency_record(batch, &result, before).inspect(|it| self.keyspace.idempotency.put(it));
         let modifiers = RequestModifiers { record, ..RequestModifiers::NONE }.boxed();

@@ -47,9 +47,11 @@ use crate::entry::session::{self, SessionError, SessionQuery, SessionResult};
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::idempotency::{IdempotencyTable, rejoin_after_replay};
 use crate::keyspace::access_stats::key_hash;
+use crate::keyspace::lookups::{KeyLookups, LookupKind};
 use crate::keyspace::namespaces::ShardNamespaces;
 pub use crate::keyspace::stored::StoredKeyValue;
-use crate::keyspace::{AppliedKeyChanges, Keyspace, accounted_bytes};
+use crate::keyspace::{AppliedKeyChanges, Keyspace};
+use crate::relocation::{RelocationCursor, RelocationStep, Relocator};
 use crate::sessions::SessionTable;
 
 pub mod changes;
@@ -84,6 +86,8 @@ pub struct ShardStateMachine {
     two_phase: TwoPhaseState,
     direct: DirectCommits,
     seal: Option<Seal>,
+    /// Counts the clones.
+    copies: Arc<()>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -98,6 +102,8 @@ pub struct ApplyOutcome {
 pub struct MemoryGrowth {
     /// By how much [`ShardStateMachine::bytes`] would grow.
     pub bytes: u64,
+    /// How much of that is charged for deadlines.
+    pub deadline_bytes: u64,
     /// The accounted size of the largest key that the command would write, if none of its keys is as large now; else 0.
     pub key_bytes: u64,
 }
@@ -127,6 +133,16 @@ impl ShardStateMachine {
     /// Whether a clone of the state is alive, which keeps what writes replace in memory.
     pub fn has_views(&self) -> bool {
         1 < Arc::strong_count(&self.slots)
+    }
+
+    /// Whether one of the views is a clone, beside which a write copies a leaf of the tree.
+    pub fn has_clones(&self) -> bool {
+        1 < Arc::strong_count(&self.copies)
+    }
+
+    /// Offers the next blocks of the shard's memory to be moved. The state stays equal to what it was.
+    pub fn relocate(&mut self, cursor: &mut RelocationCursor, relocator: &mut dyn Relocator) -> RelocationStep {
+        if self.has_clones() { RelocationStep::Shared } else { self.keyspace.relocate(cursor, relocator) }
     }
 
     /// Returns an empty state that counts as a view of this one, for whoever keeps its old values alive in another way.
@@ -193,17 +209,23 @@ impl ShardStateMachine {
         if self.keyspace.is_locked(key.as_bytes()) { Err(SlotUnavailable::Locked) } else { Ok(self.keyspace.get(key)) }
     }
 
+    /// Notes that a client has read a key by [`Self::get`].
+    pub fn note_read(&self, lookups: &KeyLookups, key: &Key, is_found: bool) {
+        self.keyspace.note_lookup(lookups, key.sort_key(), LookupKind::Read, is_found);
+    }
+
     /// Runs read-only calls at the leader's time `now`, and returns as many results as fit.
     pub fn run_reads(
         &self,
         calls: &[RedisCall],
         now: LogTime,
         context: CommandContext,
+        lookups: &KeyLookups,
     ) -> Result<ReadAttempt, SlotUnavailable> {
         if self.seal.is_some() || !self.owns_all_slots() || self.keyspace.has_locks() {
             calls.iter().try_for_each(|call| self.check_call_available(call))?;
         }
-        Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
+        Ok(commands::run_read_calls(calls, &self.keyspace, now, context, lookups))
     }
 
     /// Reads sessions or locks at the leader's time `now`. They are unavailable while a commit across shards, which may
@@ -269,7 +291,7 @@ impl ShardStateMachine {
                 return Some(stored.sort_key().to_vec());
             }
             if stored.exists_at(self.now()) {
-                see(stored, accounted_bytes(stored), uses.estimate(key_hash(stored.key())));
+                see(stored, self.keyspace.accounted_bytes(stored), uses.estimate(key_hash(stored.key())));
             }
         }
         None
@@ -320,6 +342,11 @@ impl ShardStateMachine {
     /// Returns the keys' accounted bytes, including keys not yet removed.
     pub fn bytes(&self) -> u64 {
         self.keyspace.bytes()
+    }
+
+    /// Returns the part of [`Self::bytes`] that is charged for deadlines.
+    pub fn deadline_bytes(&self) -> u64 {
+        self.keyspace.deadline_bytes()
     }
 
     /// Returns how many bytes the cluster's `policy` can evict, and so by how much the shard may grow on a full node.

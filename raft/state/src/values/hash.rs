@@ -25,11 +25,11 @@ const SHORT_BYTES_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hash {
-    fields: FieldMap,
+    pub(super) fields: FieldMap,
     /// `None`: the hash has been large, or was created before release 0.4.
     order: Option<FieldOrder>,
     /// Expiring fields, scored by deadline. `None` if there are none, so few hashes pay for it.
-    deadlines: Option<Box<SortedSet>>,
+    pub(super) deadlines: Option<Box<SortedSet>>,
 }
 
 /// Reinterprets a time's bits as a float, which preserves the order.

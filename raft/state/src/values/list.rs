@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut, Range};
 use super::sequence::{ItemSequence, SequenceItemRef};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct List(ItemSequence);
+pub struct List(pub(super) ItemSequence);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListEnd {

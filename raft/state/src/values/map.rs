@@ -25,7 +25,7 @@ const IS_LONG: u32 = 1 << 31;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldMap {
-    entries: ItemSequence,
+    pub(super) entries: ItemSequence,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -8,6 +8,7 @@ pub mod list;
 pub mod map;
 pub(crate) mod packed;
 pub(crate) mod range;
+mod relocation;
 pub mod sequence;
 pub mod set;
 pub mod stream;

@@ -7,7 +7,7 @@ use super::map::FieldMap;
 
 /// Members, as a map without values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Set(FieldMap);
+pub struct Set(pub(super) FieldMap);
 
 impl Set {
     /// Returns the members of a set that may have been unpacked.

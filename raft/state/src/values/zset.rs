@@ -18,7 +18,7 @@ use super::sequence::{ItemSequence, SequenceItemRef};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SortedSet {
     pub(crate) scores: FieldMap,
-    ranked: ItemSequence,
+    pub(super) ranked: ItemSequence,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -402,7 +402,7 @@ fn on_one_shard_no_call_reaches_a_locked_key_that_it_does_not_name() {
     }
     assert_eq!(lead(&mut before.clone(), commands("SORT list ALPHA GET * STORE copy")), LogCommandResult::Locked);
     let (sort, limits) = ([call_for_key("SORT_RO list ALPHA GET *", "")], CommandContext::with_default_limits(0));
-    assert_eq!(before.run_reads(&sort, before.now(), limits), Err(SlotUnavailable::Locked));
+    assert_eq!(before.run_reads(&sort, before.now(), limits, &Default::default()), Err(SlotUnavailable::Locked));
     assert!(lead(&mut before.clone(), script("INCR other")).is_accepted(), "other keys are served");
 }
 

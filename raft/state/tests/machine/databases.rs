@@ -11,7 +11,7 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::{LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
-use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
+use steadfast_state::keyspace::charge::KEY_OVERHEAD_BYTES_MAX;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::values::collection::KeyContent;
 
@@ -84,7 +84,7 @@ fn empty_long_and_binary_keys_are_stored_and_flushed_per_database() {
         call.args[0] = vec![0xff; len].into();
         assert_eq!(run(&mut state, [call]), [RedisReply::Done]);
     }
-    let bytes: u64 = lengths.iter().map(|len| *len as u64 + 1 + KEY_OVERHEAD_BYTES).sum();
+    let bytes: u64 = lengths.iter().map(|len| *len as u64 + 1 + KEY_OVERHEAD_BYTES_MAX).sum();
     assert_eq!(state.bytes(), 2 * bytes, "a key counts as in release 0.2");
     assert_eq!(snapshot_round_trip(&state), state);
     let kept = contents(&state, db(1));

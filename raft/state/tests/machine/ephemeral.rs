@@ -10,7 +10,7 @@ use steadfast_state::entry::reply::{KeyCommandResult, LogCommandResult, WriteRes
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::session::{SessionId, SessionOperation, SessionResult};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
-use steadfast_state::keyspace::usage::KeyTotals;
+use steadfast_state::keyspace::usage::StoredTotals;
 use steadfast_state::machine::StoredKeyValue;
 
 use crate::cross_shard::{Cluster, batch, commands};
@@ -192,8 +192,12 @@ fn every_policy_and_quota_evicts_all_but_the_ephemeral_keys() {
             let ephemeral = cluster.names();
             cluster.commit_request(sets("n/", 300..330));
             for state in cluster.shards.values() {
-                let plain = state.keyspace().iter().filter(|it| it.owner().is_none()).map(KeyTotals::for_key);
-                assert_eq!(state.evictable_bytes(policy), plain.sum::<KeyTotals>().bytes, "{policy}");
+                let plain = state.keyspace().iter().filter(|it| it.owner().is_none()).map(StoredTotals::for_key);
+                assert_eq!(
+                    state.evictable_bytes(policy),
+                    plain.sum::<StoredTotals>().bytes.under(state.keyspace().release()),
+                    "{policy}"
+                );
                 assert!(state.sample_evictable(policy).iter().all(|it| it.is_in_scope(EvictableKeyClass::All)));
             }
             if has_namespace {

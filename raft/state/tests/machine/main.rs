@@ -3,6 +3,7 @@
 #![cfg(test)]
 
 mod batches;
+mod charges;
 mod codec;
 mod content;
 mod cross_shard;
@@ -18,6 +19,7 @@ mod properties;
 mod ranges;
 mod recovery;
 mod released;
+mod relocation;
 mod reshards;
 mod scripts;
 mod sessions;

@@ -13,7 +13,7 @@ use steadfast_state::entry::reply::{KeyCommandResult, LogCommandResult, WriteRes
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::access_stats::key_hash;
-use steadfast_state::keyspace::usage::KeyTotals;
+use steadfast_state::keyspace::usage::{KeyTotals, StoredTotals};
 use steadfast_state::machine::ShardStateMachine;
 
 use super::eviction::{initial_state, snapshot_round_trip};
@@ -61,7 +61,8 @@ fn fill_prefix(state: &mut ShardStateMachine, prefix: &str, keys: usize) {
 }
 
 fn totals_by_scanning(state: &ShardStateMachine, prefix: &str) -> KeyTotals {
-    state.keyspace().iter().filter(|it| it.key().starts_with(prefix.as_bytes())).map(KeyTotals::for_key).sum()
+    let keys = state.keyspace().iter().filter(|it| it.key().starts_with(prefix.as_bytes()));
+    keys.map(|it| StoredTotals::for_key(it).under(state.keyspace().release())).sum()
 }
 
 fn random_policy(random: &mut StdRng) -> EvictionPolicy {

@@ -10,7 +10,6 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
-use steadfast_state::keyspace::accounted_bytes;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
@@ -223,10 +222,14 @@ fn assert_replicas_agree(name: &str) {
         if !applied.changes.is_incomplete {
             super::events::assert_events_explain_diff(&before, &applied.changes.events, &state);
         }
+        if round % 40 == 20 {
+            drop(before);
+            super::relocation::move_everything(&mut state);
+        }
         if round % 40 == 0 {
             other = snapshot_round_trip(&state);
             assert_eq!(other, state);
-            let bytes = state.keyspace().iter().map(accounted_bytes).sum::<u64>();
+            let bytes = state.keyspace().iter().map(|it| state.keyspace().accounted_bytes(it)).sum::<u64>();
             assert_eq!(state.bytes(), bytes);
         }
     }

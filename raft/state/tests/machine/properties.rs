@@ -15,7 +15,7 @@ use steadfast_state::entry::reply::{
 };
 use steadfast_state::entry::request::{Atomicity, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
-use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
+use steadfast_state::keyspace::charge::KEY_OVERHEAD_BYTES_MAX;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
 
@@ -353,7 +353,7 @@ fn check_invariants(state: &ShardStateMachine) -> Result<(), TestCaseError> {
     let (mut bytes, mut expiring_bytes) = (0, 0);
     for stored in state.keyspace().iter() {
         let value_bytes = stored.as_string().expect("a value").value_bytes().len();
-        let counted = (stored.key().len() + value_bytes) as u64 + KEY_OVERHEAD_BYTES;
+        let counted = (stored.key().len() + value_bytes) as u64 + KEY_OVERHEAD_BYTES_MAX;
         bytes += counted;
         expiring_bytes += if stored.deadline().is_some() { counted } else { 0 };
         deadlines.extend(stored.deadline().map(|_| stored));
@@ -433,7 +433,7 @@ proptest! {
         for entry in &log {
             state.apply(&TimestampedLogCommands { commands: vec![], ..entry.clone() });
             for command in &entry.commands {
-                let (MemoryGrowth { bytes: growth, key_bytes }, before) =
+                let (MemoryGrowth { bytes: growth, key_bytes, .. }, before) =
                     (state.measure_growth_by_dry_run(command, u64::MAX), state.bytes());
                 prop_assert!(growth <= ShardStateMachine::growth_max(command));
                 prop_assert!(key_bytes <= state.largest_value_bound_after(command));

@@ -206,6 +206,7 @@ impl GoldenScriptRunner {
                 &[call],
                 LogTime(now),
                 steadfast_state::context::CommandContext::with_default_limits(0),
+                &Default::default(),
             ) {
                 Ok(Ok(outputs)) => outputs.iter().map(format_call_reply).collect(),
                 Ok(Err(due)) => format!("due at {due}"),

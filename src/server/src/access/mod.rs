@@ -159,11 +159,7 @@ impl Authenticator {
             return Ok(hash);
         }
         let hashing = self.hashes.acquire(actor.source, None).await;
-        let hash = self.passwords.hash(salt, password).await;
-        if !is_right(&hash) {
-            return Err(LoginError::WrongCredentials);
-        }
-        self.passwords.cache(salt, password, hash);
+        let hash = self.passwords.verify(salt, password, is_right).await.ok_or(LoginError::WrongCredentials)?;
         hashing.refund();
         guess.refund();
         Ok(hash)

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use steadfast_state::entry::access::SecretHash;
 use steadfast_sys::runtime::spawn_blocking;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Argon2id cost parameters. Stored hashes depend on both, so changing them changes the format.
 const MEMORY_KIB: u32 = 19 << 10;
@@ -37,17 +37,44 @@ impl PasswordHasher {
 
     /// Hashes a password on a blocking thread.
     pub(super) async fn hash(&self, salt: [u8; 16], password: &[u8]) -> SecretHash {
-        let permit = Arc::clone(&self.hashing).acquire_owned().await.expect("it is never closed");
+        self.hash_in_turn(self.wait_for_turn().await, salt, password).await.0
+    }
+
+    /// Returns the hash of a password if that `is_right`. Of the logins that wait with one password, only the first
+    /// hashes it.
+    pub(super) async fn verify(
+        &self,
+        salt: [u8; 16],
+        password: &[u8],
+        is_right: impl Fn(&SecretHash) -> bool,
+    ) -> Option<SecretHash> {
+        let turn = self.wait_for_turn().await;
+        if let Some(hash) = self.cached(salt, password).filter(&is_right) {
+            return Some(hash);
+        }
+        let (hash, _turn) = self.hash_in_turn(turn, salt, password).await;
+        Some(hash).filter(is_right).inspect(|hash| self.cache(salt, password, *hash))
+    }
+
+    async fn wait_for_turn(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.hashing).acquire_owned().await.expect("it is never closed")
+    }
+
+    /// The thread keeps `turn` until the hash is done, even if the client disconnects.
+    async fn hash_in_turn(
+        &self,
+        turn: OwnedSemaphorePermit,
+        salt: [u8; 16],
+        password: &[u8],
+    ) -> (SecretHash, OwnedSemaphorePermit) {
         let password = password.to_vec();
         let hashing = spawn_blocking(move || {
-            // Held until the hash is done, even if the client disconnects.
-            let _permit = permit;
             let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("they are in bounds");
             let mut hash = [0; 32];
             Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
                 .hash_password_into(&password, &salt, &mut hash)
                 .expect("all lengths are in bounds");
-            SecretHash(hash)
+            (SecretHash(hash), turn)
         });
         hashing.await.expect("hashing does not panic")
     }
@@ -57,7 +84,7 @@ impl PasswordHasher {
         self.verified.lock().get(&hash_token(&[&salt, password].concat())).copied()
     }
 
-    pub(super) fn cache(&self, salt: [u8; 16], password: &[u8], hash: SecretHash) {
+    fn cache(&self, salt: [u8; 16], password: &[u8], hash: SecretHash) {
         let mut remembered = self.verified.lock();
         if remembered.len() == CACHED_MAX {
             remembered.clear();

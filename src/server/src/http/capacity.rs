@@ -11,13 +11,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::ErrorCode;
 use super::response::HttpHandlerResult;
-use crate::listener::{CONNECTIONS_MAX, ConnectionLimitPolicy, ConnectionTable, ResponseBudget, SPARE_CONNECTIONS};
+use crate::listener::{ConnectionLimitPolicy, ConnectionTable, ResponseBudget, SPARE_CONNECTIONS};
 use crate::memory::ClientMemoryPools;
 
-/// File descriptors that it takes to serve the most connections, the node's own included.
-pub(crate) const FILES_WANTED: u64 = (CONNECTIONS_MAX + SPARE_CONNECTIONS) as u64 + limits::FILES_RESERVED;
-/// Responses up to this size are covered by their connection's memory.
-pub(super) const SMALL_RESPONSE_BYTES: usize = 128 << 10;
+/// File descriptors that the port and the node itself take, besides one for each client.
+pub(crate) const OTHER_FILES: u64 = SPARE_CONNECTIONS as u64 + limits::FILES_RESERVED;
 /// Most JSON values of a body: more than the longest command has, with each argument in an object.
 pub(super) const VALUES_MAX: u32 = 40_000;
 /// Maximum concurrent reads of pages of keys with their values. Each shard returns at least one value, even if only one
@@ -64,14 +62,44 @@ impl HttpResourceBudgets {
         deadline: Instant,
         read: impl Fn() -> F,
     ) -> HttpHandlerResult {
+        self.poll_within_response_budget(|| deadline, read).await
+    }
+
+    /// Does the same for a read that may wait long, so that the deadline for memory is known only after it.
+    pub(super) async fn poll_within_response_budget<F: Future<Output = HttpHandlerResult>>(
+        &self,
+        deadline: impl FnOnce() -> Instant,
+        read: impl Fn() -> F,
+    ) -> HttpHandlerResult {
         let response = read().await?;
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
-        if bytes <= SMALL_RESPONSE_BYTES || self.responses.has_capacity_for(bytes) {
+        if self.has_room_for_response(bytes) {
             return Ok(response);
         }
         drop(response);
-        let _first = self.wait_for_response_room(bytes, deadline).await.ok_or_else(response_memory_problem)?;
+        let _first = self.wait_for_response_room(bytes, deadline()).await.ok_or_else(response_memory_problem)?;
         Box::pin(read()).await
+    }
+
+    pub(super) fn has_room_for_response(&self, bytes: usize) -> bool {
+        self.connections.is_small_response(bytes) || self.responses.has_capacity_for(bytes)
+    }
+
+    /// Holds back a request that returns values, and cannot be run again, while the budget is used up.
+    pub(super) async fn admit_values(&self, deadline: Instant) -> Result<(), Box<Problem>> {
+        if !self.responses.has_capacity_for(0) {
+            drop(self.wait_for_response_room(0, deadline).await.ok_or_else(response_memory_problem)?);
+        }
+        Ok(())
+    }
+
+    /// Waits before the values that a write has returned are copied into its response. There is no deadline, since the
+    /// write has taken effect.
+    pub(super) async fn wait_to_render(&self, bytes: usize) -> Option<MutexGuard<'_, ()>> {
+        if self.has_room_for_response(bytes) {
+            return None;
+        }
+        Some(Box::pin(self.responses.evict_stalled_until_room_for(bytes)).await)
     }
 
     /// Waits for room for a response of `bytes`. Later callers wait until the guard is dropped.
@@ -99,8 +127,8 @@ mod tests {
     fn connection_limit_leaves_descriptors_for_the_node() {
         let connections_max =
             |files| HttpResourceBudgets::new(files, ClientMemoryPools::new(None)).connections.connections_max;
-        assert_eq!(connections_max(None), CONNECTIONS_MAX);
-        assert_eq!(connections_max(Some(1 << 20)), CONNECTIONS_MAX);
+        assert_eq!(connections_max(None), crate::memory::CONNECTIONS_DEFAULT);
+        assert_eq!(connections_max(Some(1 << 20)), crate::memory::CONNECTIONS_DEFAULT);
         assert_eq!(connections_max(Some(4_096)), 4_096 - 512 - SPARE_CONNECTIONS);
         assert_eq!(connections_max(Some(1_024)), 512 - SPARE_CONNECTIONS);
         assert_eq!(connections_max(Some(256)), 128 - SPARE_CONNECTIONS);
@@ -140,7 +168,7 @@ mod tests {
                 .map(drop)
                 .map_err(|it| it.status)
         };
-        assert_eq!(read(SMALL_RESPONSE_BYTES, SECOND).await, Ok(()));
+        assert_eq!(read(128 << 10, SECOND).await, Ok(()));
         assert_eq!(read(1 << 20, SECOND).await, Err(503));
         let (began, reading) = (Instant::now(), async {
             for _ in 0..20 {

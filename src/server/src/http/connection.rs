@@ -32,7 +32,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::app::{CachedLogin, HttpConnectionContext, HttpSharedState};
 use super::body::{PolledFrame, UnreadBodySlot};
-use super::capacity::SMALL_RESPONSE_BYTES;
 use super::head::{BUFFER_BYTES_MAX, HEAD_TIMEOUT};
 use super::host::PlainConnection;
 use super::router::respond;
@@ -202,7 +201,7 @@ impl HttpBody for SendProgressTrackingBody {
                 ended => return Poll::Ready(ended),
             };
             match frame.into_data() {
-                Ok(data) if SMALL_RESPONSE_BYTES < data.len() => {
+                Ok(data) if !self.client.is_small_response(data.len()) => {
                     self.client.begin_large_response(data.len());
                     self.remaining = data;
                 }

@@ -63,6 +63,9 @@ pub(super) async fn handle_list(
     let (db, deadline) = (scan.db, started + timeout);
     let from = cursor.resolve(node, consistency, deadline).await;
     let from = from.map_err(|error| list_error_to_problem(&error, &node.status().cluster()))?;
+    if scan.with_values {
+        capacity.admit_values(deadline).await?;
+    }
     let _turn = if scan.with_values { capacity.acquire_page_permit().await } else { None };
     let size = capacity.responses.reserve_page();
     let scan = ScanRequest { from, bytes_max: size.bytes(), ..scan };

@@ -34,8 +34,8 @@ use steadfast_sys::runtime::{Task, spawn};
 
 use self::activity::NodeActivity;
 pub(crate) use self::app::HttpSharedState;
-pub(crate) use self::capacity::FILES_WANTED;
 use self::capacity::HttpResourceBudgets;
+pub(crate) use self::capacity::OTHER_FILES;
 pub(crate) use self::departed::answer_as_departed;
 pub(crate) use self::host::AllowedHosts;
 use self::metrics::HttpMetrics;

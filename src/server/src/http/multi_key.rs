@@ -4,6 +4,7 @@
 //! Raft entries. Items of one slot run sequentially, so they apply in order even across a failover.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -28,6 +29,7 @@ use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
+use super::capacity::{HttpResourceBudgets, response_memory_problem};
 use super::kv::ops::{self, ParsedOp};
 use super::problem::{self, ErrorCode, RequestKind, request_error_to_problem};
 use super::query::{QueryParam, QueryParams};
@@ -62,6 +64,7 @@ struct ResponseValueBudget {
     left: AtomicUsize,
     /// Its share of the global budget.
     reservation: ResponseReservation,
+    capacity: Arc<HttpResourceBudgets>,
 }
 
 /// The kinds of requests on many keys.
@@ -89,7 +92,7 @@ pub(super) async fn serve_multi_key(
         }
         MultiKeyKind::Batch => parse_batch_ops(asked.db, &body)?,
     };
-    let values = ResponseValueBudget::new(app.capacity.responses.new_empty_reservation());
+    let values = ResponseValueBudget::new(&app.capacity);
     Ok(execute_all(&app.node.with_forwarding(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
@@ -190,13 +193,19 @@ async fn execute_all(
 }
 
 impl ResponseValueBudget {
-    fn new(reservation: ResponseReservation) -> Self {
-        Self { left: AtomicUsize::new(VALUES_BYTES_MAX), reservation }
+    fn new(capacity: &Arc<HttpResourceBudgets>) -> Self {
+        let reservation = capacity.responses.new_empty_reservation();
+        Self { left: AtomicUsize::new(VALUES_BYTES_MAX), reservation, capacity: Arc::clone(capacity) }
+    }
+
+    /// Whether a value of this size would be the response's first, and the port has no memory for it.
+    fn must_wait_for(&self, bytes: usize) -> bool {
+        !self.is_exhausted() && self.reservation.is_empty() && !self.capacity.has_room_for_response(bytes)
     }
 
     fn try_take(&self, bytes: usize) -> bool {
         // A value over the limit can still be read alone.
-        let alone = || self.reservation.has_room_for_only(bytes).then_some(0);
+        let alone = || (!self.is_exhausted() && self.reservation.is_empty()).then_some(0);
         let left = self.left.load(Relaxed).checked_sub(bytes).or_else(alone);
         let Some(left) = left.filter(|_| self.reservation.try_reserve(bytes)) else { return false };
         self.left.store(left, Relaxed);
@@ -232,7 +241,19 @@ async fn execute_item(
         if values.is_exhausted() {
             return exhaust_budget_and_fail_item(values);
         }
-        return match node.keys().get(key, consistency, deadline).await {
+        let mut read = node.keys().get(key.clone(), consistency, deadline).await;
+        let value = read.as_ref().ok().and_then(|read| read.body.as_ref()?.string_value());
+        if let Some(bytes) = value.map(|it| it.as_bytes().len()).filter(|bytes| values.must_wait_for(*bytes)) {
+            // It becomes the response's only value, and is read again so that no copy of it waits.
+            drop(read);
+            values.exhaust();
+            let Some(_first) = values.capacity.wait_for_response_room(bytes, deadline).await else {
+                return problem_item(&response_memory_problem());
+            };
+            read = node.keys().get(key, consistency, deadline).await;
+            values.left.store(1, Relaxed);
+        }
+        return match read {
             Ok(read) => get_result_to_item(&read, values),
             Err(error) => request_error_item(&error, RequestKind::Read, node),
         };
@@ -325,7 +346,6 @@ mod tests {
     use axum::http::HeaderValue;
 
     use super::*;
-    use crate::http::capacity::HttpResourceBudgets;
 
     #[track_caller]
     fn assert_refused<T: std::fmt::Debug>(result: Result<T, Box<Problem>>, status: u16, code: &str) {
@@ -397,11 +417,8 @@ mod tests {
 
     #[test]
     fn multi_key_response_budget_refuses_bytes_beyond_its_limit() {
-        let values = ResponseValueBudget::new(
-            HttpResourceBudgets::new(None, crate::memory::ClientMemoryPools::new(None))
-                .responses
-                .new_empty_reservation(),
-        );
+        let values =
+            ResponseValueBudget::new(&HttpResourceBudgets::new(None, crate::memory::ClientMemoryPools::new(None)));
         assert!(values.try_take(VALUES_BYTES_MAX - 4));
         assert!(!values.try_take(5));
         assert!(values.try_take(4));
@@ -411,10 +428,10 @@ mod tests {
     #[test]
     fn a_value_over_the_limit_is_returned_alone_while_there_is_memory() {
         let capacity = HttpResourceBudgets::new(None, crate::memory::ClientMemoryPools::new(Some(256 << 20)));
-        let [first, second] = [(); 2].map(|()| ResponseValueBudget::new(capacity.responses.new_empty_reservation()));
+        let [first, second] = [(); 2].map(|()| ResponseValueBudget::new(&capacity));
         assert!(first.try_take(32 << 20) && !first.try_take(1));
-        assert!(!second.try_take(32 << 20));
+        assert!(second.must_wait_for(8 << 20) && !second.must_wait_for(1_000));
         drop(first);
-        assert!(second.try_take(32 << 20));
+        assert!(!second.must_wait_for(32 << 20) && second.try_take(32 << 20));
     }
 }

@@ -19,10 +19,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
+use super::budget::SMALL_BYTES;
 use crate::memory::ClientMemoryPools;
 
-/// Maximum connections of a port, if file descriptors and memory allow.
-pub(crate) const CONNECTIONS_MAX: u32 = 10_000;
 /// Extra connections for probes and operators: see [`ConnectionLimitPolicy::EvictIdle`].
 pub(crate) const SPARE_CONNECTIONS: u32 = 64;
 /// Minimum idle time before a connection may be evicted.
@@ -31,6 +30,10 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Total bytes of a port's unsent large responses, beyond which stalled clients are disconnected.
 pub(super) const UNSENT_BYTES_MAX: usize = 32 << 20;
+/// A response of up to this size is covered by its connection's memory, or of up to an equal part of 1/N of
+/// `memory_limit` if that is less.
+const SMALL_RESPONSE_BYTES_MAX: usize = 128 << 10;
+const SMALL_RESPONSES_DIVISOR: u64 = 16;
 /// How long a client may read nothing before it counts as stalled.
 const STALL_TIME: Duration = Duration::from_secs(10);
 /// Sentinel for "unset" in the time stamps of [`ConnectionTableEntry`].
@@ -52,6 +55,8 @@ pub(crate) struct ConnectionTable {
     pub(crate) connections_max: u32,
     pub(super) when_full: ConnectionLimitPolicy,
     spare: u32,
+    /// What the small responses of all connections may take.
+    small_responses_bytes: usize,
     permits: Arc<Semaphore>,
     rejected_count: AtomicU64,
     /// The table's times are counted from this instant, in microseconds.
@@ -109,17 +114,27 @@ impl ConnectionTable {
     pub(crate) fn new(files: Option<u64>, memory: &ClientMemoryPools, when_full: ConnectionLimitPolicy) -> Arc<Self> {
         let spare = if when_full == ConnectionLimitPolicy::EvictIdle { SPARE_CONNECTIONS } else { 0 };
         let files = files.and_then(|files| u32::try_from(files).ok()).unwrap_or(u32::MAX);
-        let connections_max = files.saturating_sub(spare).clamp(1, CONNECTIONS_MAX).min(memory.connections_max());
+        let connections_max = files.saturating_sub(spare).clamp(1, memory.connections_max);
         Arc::new(Self {
             connections_max,
             when_full,
             spare,
+            small_responses_bytes: memory
+                .limit_bytes
+                .and_then(|limit| usize::try_from(limit / SMALL_RESPONSES_DIVISOR).ok())
+                .unwrap_or(usize::MAX),
             permits: Arc::new(Semaphore::new((connections_max + spare) as usize)),
             rejected_count: AtomicU64::new(0),
             began: Instant::now(),
             idle_index: Mutex::default(),
             unsent_bytes: AtomicUsize::new(0),
         })
+    }
+
+    /// Whether a response is too small to count against the budget for large ones.
+    pub(crate) fn is_small_response(&self, bytes: usize) -> bool {
+        let open = || (self.connections_max + self.spare) as usize - self.permits.available_permits();
+        bytes <= SMALL_BYTES || bytes <= SMALL_RESPONSE_BYTES_MAX && bytes * open() <= self.small_responses_bytes
     }
 
     /// Waits for a free place within the connection limit, evicting idle clients.
@@ -273,6 +288,10 @@ impl ConnectionTableEntry {
     /// Whether the client has never sent a request.
     pub(crate) fn has_had_no_request(&self) -> bool {
         self.idle_since.load(Relaxed) == self.connected_at
+    }
+
+    pub(crate) fn is_small_response(&self, bytes: usize) -> bool {
+        self.table.is_small_response(bytes)
     }
 
     /// Records the size of a large pending response.

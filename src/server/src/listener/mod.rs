@@ -21,7 +21,7 @@ mod socket;
 pub(crate) use accept::{AcceptedSocket, ClientListener, ClientProtocolServer};
 pub(crate) use budget::{MemoryReservation, SMALL_BYTES, STALL_CHECK_INTERVAL, SlowClientTimeBudget};
 pub(crate) use connections::{
-    CONNECTIONS_MAX, ConnectionLimitPolicy, ConnectionSlot, ConnectionTable, ConnectionTableEntry, SPARE_CONNECTIONS,
+    ConnectionLimitPolicy, ConnectionSlot, ConnectionTable, ConnectionTableEntry, SPARE_CONNECTIONS,
 };
 pub(crate) use draining::{DrainSignal, ShutdownPhase};
 pub(crate) use listening::ListeningSocket;

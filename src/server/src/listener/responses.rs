@@ -96,16 +96,14 @@ impl ResponseReservation {
         u32::try_from(self.bytes.load(Relaxed)).expect("a few MiB")
     }
 
-    /// Whether the reservation is empty, and the budget has room for one response of `bytes`.
-    pub(crate) fn has_room_for_only(&self, bytes: usize) -> bool {
-        self.bytes.load(Relaxed) == 0 && self.budget.has_capacity_for(bytes)
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes.load(Relaxed) == 0
     }
 
-    /// Reserves memory for a value. Reserving for a response's first value always succeeds.
+    /// Reserves memory for a value. That always succeeds for a response's first value, for which the caller has waited.
     pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
-        let is_first = self.bytes.load(Relaxed) == 0;
         let bytes_max = MULTI_KEY_BYTES_MAX.min(self.budget.bytes_max);
-        if !is_first && bytes_max < self.budget.held_bytes() + bytes {
+        if !self.is_empty() && bytes_max < self.budget.held_bytes() + bytes {
             return false;
         }
         self.bytes.fetch_add(bytes, Relaxed);

@@ -26,7 +26,7 @@ use crate::access::{ClientLogin, LoginError, has_no_token_or_users};
 use crate::resp::{
     BEHIND_UNKNOWN_WRITE, BufferedRedisConnection as Wire, CommandPipeline, LOGIN_TIMEOUT, LargeRead,
     RedisClientDisconnected as Disconnected, RedisClientInfo, RedisPortState, ReplyBuffer, RequestParser,
-    RespShardBatchExecutor, flush_keys, next_reply_page, open_large_read, open_wire, recycle_list, with_login_deadline,
+    RespShardBatchExecutor, flush_keys, next_reply_page, open_large_read, open_wire, recycle_list, with_deadline,
     yield_if_batch_is_full,
 };
 
@@ -84,7 +84,9 @@ impl MemcachedSession {
             let is_fatal = fatal.is_some();
             requests.extend(fatal.map(|request| Box::new(MemcachedRequest { is_quiet: false, ..*request })));
             if requests.is_empty() {
-                with_login_deadline(self.login_deadline, || wait_for_input(wire, &parser)).await?;
+                let is_idle = parser.command_memory_needed() == 0;
+                let deadline = self.login_deadline.or_else(|| self.port.idle_deadline().filter(|_| is_idle));
+                with_deadline(deadline, || wait_for_input(wire, &parser)).await?;
                 continue;
             }
             yield_if_batch_is_full(requests.len()).await;
@@ -103,7 +105,7 @@ impl MemcachedSession {
             self.pipeline.end_doubt_if(|| wire.is_input_drained());
             wire.recycle_input();
             wire.memory.release_commands(0, 0);
-            with_login_deadline(self.login_deadline, || wire.send_replies(0)).await?;
+            with_deadline(self.login_deadline, || wire.send_replies(0)).await?;
         }
         wire.shutdown_and_discard_input().await;
         Ok(())

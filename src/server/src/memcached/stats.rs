@@ -52,7 +52,7 @@ pub(super) fn count_outcome(port: &RedisPortState, request: &MemcachedRequest, r
 }
 
 pub(super) fn stats(port: &RedisPortState, group: &[u8]) -> MemcachedResponse {
-    let limit_bytes = port.node.memory_bytes_max().unwrap_or(0);
+    let limit_bytes = port.node.data_bytes_max().unwrap_or(0);
     MemcachedResponse::Stats(match group {
         b"" => general_stats(port, limit_bytes),
         b"settings" => vec![
@@ -65,6 +65,7 @@ pub(super) fn stats(port: &RedisPortState, group: &[u8]) -> MemcachedResponse {
         b"items" | b"slabs" | b"sizes" | b"conns" | b"cachedump" => Vec::new(),
         b"reset" => {
             port.counters.reset();
+            port.node.hits().reset();
             return MemcachedResponse::Done;
         }
         _ => return MemcachedResponse::Error(MemcachedError::UnknownCommand),
@@ -72,7 +73,7 @@ pub(super) fn stats(port: &RedisPortState, group: &[u8]) -> MemcachedResponse {
 }
 
 fn general_stats(port: &RedisPortState, limit_bytes: u64) -> Vec<(&'static str, String)> {
-    let counters = port.counters.sum();
+    let (counters, reads) = (port.counters.sum(), port.node.hits().get());
     let items = port.node.status().local_db_totals(Database::ZERO);
     let calls: BTreeMap<_, _> = counters.calls_by_name().collect_map();
     let count = |names: &[&str]| names.iter().filter_map(|name| calls.get(*name)).sum::<u64>();
@@ -90,8 +91,8 @@ fn general_stats(port: &RedisPortState, limit_bytes: u64) -> Vec<(&'static str, 
         ("cmd_get", count(&["mc.get"])),
         ("cmd_set", count(&["mc.set", "mc.append"])),
         ("cmd_touch", count(&["mc.touch", "mc.gat"])),
-        ("get_hits", counters.hits),
-        ("get_misses", counters.misses),
+        ("get_hits", reads.hits),
+        ("get_misses", reads.misses),
         ("bytes_read", port.traffic.input_bytes.load(Relaxed) as u64),
         ("bytes_written", port.traffic.output_bytes.load(Relaxed) as u64),
         ("limit_maxbytes", limit_bytes),

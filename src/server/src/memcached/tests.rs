@@ -454,7 +454,7 @@ fn fuzzed_input_never_ends_a_connection_with_a_panic() {
             Box::pin(serve_connection(far, Arc::clone(&port), client)).await;
         }
         assert_eq!(port.held_bytes(), 0);
-        assert!(0 < port.counters.sum().hits, "some requests reach items");
+        assert!(0 < port.node.hits().get().hits, "some requests reach items");
     });
 }
 

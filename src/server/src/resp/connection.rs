@@ -120,7 +120,7 @@ where
                 wire.client.close_gracefully();
             }
             wire.unmask_errors_if_pipeline_ends(parser.is_idle()).await;
-            with_login_deadline(deadline, || wire.send_replies(0)).await?;
+            with_deadline(deadline, || wire.send_replies(0)).await?;
         } else if was_silent && wire.stream.has_overflowed() {
             tracing::warn!(address = %wire.client.address(), "a pipeline exceeded the memory for commands that wait");
             wire.replies.put(&PIPELINE_TOO_LONG.into(), session.protocol);
@@ -129,7 +129,9 @@ where
             return Ok(());
         } else if was_silent {
             // Only now: the input may hold more commands than one batch.
-            with_login_deadline(deadline, || wait_for_input(wire, session, &parser)).await?;
+            let is_listening = || session.subscriptions.is_subscribed() || session.monitor.is_some();
+            let deadline = deadline.or_else(|| port.idle_deadline().filter(|_| parser.is_idle() && !is_listening()));
+            with_deadline(deadline, || wait_for_input(wire, session, &parser)).await?;
         }
         session.tracking.after_replies();
     }
@@ -177,8 +179,8 @@ pub(crate) async fn yield_if_batch_is_full(commands: usize) {
     }
 }
 
-/// Runs a step, unless the login deadline passes first. A future passed by value would be copied twice.
-pub(crate) async fn with_login_deadline<F: Future<Output = Result<(), RedisClientDisconnected>>>(
+/// Runs a step, unless the deadline for a login or for a request passes first. A future passed by value would be copied twice.
+pub(crate) async fn with_deadline<F: Future<Output = Result<(), RedisClientDisconnected>>>(
     deadline: Option<Instant>,
     step: impl FnOnce() -> F,
 ) -> Result<(), RedisClientDisconnected> {

@@ -9,9 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use steadfast_service::latency::LatencyHistogram;
-use steadfast_state::commands::{CommandSpec, KeySplit, OPERATIONS};
+use steadfast_state::commands::{CommandSpec, OPERATIONS};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
+use steadfast_state::keyspace::lookups::HitCounts;
 
 use super::reply::{count_reply, map_reply, text_reply};
 
@@ -29,8 +30,6 @@ pub(crate) struct CommandCounters {
     commands: Vec<CommandLatencyStats>,
     /// Commands handled by the connection itself, by name.
     connection_commands: BTreeMap<&'static str, CommandLatencyStats>,
-    pub(crate) hits: u64,
-    pub(crate) misses: u64,
     /// The outcomes of memcached requests, by their names in `stats`.
     pub(crate) outcomes: BTreeMap<&'static str, u64>,
     pub(super) failures: u64,
@@ -79,8 +78,6 @@ impl Default for CommandCounters {
         Self {
             commands: vec![CommandLatencyStats::default(); OPERATIONS.len() + 1],
             connection_commands: BTreeMap::new(),
-            hits: 0,
-            misses: 0,
             outcomes: BTreeMap::new(),
             failures: 0,
             failures_by_code: BTreeMap::new(),
@@ -100,15 +97,13 @@ impl CommandCounters {
         for (name, count) in &other.outcomes {
             *self.outcomes.entry(name).or_default() += count;
         }
-        self.hits += other.hits;
-        self.misses += other.misses;
         self.failures += other.failures;
     }
 
     /// Counts a batch of calls, whose duration includes waiting. Reads that did not fit have no reply yet.
     pub(super) fn count_batch(&mut self, calls: &[RedisCall], outputs: &[RedisReply], took: Duration) {
         calls.iter().for_each(|call| self.commands[usize::from(call.operation)].record(took));
-        calls.iter().zip(outputs).for_each(|(call, output)| self.count_hits_and_misses(call, output));
+        calls.iter().zip(outputs).for_each(|(call, output)| self.count_if_failed(call, output));
     }
 
     /// Counts a command that a connection has answered, or an operation that it has queued for a transaction.
@@ -150,37 +145,18 @@ impl CommandCounters {
         }
     }
 
-    fn count_hits_and_misses(&mut self, call: &RedisCall, output: &RedisReply) {
-        match output {
-            RedisReply::Failed(failure) => {
-                self.count_failure(failure);
-                self.commands[usize::from(call.operation)].failed += 1;
-            }
-            RedisReply::Error(text) => {
-                self.count_error(text);
-                self.commands[usize::from(call.operation)].failed += 1;
-            }
-            _ if call.is_write() => {}
-            RedisReply::Nil | RedisReply::NilList => self.misses += 1,
-            RedisReply::List(list) if call.key_split() == Some(KeySplit::Values) => {
-                list.iter().for_each(|output| self.count_hits_and_misses(call, output));
-            }
-            RedisReply::List(list) | RedisReply::Set(list) if list.is_empty() => self.misses += 1,
-            RedisReply::Map(pairs) if pairs.is_empty() => self.misses += 1,
-            RedisReply::Bytes(_) | RedisReply::List(_) | RedisReply::Set(_) | RedisReply::Map(_) => self.hits += 1,
-            RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) => {
-                self.count_hits_and_misses(call, reply)
-            }
-            RedisReply::Done
-            | RedisReply::Integer(_)
-            | RedisReply::Number(_)
-            | RedisReply::Boolean(_)
-            | RedisReply::BigNumber(_)
-            | RedisReply::Verbatim(_)
-            | RedisReply::Status(_)
-            | RedisReply::Pairs(_)
-            | RedisReply::Named(_) => {}
+    fn count_if_failed(&mut self, call: &RedisCall, mut output: &RedisReply) {
+        while let RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) = output {
+            output = reply;
         }
+        if let RedisReply::Failed(failure) = output {
+            self.count_failure(failure);
+        } else if let RedisReply::Error(text) = output {
+            self.count_error(text);
+        } else {
+            return;
+        }
+        self.commands[usize::from(call.operation)].failed += 1;
     }
 
     /// Returns the commands that were called, with their client-facing names.
@@ -216,9 +192,8 @@ impl CommandCounters {
         self.commands.iter().chain(self.connection_commands.values()).map(|it| it.calls).sum()
     }
 
-    pub(super) fn write_stats(&self, out: &mut String) {
-        let commands = self.total_calls();
-        let Self { hits, misses, failures, .. } = self;
+    pub(super) fn write_stats(&self, HitCounts { hits, misses }: HitCounts, out: &mut String) {
+        let (commands, failures) = (self.total_calls(), self.failures);
         write!(
             out,
             "total_commands_processed:{commands}\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\n\

@@ -5,6 +5,7 @@ use std::iter::Peekable;
 use std::pin::pin;
 
 use bytes::Bytes;
+use steadfast_codec::Feature;
 use steadfast_codec::limits;
 use steadfast_codec::types::Value;
 use steadfast_lua::declares_no_writes;
@@ -451,7 +452,9 @@ impl RedisSession {
         {
             return split.map_or_else(ClassifiedRedisCommand::Refused, ClassifiedRedisCommand::Split);
         }
-        let mut validated = self.port.node.commands().prepare_call(RedisCall { operation: number, db: self.db, args });
+        let is_no_touch = self.is_no_touch && self.port.node.cluster_has(Feature::KeyLookups);
+        let call = RedisCall { operation: number, db: self.db, args, is_no_touch };
+        let mut validated = self.port.node.commands().prepare_call(call);
         if self.tracking.on.is_some() && validated.as_ref().is_ok_and(|it| it.call.is_lua()) {
             // Its keys would be tracked here, and its run at the leader would count as another client's change.
             validated = validated.and_then(|it| self.port.check_led_here(&it.call).map(|()| it));

@@ -50,7 +50,7 @@ pub(crate) use self::cluster::HttpToRedisClusterPortOffset;
 #[cfg(feature = "simulation")]
 pub(crate) use self::commands::connection_command_synopses;
 pub(crate) use self::commands::{cpu_seconds, describe_commands, flush_keys, normalize_acl_command_rule};
-pub(crate) use self::connection::{open_wire, with_login_deadline, yield_if_batch_is_full};
+pub(crate) use self::connection::{open_wire, with_deadline, yield_if_batch_is_full};
 pub(crate) use self::metrics::{RedisPorts, RedisTotals};
 pub(crate) use self::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline, LargeRead};
 pub(crate) use self::port::{RedisPortSettings, RedisPortState};

@@ -76,6 +76,7 @@ pub(crate) struct RedisPortState {
     pub(super) tracking: Arc<TrackingTable>,
     pub(super) redirects: RemoteRedirects,
     pub(super) timeout: RedisTimeout,
+    pub(crate) idle_timeout: Option<Duration>,
     /// Whether `MSET` and the like are [split](super::split) although they could be atomic.
     pub(crate) splits_multi_key: bool,
     pub(crate) order: PipelineOrder,
@@ -133,6 +134,7 @@ impl RedisPortState {
             redirects: RemoteRedirects::new(&capacity),
             capacity,
             timeout,
+            idle_timeout: None,
             splits_multi_key: false,
             // Cluster clients spread a pipeline over the nodes themselves.
             order: if cluster.is_some() { PipelineOrder::Shard } else { PipelineOrder::Connection },
@@ -142,6 +144,11 @@ impl RedisPortState {
             slow_from_us: slow_commands.settings_mut().recorded_from_us().into(),
             slow_commands: slow_commands.into(),
         }
+    }
+
+    /// Returns when a client that sends nothing from now on is disconnected.
+    pub(crate) fn idle_deadline(&self) -> Option<Instant> {
+        self.idle_timeout.map(|timeout| Instant::now() + timeout)
     }
 
     #[cfg(test)]

@@ -37,6 +37,8 @@ pub(super) struct RedisSession {
     pub(super) consistency: ReadConsistency,
     /// Set by `READONLY`.
     pub(super) allows_stale_reads: bool,
+    /// Set by `CLIENT NO-TOUCH ON`.
+    pub(super) is_no_touch: bool,
     pub(super) transaction: MultiState,
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) tracking: ConnectionTracking,
@@ -71,6 +73,7 @@ impl RedisSession {
             login,
             login_deadline,
             allows_stale_reads: false,
+            is_no_touch: false,
             transaction,
             subscriptions,
             tracking: ConnectionTracking::default(),

@@ -186,7 +186,8 @@ impl ServerMachine {
     async fn launch(&self) -> Result<Node, String> {
         let disk = Arc::new(self.traced(self.hardware.disk.clone()));
         let net = Arc::new(self.traced(self.network.net_for_machine(self.index)));
-        let io = self.hardware.start_process_with(disk, net).await.map_err(|error| error.to_string())?;
+        let mut io = self.hardware.start_process_with(disk, net).await.map_err(|error| error.to_string())?;
+        io.memory = (0 < self.setup.tuning.lendable_bytes).then(super::resident::process_memory);
         let config = NodeConfig {
             seeds: self.setup.settings.seeds(),
             formation: self.setup.settings.formation(),

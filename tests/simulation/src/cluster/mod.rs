@@ -11,6 +11,7 @@
 //! | `failed_inits=0` | how often machines crash during the bootstrap |
 //! | | With the setting `cluster_size`, nobody bootstraps the cluster, and the spares join at once. |
 //! | `memory_max segment_bytes segments_max log_memory_bytes_max busy_requests_min` | limits below what settings allow |
+//! | `borrows` | A cache may borrow half of `memory_max` more, and the processes are [short of memory](resident) at times. |
 //! | `slow_scripts` | no script ends within its brief run |
 //! | `token` | Clients must log in. |
 //! | `registers` | The clients of [`crate::registers`] run too. |
@@ -21,6 +22,7 @@ pub(crate) mod leaders;
 mod log_time;
 pub(crate) mod machine;
 mod network;
+mod resident;
 pub(crate) mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,6 +98,7 @@ fn machine_setup(script: &Script, machine: usize, sync_latency: Duration) -> Mac
     let brief_time_max = if options.has("slow_scripts") { Duration::ZERO } else { Duration::from_millis(500) };
     let tuning = NodeTuning {
         memory_bytes_max: options.has("memory_max").then(|| options.number("memory_max", 0)).or(usual.memory_bytes_max),
+        lendable_bytes: if options.has("borrows") { options.number("memory_max", 0) / 2 } else { 0 },
         segment_bytes: options.number("segment_bytes", 256 << 10),
         segments_max: options.has("segments_max").then(|| options.number("segments_max", 0)).or(usual.segments_max),
         log_memory_bytes_max: options.number("log_memory_bytes_max", usual.log_memory_bytes_max),
@@ -111,6 +114,7 @@ impl SimCluster {
     /// Returns machines without processes.
     pub(crate) fn new(script: &Script, keeps_trace: bool) -> Arc<Self> {
         let (options, trace) = (script.options(CLUSTER), SimTrace::new(keeps_trace));
+        resident::begin_run();
         let (seed, founders, shards) =
             (options.number("seed", 1), options.number("nodes", 1), options.number("shards", 1));
         let (mut random, count) = (Xoshiro256PlusPlus::seed_from_u64(seed), founders + options.number("spares", 0));

@@ -73,7 +73,7 @@ fn is_valid(words: &[String]) -> bool {
         _ => Bytes::from(word.clone()),
     };
     let (operation, _) = CommandSpec::by_name(words[0].as_bytes()).expect("it is declared");
-    let call = RedisCall { operation, db: Database::ZERO, args: words[1..].iter().map(stand_in).collect() };
+    let call = RedisCall::in_db(operation, Database::ZERO, words[1..].iter().map(stand_in).collect());
     // A wrong count of keys makes a key of an option.
     let are_keys_known = || call.stored_keys().all(|key| names::all_keys().any(|it| it.as_bytes() == key.as_bytes()));
     words.iter().any(|it| it == "$item()" || it == "$dump()")

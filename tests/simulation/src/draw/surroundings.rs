@@ -100,6 +100,7 @@ impl Draw {
                 format!("failed_inits={}", self.number(1..=4)),
             ),
             (self.has_memory_max(), format!("memory_max={memory_max}")),
+            (self.has_memory_max() && self.has("memory loans", 50), "borrows".to_owned()),
             (true, if self.has_large_values() { format!("segment_bytes={}", 8 << 20) } else { small_log }),
             (true, format!("busy_requests_min={}", self.pick(&[1, 2, 8]))),
             (self.has("slow scripts", 25), "slow_scripts".to_owned()),

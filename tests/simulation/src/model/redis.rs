@@ -129,7 +129,7 @@ impl Translator<'_> {
                 args[0] = FUNCTION_BODY.into();
                 store::call(db, script, args)
             }
-            _ => RedisCall { operation: CommandSpec::by_name(name.as_bytes())?.0, db, args },
+            _ => RedisCall::in_db(CommandSpec::by_name(name.as_bytes())?.0, db, args),
         };
         commands::validate_call_within(&call, ReleaseVersion::LATEST, RequestLimits::DEFAULT).ok()?;
         Some(call.geosearchstore_args().map_or(call, |args| store::call(db, "GEOSEARCHSTORE", args)))

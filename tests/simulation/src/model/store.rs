@@ -162,7 +162,7 @@ struct KeyFacts {
 
 pub(super) fn call(db: Database, name: &str, args: impl IntoIterator<Item = Bytes>) -> RedisCall {
     let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is declared");
-    RedisCall { operation, db, args: args.into_iter().collect() }
+    RedisCall::in_db(operation, db, args.into_iter().collect())
 }
 
 pub(super) fn batch(calls: Vec<RedisCall>, is_transaction: bool) -> WriteRequest {

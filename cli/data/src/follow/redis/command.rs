@@ -130,7 +130,7 @@ pub(super) fn translate(
                 return Err(refuse("the source must replicate the effects of scripts, as Redis 5 and later do"));
             }
             words.remove(0);
-            let call = RedisCall { operation, db: database(db)?, args: words };
+            let call = RedisCall::in_db(operation, database(db)?, words);
             call.keys().try_for_each(|key| check_slot(slots, key))?;
             SourceCommand::Calls(vec![call])
         }

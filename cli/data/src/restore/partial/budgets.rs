@@ -9,7 +9,7 @@ use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::namespace::NamespaceTable;
-use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
+use steadfast_state::machine::StoredKeyValue;
 
 use crate::load::cluster::{LoadError, TargetCluster};
 
@@ -106,8 +106,8 @@ impl Budgets {
         self.of(key).for_each(|budget| budget.deleted_bytes += bytes);
     }
 
-    pub(super) fn count_stored(&mut self, key: &Key, old_bytes: u64, new_bytes: u64, is_staged: bool) {
-        let value_bytes = new_bytes - KEY_OVERHEAD_BYTES - key.as_bytes().len() as u64;
+    pub(super) fn count_stored(&mut self, stored: &StoredKeyValue, old_bytes: u64, new_bytes: u64, is_staged: bool) {
+        let (key, value_bytes) = (&stored.to_key(), stored.value_bytes());
         if let Some(limit) =
             self.value_limits.iter().find(|it| it.bytes_max < value_bytes && has_prefix(key, &it.prefix))
         {

@@ -10,7 +10,7 @@ use steadfast_client::api::backup::RestoreNeeds;
 use steadfast_client::api::units::format_utc;
 use steadfast_codec::types::{Database, Key, LogTime};
 use steadfast_state::commands::following::patch::may_take_several_patches;
-use steadfast_state::keyspace::accounted_bytes;
+use steadfast_state::keyspace::charge::Charge;
 use steadfast_state::keyspace::checkpoints::checkpoint_of_selection;
 use steadfast_state::machine::StoredKeyValue;
 
@@ -75,7 +75,8 @@ impl PartialRestorePlan {
         let mut plan = Self { made_at: now, others: present, budgets, ..Self::default() };
         while let Some(next) = reader.read_keys(&mut backup)? {
             for stored in next.keys.iter().filter(|it| selection.has(it, now)) {
-                plan.add(stored, selection.if_absent)?;
+                let bytes = Charge::of(stored).under(reader.meta().cluster_map().release());
+                plan.add(stored, bytes, selection.if_absent)?;
             }
         }
         if !selection.if_absent {
@@ -84,10 +85,9 @@ impl PartialRestorePlan {
         Ok(Self { taken_at_ms: reader.finish()?.summary.header.taken_at.0, ..plan })
     }
 
-    fn add(&mut self, stored: &StoredKeyValue, if_absent: bool) -> io::Result<()> {
+    fn add(&mut self, stored: &StoredKeyValue, new_bytes: u64, if_absent: bool) -> io::Result<()> {
         let key = stored.to_key();
         let old_bytes = self.others.remove(&key);
-        let new_bytes = accounted_bytes(stored);
         let is_staged = may_take_several_patches(stored);
         if let Some(old_bytes) = old_bytes {
             self.shared.insert(key.clone());
@@ -99,7 +99,7 @@ impl PartialRestorePlan {
             self.added.count += 1;
             self.added.first.extend((self.added.count <= NAMES_SHOWN).then(|| key.clone()));
         }
-        self.budgets.count_stored(&key, old_bytes.unwrap_or(0), new_bytes, is_staged);
+        self.budgets.count_stored(stored, old_bytes.unwrap_or(0), new_bytes, is_staged);
         raise_needs(&mut self.needs, stored)
     }
 

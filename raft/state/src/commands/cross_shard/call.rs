@@ -27,6 +27,7 @@ use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
 use crate::failure::Failure;
 use crate::keyspace::AppliedKeyChanges;
+use crate::keyspace::access_stats::key_hash;
 use crate::keyspace::event::{KeyEffect, KeyEvent};
 use crate::keyspace::stored::StoredKeyValue;
 
@@ -200,6 +201,12 @@ impl CrossShardKeyspace {
         let output = run_call(call, &mut copies, &mut changes, context);
         if copies.has_ended_trial() {
             return Err(too_large_to_copy());
+        }
+        let owners: BTreeMap<_, _> = call.keys().map(|key| (key_hash(key), self.owner_of(key))).collect();
+        for lookup in changes.lookups {
+            // The patterns of a `SORT` name further keys.
+            let shard = owners.get(&lookup.hash).or(owners.values().next()).expect("the call has keys");
+            self.copied_lookups.entry(*shard).or_default().extend([lookup]);
         }
         for KeyEvent { key, effect, .. } in changes.events {
             let value = ExpiringValue::of(&copies, &key).filter(|_| effect != KeyEffect::Deleted);

@@ -30,6 +30,7 @@ use crate::entry::session::{EphemeralKey, SessionError, SessionId};
 use crate::entry::two_phase::{CommitId, PartHeader, SlotSet};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::Keyspace;
+use crate::keyspace::lookups::KeyLookups;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::values::collection::KeyContent;
 
@@ -134,6 +135,8 @@ pub struct CrossShardKeyspace {
     pub(super) interruption: Option<Interruption>,
     /// The session that owns what the running request stores, and the keys that the request may have stored.
     pub(super) writing_for: Option<(SessionId, BTreeSet<Key>)>,
+    /// What calls have looked up in copies of the keys of several shards.
+    pub(super) copied_lookups: BTreeMap<ShardId, KeyLookups>,
     /// Set while scripts run.
     pub(super) mirrors: Option<Mirrors>,
     /// Whether the running request is one of the source that the cluster follows.
@@ -210,6 +213,7 @@ impl CrossShardKeyspace {
             budget,
             interruption,
             writing_for: None,
+            copied_lookups: BTreeMap::new(),
             mirrors: None,
             is_replay: false,
         }
@@ -235,6 +239,17 @@ impl CrossShardKeyspace {
     /// Returns how many messages went to shards' private copies on other nodes.
     pub fn round_trips(&self) -> usize {
         self.round_trips
+    }
+
+    /// Takes what the batch has looked up on this node, by shard.
+    pub fn take_lookups(&mut self) -> BTreeMap<ShardId, KeyLookups> {
+        let mut lookups = std::mem::take(&mut self.copied_lookups);
+        for (shard, participant) in &mut self.participants {
+            if let Some(workspace) = &mut participant.workspace.local {
+                lookups.entry(*shard).or_default().extend(workspace.take_lookups());
+            }
+        }
+        lookups
     }
 
     /// Returns, for each shard that was used, what it must log to prepare the two-phase commit `id`.

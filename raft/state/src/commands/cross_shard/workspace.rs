@@ -19,6 +19,7 @@ use crate::entry::request::{KeyCommand, WriteRequest};
 use crate::entry::session::{EphemeralKey, SessionId};
 use crate::failure::Failure;
 use crate::keyspace::event::SESSION_END;
+use crate::keyspace::lookups::KeyLookups;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace};
@@ -32,6 +33,8 @@ pub struct Workspace {
     undo: Vec<(u32, UndoLog)>,
     /// Whether the running request is one of the source that the shard follows.
     is_replay: bool,
+    /// What the steps without an effect have looked up. The others run again in the log.
+    lookups: KeyLookups,
 }
 
 /// A step of a request across shards that concerns one shard. It runs on a private copy of the shard first. If it
@@ -182,7 +185,11 @@ impl Workspace {
     pub(crate) fn new(mut keyspace: Keyspace, time: LogTime, release: ReleaseVersion) -> Self {
         keyspace.upgrade_release(release);
         keyspace.advance_time_and_expire_keys(time, 0, &mut AppliedKeyChanges::default());
-        Self { keyspace, undo: Vec::new(), is_replay: false }
+        Self { keyspace, undo: Vec::new(), is_replay: false, lookups: KeyLookups::default() }
+    }
+
+    pub fn take_lookups(&mut self) -> KeyLookups {
+        std::mem::take(&mut self.lookups)
     }
 
     /// Has the workspace refuse calls that write while it has grown by more than `growth_max` from now.
@@ -301,8 +308,15 @@ impl Workspace {
             }
         }
         let largest = |workspace: &Self| keys.iter().map(|key| workspace.size_of(key)).max().unwrap_or(0);
-        let (revision, bytes, largest_before) = (self.keyspace.revision(), self.keyspace.bytes(), largest(self));
-        let result = match write.apply(&mut self.keyspace, &mut AppliedKeyChanges::default()) {
+        // A full node takes `EXPIRE`.
+        let bytes_of = |keyspace: &Keyspace| keyspace.bytes() - keyspace.deadline_bytes();
+        let (revision, bytes, largest_before) = (self.keyspace.revision(), bytes_of(&self.keyspace), largest(self));
+        let mut changes = AppliedKeyChanges::default();
+        let applied = write.apply(&mut self.keyspace, &mut changes);
+        if revision == self.keyspace.revision() {
+            self.lookups.extend(changes.lookups);
+        }
+        let result = match applied {
             Ok(WriteResult::Undone(why)) => return PartWriteResult::Failed(why),
             Ok(result) => result,
             Err(violation) => return PartWriteResult::OverLimit(violation),
@@ -312,7 +326,7 @@ impl Workspace {
         }
         let effect = (revision < self.keyspace.revision()).then(|| WriteEffect {
             revision: self.keyspace.revision(),
-            growth_bytes: self.keyspace.bytes().wrapping_sub(bytes).cast_signed(),
+            growth_bytes: bytes_of(&self.keyspace).wrapping_sub(bytes).cast_signed(),
             grown_key_bytes: Some(largest(self)).filter(|now| largest_before < *now).unwrap_or(0),
             steps,
         });

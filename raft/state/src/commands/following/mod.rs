@@ -339,7 +339,7 @@ fn key_of_checkpoint(number: u16) -> Bytes {
 
 impl RedisCall {
     fn of_following(operation: &CommandSpec, db: Database, args: Vec<Bytes>) -> Self {
-        Self { operation: number_of(operation), db, args }
+        Self::in_db(number_of(operation), db, args)
     }
 
     pub fn delete(key: &Key) -> Self {

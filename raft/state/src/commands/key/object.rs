@@ -5,9 +5,9 @@ use steadfast_codec::types::ReleaseVersion;
 use crate::commands::args::{SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::set::order::INTSET_MEMBERS_MAX;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, OPERATIONS};
 use crate::entry::call::{RedisCall, RedisReply};
-use crate::keyspace::accounted_bytes;
+use crate::keyspace::lookups::LookupKind;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
 use crate::values::collection::Collection;
@@ -64,7 +64,8 @@ pub(crate) const MEMORY: CommandSpec = CommandSpec {
             }
         }
         args.read(|view| {
-            let bytes = view.get(&key).map(|it| i64::try_from(accounted_bytes(it)).expect("bounded"));
+            let bytes =
+                view.get(&key).map(|it| i64::try_from(view.stored_keyspace().accounted_bytes(it)).expect("bounded"));
             Ok(bytes.map_or(RedisReply::Nil, RedisReply::Integer))
         })
     }),
@@ -77,9 +78,17 @@ impl RedisCall {
         (what.eq_ignore_ascii_case(b"IDLETIME") && self.name() == OBJECT.name).then_some(key)
     }
 
-    /// Whether the call only describes its key, which Redis does not count as a use.
-    pub fn leaves_key_idle(&self) -> bool {
-        matches!(self.name(), "OBJECT" | "MEMORY" | "TYPE" | "EXISTS" | "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME")
+    /// Returns what the keys that the call reads count as, by the rules of Redis. `None`: they count as nothing.
+    pub(crate) fn lookup_kind(&self) -> Option<LookupKind> {
+        match self.name() {
+            _ if OPERATIONS.len() < usize::from(self.operation) => None,
+            "MEMORY" | "KEYVERSION" | "XUNREAD" | "XHASCONSUMER" => None,
+            "OBJECT" | "TYPE" | "EXISTS" | "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME" => {
+                Some(LookupKind::Inspection)
+            }
+            name if self.is_no_touch && name != "TOUCH" => Some(LookupKind::Inspection),
+            _ => Some(LookupKind::Read),
+        }
     }
 }
 

@@ -49,7 +49,8 @@ pub(crate) const COPY: CommandSpec = CommandSpec {
     handler: CommandHandler::Copy(|args| {
         let (from, to, replace) = parse_copy(args)?;
         args.write(|edit| {
-            let copied = (replace || edit.get(&to).is_none()) && copy_key(edit, &from, &to);
+            let copied =
+                edit.read(&from).is_some() && (replace || edit.get(&to).is_none()) && copy_key(edit, &from, &to);
             Ok(RedisReply::Integer(copied.into()))
         })
     }),

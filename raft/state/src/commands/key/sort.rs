@@ -38,7 +38,7 @@ pub(crate) const SORT: CommandSpec = CommandSpec {
         args.write(|edit| {
             let Some(destination) = destination else { return sort.build_reply(&edit.read_view()) };
             let items = sort.sorted_items(&edit.read_view(), true)?;
-            let bytes = sort.stored_values(&edit.read_view(), &items).map(|value| value.len() as u64).sum();
+            let bytes = sort.stored_values(&edit.read_view().without_notes(), &items).map(|it| it.len() as u64).sum();
             edit.check_room_for(&destination, bytes)?;
             let mut list = List::default();
             sort.stored_values(&edit.read_view(), &items).for_each(|value| list.push(&value));

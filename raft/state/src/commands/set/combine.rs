@@ -148,7 +148,7 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> 
     let (destination, keys) = (args.next_key()?, args.remaining_keys()?);
     args.write(|edit| {
         let mut set = Set::default();
-        let sets = find_sets(&keys, |key| edit.get_typed::<Set>(key))?;
+        let sets = find_sets(&keys, |key| edit.read_typed::<Set>(key))?;
         for member in combine(&sets, edit.visit_budget())? {
             set.add(member.bytes());
         }

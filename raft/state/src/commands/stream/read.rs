@@ -77,7 +77,7 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
                 min_idle_ms: asked.min_idle_ms,
             };
             for (key, _) in &asked.streams {
-                reader.find_group(edit.get_typed::<Stream>(key)?, key)?;
+                reader.find_group(edit.read_typed::<Stream>(key)?, key)?;
             }
             // Nothing fails once a stream has changed.
             let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(edit.reply_budget()));

@@ -140,7 +140,7 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
             _ => {}
         }
         args.write(|edit| {
-            let value = |key| Ok(edit.get_string(key)?.map_or(&[][..], StoredString::value_bytes));
+            let value = |key| Ok(edit.read_string(key)?.map_or(&[][..], StoredString::value_bytes));
             let values: Vec<&[u8]> = keys.iter().map(value).collect::<Result<_, Failure>>()?;
             let len = values.iter().map(|value| value.len()).max().unwrap_or(0);
             let byte = |at: usize| {

@@ -15,7 +15,7 @@ pub(crate) const GETDEL: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         args.write(|edit| {
-            let value = edit.get_string(&key)?.map(|stored| stored.value().into_bytes());
+            let value = edit.read_string(&key)?.map(|stored| stored.value().into_bytes());
             edit.remove(&key);
             Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
         })

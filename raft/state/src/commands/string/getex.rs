@@ -25,7 +25,7 @@ pub(crate) const GETEX: CommandSpec = CommandSpec {
         };
         args.expect_at_most(0)?;
         args.write(|edit| {
-            let Some(stored) = edit.get_string(&key)? else {
+            let Some(stored) = edit.read_string(&key)? else {
                 let deadline = moment.flatten().map(|moment| moment.to_deadline(edit.now()));
                 revoke_lease_if_past(edit, &key, deadline);
                 return Ok(RedisReply::Nil);

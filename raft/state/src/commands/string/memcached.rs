@@ -240,7 +240,7 @@ fn parse_counter(text: &[u8]) -> Option<u64> {
 
 fn get_and_touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<RedisReply, Failure> {
     let read = |edit: &KeyspaceWriteView<'_>| edit.get_string(key).map(|it| it.map(|it| it.value().into_bytes()));
-    let value = read(edit)?;
+    let value = edit.read_string(key)?.map(|it| it.value().into_bytes());
     // A large reply must wait for its turn.
     let bytes_max = limits::VALUE_BYTES_MAX.max(edit.reply_budget().remaining_bytes());
     if ReleaseVersion::V0_5 <= edit.release() && value.as_ref().is_some_and(|value| bytes_max < value.len()) {

@@ -232,6 +232,6 @@ fn parse_key_value_pairs(args: &mut RedisArgParser<'_>) -> Result<Vec<(Key, Valu
 }
 
 fn value_reply(edit: &KeyspaceWriteView<'_>, key: &Key) -> Result<RedisReply, Failure> {
-    let value = edit.get_string(key)?.map(|stored| stored.value().into_bytes());
+    let value = edit.read_string(key)?.map(|stored| stored.value().into_bytes());
     Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
 }

@@ -262,7 +262,7 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, how: SetOperator) -> Write
     let destination = args.next_key()?;
     let asked = ZsetCombineArgs::parse(args, how, true)?;
     args.write(|edit| {
-        let set = asked.to_sorted_set(|key| edit.get(key), edit.visit_budget(), edit.release())?;
+        let set = asked.to_sorted_set(|key| edit.read(key), edit.visit_budget(), edit.release())?;
         let count = set.len();
         edit.replace_content(&destination, KeyContent::Collection(set.into()), None);
         Ok(RedisReply::from_count(count))

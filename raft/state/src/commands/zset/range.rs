@@ -41,7 +41,7 @@ pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
         }
         args.write(|edit| {
             let mut copy = SortedSet::default();
-            if let Some(set) = edit.get_typed::<SortedSet>(&source)? {
+            if let Some(set) = edit.read_typed::<SortedSet>(&source)? {
                 let ranks = range.selected_ranks(&set);
                 edit.visit_budget().charge(ranks.len())?;
                 for it in set.range(ranks) {

@@ -10,7 +10,7 @@ use super::{
 /// Entries in one allocation: their offsets and that of their end, then their bytes, then spare room. An empty leaf may
 /// have no bytes at all.
 #[derive(Clone, Default)]
-pub(crate) struct SequenceLeaf(pub(super) Arc<[u8]>);
+pub(crate) struct SequenceLeaf(pub(crate) Arc<[u8]>);
 
 /// What a leaf is packed from.
 pub(super) enum SequenceLeafPackInput<'a> {

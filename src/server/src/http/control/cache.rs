@@ -34,7 +34,7 @@ pub(in crate::http) async fn handle_cache_stats(app: &HttpSharedState, uri: &Uri
     let view = CacheView {
         policy: node.settings().eviction_policy().name().to_owned(),
         memory_bytes: node.status().cluster().shards.iter().map(|shard| shard.bytes).sum(),
-        memory_bytes_max: node.memory_bytes_max(),
+        memory_bytes_max: node.data_bytes_max(),
         keys: counts.keys,
         bytes: counts.bytes,
         hits: counts.hits,

@@ -8,6 +8,7 @@ use steadfast_client::api::problem::{Problem, Retry};
 use steadfast_raft::node::api::{ForwardingMode, RequestError, WriteTimings};
 use steadfast_service::Node;
 use steadfast_service::keys::blocking::LongPollReadError;
+use steadfast_state::entry::reply::KeyCommandResult;
 use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::permissions::CommandPermission;
 use steadfast_sys::runtime::box_in_place;
@@ -83,26 +84,30 @@ async fn run_key_request(
             return app.capacity.read_within_response_budget(deadline, read).await;
         }
         KeyOperation::Wait(wait) => {
-            let waited = Box::pin(wait::wait_and_read(&node, &wait, draining.clone())).await;
-            return match waited {
-                Ok(read) => Ok(response::long_poll_response(read, &wait.versions)),
-                Err(error) => long_poll_error_or_redirect(&error, &node, &head.uri),
+            let poll = || async {
+                match Box::pin(wait::wait_and_read(&node, &wait, draining.clone())).await {
+                    Ok(read) => Ok(response::long_poll_response(read, &wait.versions)),
+                    Err(error) => long_poll_error_or_redirect(&error, &node, &head.uri),
+                }
             };
+            return Box::pin(app.capacity.poll_within_response_budget(|| Instant::now() + timeout, poll)).await;
         }
         KeyOperation::GetOrLease(fetch) => {
             // Others would wait for a value from a client that cannot store it.
             let may_store = node.authorize(|it| it.check_key(&CommandPermission::SET, &fetch.wait.key));
             may_store.map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
-            let fetched = Box::pin(lease::get_or_acquire_fill_lease(&node, &fetch, draining.clone())).await;
-            return match fetched {
-                Ok(fetched) => Ok(response::fill_lease_read_response(fetched, &fetch.wait.versions)),
-                // The lease may have been stored. A repeat is harmless: it waits for that lease to end.
-                Err(LongPollReadError::Request(error @ RequestError::Unknown(_))) => {
-                    let problem = request_error_to_problem(&error, RequestKind::Write, &node.status().cluster());
-                    Err(Box::new(Problem { retry: Retry::Safe, ..*problem }))
+            let poll = || async {
+                match Box::pin(lease::get_or_acquire_fill_lease(&node, &fetch, draining.clone())).await {
+                    Ok(fetched) => Ok(response::fill_lease_read_response(fetched, &fetch.wait.versions)),
+                    // The lease may have been stored. A repeat is harmless: it waits for that lease to end.
+                    Err(LongPollReadError::Request(error @ RequestError::Unknown(_))) => {
+                        let problem = request_error_to_problem(&error, RequestKind::Write, &node.status().cluster());
+                        Err(Box::new(Problem { retry: Retry::Safe, ..*problem }))
+                    }
+                    Err(error) => long_poll_error_or_redirect(&error, &node, &head.uri),
                 }
-                Err(error) => long_poll_error_or_redirect(&error, &node, &head.uri),
             };
+            return Box::pin(app.capacity.poll_within_response_budget(|| Instant::now() + timeout, poll)).await;
         }
         KeyOperation::Put { key, ttl, condition } => {
             let value = body::read_value(body, &node, deadline).await?;
@@ -110,7 +115,7 @@ async fn run_key_request(
         }
         KeyOperation::Delete { key, condition } => WriteRequest::single(KeyCommand::Delete(key), condition),
     };
-    write_and_respond(&node, command, deadline, &head.uri).await
+    write_and_respond(app, &node, command, deadline, &head.uri).await
 }
 
 pub(super) async fn handle_incr(
@@ -125,7 +130,7 @@ pub(super) async fn handle_incr(
     let deadline = started + asked.timeout;
     let bytes = body::read_body(body, incr::BODY_BYTES_MAX, deadline).await?;
     let command = asked.into_command(&head.headers, &bytes)?;
-    write_and_respond(&node, command, deadline, &head.uri).await
+    write_and_respond(app, &node, command, deadline, &head.uri).await
 }
 
 pub(super) async fn handle_txn(
@@ -140,7 +145,10 @@ pub(super) async fn handle_txn(
     let deadline = started + asked.timeout;
     let command = txn::parse_txn_body(asked.db, &body::read_body(body, txn::BODY_BYTES_MAX, deadline).await?)?;
     txn::check_slots(&node, &command, deadline).await?;
-    write_and_respond(&node, command, deadline, &head.uri).await
+    if command.all_commands().any(|it| matches!(it, KeyCommand::Get(_))) {
+        app.capacity.admit_values(deadline).await?;
+    }
+    write_and_respond(app, &node, command, deadline, &head.uri).await
 }
 
 pub(super) async fn handle_command(
@@ -164,20 +172,40 @@ pub(super) async fn handle_command(
                 let streamed = node.keys().stream_reply(calls.remove(0), asked.consistency, deadline).await;
                 Ok(response::streamed_command_response(streamed, &answered.header))
             }
-            Ok(answered) => Ok(with_stages(response::command_response(&answered), answered.stages)),
+            Ok(answered) => {
+                let unrepeatable_bytes = if calls[0].is_write() { answered.body[0].approx_bytes() } else { 0 };
+                let _first = app.capacity.wait_to_render(unrepeatable_bytes).await;
+                Ok(with_stages(response::command_response(&answered), answered.stages))
+            }
             Err(error) => error_or_redirect(&error, wanted, node, uri),
         }
     };
     if call.is_write() {
+        if 0 < call.reply_bytes_max() {
+            app.capacity.admit_values(deadline).await?;
+        }
         return run(call).await;
     }
     app.capacity.read_within_response_budget(deadline, || run(call.clone())).await
 }
 
-async fn write_and_respond(node: &Node, request: WriteRequest, deadline: Instant, uri: &Uri) -> HttpHandlerResult {
+async fn write_and_respond(
+    app: &HttpSharedState,
+    node: &Node,
+    request: WriteRequest,
+    deadline: Instant,
+    uri: &Uri,
+) -> HttpHandlerResult {
     let is_single = request.mode == Atomicity::Single;
     let render = if is_single { response::render_single_write_response } else { response::render_txn_response };
-    match write_and_get_ttl_if_bound_hit(node, request, deadline).await {
+    let written = write_and_get_ttl_if_bound_hit(node, request, deadline).await;
+    let found = written.iter().flat_map(|(it, _)| it.body.results());
+    let value_bytes = |it: &KeyCommandResult| {
+        if let KeyCommandResult::Found(Some(found)) = it { found.value.as_bytes().len() } else { 0 }
+    };
+    let bytes = found.map(value_bytes).sum();
+    let _first = app.capacity.wait_to_render(bytes).await;
+    match written {
         Ok((written, ends_in_ms)) => Ok(with_stages(render(&written, ends_in_ms), written.stages)),
         Err(error) => error_or_redirect(&error, RequestKind::Write, node, uri),
     }

@@ -343,7 +343,7 @@ fn build_response(status: StatusCode, body: Body, origin: &ResponseHeader, guara
 
 /// Adds the response's metadata headers.
 fn add_shard_headers(headers: &mut HeaderMap, origin: &ResponseHeader, guarantee: FreshnessGuarantee) {
-    let ResponseHeader { shard, node, leader, term, applied, log_time, map_epoch } = *origin;
+    let ResponseHeader { shard, node, leader, term, applied, log_time, map_epoch, hits: _ } = *origin;
     let mut numbers = NumericHeaderBuffer::new();
     headers.insert(SHARD, numbers.header_value(shard.0));
     headers.insert(NODE, numbers.header_value(node.0));
@@ -394,6 +394,7 @@ mod tests {
             applied: Revision(41),
             log_time: LogTime(1_700_000_000_000),
             map_epoch: SlotMapEpoch(1),
+            hits: Default::default(),
         }
     }
 

@@ -248,6 +248,7 @@ mod tests {
             applied: Revision(9),
             log_time: LogTime(1_000),
             map_epoch: steadfast_codec::types::SlotMapEpoch(1),
+            hits: Default::default(),
         };
         let json = serde_json::to_value(txn_response(true, true, &results, &header)).expect("JSON");
         let expected = serde_json::json!({

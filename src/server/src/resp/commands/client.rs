@@ -270,7 +270,9 @@ async fn client_pause(
 }
 
 fn client_no_touch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    accept_noop_setting(it.args, &["ON", "OFF"]).ok_or_else(|| unknown_or_wrong_arity(&it.argv[1]))
+    let reply = accept_noop_setting(it.args, &["ON", "OFF"]).ok_or_else(|| unknown_or_wrong_arity(&it.argv[1]))?;
+    it.session.is_no_touch = is_keyword(&it.args[0], "ON");
+    Ok(reply)
 }
 
 /// Accepts a setting that changes nothing in steadfast, if its only argument is one of `values`.

@@ -23,6 +23,7 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
 
 fn reset_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.port.counters.reset();
+    it.session.port.node.hits().reset();
     Ok(RedisReply::Done)
 }
 
@@ -100,14 +101,14 @@ fn config_get(port: &RedisPortState, patterns: &[Bytes]) -> RedisReply {
         ("databases", Database::COUNT.to_string()),
         ("latency-monitor-threshold", set.latency_threshold_ms.to_string()),
         ("maxclients", port.connections.connections_max.to_string()),
-        ("maxmemory", port.node.memory_bytes_max().unwrap_or(0).to_string()),
+        ("maxmemory", port.node.data_bytes_max().unwrap_or(0).to_string()),
         ("maxmemory-policy", port.node.settings().eviction_policy().to_string()),
         ("notify-keyspace-events", port.node.events().notify_flags().to_string()),
         ("port", port.number.to_string()),
         ("save", String::new()),
         ("slowlog-log-slower-than", set.slowlog_threshold_us.to_string()),
         ("slowlog-max-len", set.slowlog_len_max.to_string()),
-        ("timeout", "0".to_owned()),
+        ("timeout", port.idle_timeout.unwrap_or_default().as_millis().div_ceil(1_000).to_string()),
     ];
     let asked = |name: &str| {
         let matches = |pattern: &Bytes| glob_matches(&pattern.to_ascii_lowercase(), name.as_bytes());

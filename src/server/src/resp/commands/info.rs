@@ -129,7 +129,7 @@ fn write_memory_section(RedisSession { port, .. }: &RedisSession, lines: &mut In
     // An interpreter holds no data between scripts.
     lines.add_size_raw_and_human("used_memory_lua", 0);
     write_process_memory(lines);
-    lines.add_size_raw_and_human("maxmemory", port.node.memory_bytes_max().unwrap_or(0));
+    lines.add_size_raw_and_human("maxmemory", port.node.data_bytes_max().unwrap_or(0));
     lines.add("maxmemory_policy", port.node.settings().eviction_policy());
     lines.add("mem_allocator", "mimalloc");
 }
@@ -198,7 +198,7 @@ fn write_stats_section(RedisSession { port, .. }: &RedisSession, lines: &mut Inf
     lines.add("pubsub_channels", port.node.events().local_subscription_count(SubscriptionKind::Channel));
     lines.add("pubsub_patterns", port.node.events().local_subscription_count(SubscriptionKind::Pattern));
     lines.add("pubsubshard_channels", port.node.events().local_subscription_count(SubscriptionKind::ShardChannel));
-    port.counters.sum().write_stats(&mut lines.0);
+    port.counters.sum().write_stats(port.node.hits().get(), &mut lines.0);
 }
 
 fn write_replication_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {

@@ -9,7 +9,7 @@ use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
-use crate::keyspace::accounted_bytes;
+use crate::keyspace::charge::Charge;
 use crate::permissions::AclCategory;
 
 pub mod deserialize;
@@ -28,7 +28,7 @@ pub(crate) const DUMP: CommandSpec = CommandSpec {
         args.read(|view| {
             let Some(stored) = view.get(&key) else { return Ok(RedisReply::Nil) };
             // A dump is no larger than the stored value.
-            let bytes = usize::try_from(accounted_bytes(stored)).unwrap_or(usize::MAX);
+            let bytes = usize::try_from(Charge::of(stored).highest()).unwrap_or(usize::MAX);
             view.reply_budget().charge_bytes(bytes, "read it in parts with LRANGE, HSCAN, SSCAN, ZSCAN or XRANGE")?;
             Ok(RedisReply::Bytes(encode_dump_payload(&stored.content()).into()))
         })

@@ -32,7 +32,7 @@ pub(crate) const PFADD: CommandSpec = CommandSpec {
         let key = args.next_key()?;
         let elements = if args.remaining() == 0 { Vec::new() } else { args.remaining_values()? };
         args.write(|edit| {
-            let stored = find_sketch(&edit.read_view(), &key)?;
+            let stored = find_sketch(&edit.read_view().without_notes(), &key)?;
             let mut changed = stored.is_none();
             let mut sketch = stored.unwrap_or_default();
             for element in &elements {

@@ -1,0 +1,92 @@
+//! A cache borrows memory while its process has room, and gives it back when that is needed.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_sys::memory::ProcessMemory;
+use tokio::time::sleep;
+
+use super::eviction::{assert_replicas_equal, bootstrap_with_policy, put};
+use super::{SimHost, SimHostOptions, SimNetwork, start_fresh_host, with_hosts};
+
+const MIB: u64 = 1 << 20;
+const OWN_BYTES: u64 = 4 * MIB;
+const LENDABLE_BYTES: u64 = 2 * MIB;
+/// The process aims at 11 MiB, and has nothing left for writes at 15.
+const LIMIT_BYTES: u64 = 16 * MIB;
+
+thread_local!(static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) });
+
+async fn start_full_cache(fabric: &SimNetwork, policy: EvictionPolicy) -> Vec<SimHost> {
+    let mut hosts = Vec::new();
+    for host in 0..3 {
+        let options = SimHostOptions {
+            memory: Some(ProcessMemory::new(LIMIT_BYTES, || RESIDENT_BYTES.get())),
+            memory_bytes_max: Some(OWN_BYTES),
+            lendable_bytes: LENDABLE_BYTES,
+            ..SimHostOptions::default()
+        };
+        hosts.push(start_fresh_host(fabric, host, options).await);
+    }
+    bootstrap_with_policy(&hosts, policy).await;
+    fill(&hosts[0], "first").await;
+    hosts
+}
+
+/// Offers twice `memory_max`. Returns how many writes were refused.
+async fn fill(host: &SimHost, prefix: &str) -> usize {
+    let mut refused = 0;
+    for number in 0..160 {
+        refused += usize::from(put(host, &format!("{prefix} {number}"), vec![7; 52_000].into(), None).await.is_err());
+        sleep(Duration::from_millis(20)).await;
+    }
+    sleep(Duration::from_secs(2)).await;
+    refused
+}
+
+fn tenths_of_mib(host: &SimHost) -> u64 {
+    (10 * host.node.status().data_bytes() + MIB / 2) / MIB
+}
+
+#[test]
+fn a_cache_borrows_gives_back_without_refusing_a_write_and_borrows_again() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        assert!((57..=60).contains(&tenths_of_mib(&hosts[0])), "{}", tenths_of_mib(&hosts[0]));
+
+        RESIDENT_BYTES.set(14 * MIB);
+        assert_eq!(fill(&hosts[1], "second").await, 0);
+        assert!((37..=40).contains(&tenths_of_mib(&hosts[0])), "{}", tenths_of_mib(&hosts[0]));
+
+        RESIDENT_BYTES.set(LIMIT_BYTES);
+        sleep(Duration::from_secs(60)).await;
+        assert!((27..=30).contains(&tenths_of_mib(&hosts[0])), "{}", tenths_of_mib(&hosts[0]));
+
+        RESIDENT_BYTES.set(0);
+        sleep(Duration::from_secs(200)).await;
+        assert_eq!(fill(&hosts[2], "third").await, 0);
+        assert!((57..=60).contains(&tenths_of_mib(&hosts[0])), "{}", tenths_of_mib(&hosts[0]));
+        assert_replicas_equal(&hosts).await;
+    });
+}
+
+#[test]
+fn only_a_node_that_can_give_memory_back_borrows_it() {
+    for policy in [EvictionPolicy::NoEviction, EvictionPolicy::VolatileLru] {
+        with_hosts(0, move |_, fabric| async move {
+            let hosts = start_full_cache(&fabric, policy).await;
+            assert!(tenths_of_mib(&hosts[0]) <= 40, "{policy}: {}", tenths_of_mib(&hosts[0]));
+        });
+    }
+}
+
+#[test]
+fn a_backup_names_the_limits_that_an_empty_cluster_of_such_nodes_has() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        let limits = |it: Vec<(_, u64)>| it.into_iter().map(|(_, bytes)| bytes).collect::<Vec<_>>();
+        assert_eq!(limits(hosts[0].node.admin().memory_limits_of_nodes()), [OWN_BYTES + LENDABLE_BYTES; 3]);
+        assert_eq!(limits(hosts[0].node.admin().configured_memory_limits().await), [OWN_BYTES; 3]);
+    });
+}

@@ -1,0 +1,166 @@
+//! Empties the allocator's sparse pages (decision 34).
+//!
+//! A page holds blocks of one [size class](SizeClass). When values change their sizes, the few old ones that are still
+//! in use keep nearly all pages of the old class resident.
+//!
+//! ```text
+//!   count    walks through all replicas, and counts their blocks in each page
+//!   choose   of each class the emptiest pages, whose blocks the other pages have room for
+//!   move     walks again, and copies the blocks out of the chosen pages
+//! ```
+//!
+//! The allocator would as readily put a copy into a chosen page. When it does, that page's free blocks are *plugged*:
+//! allocated, and kept until the walk ends.
+
+use std::collections::BTreeMap;
+
+use steadfast_state::relocation::{MemoryBlock, Relocator};
+use steadfast_sys::memory::SizeClass;
+
+use crate::replica::Shard;
+use crate::replica::relocation::SteppedRelocator;
+
+/// Pages are listed by regions of so many bytes.
+const REGION_BYTES: usize = 1 << 30;
+/// The pages that stay have room for 1/N more blocks, since they also hold some that no replica owns.
+const SPARE_DIVISOR: usize = 32;
+/// The most that the allocator keeps of a page for itself.
+const PAGE_HEADER_BYTES_MAX: usize = 4 << 10;
+/// The work of a step, which takes about a millisecond. Looking at a block counts as 1.
+const STEP_WORK: usize = 50_000;
+const MOVE_WORK: usize = 100;
+const MOVED_BYTES_PER_WORK: usize = 64;
+/// A step ends only between two keys. Of a huge collection, it moves only a part.
+const STEP_WORK_MAX: usize = 32 * STEP_WORK;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Page {
+    /// The size of its blocks. 0: no replica has a block there.
+    block_bytes: u32,
+    blocks: u16,
+    is_chosen: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Defragmenter {
+    /// The pages by the number of their region, and then by their place in it.
+    regions: BTreeMap<usize, Vec<Page>>,
+    is_moving: bool,
+    plugs: Vec<Vec<u8>>,
+    step_work: usize,
+}
+
+/// Returns the number of the region in which a block's page lies, and the page's place there.
+fn place_of(address: usize, class: SizeClass) -> (usize, usize) {
+    (address / REGION_BYTES, ((address % REGION_BYTES) & !(class.page_bytes - 1)) / SizeClass::PAGE_BYTES_MIN)
+}
+
+impl Defragmenter {
+    /// Empties sparse pages if that frees at least `bytes_min`. A replica that has lasting clones keeps its blocks.
+    pub(super) async fn run(shards: &[Shard], bytes_min: u64) -> Option<()> {
+        let mut defragmenter = Self::default();
+        for shard in shards {
+            defragmenter = shard.relocate(defragmenter).await?;
+        }
+        let sparse_bytes = defragmenter.choose_pages();
+        tracing::debug!(sparse_bytes, "counted the allocator's pages");
+        for shard in shards.iter().filter(|_| bytes_min <= sparse_bytes) {
+            defragmenter = shard.relocate(defragmenter).await?;
+        }
+        Some(())
+    }
+
+    /// Ends the count. Returns the bytes of the pages that are to be emptied.
+    fn choose_pages(&mut self) -> u64 {
+        self.is_moving = true;
+        let mut classes = BTreeMap::<_, Vec<&mut Page>>::new();
+        for page in self.regions.values_mut().flatten() {
+            if let Some(class) = SizeClass::of(page.block_bytes as usize) {
+                classes.entry(class).or_default().push(page);
+            }
+        }
+        let choose = |(class, mut pages): (SizeClass, Vec<&mut Page>)| {
+            pages.sort_unstable_by_key(|page| page.blocks);
+            let fullest = pages.last().map_or(0, |page| usize::from(page.blocks));
+            let capacity = fullest.max((class.page_bytes - PAGE_HEADER_BYTES_MAX) / class.block_bytes);
+            let blocks: usize = pages.iter().map(|page| usize::from(page.blocks)).sum();
+            let chosen = pages.len().saturating_sub((blocks + blocks / SPARE_DIVISOR).div_ceil(capacity) + 1);
+            pages[..chosen].iter_mut().for_each(|page| page.is_chosen = true);
+            (chosen * class.page_bytes) as u64
+        };
+        classes.into_iter().map(choose).sum()
+    }
+
+    fn count(&mut self, block: MemoryBlock) {
+        let Some(class) = SizeClass::of(block.bytes) else { return };
+        let (region, index) = place_of(block.address, class);
+        let new_region = || vec![Page::default(); REGION_BYTES / SizeClass::PAGE_BYTES_MIN];
+        let page = &mut self.regions.entry(region).or_insert_with(new_region)[index];
+        page.block_bytes = u32::try_from(class.block_bytes).expect("a block is smaller than its page");
+        page.blocks = page.blocks.saturating_add(1);
+    }
+
+    fn is_in_chosen_page(&self, block: MemoryBlock) -> bool {
+        let Some(class) = SizeClass::of(block.bytes) else { return false };
+        let (region, index) = place_of(block.address, class);
+        let page = self.regions.get(&region).map(|pages| pages[index]);
+        page.is_some_and(|page| page.is_chosen && page.block_bytes as usize == class.block_bytes)
+    }
+}
+
+impl Relocator for Defragmenter {
+    fn wants_moved(&mut self, block: MemoryBlock) -> bool {
+        self.step_work += 1;
+        if !self.is_moving {
+            self.count(block);
+        }
+        self.is_moving && self.step_work < STEP_WORK_MAX && self.is_in_chosen_page(block)
+    }
+
+    fn accepts(&mut self, copy: MemoryBlock) -> bool {
+        self.step_work += MOVE_WORK + copy.bytes / MOVED_BYTES_PER_WORK;
+        if !self.is_in_chosen_page(copy) {
+            return true;
+        }
+        loop {
+            let plug = Vec::<u8>::with_capacity(copy.bytes);
+            if !self.is_in_chosen_page(MemoryBlock { address: plug.as_ptr().addr(), ..copy }) {
+                return false;
+            }
+            self.step_work += 1;
+            self.plugs.push(plug);
+        }
+    }
+
+    fn is_step_over(&self) -> bool {
+        STEP_WORK <= self.step_work
+    }
+}
+
+impl SteppedRelocator for Defragmenter {
+    fn begin_step(&mut self) {
+        self.step_work = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_emptiest_pages_are_chosen_whose_blocks_fit_into_the_others() {
+        const PAGE_BYTES: usize = SizeClass::PAGE_BYTES_MIN;
+        let block = |page: usize, index, bytes| MemoryBlock { address: page * PAGE_BYTES + index * bytes, bytes };
+        let mut defragmenter = Defragmenter::default();
+        let blocks_in_pages = [32, 3, 20, 1, 2, 4];
+        for (page, blocks) in blocks_in_pages.into_iter().enumerate() {
+            assert!((0..blocks).all(|index| !defragmenter.wants_moved(block(page, index, 2_048))));
+        }
+        // Pages of another class cannot take them, and these are full.
+        (0..3 * 64).for_each(|index| _ = defragmenter.wants_moved(block(9, index, 1_024)));
+        assert_eq!(defragmenter.choose_pages(), 3 * PAGE_BYTES as u64);
+        let moved = [0, 1, 2, 3, 4, 5].map(|page| defragmenter.wants_moved(block(page, 0, 2_048)));
+        assert_eq!(moved, [false, true, false, true, true, false]);
+        assert!(!defragmenter.wants_moved(block(1, 0, 1_024)), "the page has gone to another class");
+    }
+}

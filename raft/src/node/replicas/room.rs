@@ -1,0 +1,112 @@
+//! Keeps the process at its [aim](crate::replica::write::headroom), a little below its memory limit (decision 34).
+//!
+//! ```text
+//!   above the aim   wait for the snapshot in progress --> defragment --> take back the cache's loan --> defragment
+//!   below the aim   lend again, slowly
+//! ```
+//!
+//! The size of the process is judged only between snapshots. What a snapshot keeps alive goes with it, and evicting
+//! beside one frees nothing. Writes slow down instead.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::LocalReplicas;
+use super::defragment::Defragmenter;
+use crate::replica::Shard;
+use crate::replica::write::headroom::{self, MemoryHeadroom};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval while more than a quarter of the limit is free.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Less than 1/N of the memory limit is not worth a walk through all keys.
+const STEP_DIVISOR: u64 = 128;
+/// The time in which a cache may grow by the whole memory limit again. A burst that comes back soon finds its room.
+const REGROWTH_TIME: Duration = Duration::from_secs(1_000);
+/// How long a round waits for the shards' leaders to evict, and for short-lived clones of a state to end.
+const EVICTION_WAIT_MAX: Duration = Duration::from_secs(2);
+const CLONE_WAIT_MAX: Duration = Duration::from_millis(200);
+/// After a round that has freed too little, the next waits for this long, and so many times as long as that took.
+const FUTILE_PAUSE_MIN: Duration = Duration::from_secs(1);
+const FUTILE_PAUSE_FACTOR: u32 = 10;
+
+impl LocalReplicas {
+    /// Returns only if the node has no memory limit.
+    pub fn keep_within_memory_limit(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let headroom = MemoryHeadroom(self.ctx.io.memory);
+            let Some(limit_bytes) = headroom.0.map(|memory| memory.limit_bytes) else { return };
+            let step_bytes = limit_bytes / STEP_DIVISOR;
+            // Until when the process may keep which excess.
+            let mut tolerated = (Instant::now(), 0);
+            loop {
+                let interval = if headroom.slows_writes() { CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL };
+                sleep(interval).await;
+                let wanted_bytes = headroom.take_wanted_bytes();
+                let excess_bytes = headroom.excess_bytes(wanted_bytes);
+                if excess_bytes < -2 * step_bytes.cast_signed() {
+                    let part = u128::from(limit_bytes) * interval.as_millis() / REGROWTH_TIME.as_millis();
+                    self.capacity.raise_limit_by(u64::try_from(part).unwrap_or(limit_bytes));
+                } else if 0 < excess_bytes && (tolerated.0 <= Instant::now() || tolerated.1 < excess_bytes) {
+                    let took = self.make_room(headroom, wanted_bytes, step_bytes).await;
+                    let left_bytes = headroom.excess_bytes(wanted_bytes);
+                    if 0 < left_bytes && excess_bytes < left_bytes + step_bytes.cast_signed() {
+                        let pause = FUTILE_PAUSE_MIN.max(FUTILE_PAUSE_FACTOR * took);
+                        tolerated = (Instant::now() + pause, left_bytes + step_bytes.cast_signed());
+                    }
+                }
+            }
+        })
+    }
+
+    /// Returns how long that took, without the wait for snapshots.
+    async fn make_room(&self, headroom: MemoryHeadroom, wanted_bytes: u64, step_bytes: u64) -> Duration {
+        // If the data alone may fill the process, writes would gain nothing by waiting.
+        let is_limited = self.capacity.headroom().is_limited();
+        self.capacity.set_making_room(is_limited);
+        let turn = self.snapshot_queue.acquire_for_log_pressure().await;
+        let began = Instant::now();
+        let excess_bytes = || u64::try_from(headroom.excess_bytes(wanted_bytes)).ok().filter(|bytes| 0 < *bytes);
+        self.release_empty_pages().await;
+        if excess_bytes().is_some() {
+            self.defragment(step_bytes).await;
+        }
+        let has_clones = || self.serving().iter().any(Shard::has_clones);
+        if is_limited
+            && self.capacity.evicts()
+            && timeout(CLONE_WAIT_MAX, headroom::wait_while(has_clones)).await.is_ok()
+            && let Some(bytes) = excess_bytes()
+        {
+            self.capacity.take_back(bytes + step_bytes);
+            if headroom.is_used_up() && !self.capacity.is_over_limit() {
+                self.capacity.lower_limit_by_a_step();
+            }
+            if self.capacity.is_over_limit() {
+                tracing::debug!(bytes, bytes_max = self.capacity.bytes_max(), "the cache gives memory back");
+                self.request_evictions();
+                drop(timeout(EVICTION_WAIT_MAX, headroom::wait_while(|| self.capacity.is_over_limit())).await);
+                self.defragment(step_bytes / 2).await;
+            }
+        }
+        self.capacity.set_making_room(false);
+        drop(turn);
+        began.elapsed()
+    }
+
+    async fn defragment(&self, bytes_min: u64) {
+        if self.ctx.io.memory.is_some_and(|memory| memory.release_empty_pages.is_some()) {
+            Defragmenter::run(&self.serving(), bytes_min).await;
+            self.release_empty_pages().await;
+        }
+    }
+
+    /// A page whose last block another thread has freed stays with its own thread, until that looks.
+    async fn release_empty_pages(&self) {
+        let Some(release) = self.ctx.io.memory.and_then(|memory| memory.release_empty_pages) else { return };
+        for thread in 0..self.ctx.io.threads.count() {
+            self.ctx.io.threads.run_on(thread, async move { release() }).await;
+        }
+    }
+}

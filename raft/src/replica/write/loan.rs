@@ -1,0 +1,87 @@
+//! The memory that a cache borrows beyond its `memory_max` (decision 34).
+//!
+//! The reserves for the log and for clients are mostly idle. A cache can give memory back at any time, so it may use
+//! them for as long as the process stays within its aim. [`crate::node::replicas::room`] lowers and raises its limit.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// A process that stays at its limit gives up at most 1/N of its `memory_max`.
+const SHORTFALL_DIVISOR: u64 = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct CacheLoan {
+    /// The node's `memory_max`.
+    own_bytes: u64,
+    /// That and the most that the node lends.
+    ceiling_bytes: u64,
+    /// What the process has room for, at most the ceiling.
+    limit_bytes: AtomicU64,
+    /// What eviction could give back.
+    evictable_bytes: AtomicU64,
+    /// Whether all nodes lend. One that does not could not take the data that the others have stored while it was away.
+    is_allowed: AtomicBool,
+}
+
+impl CacheLoan {
+    pub(super) fn new(own_bytes: u64, lendable_bytes: u64) -> Self {
+        let ceiling_bytes = own_bytes.saturating_add(lendable_bytes);
+        let (limit_bytes, evictable_bytes) = (ceiling_bytes.into(), u64::MAX.into());
+        Self { own_bytes, ceiling_bytes, limit_bytes, evictable_bytes, is_allowed: false.into() }
+    }
+
+    pub(super) fn set_allowed(&self, is_allowed: bool) {
+        self.is_allowed.store(is_allowed, Relaxed);
+    }
+
+    pub(super) fn set_evictable_bytes(&self, bytes: u64) {
+        self.evictable_bytes.store(bytes, Relaxed);
+    }
+
+    /// Returns the most that the cache may ever hold.
+    pub(super) fn ceiling_bytes(&self) -> u64 {
+        if self.is_allowed.load(Relaxed) { self.ceiling_bytes } else { self.own_bytes }
+    }
+
+    /// Returns how much the cache may hold now.
+    pub(super) fn bytes_max(&self) -> u64 {
+        let returnable_bytes = self.own_bytes.saturating_add(self.evictable_bytes.load(Relaxed));
+        self.limit_bytes.load(Relaxed).min(self.ceiling_bytes()).min(returnable_bytes)
+    }
+
+    /// Takes back what the cache has borrowed beyond `bytes`.
+    pub(super) fn lower_to(&self, bytes: u64) {
+        self.limit_bytes.fetch_min(bytes.max(self.own_bytes), Relaxed);
+    }
+
+    /// Lowers the limit even below `memory_max`.
+    pub(super) fn force_down_to(&self, bytes: u64) {
+        self.limit_bytes.fetch_min(bytes.max(self.own_bytes - self.own_bytes / SHORTFALL_DIVISOR), Relaxed);
+    }
+
+    pub(super) fn raise_by(&self, bytes: u64) {
+        self.limit_bytes.store(self.limit_bytes.load(Relaxed).saturating_add(bytes).min(self.ceiling_bytes), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cache_borrows_only_what_it_can_give_back_and_keeps_most_of_its_own() {
+        let loan = CacheLoan::new(400, 200);
+        assert_eq!(loan.bytes_max(), 400, "some node may not lend");
+        loan.set_allowed(true);
+        loan.set_evictable_bytes(50);
+        assert_eq!(loan.bytes_max(), 450);
+        loan.set_evictable_bytes(500);
+        assert_eq!(loan.bytes_max(), 600);
+        loan.lower_to(0);
+        assert_eq!(loan.bytes_max(), 400);
+        loan.force_down_to(0);
+        assert_eq!(loan.bytes_max(), 300);
+        loan.raise_by(999);
+        assert_eq!(loan.bytes_max(), 600);
+    }
+}
