@@ -11,6 +11,7 @@ use crate::eventually;
 use crate::harness::{ProcessCluster, SMALL, STEADY, acquire_shared_permit};
 use crate::input::VALUE_BYTES_MAX;
 use crate::process::NodeProcess;
+use crate::redis::{RedisTextClient, open_redis_ports};
 
 /// Idle connections.
 const IDLE: u64 = 2_000;
@@ -41,6 +42,19 @@ fn two_thousand_idle_connections_delay_nobody() {
     assert!(said.starts_with("HTTP/1.1 200") && said.ends_with("\r\n\r\nv"), "{said}");
     drop(idle);
     eventually("they are let go", || (node.metric("steadfast_http_connections") < 10).then_some(()));
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_settings_limit_connections_and_close_idle_ones() {
+    let mut cluster = ProcessCluster::bootstrap(&format!("{STEADY}connections_max = 8\nidle_timeout_ms = 3000\n"));
+    let [port, ..] = open_redis_ports(&mut cluster);
+    let mut clients: Vec<_> = (0..9).map(|_| RedisTextClient::connect(port)).collect();
+    assert_eq!(clients[8].read_reply(), "error ERR max number of clients reached");
+    assert_eq!(clients[0].run_command("CONFIG GET maxclients"), "[maxclients, 8]");
+    assert_eq!(clients[0].run_command("CONFIG GET timeout"), "[timeout, 3]");
+    clients.iter_mut().for_each(|client| assert_eq!(client.skip_reply(), None));
+    assert_eq!(RedisTextClient::connect(port).run_command("PING"), "PONG");
 }
 
 #[test]

@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 use super::content::{AppliedReplicaState, CommittedEntry};
 use super::machine::{ApplyProgress, StateMachineAdapter};
 use super::types::OpenraftTypeConfig;
-use super::write::headroom::{self, retained_by_part};
+use super::write::headroom::{self, retained_indirectly};
 
 /// Most entries taken from openraft at once. Kept small, because space for this many is allocated each time.
 const BATCH_ENTRIES_MAX: usize = 32;
@@ -91,7 +91,7 @@ impl StateMachineAdapter {
             }
             *steps += entry_steps;
             bytes += committed.bytes;
-            let part_bytes = entry.map_or(0, |entry| retained_by_part(&content.state, entry));
+            let indirect_bytes = entry.map_or(0, |entry| retained_indirectly(&content.state, entry));
             let ApplyOutcome { replies, mut changes } = self.replica.apply_entry(&committed, &mut content);
             if responder.is_some() {
                 self.replica.count_lookups(std::mem::take(&mut changes.lookups), &content.state);
@@ -103,7 +103,7 @@ impl StateMachineAdapter {
                 responses.push((responder, replies));
             } else if self.replica.may_pause(&content.state)
                 && let Some(pause) =
-                    committed.command_batch().and_then(|it| self.replica.headroom.pause_after(it, part_bytes))
+                    committed.command_batch().and_then(|it| self.replica.headroom.pause_after(it, indirect_bytes))
             {
                 interruption = Some(Interruption::Pause(pause));
                 break;

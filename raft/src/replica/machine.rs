@@ -47,7 +47,7 @@ use super::types::{OpenraftTypeConfig, RaftLogId, to_raft_log_id};
 use super::uses::PendingUses;
 use super::waits::KeyWaitQueues;
 use super::write::capacity::NodeMemoryCapacity;
-use super::write::headroom::{MemoryHeadroom, retained_by_part};
+use super::write::headroom::{MemoryHeadroom, retained_indirectly};
 use super::write::script_runner::ScriptRunner;
 
 type MachineSnapshot = openraft::type_config::alias::SnapshotOf<OpenraftTypeConfig, SnapshotData>;
@@ -220,7 +220,7 @@ impl SharedReplicaState {
     /// Returns how long to wait after proposing an entry, if memory is short.
     pub(super) fn write_pause(&self, entry: &TimestampedLogCommands) -> Option<Duration> {
         let content = self.headroom.is_limited().then(|| self.read_content()).filter(|it| self.may_pause(&it.state))?;
-        self.headroom.pause_after(entry, retained_by_part(&content.state, entry))
+        self.headroom.pause_after(entry, retained_indirectly(&content.state, entry))
     }
 
     /// Whether waiting frees memory: views, as of a snapshot, will end, or the node is making room.

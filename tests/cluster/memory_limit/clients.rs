@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
+use serde_json::json;
 use steadfast_testkit::resp::encode_command;
 
 use super::commands::{Amplifier, Words, words};
@@ -118,6 +119,21 @@ impl Ports {
         drop(stream.write_all(&body).and_then(|()| stream.read(&mut [0; 200])));
     }
 
+    /// Returns a request for each route that copies a key's value into a JSON response.
+    pub(super) fn posts_that_return(self, key: &str) -> [(SocketAddr, String); 3] {
+        let post = |path, body: serde_json::Value| {
+            let body = body.to_string();
+            let headers =
+                format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+            (self.http, format!("POST {path}?timeout=30s HTTP/1.1\r\n{headers}\r\n\r\n{body}"))
+        };
+        [
+            post("/v1/mget", json!({"keys": [key]})),
+            post("/v1/batch", json!({"ops": [{"get": {"key": key}}]})),
+            post("/v1/command", json!(["GET", key])),
+        ]
+    }
+
     /// Returns the requests of clients that then send or read nothing more, each with its port.
     pub(super) fn stalling_requests(self, random: &mut StdRng) -> Vec<(SocketAddr, String)> {
         let get = |path| (self.http, format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
@@ -125,7 +141,8 @@ impl Ports {
         requests.push((self.memcached, "get original:string original:string original:string\r\n".repeat(4)));
         requests.push((self.redis, "GET original:string\r\n".repeat(12)));
         requests.extend((0..3).map(|port| self.begin_write(port, 0)));
-        while requests.len() < 12 {
+        requests.extend(self.posts_that_return("original:string"));
+        while requests.len() < 15 {
             let amplifier = Amplifier::draw(random);
             if !amplifier.spec.is_write() {
                 let calls: Vec<_> = (0..20).filter_map(|_| amplifier.draw_call(random)).collect();

@@ -9,6 +9,7 @@ mod commands;
 mod neighbours;
 mod sizes;
 
+use std::io::Read;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -105,6 +106,26 @@ fn one_shard_with_eviction_stays_within_1_gib() {
 #[ignore = "needs an optimised server: .ci/all memory"]
 fn six_shards_without_eviction_stay_within_1_gib() {
     check_peak(1_024, 6, "noeviction");
+}
+
+#[test]
+#[ignore = "needs an optimised server: .ci/all memory"]
+fn unread_responses_stay_within_256_mib() {
+    let limited = LimitedCluster::start(256, 1, "noeviction");
+    let (ports, node) = (limited.ports, &limited.cluster.nodes[0]);
+    ports.store_largest_value(0, 0);
+    for (address, request) in ports.posts_that_return("v0") {
+        let mut unread: Vec<_> = (0..60).map(|_| connect_and_send(address, &request)).collect();
+        // Each is answered, refused or cut off in the end.
+        let heads = unread.iter_mut().map(|stream| {
+            let mut head = [0; 12];
+            stream.read_exact(&mut head).map(|()| head)
+        });
+        assert_ne!(heads.filter(|head| head.as_ref().is_ok_and(|it| it.ends_with(b"200"))).count(), 0);
+        let peak_mib = node.memory_bytes("VmHWM") >> 20;
+        println!("60 unread responses to {request:.16}: a peak of {peak_mib} MiB under a limit of 256 MiB");
+        assert!(peak_mib < 256);
+    }
 }
 
 #[test]

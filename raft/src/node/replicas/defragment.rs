@@ -85,6 +85,7 @@ impl Defragmenter {
             let capacity = fullest.max((class.page_bytes - PAGE_HEADER_BYTES_MAX) / class.block_bytes);
             let blocks: usize = pages.iter().map(|page| usize::from(page.blocks)).sum();
             let chosen = pages.len().saturating_sub((blocks + blocks / SPARE_DIVISOR).div_ceil(capacity) + 1);
+            tracing::trace!(class.block_bytes, pages = pages.len(), chosen, "counted a size class");
             pages[..chosen].iter_mut().for_each(|page| page.is_chosen = true);
             (chosen * class.page_bytes) as u64
         };

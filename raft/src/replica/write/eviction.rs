@@ -36,6 +36,9 @@ const BUDGET_VALID_INTERVALS: u32 = 3;
 /// A budget that takes 1/N of a shard is not lowered for this long.
 const DEEP_CUT_DIVISOR: u64 = 16;
 const DEEP_CUT_TIME: Duration = Duration::from_millis(500);
+/// An entry shrinks its shard by at most so many keys. With many more it would be applied to a copy of the state, which
+/// takes more memory than it frees.
+const SHRINK_KEYS_MAX: u64 = 1_024;
 /// A replica's idle time is that which 1/N of its keys exceed.
 const COLD_KEYS_DIVISOR: usize = 8;
 
@@ -94,7 +97,10 @@ impl EvictionTracker {
     pub(crate) fn next_entry_eviction(&self, term: LeaderTerm, reads_bytes: usize) -> Option<EvictionRequest> {
         let bytes = self.replica.state_bytes();
         let in_force = self.replica.capacity.eviction_limit_if_half_full();
-        let has_quotas = self.replica.read_content().state.namespaces().any_has_quota_eviction();
+        let content = self.replica.read_content();
+        let has_quotas = content.state.namespaces().any_has_quota_eviction();
+        let bytes_min = bytes.saturating_sub(SHRINK_KEYS_MAX * content.state.mean_key_bytes());
+        drop(content);
         let mut reports = self.reports.lock();
         reports.clear_budgets_if_new_term(term);
         let now = Instant::now();
@@ -104,7 +110,7 @@ impl EvictionTracker {
         let is_warm = self.is_warm.load(Ordering::Relaxed);
         let allowed = in_force.map(|(_, max)| self.replica.capacity.allowed_replica_bytes(max, bytes, is_warm));
         let (policy, bytes_max) = match allowed.into_iter().chain(asked).min() {
-            Some(bytes_max) => (self.replica.capacity.policy(), bytes_max),
+            Some(bytes_max) => (self.replica.capacity.policy(), bytes_max.max(bytes_min)),
             None => (EvictionPolicy::NoEviction, u64::MAX),
         };
         let mut pending = self.replica.uses.lock();
@@ -120,13 +126,18 @@ impl EvictionTracker {
         Some(EvictionRequest { policy, bytes_max, keys_max, reads, namespace_reads })
     }
 
+    /// Whether a node wants the shard to be smaller than it is.
+    pub(crate) fn is_over_budget(&self) -> bool {
+        let bytes = self.replica.state_bytes();
+        self.reports.lock().budgets.values().any(|(bytes_max, _)| *bytes_max < bytes)
+    }
+
     /// Whether eviction needs a log entry even without writes.
     fn needs_eviction_log_entry(&self) -> bool {
         let is_over_quota =
             self.replica.read_content().state.namespaces().evictable_over_quota_indexes().next().is_some();
-        let bytes = self.replica.state_bytes();
         let has_reads = !self.replica.uses.lock().is_empty();
-        is_over_quota || has_reads || self.reports.lock().budgets.values().any(|(bytes_max, _)| *bytes_max < bytes)
+        is_over_quota || has_reads || self.is_over_budget()
     }
 }
 

@@ -150,32 +150,35 @@ impl MemoryHeadroom {
         let Some(memory) = self.0.filter(|_| SMALL_WRITE_BYTES < by_steps && state.has_views()) else { return false };
         let by_arguments =
             entry.commands.iter().map(ShardStateMachine::growth_by_arguments).fold(0, u64::saturating_add);
-        let bytes = by_arguments.saturating_add(retained_by_part(state, entry) as u64).min(by_steps);
+        let bytes = by_arguments.saturating_add(retained_indirectly(state, entry) as u64).min(by_steps);
         SMALL_WRITE_BYTES < bytes && usable_bytes(memory) < bytes.min(memory.limit_bytes / UNKNOWN_WRITE_DIVISOR)
     }
 
-    /// Returns how long a shard must pause after an entry while copies of its state retain old data. `part_bytes` is
-    /// from [`retained_by_part`].
-    pub(crate) fn pause_after(self, entry: &TimestampedLogCommands, part_bytes: usize) -> Option<Duration> {
+    /// Returns how long a shard must pause after an entry while copies of its state retain old data. `indirect_bytes` is
+    /// from [`retained_indirectly`].
+    pub(crate) fn pause_after(self, entry: &TimestampedLogCommands, indirect_bytes: usize) -> Option<Duration> {
         let memory = self.0?;
         let usable_bytes =
             Some(usable_bytes(memory)).filter(|usable| *usable < memory.limit_bytes / SLOW_BELOW_DIVISOR)?;
         let commands: usize = entry.commands.iter().filter_map(|it| Some(it.as_write_request()?.commands.len())).sum();
-        let retained_bytes = entry.encoded_len() + commands * COPIED_BYTES_PER_COMMAND + part_bytes;
+        let retained_bytes = entry.encoded_len() + commands * COPIED_BYTES_PER_COMMAND + indirect_bytes;
         let pause = FILL_TIME.as_nanos() * retained_bytes as u128 / u128::from(usable_bytes.max(1));
         // A timer cannot wait less.
         (1_000_000 <= pause).then(|| Duration::from_nanos_u128(pause.min(PAUSE_MAX.as_nanos())))
     }
 }
 
-/// Returns the bytes that copies of the state will retain if `entry` applies the shard's prepared part of a commit
-/// across shards, and else 0.
-pub(crate) fn retained_by_part(state: &ShardStateMachine, entry: &TimestampedLogCommands) -> usize {
-    state.part_applied_by(entry).map_or(0, |part| {
+/// Returns the bytes that copies of the state will retain for changes that `entry` does not spell out: its evictions,
+/// and the shard's prepared part of a commit across shards.
+pub(crate) fn retained_indirectly(state: &ShardStateMachine, entry: &TimestampedLogCommands) -> usize {
+    let by_part = state.part_applied_by(entry).map_or(0, |part| {
         // Each of its commands has at least a step and a byte.
         let commands = u32::try_from(part.steps).unwrap_or(u32::MAX).min(part.write_bytes);
         part.write_bytes as usize + commands as usize * COPIED_BYTES_PER_COMMAND
-    })
+    });
+    let may_copy = entry.eviction.is_some() && state.has_clones();
+    let evicted = if may_copy { state.estimate_evictions(entry, entry.encoded_len() as u64) } else { 0 };
+    by_part + usize::try_from(evicted).expect("an entry is bounded") * COPIED_BYTES_PER_COMMAND
 }
 
 /// Waits for room in the process. Nothing announces that memory has been freed.

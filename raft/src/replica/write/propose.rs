@@ -539,7 +539,7 @@ impl ProposeLoop {
             drop(done);
         }));
         let encoded = EncodedEntry(encode_tagged_entry(&tags, &entry));
-        let pause = self.replica.write_pause(&entry);
+        let (pause, bytes_before) = (self.replica.write_pause(&entry), self.replica.state_bytes());
         // Its commands share the buffers of their connections, which can then be used again.
         drop(entry);
         let write = self.raft.write(encoded).responder(responder);
@@ -553,6 +553,10 @@ impl ProposeLoop {
         }
         // Never sent on, only closed: by the responder, or by its drop if the replica stopped.
         drop(finished.await);
+        if self.replica.state_bytes() < bytes_before && self.eviction.is_over_budget() {
+            // A shard shrinks in steps.
+            self.tick.notify_one();
+        }
         let pause = pause.max(rooms.first().and_then(|room| self.log_pause(room)));
         drop(rooms);
         if let Some(pause) = pause {

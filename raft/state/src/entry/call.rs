@@ -358,3 +358,22 @@ fn put_text(out: &mut impl ByteSink, tag: u8, text: &str) {
 fn get_text(input: &mut impl ByteSource) -> Result<String, DecodeError> {
     Ok(String::from_utf8_lossy(&input.read::<Bytes>()?).into_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::*;
+
+    /// These bytes are on users' disks.
+    #[test]
+    fn a_call_keeps_its_database_and_whether_it_touches() {
+        for (operation, is_no_touch, head) in [(5, false, 0x3005_u16), (5, true, 0x3405), (2_053, false, 0x3805)] {
+            let call = RedisCall { is_no_touch, ..RedisCall::in_db(operation, Database::new(3).unwrap(), vec![]) };
+            let mut encoded = BytesMut::new();
+            call.put(&mut encoded);
+            assert_eq!(encoded[..], [head.to_be_bytes(), [0, 0]].concat());
+            assert_eq!(RedisCall::get(&mut encoded.freeze()).unwrap(), call);
+        }
+    }
+}

@@ -31,6 +31,9 @@ use crate::values::sequence::ItemSequence;
 const COUNTERS_PER_KEY: usize = 8;
 /// Counters of the usage sketch for each stored key under S3-FIFO, which must distinguish one use from none.
 const FIFO_COUNTERS_PER_KEY: usize = 24;
+/// Small keys get fewer of those: one for so many bytes of keys, and at least the second number for each key.
+const BYTES_PER_FIFO_COUNTER: u64 = 32;
+const FIFO_COUNTERS_PER_KEY_MIN: usize = 6;
 /// LFU: uses per stored key after which all counts are halved.
 const LFU_HALVING_USES: u64 = 16;
 /// LRU: decrements of all counts per pass of one use per stored key.
@@ -51,12 +54,23 @@ pub struct EvictionAccessStats {
     pub small_queue: ItemSequence,
 }
 
-/// What decides how fast counts decay, besides the number of keys.
+/// The keys whose uses are counted. They decide how large the sketches are, and how fast counts decay.
 #[derive(Clone, Copy, Debug)]
-pub struct AgingRule {
-    /// Aging assumes at least so many keys.
-    pub keys_min: u64,
+pub struct TrackedKeys {
+    pub count: usize,
+    pub bytes: u64,
     pub release: ReleaseVersion,
+}
+
+impl TrackedKeys {
+    fn fifo_counters(self) -> usize {
+        let most = self.count * FIFO_COUNTERS_PER_KEY;
+        if self.release < ReleaseVersion::V0_6 {
+            return most;
+        }
+        let by_bytes = usize::try_from(self.bytes / BYTES_PER_FIFO_COUNTER).unwrap_or(most);
+        by_bytes.clamp(self.count * FIFO_COUNTERS_PER_KEY_MIN, most)
+    }
 }
 
 /// Returns the hash that identifies a key in the sketches that count uses: that of its name, whatever its database.
@@ -75,19 +89,19 @@ impl EvictionAccessStats {
         !self.small_queue.is_empty() || !self.ghosts.pages().is_empty()
     }
 
-    /// Counts a use of each of these keys. `keys` is the number stored.
+    /// Counts a use of each of these keys. Aging assumes at least `aging_keys_min` keys.
     pub fn record_accesses(
         &mut self,
         order: EvictionAlgorithm,
         hashes: impl Iterator<Item = u32>,
-        keys: usize,
-        aging: AgingRule,
+        keys: TrackedKeys,
+        aging_keys_min: u64,
     ) {
         let is_fifo = order == EvictionAlgorithm::S3Fifo;
         if !is_fifo && self.has_s3_fifo_state() {
             (self.ghosts, self.small_queue) = Default::default();
         }
-        self.counts.reserve(keys * if is_fifo { FIFO_COUNTERS_PER_KEY } else { COUNTERS_PER_KEY });
+        self.counts.reserve(if is_fifo { keys.fifo_counters() } else { keys.count * COUNTERS_PER_KEY });
         let (mut uses, mut raised) = (0, 0);
         for hash in hashes {
             let before = self.estimate(hash);
@@ -95,8 +109,8 @@ impl EvictionAccessStats {
             (uses, raised) = (uses + 1, raised + u64::from(before < COUNT_MAX));
         }
         let (ticks, lru_decays) =
-            if aging.release < ReleaseVersion::V0_6 { (uses, LRU_DECAYS_BEFORE_0_6) } else { (raised, LRU_DECAYS) };
-        let keys = aging.keys_min.max(keys as u64);
+            if keys.release < ReleaseVersion::V0_6 { (uses, LRU_DECAYS_BEFORE_0_6) } else { (raised, LRU_DECAYS) };
+        let keys = aging_keys_min.max(keys.count as u64);
         match order {
             EvictionAlgorithm::Lfu => self.counts.age(ticks, keys * LFU_HALVING_USES, SketchDecayMode::Halve),
             EvictionAlgorithm::Lru => self.counts.age(ticks, keys / lru_decays, SketchDecayMode::Decrement),
@@ -106,7 +120,7 @@ impl EvictionAccessStats {
 
     /// S3-FIFO: a new key joins the small queue, unless it was evicted recently. Writing an existing key counts as a
     /// use.
-    pub(super) fn record_s3_fifo_write(&mut self, event: &KeyEvent, keys: usize) {
+    pub(super) fn record_s3_fifo_write(&mut self, event: &KeyEvent, keys: TrackedKeys) {
         let KeyEffect::Put { created, .. } = event.effect else { return };
         let hash = key_hash(event.key.as_bytes());
         if created && self.ghosts.estimate(hash) == 0 {
@@ -115,20 +129,20 @@ impl EvictionAccessStats {
             self.age_counts_on_promotion(keys);
         } else if 0 < self.estimate(hash) || !event.operation.contains("EXPIRE") {
             // Collections get their first time to live by a second command.
-            self.counts.reserve(keys * FIFO_COUNTERS_PER_KEY);
+            self.counts.reserve(keys.fifo_counters());
             self.counts.raise_to(hash, self.estimate(hash) + 1);
         }
     }
 
     /// S3-FIFO: a key was evicted from the small queue.
-    pub(super) fn add_ghost(&mut self, hash: u32, keys: usize) {
-        self.ghosts.reserve(keys * FIFO_COUNTERS_PER_KEY);
+    pub(super) fn add_ghost(&mut self, hash: u32, keys: TrackedKeys) {
+        self.ghosts.reserve(keys.fifo_counters());
         self.ghosts.raise_to(hash, GHOST_DECAYS);
-        self.ghosts.age(1, keys as u64 / FIFO_DECAYS, SketchDecayMode::Decrement);
+        self.ghosts.age(1, keys.count as u64 / FIFO_DECAYS, SketchDecayMode::Decrement);
     }
 
     /// S3-FIFO: a key was promoted to the main part. Keys that merely overflow into it in a burst cause no aging.
-    pub(super) fn age_counts_on_promotion(&mut self, keys: usize) {
-        self.counts.age(1, keys as u64 / FIFO_DECAYS, SketchDecayMode::Halve);
+    pub(super) fn age_counts_on_promotion(&mut self, keys: TrackedKeys) {
+        self.counts.age(1, keys.count as u64 / FIFO_DECAYS, SketchDecayMode::Halve);
     }
 }

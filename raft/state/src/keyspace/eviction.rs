@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Key, Revision};
 
-use super::access_stats::{AgingRule, EvictionAccessStats, key_hash};
+use super::access_stats::{EvictionAccessStats, TrackedKeys, key_hash};
 use super::event::KeyEffect;
 use super::namespaces::EvictableKeyRange;
 use super::{AppliedKeyChanges, Keyspace};
@@ -65,14 +65,13 @@ impl Keyspace {
         let EvictionRequest { policy, bytes_max, keys_max, .. } = *eviction;
         if let Some(order) = policy.order().filter(|_| policy.needs_access_stats()) {
             let reads = eviction.reads.iter().copied();
-            let aging = AgingRule { keys_min: AGING_KEYS_MIN, release: self.release };
             let (uses, keys) = self.access_stats_mut(None);
             if order == EvictionAlgorithm::S3Fifo {
-                uses.record_accesses(order, reads, keys, aging);
+                uses.record_accesses(order, reads, keys, AGING_KEYS_MIN);
                 changes.events.iter().for_each(|event| uses.record_s3_fifo_write(event, keys));
             } else {
                 let written = changes.keys.iter().map(|key| key_hash(key.as_bytes()));
-                uses.record_accesses(order, reads.chain(written), keys, aging);
+                uses.record_accesses(order, reads.chain(written), keys, AGING_KEYS_MIN);
             }
         }
         self.namespaces.record_accesses(&eviction.namespace_reads, changes);
@@ -91,16 +90,18 @@ impl Keyspace {
         for namespace in (0..self.namespaces.eviction_states().len()).map(Some).chain([None]) {
             // There is room for these, so they join the main part.
             let (uses, keys) = self.access_stats_mut(namespace);
-            uses.small_queue.remove(0..uses.small_queue.len().saturating_sub(2 * keys.div_ceil(SMALL_QUEUE_DIVISOR)));
+            uses.small_queue
+                .remove(0..uses.small_queue.len().saturating_sub(2 * keys.count.div_ceil(SMALL_QUEUE_DIVISOR)));
         }
     }
 
-    /// Returns the usage counts and the number of keys of a namespace, or of the whole shard.
-    fn access_stats_mut(&mut self, namespace: Option<usize>) -> (&mut EvictionAccessStats, usize) {
+    /// Returns the usage counts and the keys of a namespace, or of the whole shard.
+    fn access_stats_mut(&mut self, namespace: Option<usize>) -> (&mut EvictionAccessStats, TrackedKeys) {
         let Some(index) = namespace else {
-            return (Arc::make_mut(&mut self.access_stats), self.stored.len());
+            let keys = TrackedKeys { count: self.stored.len(), bytes: self.bytes(), release: self.release };
+            return (Arc::make_mut(&mut self.access_stats), keys);
         };
-        let keys = self.namespaces.usage(index).keys;
+        let keys = self.namespaces.tracked_keys(index);
         (self.namespaces.access_stats_mut(index), keys)
     }
 
@@ -197,7 +198,7 @@ impl Keyspace {
     ) -> u32 {
         let (uses, keys) = self.access_stats_mut(goal.namespace);
         let small = uses.small_queue.clone();
-        let due = small.len().saturating_sub(keys.div_ceil(SMALL_QUEUE_DIVISOR)).min(goal.keys_max as usize);
+        let due = small.len().saturating_sub(keys.count.div_ceil(SMALL_QUEUE_DIVISOR)).min(goal.keys_max as usize);
         let (mut taken, mut evicted) = (0, 0);
         for key in small.range(0..due) {
             if !self.exceeds_target(goal) {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
-use super::access_stats::{AgingRule, EvictionAccessStats, key_hash};
+use super::access_stats::{EvictionAccessStats, TrackedKeys, key_hash};
 use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionPolicy};
 use crate::entry::namespace::{NamespaceConfig, NamespaceTable};
@@ -129,6 +129,11 @@ impl ShardNamespaces {
         &mut self.eviction_states[index].access_stats
     }
 
+    pub(super) fn tracked_keys(&self, index: usize) -> TrackedKeys {
+        let usage = self.usage(index);
+        TrackedKeys { count: usage.keys, bytes: usage.bytes, release: self.release }
+    }
+
     /// Counts the reads that an entry reports, and its writes.
     pub(super) fn record_accesses(&mut self, reads: &[(u8, u32)], changes: &AppliedKeyChanges) {
         if self.is_empty() {
@@ -137,7 +142,7 @@ impl ShardNamespaces {
         for event in &changes.events {
             let index = self.settings.binary_search_by_key_prefix(event.key.sort_key()).ok();
             if let Some(index) = index.filter(|it| self.uses_s3_fifo(*it) && self.needs_access_stats_now(*it)) {
-                let keys = self.usage(index).keys;
+                let keys = self.tracked_keys(index);
                 self.eviction_states[index].access_stats.record_s3_fifo_write(event, keys);
             }
         }
@@ -152,9 +157,8 @@ impl ShardNamespaces {
         for group in uses.chunk_by(|a, b| a.0 == b.0) {
             let index = group[0].0;
             let order = self.settings.list()[index].eviction_policy_at_quota().order().expect("it counts uses");
-            let (hashes, keys) = (group.iter().map(|(_, hash)| *hash), self.usage(index).keys);
-            let aging = AgingRule { keys_min: AGING_KEYS_MIN, release: self.release };
-            self.eviction_states[index].access_stats.record_accesses(order, hashes, keys, aging);
+            let (hashes, keys) = (group.iter().map(|(_, hash)| *hash), self.tracked_keys(index));
+            self.eviction_states[index].access_stats.record_accesses(order, hashes, keys, AGING_KEYS_MIN);
         }
     }
 

@@ -562,7 +562,7 @@ impl KeyTreeLeaf {
 
 /// Loads the items' counts of references, so that their cache misses overlap. Atomic updates would wait for each in turn,
 /// which is most of what it costs to copy or drop a leaf of a large tree.
-pub(super) fn prefetch_items<'a>(items: impl Iterator<Item = &'a StoredKeyValue>) {
+pub(crate) fn prefetch_items<'a>(items: impl Iterator<Item = &'a StoredKeyValue>) {
     black_box(items.map(StoredKeyValue::reference_count).sum::<usize>());
 }
 

@@ -114,6 +114,7 @@ impl ShardStateMachine {
             match &*node {
                 tree::KeyTreeNode::Branch(children) => nodes.extend(children.iter().rev().map(|it| it.node.clone())),
                 tree::KeyTreeNode::Leaf(leaf) => {
+                    tree::prefetch_items(leaf.items.iter());
                     let keys = tree::KeyTreeIter::of(&leaf.items);
                     buffer = SnapshotChunkEncoder { keys, ..SnapshotChunkEncoder::new(buffer, version) }
                         .write_full_chunks(write)?;

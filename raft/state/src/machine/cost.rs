@@ -32,12 +32,19 @@ impl ShardStateMachine {
     pub fn estimate_steps(&self, entry: &TimestampedLogCommands) -> u64 {
         let commands: u64 = entry.commands.iter().map(|it| self.estimate_command_steps(it)).sum();
         let expired = self.keyspace.estimate_expiry_work(entry.stamp, entry.expired_max);
-        let evicted = entry.eviction.as_ref().map_or(0, |eviction| {
-            let over_bytes = self.bytes().saturating_sub(eviction.bytes_max) + self.namespaces().bytes_over_quota();
-            let key_bytes = (self.bytes() / self.key_count().max(1)).max(KEY_OVERHEAD_BYTES);
-            (over_bytes / key_bytes).min(eviction.keys_max.into())
-        });
-        commands + expired + evicted * EVICTION_STEPS
+        commands + expired + self.estimate_evictions(entry, 0) * EVICTION_STEPS
+    }
+
+    /// Returns about how many keys an entry evicts, if its own commands add so many bytes.
+    pub fn estimate_evictions(&self, entry: &TimestampedLogCommands, added_bytes: u64) -> u64 {
+        entry.eviction.as_ref().map_or(0, |eviction| {
+            let over_bytes = (self.bytes() + added_bytes).saturating_sub(eviction.bytes_max);
+            ((over_bytes + self.namespaces().bytes_over_quota()) / self.mean_key_bytes()).min(eviction.keys_max.into())
+        })
+    }
+
+    pub fn mean_key_bytes(&self) -> u64 {
+        (self.bytes() / self.key_count().max(1)).max(KEY_OVERHEAD_BYTES)
     }
 
     pub fn estimate_command_steps(&self, command: &LogCommand) -> u64 {

@@ -10,14 +10,14 @@ use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::{EvictionAlgorithm, EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
-use steadfast_state::keyspace::access_stats::{AgingRule, EvictionAccessStats, key_hash};
+use steadfast_state::keyspace::access_stats::{EvictionAccessStats, TrackedKeys, key_hash};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::SnapshotStateLoader;
 
 use crate::codec::{slot_ranges, test_key, test_value};
 
 const BYTES_MAX: u64 = 200_000;
-const AGING: AgingRule = AgingRule { keys_min: 1_024, release: ReleaseVersion::LATEST };
+const KEYS: TrackedKeys = TrackedKeys { count: 3_000, bytes: 3_000_000, release: ReleaseVersion::LATEST };
 /// As long as those of the keys below.
 const VALUE: &str = "some value";
 
@@ -236,7 +236,12 @@ fn approximate_key_access_counts_are_close_to_the_true_ones() {
         for _ in 0..number % 5 {
             let hash = key_hash(key_name(number).as_bytes());
             let keys = 1 + usize::try_from(number).expect("a small number");
-            uses.record_accesses(EvictionAlgorithm::Lfu, [hash].into_iter(), keys, AGING);
+            uses.record_accesses(
+                EvictionAlgorithm::Lfu,
+                [hash].into_iter(),
+                TrackedKeys { count: keys, ..KEYS },
+                1_024,
+            );
             *exact.entry(hash).or_default() += 1;
         }
     }
@@ -247,8 +252,8 @@ fn approximate_key_access_counts_are_close_to_the_true_ones() {
     uses.record_accesses(
         EvictionAlgorithm::Lfu,
         std::iter::repeat_n(7, 48_000),
-        3_000,
-        AgingRule { release: ReleaseVersion::V0_5, ..AGING },
+        TrackedKeys { release: ReleaseVersion::V0_5, ..KEYS },
+        1_024,
     );
     assert!(uses.estimate(7) < 15);
 }
@@ -258,9 +263,9 @@ fn a_hot_key_does_not_age_the_counts_of_the_others() {
     for order in [EvictionAlgorithm::Lru, EvictionAlgorithm::Lfu] {
         let mut uses = EvictionAccessStats::default();
         let hashes = || (0..100).map(|number| key_hash(key_name(number).as_bytes()));
-        uses.record_accesses(order, hashes(), 3_000, AGING);
+        uses.record_accesses(order, hashes(), KEYS, 1_024);
         for _ in 0..1_000 {
-            uses.record_accesses(order, std::iter::repeat_n(7, 1_000), 3_000, AGING);
+            uses.record_accesses(order, std::iter::repeat_n(7, 1_000), KEYS, 1_024);
         }
         assert!(hashes().all(|hash| 0 < uses.estimate(hash)), "{order:?}");
     }

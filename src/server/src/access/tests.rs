@@ -174,6 +174,20 @@ async fn password_hashes_are_stable() {
     assert_eq!(hex, "d2ab07b39ef7f8b806227cd86fbb11aa5393066a98e17eacacd126eb26e9276d");
 }
 
+#[tokio::test]
+async fn logins_that_wait_do_not_hash_a_verified_password_again() {
+    let (hasher, salt) = (PasswordHasher::new(), [1; 16]);
+    let right = hasher.hash(salt, b"right").await;
+    // A login that hashes finds nothing in the cache.
+    let hashed = std::cell::Cell::new(0);
+    let is_right = |hash: &_| {
+        hashed.set(hashed.get() + usize::from(hasher.cached(salt, b"right").is_none()));
+        *hash == right
+    };
+    assert_eq!(join_all([(); 20].map(|()| hasher.verify(salt, b"right", is_right))).await, [Some(right); 20]);
+    assert_eq!(hashed.get(), 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn only_failed_logins_are_delayed() {
     let (throttle, began) = (LoginThrottle::new(), Instant::now());

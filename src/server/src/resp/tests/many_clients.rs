@@ -148,3 +148,25 @@ fn replies_beyond_the_client_budget_are_sent_in_parts() {
         client.expect_bytes(b"$-1\r\n").await;
     });
 }
+
+#[test]
+fn the_idle_timeout_spares_active_subscribed_and_blocked_clients() {
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    with_node(1, async |node| {
+        let mut port = open_port(&node, &ClientMemoryPools::new(None));
+        port.idle_timeout = Some(TIMEOUT);
+        let port = Arc::new(port);
+        let [mut idle, mut active, mut subscribed, mut blocked] = [(); 4].map(|()| RespTestClient::connect(&port));
+        while !idle.run_inline("SET ready 1").await.ends_with("+OK") {}
+        subscribed.send("SUBSCRIBE news\r\n").await;
+        blocked.send("BLPOP jobs 0\r\n").await;
+        for connected in [4, 3, 3] {
+            tokio::time::sleep(TIMEOUT * 2 / 3).await;
+            assert_eq!(active.run_inline("PING").await, "+PONG");
+            assert_eq!(port.clients.connected_count(), connected);
+        }
+        assert_eq!(idle.read_to_end().await, "");
+        assert_eq!(active.run_inline("PUBLISH news x\r\nRPUSH jobs a").await, ":1 :1");
+        blocked.expect_bytes(b"*2\r\n$4\r\njobs\r\n$1\r\na\r\n").await;
+    });
+}

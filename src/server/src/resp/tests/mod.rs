@@ -93,14 +93,14 @@ fn with_port(shards: u32, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
     with_port_and_memory(shards, &ClientMemoryPools::new(None), test);
 }
 
+fn open_port(node: &Node, memory: &ClientMemoryPools) -> RedisPortState {
+    let settings = RedisPortSettings { cluster: None, files: None, memory, timeout: RedisTimeout::default() };
+    RedisPortState::new(node, Authenticator::new(AuditLog::default()).into(), 7501, settings)
+}
+
 fn with_port_and_memory(shards: u32, memory: &ClientMemoryPools, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
     with_node(shards, async |node| {
-        let port = Arc::new(RedisPortState::new(
-            &node,
-            Authenticator::new(AuditLog::default()).into(),
-            7501,
-            RedisPortSettings { cluster: None, files: None, memory, timeout: RedisTimeout::default() },
-        ));
+        let port = Arc::new(open_port(&node, memory));
         let mut client = RespTestClient::connect(&port);
         while !client.run_inline("SET ready 1").await.ends_with("+OK") {}
         assert_eq!(client.run_inline("DEL ready").await, ":1");
