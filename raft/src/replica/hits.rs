@@ -1,18 +1,12 @@
-//! Where the [lookups](steadfast_state::keyspace::lookups) of a replica's commands become hits and misses, hot keys,
-//! idle times, and uses for eviction.
+//! Counts of hits and misses, for a node, a shard or a namespace.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use steadfast_codec::types::LogTime;
 use steadfast_state::entry::namespace::NamespaceTable;
-use steadfast_state::keyspace::lookups::{HitCounts, KeyLookup, KeyLookups};
-use steadfast_state::machine::ShardStateMachine;
-
-use super::Shard;
-use super::machine::SharedReplicaState;
+use steadfast_state::keyspace::lookups::{HitCounts, KeyLookup};
 
 #[derive(Debug, Default)]
 pub struct HitCounters {
@@ -48,7 +42,7 @@ impl NamespaceHits {
         self.0.lock().get(name).copied().unwrap_or_default()
     }
 
-    fn add(&self, namespaces: &NamespaceTable, lookups: &[KeyLookup]) {
+    pub(super) fn add(&self, namespaces: &NamespaceTable, lookups: &[KeyLookup]) {
         let mut counts = self.0.lock();
         for lookup in lookups.iter().filter(|it| it.is_counted()) {
             let Some(namespace) = lookup.namespace.and_then(|it| namespaces.list().get(usize::from(it))) else {
@@ -63,61 +57,5 @@ impl NamespaceHits {
                 counts.insert(namespace.name.clone(), count);
             }
         }
-    }
-}
-
-impl SharedReplicaState {
-    /// Counts what a read has looked up in `state` at `now`. The node that the client has reached adds the result to its
-    /// own count.
-    pub(super) fn count_read(&self, mut lookups: KeyLookups, state: &ShardStateMachine, now: LogTime) -> HitCounts {
-        let lookups = lookups.as_slice();
-        if lookups.is_empty() {
-            return HitCounts::default();
-        }
-        let counts = HitCounts::of(lookups);
-        self.hits.add(counts);
-        self.hot_keys.record(lookups.len(), |index| lookups[index].hash);
-        let uses = || lookups.iter().filter(|it| it.is_use());
-        if self.idle_times.is_asked() {
-            self.idle_times.record(uses().map(|it| it.hash), now, state.key_count());
-        }
-        let namespaces = state.namespaces();
-        if !namespaces.is_empty() {
-            self.namespace_hits.add(namespaces.settings(), lookups);
-        }
-        let is_tracking = self.is_tracking_reads();
-        if is_tracking || !namespaces.is_empty() {
-            let mut pending = self.uses.lock();
-            for lookup in uses() {
-                if is_tracking {
-                    pending.add_read(lookup.hash);
-                }
-                if let Some(index) = lookup.namespace.filter(|it| namespaces.needs_access_stats_now((*it).into())) {
-                    pending.add_namespace_read(index, lookup.hash);
-                }
-            }
-            if pending.fills_an_entry() {
-                self.capacity.signal_pressure();
-            }
-        }
-        counts
-    }
-
-    /// Counts what a script, a transaction or a write has looked up, also for this node.
-    pub(super) fn count_lookups(&self, lookups: KeyLookups, state: &ShardStateMachine) {
-        self.node_hits.add(self.count_read(lookups, state, state.now()));
-    }
-
-    /// Whether eviction needs to know which keys are read.
-    fn is_tracking_reads(&self) -> bool {
-        (self.capacity.eviction_limit_if_half_full().is_some() || self.has_remote_budget.load(Relaxed))
-            && self.capacity.policy().needs_access_stats()
-    }
-}
-
-impl Shard {
-    /// Counts what commands have looked up in a copy of this replica's state.
-    pub(crate) fn count_lookups(&self, lookups: KeyLookups) {
-        self.inner.replica.count_lookups(lookups, &self.read_applied_state().state);
     }
 }

@@ -49,6 +49,7 @@ pub(crate) mod load;
 pub mod log;
 pub mod log_time;
 pub mod lookup;
+mod lookup_counts;
 pub mod machine;
 pub mod marks;
 pub mod membership;

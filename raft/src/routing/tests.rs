@@ -18,6 +18,7 @@ use steadfast_state::entry::session::{
     ClaimState, SessionCommand, SessionError, SessionId, SessionOperation, SessionQuery, SessionResult,
 };
 use steadfast_state::entry::tag::WriteId;
+use steadfast_state::keyspace::lookups::HitCounts;
 use steadfast_state::values::zset::SortedSet;
 
 use super::cross_shard::cut::BackupCutRequest;
@@ -64,6 +65,14 @@ fn slot_ownership_request() -> ShardAdminCommandRequest {
     }
 }
 
+fn found_response(
+    guarantee: FreshnessGuarantee,
+    found: Option<FoundKey>,
+) -> AttemptResult<ShardResponse<Option<FoundKey>>> {
+    let hits = HitCounts::of_one(found.is_some());
+    ok_response(guarantee, found).map(|it| ShardResponse { header: ResponseHeader { hits, ..it.header }, ..it })
+}
+
 fn ok_response<T>(guarantee: FreshnessGuarantee, body: T) -> AttemptResult<ShardResponse<T>> {
     let header = ResponseHeader {
         shard: ShardId(1),
@@ -73,7 +82,7 @@ fn ok_response<T>(guarantee: FreshnessGuarantee, body: T) -> AttemptResult<Shard
         applied: Revision(9),
         log_time: LogTime(1_000),
         map_epoch: SlotMapEpoch(1),
-        hits: Default::default(),
+        hits: HitCounts::default(),
     };
     Ok(ShardResponse::new(header, guarantee, body))
 }
@@ -146,12 +155,18 @@ fn forwarded_response_encoding_is_stable() {
     let hex = |text: &str| text.replace('H', header).split_whitespace().collect::<String>();
     let found = FoundKey { content: ReportedValue::Value(sample_value()), revision: Revision(3), expires_in: None };
     assert_eq!(
-        check_response_round_trip(&read_request(sample_key()), &ok_response(FreshnessGuarantee::Lease, Some(found))),
+        check_response_round_trip(&read_request(sample_key()), &found_response(FreshnessGuarantee::Lease, Some(found))),
         hex("01 01 H 01 01 00000001 76 0000000000000003 00")
     );
     assert_eq!(
         check_response_round_trip(&read_request(Vec::<RedisCall>::new()), &ok_response(STALE, vec![RedisReply::Nil])),
         hex("01 09 H 02 0000000000000003 01 00000001 00")
+    );
+    let mut counted = ok_response(STALE, vec![RedisReply::Nil]);
+    counted.as_mut().unwrap().header.hits = HitCounts { hits: 4, misses: 5 };
+    assert_eq!(
+        check_response_round_trip(&read_request(Vec::<RedisCall>::new()), &counted),
+        hex("01 09 H 02 0000000000000003 02 0000000000000004 0000000000000005 00000001 00")
     );
     let put = WriteRequest::from(KeyCommand::Put { key: sample_key(), value: sample_value(), ttl: None });
     let stored = KeyCommandResult::Stored { created: true, deadline: Some(LogTime(1_007)) };
@@ -225,7 +240,7 @@ fn read_results_round_trip() {
         for found in
             [None, found(ReportedValue::Value(sample_value())), found(ReportedValue::Collection(ValueType::List))]
         {
-            check_response_round_trip(&read_request(sample_key()), &ok_response(guarantee, found));
+            check_response_round_trip(&read_request(sample_key()), &found_response(guarantee, found));
         }
     }
 }

@@ -16,6 +16,7 @@ use libmimalloc_sys::{
     mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_get, mi_option_set, mi_option_t, mi_realloc,
     mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
+use steadfast_sys::memory::SizeClass;
 
 /// The alignment that `mi_malloc` gives every block of at least this size.
 const NATURAL_ALIGN_BYTES: usize = 16;
@@ -110,6 +111,23 @@ fn is_naturally_aligned(size: usize, align: usize) -> bool {
     align <= NATURAL_ALIGN_BYTES && align <= size
 }
 
+impl Mimalloc {
+    /// # Safety
+    ///
+    /// As for [`GlobalAlloc::realloc`], and `size` must be less than that of `layout`.
+    unsafe fn move_to_smaller_block(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: both blocks have at least `size` bytes, and the old one is freed only once it has been copied.
+        unsafe {
+            let smaller = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            if !smaller.is_null() {
+                smaller.copy_from_nonoverlapping(block, size);
+                self.dealloc(block, layout);
+            }
+            smaller
+        }
+    }
+}
+
 // SAFETY: mimalloc is thread-safe and never unwinds. It returns null, or a block of the size and alignment asked for.
 // Callers promise that each pointer they pass came from this allocator and is still allocated.
 unsafe impl GlobalAlloc for Mimalloc {
@@ -137,6 +155,10 @@ unsafe impl GlobalAlloc for Mimalloc {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // mimalloc would keep a block that shrinks by up to half, which wastes the rest and hides its size class.
+        if size < layout.size() && SizeClass::of(size) != SizeClass::of(layout.size()) {
+            return unsafe { self.move_to_smaller_block(block, layout, size) };
+        }
         count_allocation();
         if is_naturally_aligned(size, layout.align()) {
             unsafe { mi_realloc(block.cast(), size).cast() }
@@ -162,11 +184,11 @@ mod tests {
 
     #[test]
     fn size_classes_are_those_that_the_defragmenter_expects() {
-        use steadfast_sys::memory::SizeClass;
         for bytes in (1..3_000).chain((3_000..=512 << 10).step_by(499)) {
             assert_eq!(SizeClass::of(bytes).unwrap().block_bytes, unsafe { libmimalloc_sys::mi_good_size(bytes) });
         }
-        for bytes in [96, 10_240, 10_241, 81_920, 81_921, 400_000] {
+        // Larger pages are not aligned to their size.
+        for bytes in [96, 10_240, 10_241, 81_920] {
             let SizeClass { block_bytes, page_bytes } = SizeClass::of(bytes).unwrap();
             let blocks: Vec<_> = (0..8 * page_bytes / bytes).map(|_| Vec::<u8>::with_capacity(bytes)).collect();
             let mut addresses: Vec<_> = blocks.iter().map(|it| it.as_ptr().addr()).collect();
@@ -175,6 +197,15 @@ mod tests {
             assert!(pages.clone().any(|page| page_bytes / block_bytes * 7 / 8 <= page.len()), "{bytes}");
             assert!(pages.into_iter().all(|page| page.iter().all(|it| (it - page[0]) % block_bytes == 0)), "{bytes}");
         }
+    }
+
+    #[test]
+    fn a_block_that_shrinks_moves_to_the_class_of_its_new_size() {
+        let mut block = vec![7_u8; 1_024];
+        block.truncate(640);
+        block.shrink_to_fit();
+        assert_eq!(unsafe { libmimalloc_sys::mi_usable_size(block.as_ptr().cast()) }, 640);
+        assert_eq!(block, [7; 640]);
     }
 
     #[test]

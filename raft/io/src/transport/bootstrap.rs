@@ -14,7 +14,7 @@ pub const CLAIM: BootstrapCall<BootstrapClaim> = PeerCall::new(PeerRequestKind::
 pub const UNCLAIM: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::Unclaim).version(2);
 /// "Create shard 0 of this cluster, for which you were claimed": `2 | cluster u128`.
 pub const INIT_META_SHARD: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::InitMetaShard).version(2);
-/// Asks a node that is to join for its `memory_max`. A release before 0.4 refuses the question.
+/// Asks a node, also one that is to join, for its `memory_max`. A release before 0.4 refuses the question.
 pub const MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::MemoryLimit);
 /// Asks it for the most data that it holds as part of a cache, with all that it [lends](steadfast_codec::Feature::MemoryLoans).
 pub const CACHE_MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::CacheMemoryLimit);

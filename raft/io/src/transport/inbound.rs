@@ -401,7 +401,9 @@ impl InboundPeerConnection<'_> {
         );
         let is_allowed = match self.remote.purpose {
             ConnectionPurpose::Bootstrap => bootstrap,
-            ConnectionPurpose::Requests | ConnectionPurpose::Snapshot => !bootstrap,
+            // A backup asks the members what is otherwise asked of a node that joins.
+            ConnectionPurpose::Requests => !bootstrap || kind == PeerRequestKind::MemoryLimit,
+            ConnectionPurpose::Snapshot => !bootstrap,
             ConnectionPurpose::Reads => matches!(kind, PeerRequestKind::Forward | PeerRequestKind::AddressGossip),
         };
         if !is_allowed {

@@ -46,7 +46,7 @@ async fn run_growing_script(host: &SimHost, key: &'static str) -> String {
 fn quotas_hold_at_every_node_and_for_scripts() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_policy(&hosts, EvictionPolicy::NoEviction).await;
-        set_namespace(&hosts[0], test_namespace("page", Some(4_000), EvictionPolicy::AllKeysLru)).await;
+        set_namespace(&hosts[0], test_namespace("page", Some(2_480), EvictionPolicy::AllKeysLru)).await;
         set_namespace(&hosts[1], test_namespace("lock", Some(1_000), EvictionPolicy::NoEviction)).await;
         for host in &hosts {
             let refused = put(host, "lock", vec![7; 1_100].into(), None).await;

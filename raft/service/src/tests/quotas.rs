@@ -15,6 +15,8 @@ use crate::modifiers::{IdempotencyKey, WriteModifiers};
 /// The quota holds so many of the keys that `fill` writes.
 const KEYS_MAX: usize = 60;
 const KEY_BYTES: usize = 1_000;
+/// What a key without a TTL is charged besides its name and value.
+const OVERHEAD_BYTES: usize = 56;
 
 async fn bootstrap_with_quota(hosts: &[SimHost], shards: u32, policy: EvictionPolicy) {
     bootstrap_shards(hosts, shards).await;
@@ -23,7 +25,7 @@ async fn bootstrap_with_quota(hosts: &[SimHost], shards: u32, policy: EvictionPo
 
 fn key_and_value(tag: &str, number: usize) -> (String, String) {
     let key = format!("job{{{tag}}}{number}");
-    let value = "x".repeat(KEY_BYTES - 96 - key.len());
+    let value = "x".repeat(KEY_BYTES - OVERHEAD_BYTES - key.len());
     (key, value)
 }
 
@@ -82,7 +84,7 @@ fn sequential_keys_of_any_size_fill_a_quota() {
         bootstrap_with_quota(&hosts, 3, NoEviction).await;
         let prefix = Key::try_from(Bytes::from("job")).unwrap();
         for (size, fits) in [(40, true), (21, false), (15, true), (4, true), (1, true), (1, false)] {
-            let text = "x".repeat(size * KEY_BYTES - 96 - 3 - limits::SEQUENTIAL_SUFFIX_BYTES);
+            let text = "x".repeat(size * KEY_BYTES - OVERHEAD_BYTES - 3 - limits::SEQUENTIAL_SUFFIX_BYTES);
             let value = Value::try_from(Bytes::from(text)).unwrap();
             let put = hosts[0].node.keys().put_sequential(prefix.clone(), value, None, deadline()).await;
             assert_eq!(put.is_ok(), fits, "{size}: {put:?}");

@@ -217,7 +217,7 @@ fn every_policy_and_quota_evicts_all_but_the_ephemeral_keys() {
 #[test]
 fn ephemeral_keys_fill_a_quota_and_get_no_default_ttl() {
     let mut cluster = Cluster::new();
-    let (quota_bytes, policy, default_ttl) = (Some(250), Some(EvictionPolicy::AllKeysLru), Some(TtlMs(5)));
+    let (quota_bytes, policy, default_ttl) = (Some(170), Some(EvictionPolicy::AllKeysLru), Some(TtlMs(5)));
     cluster.set_namespace(&NamespaceConfig { quota_bytes, policy, default_ttl, ..Default::default() });
     let session = cluster.open();
     let request = batch((1..=3).map(|number| call_for_key(&format!("SET n/{{a}}{number} v"), "")).collect(), false);

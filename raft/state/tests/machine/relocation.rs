@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use steadfast_codec::types::ReleaseVersion;
-use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 use steadfast_state::relocation::{MemoryBlock, RelocationCursor, RelocationStep, Relocator};
 
 use crate::charges::{apply, batch_of};
@@ -18,7 +18,8 @@ struct Recorder {
 
 impl Relocator for Recorder {
     fn wants_moved(&mut self, block: MemoryBlock) -> bool {
-        self.blocks.push(block);
+        // An empty vector has no block.
+        self.blocks.extend(Some(block).filter(|it| 0 < it.bytes));
         self.is_moving
     }
 
@@ -62,8 +63,13 @@ fn a_walk_in_steps_moves_each_block_once_and_leaves_an_equal_state() {
     let mut state = large_state();
     let (before, blocks) = (snapshot_round_trip(&state), walk(&mut state, false));
     let addresses: BTreeSet<_> = blocks.iter().map(|it| it.address).collect();
-    assert!(6_000 < addresses.len() && blocks.len() - addresses.len() < 20, "only some separators are shared");
-    let value_addresses = |keys: &mut dyn Iterator<Item = &steadfast_state::machine::StoredKeyValue>| {
+    assert!(6_000 < addresses.len(), "{}", addresses.len());
+    assert!(
+        blocks.len() - addresses.len() < 20,
+        "only some separators are shared, not {}",
+        blocks.len() - addresses.len()
+    );
+    let value_addresses = |keys: &mut dyn Iterator<Item = &StoredKeyValue>| {
         keys.filter(|it| it.deadline().is_some()).map(|it| it.key().as_ptr().addr()).collect::<BTreeSet<_>>()
     };
     let old_addresses = value_addresses(&mut state.keyspace().iter());
@@ -84,22 +90,16 @@ fn nothing_moves_beside_a_clone() {
 #[test]
 fn a_draining_snapshot_has_the_same_chunks_and_frees_the_keys_that_it_has_passed() {
     let mut state = large_state();
-    let (expected, mut chunks, mut own_blocks): (Vec<_>, _, _) = (state.snapshot_chunks().collect(), vec![], vec![]);
+    let (expected, mut chunks): (Vec<_>, _) = (state.snapshot_chunks().collect(), Vec::new());
     let view = state.clone();
-    let first = state.keyspace().iter().find(|it| it.as_unpacked().is_some()).unwrap().key().to_vec();
+    let first = view.keyspace().iter().find(|it| it.as_unpacked().is_some()).unwrap().clone();
+    apply(&mut state, batch_of(ReleaseVersion::LATEST, &[&format!("DEL {}", str::from_utf8(first.key()).unwrap())]));
+    let StoredKeyValue::Collection(deleted) = first else { panic!("it is unpacked") };
+    assert!(!deleted.is_unique() && 3 < expected.len());
     let is_passed = view.drain_into_chunks(ReleaseVersion::LATEST, &mut |chunk| {
-        // A collection that somebody shares is copied, with its name, when it changes.
-        let address =
-            |state: &ShardStateMachine| state.scan(Default::default(), &first, &first).next().unwrap().0.as_ptr();
-        if chunks.len() == expected.len() / 2 {
-            let before = address(&state);
-            let command = format!("HSET {} other value", str::from_utf8(&first).unwrap());
-            apply(&mut state, batch_of(ReleaseVersion::LATEST, &[&command]));
-            own_blocks.push(address(&state) == before);
-        }
+        assert!(chunks.len() < expected.len() / 2 || deleted.is_unique());
         chunks.push(chunk);
         Ok::<_, ()>(())
     });
     assert!(is_passed.is_ok() && chunks == expected);
-    assert_eq!(own_blocks, [true]);
 }

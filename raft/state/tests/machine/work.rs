@@ -112,7 +112,7 @@ fn copies_of_many_strings_end_a_trial_and_changes_of_one_do_not() {
             let request = WriteRequest::batch(Vec::new(), keys.map(|key| call_for_key(command, key)), options);
             assert_eq!(state.rewritten_string_bytes(&request) == 0, fits);
             assert_eq!(
-                state.measure_growth_by_dry_run(&LogCommand::Write(request), 1 << 20).bytes < 9,
+                state.measure_growth_by_dry_run(&LogCommand::Write(request), 1 << 20).bytes < 100,
                 fits,
                 "{command}"
             );

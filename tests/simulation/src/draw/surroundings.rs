@@ -131,6 +131,8 @@ impl Draw {
             ("sentinel_name=other", 4),
             ("redis_timeout_ms=500", if self.has_tight_deadlines() { 50 } else { 0 }),
             ("redis_close_on_timeout=true", if self.has_tight_deadlines() { 30 } else { 0 }),
+            ("connections_max=500", 10),
+            ("idle_timeout_ms=600000", 10),
         ];
         self.add(
             0,

@@ -59,7 +59,7 @@ fn info_counts_traffic_and_every_kind_of_command() {
         let commands = "CONFIG RESETSTAT\r\nRPUSH l a b\r\nLRANGE l 0 1\r\nINCR l\r\nINCR\r\nMULTI\r\nLLEN l\r\nEXEC\r\nPUBLISH a b";
         let info = client.run_inline(&format!("{commands}\r\nINFO all")).await;
         for part in [
-            "keyspace_hits:1 ",
+            "keyspace_hits:2 ",
             "total_error_replies:2 ",
             "errorstat_ERR:count=1 errorstat_WRONGTYPE:count=1 ",
             "cmdstat_llen:calls=1,",
