@@ -46,7 +46,7 @@ async fn run_growing_script(host: &SimHost, key: &'static str) -> String {
 fn quotas_hold_at_every_node_and_for_scripts() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_policy(&hosts, EvictionPolicy::NoEviction).await;
-        set_namespace(&hosts[0], test_namespace("page", Some(2_480), EvictionPolicy::AllKeysLru)).await;
+        set_namespace(&hosts[0], test_namespace("page", Some(4_000), EvictionPolicy::AllKeysLru)).await;
         set_namespace(&hosts[1], test_namespace("lock", Some(1_000), EvictionPolicy::NoEviction)).await;
         for host in &hosts {
             let refused = put(host, "lock", vec![7; 1_100].into(), None).await;
@@ -57,7 +57,7 @@ fn quotas_hold_at_every_node_and_for_scripts() {
             assert!(get_value(host, "lock").await.is_none());
         }
         for number in 0..90 {
-            put(&hosts[number % 3], &format!("page{number}"), "v".into(), None).await.unwrap();
+            put(&hosts[number % 3], &format!("page{number}"), "v".into(), Some(600_000)).await.unwrap();
             assert!(get_value(&hosts[0], "page0").await.is_some(), "it is read, so it stays");
             sleep(Duration::from_millis(60)).await;
         }

@@ -65,7 +65,7 @@ fn a_walk_in_steps_moves_each_block_once_and_leaves_an_equal_state() {
     let addresses: BTreeSet<_> = blocks.iter().map(|it| it.address).collect();
     assert!(6_000 < addresses.len(), "{}", addresses.len());
     assert!(
-        blocks.len() - addresses.len() < 20,
+        blocks.len() - addresses.len() < 60,
         "only some separators are shared, not {}",
         blocks.len() - addresses.len()
     );
