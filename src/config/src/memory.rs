@@ -37,8 +37,11 @@ pub fn default_memory_max(limit_bytes: u64, log_bytes: u64) -> u64 {
     available_data_bytes(limit_bytes, log_bytes).max(limit_bytes / DATA_MIN_DIVISOR)
 }
 
+/// What a burst of large requests can take before a cache has given anything back.
+const UNLENT_BYTES: u64 = 128 << 20;
+
 /// Returns how much a cache may borrow beyond the default `memory_max`: the reserves for clients and the log.
 pub fn lendable_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
-    let rest_bytes = limit_bytes.saturating_sub(BASE_BYTES + default_memory_max(limit_bytes, log_bytes));
+    let rest_bytes = limit_bytes.saturating_sub(BASE_BYTES + UNLENT_BYTES + default_memory_max(limit_bytes, log_bytes));
     rest_bytes.min(bytes_for_clients(limit_bytes) + log_bytes)
 }

@@ -50,13 +50,18 @@ const SUBSCRIPTIONS_DIVISOR: u64 = 16;
 const MESSAGES_DIVISOR: u64 = 8;
 /// Within the last 1/N of the memory limit, freed pages are released every `RELEASE_INTERVAL`.
 const RELEASE_DIVISOR: u64 = 4;
-/// What the shards leave free for requests and replies that are on their way, which do not wait for the process to shrink.
+/// What the shards leave free for requests and replies that are on their way, which do not wait for the process to shrink:
+/// this much, and one of the largest values if those are larger than under the smallest limit.
 const ARRIVING_BYTES: u64 = 40 << 20;
-/// Within the last 1/N of the memory limit, which has room for four of the largest values, large values take turns on
-/// their way in and out.
-const TIGHT_DIVISOR: u64 = 8;
+const COVERED_VALUE_BYTES: u64 = 8 << 20;
+/// The largest value takes 1/N of the memory limit.
+const LARGEST_VALUE_DIVISOR: u64 = 32;
+/// Once the process has room for fewer of the largest values than this, they take turns on their way in and out. That
+/// includes a cache that has borrowed the clients' reserve.
+const TIGHT_BELOW_VALUES: u64 = 8;
 const TIGHT_BELOW_BYTES_MIN: u64 = 72 << 20;
-const TIGHT_BELOW_BYTES_MAX: u64 = 4 * limits::VALUE_BYTES_DEFAULT as u64;
+/// A node that is loading its data warns within the last 1/N of the memory limit.
+const LOADING_WARNING_DIVISOR: u64 = 8;
 const TIGHT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// With less than this left of the memory limit, freed pages are released at once: large writes can free as much between
 /// two checks.
@@ -167,7 +172,7 @@ impl ClientMemoryPools {
 
     /// Keeps the budgets tight for as long as the process is near its limit.
     pub(crate) async fn tighten_near_limit(self, limit_bytes: u64) {
-        let tight_below_bytes = (limit_bytes / TIGHT_DIVISOR).clamp(TIGHT_BELOW_BYTES_MIN, TIGHT_BELOW_BYTES_MAX);
+        let tight_below_bytes = (TIGHT_BELOW_VALUES * largest_value_bytes(limit_bytes)).max(TIGHT_BELOW_BYTES_MIN);
         loop {
             let left_bytes = limit_bytes.saturating_sub(resident_bytes());
             self.set_tight(left_bytes < tight_below_bytes);
@@ -217,9 +222,15 @@ pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Opt
     ))
 }
 
+fn largest_value_bytes(limit_bytes: u64) -> u64 {
+    (limit_bytes / LARGEST_VALUE_DIVISOR).min(limits::VALUE_BYTES_DEFAULT as u64)
+}
+
 /// Returns the limit by which shards hold back large writes and scripts.
 pub(crate) fn process_memory(limit_bytes: u64) -> ProcessMemory {
-    let memory = ProcessMemory::new(limit_bytes.saturating_sub(ARRIVING_BYTES), resident_bytes);
+    let value_bytes = Some(largest_value_bytes(limit_bytes)).filter(|bytes| COVERED_VALUE_BYTES < *bytes);
+    let arriving_bytes = ARRIVING_BYTES + value_bytes.unwrap_or(0);
+    let memory = ProcessMemory::new(limit_bytes.saturating_sub(arriving_bytes), resident_bytes);
     ProcessMemory { release_empty_pages: Some(allocator::release_freed_pages), ..memory }
 }
 
@@ -238,7 +249,7 @@ pub(crate) async fn release_freed_pages_near_limit(limit_bytes: u64) {
 
 /// Says what to do before a container would kill a node that is loading its data.
 pub(crate) async fn warn_if_loading_nears(limit_bytes: u64) {
-    while resident_bytes() < limit_bytes - limit_bytes / TIGHT_DIVISOR {
+    while resident_bytes() < limit_bytes - limit_bytes / LOADING_WARNING_DIVISOR {
         tokio::time::sleep(STARTUP_CHECK_INTERVAL).await;
     }
     tracing::warn!(
