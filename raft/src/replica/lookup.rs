@@ -367,15 +367,15 @@ impl SharedReplicaState {
     /// Runs read-only calls as of `stamp`, and counts their lookups.
     pub(super) fn run_reads(
         &self,
-        header: ResponseHeader,
+        mut header: ResponseHeader,
         state: &ShardStateMachine,
         calls: &[RedisCall],
         (stamp, context): (Option<LogTime>, CommandContext),
     ) -> UnconfirmedReadResult<Vec<RedisReply>> {
         let (now, lookups) = (stamp.ok_or(ShardReadError::NotLeader)?.max(state.now()), KeyLookups::default());
         Ok(state.run_reads(calls, now, context, &lookups)?.map(|outputs| {
-            let hits = self.count_read(lookups, state, now);
-            (ResponseHeader { applied: state.revision(), hits, ..header }, outputs)
+            (header.applied, header.hits) = (state.revision(), self.count_read(lookups, state, now));
+            (header, outputs)
         }))
     }
 }

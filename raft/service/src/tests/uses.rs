@@ -38,7 +38,7 @@ fn reads_count_once_by_whichever_way_and_node_they_come() {
             put(&hosts[0], &format!("ballast {number}"), vec![7; 80_000].into(), None).await.expect("there is room");
         }
         // `{a}` and `{b}` lie on different shards. Only `KEY` exists.
-        let ways: [(&[&str], _, bool, (u8, u64, u64)); 11] = [
+        let ways: [(&[&str], _, _, _); 11] = [
             (&["MGET", "KEY", "{a}"], FRESH, false, (1, 1, 1)),
             (&["MGET", "KEY", "{b}"], FRESH, false, (1, 1, 1)),
             (&["MGET", "KEY", "{a}"], STALE, false, (1, 1, 1)),

@@ -87,8 +87,8 @@ fn relocate_key(stored: &mut StoredKeyValue, relocator: &mut dyn Relocator) -> b
         StoredKeyValue::Collection(shared) => {
             let Some(own) = triomphe::Arc::get_mut(shared) else { return false };
             own.collection.relocate(relocator);
-            let block_of = |it: &Box<[u8]>| MemoryBlock { address: it.as_ptr().addr(), bytes: it.len() };
-            relocate(&mut own.sort_key, relocator, block_of, |it| *it = it.clone());
+            let block_of = |it: &[u8]| MemoryBlock { address: it.as_ptr().addr(), bytes: it.len() };
+            relocate(&mut own.sort_key, relocator, |it| block_of(it), |it| *it = it.clone());
             let bytes = COUNT_BYTES + size_of_val(own);
             let block_of =
                 |it: &triomphe::Arc<StoredCollection>| MemoryBlock { address: triomphe::Arc::as_ptr(it).addr(), bytes };

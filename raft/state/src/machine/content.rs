@@ -112,7 +112,9 @@ impl ShardStateMachine {
         let mut buffer = self.encoder_before_keys(header, reader).write_full_chunks(write)?;
         while let Some(node) = nodes.pop() {
             match &*node {
-                tree::KeyTreeNode::Branch(children) => nodes.extend(children.iter().rev().map(|it| it.node.clone())),
+                tree::KeyTreeNode::Branch(children) => {
+                    nodes.extend(children.iter().rev().map(|it| Arc::clone(&it.node)))
+                }
                 tree::KeyTreeNode::Leaf(leaf) => {
                     tree::prefetch_items(leaf.items.iter());
                     let keys = tree::KeyTreeIter::of(&leaf.items);
