@@ -70,6 +70,7 @@ GEOSEARCH geokey FROMLONLAT lon lat BYRADIUS radius far | GEOSEARCH geokey FROML
 GEOSEARCH geokey FROMMEMBER member BYRADIUS radius far ASC COUNT 100 WITHDIST | GEOSEARCH geokey FROMMEMBER member | GEOSEARCH geokey BYRADIUS 1 M
 GEOSEARCH geokey FROMMEMBER member BYBOX radius radius far COUNT small ANY WITHBAD | GEORADIUS geokey lon lat radius far DESC WITHDIST
 GEORADIUSBYMEMBER geokey member radius far WITHCOORD | GEORADIUS_RO geokey lon lat radius far WITHHASH | ZREM geokey member
+GEORADIUSBYMEMBER_RO geokey member radius far WITHHASH
 GEOSEARCHSTORE key geokey FROMLONLAT lon lat BYRADIUS radius far | GEOSEARCHSTORE key geokey FROMMEMBER member BYBOX radius radius far COUNT small
 XADD key entry member value | XADD key entry member value member value | XADD key entry member | XADD key NOMKSTREAM entry member value | XADD key last member value
 XADD key MAXLEN small entry member value | XADD key MINID entry last member value | XADD key MAXLEN near small LIMIT small entry member value | XADD key MAXLEN 3 MINID 5 last member value
@@ -90,7 +91,7 @@ PFADD hllkey | PFADD hllkey value member entry | PFCOUNT hllkey | PFCOUNT hllkey
 PFMERGE hllkey | PFMERGE hllkey hllkey key
 GEORADIUS geokey lon lat radius far STORE key | GEORADIUSBYMEMBER geokey member radius far COUNT 100 STORE key
 EVAL script 0 | EVAL script 0
-OBJECT ENCODING key | OBJECT REFCOUNT key | DUMP nokey | ECHO value | PING | PING value | NOSUCH key | GET | SELECT db | TTL nokey
+OBJECT ENCODING key | OBJECT REFCOUNT key | DUMP nokey | ECHO value | PING | PING value | NOSUCH key | GET | SELECT db | TTL nokey | PTTL nokey
 """.replace("\n", "|").split("|")
 RECENT_GRAMMAR = """
 SET key value compare value | SET key value compare digest GET | DELEX key | DELEX key compare value | DELEX key compare digest | DIGEST key
@@ -98,6 +99,8 @@ MSETEX 2 key value key value option | MSETEX 1 key value EX life | MSETEX number
 INCREX key | INCREX key BYINT number UBOUND number | INCREX key BYINT number LBOUND number UBOUND number SATURATE | INCREX key EX life ENX
 INCREX key BYFLOAT half | INCREX key BYFLOAT half LBOUND half SATURATE PERSIST
 HSCAN key 0 NOVALUES | HSETEX key FNX EX 1000 FIELDS 1 field value | HGETEX key PERSIST FIELDS 2 field field | HGETDEL key FIELDS 1 field
+HPEXPIRE key 1000000 XX FIELDS 1 field | HEXPIREAT key 9999999999 FIELDS 1 field | HPEXPIREAT key 9999999999000 GT FIELDS 1 field
+HTTL nokey FIELDS 1 field | HPTTL nokey FIELDS 1 field | HEXPIRETIME nokey FIELDS 1 field | HPEXPIRETIME nokey FIELDS 1 field
 HEXPIRE key 1000 NX FIELDS 1 field | HPERSIST key FIELDS 2 field field
 ZRANK key member WITHSCORE | ZREVRANK key member WITHSCORE | ZUNION 2 key key WEIGHTS 2 3 AGGREGATE COUNT WITHSCORES | ZINTERSTORE key 2 key key AGGREGATE COUNT
 XDELEX key policy IDS 2 entry entry | XDELEX key IDS small entry | XACKDEL key group policy IDS 2 entry entry | XACKDEL key group policy IDS 1 100-0

@@ -164,11 +164,13 @@ features! {
         Fitness,
         /// Nodes report the progress of their long work to each other.
         WorkReports,
-        /// A call may say that it is no use of its keys, a follower tells its leader of uses, and a forwarded read
+        /// A call may say how its lookups count, a follower tells its leader of uses, and a forwarded read
         /// returns its hits and misses.
         KeyLookups,
         /// A cache that evicts borrows memory beyond its `memory_max`.
         MemoryLoans,
+        /// A key is charged what it takes, and ages only as other keys' counts rise.
+        ExactCharges,
     ],
 }
 

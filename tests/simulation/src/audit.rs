@@ -34,10 +34,6 @@ const USAGE_SCRIPT: &str = "local sum = 0 for _, db in ipairs({0, 1, 9}) do redi
     exists[key] = true sum = sum + redis.call('MEMORY', 'USAGE', key) end \
     for _, key in ipairs(ARGV) do if not exists[key] then missing[#missing + 1] = key end end \
     if missing[1] then redis.call('DEL', unpack(missing)) end end return sum";
-/// Writes every key. Only the flush follows, so it does not matter that TTLs are lost.
-const WRITE_ALL_SCRIPT: &str = "for _, db in ipairs({0, 1, 9}) do redis.call('SELECT', db) \
-    for _, key in ipairs(redis.call('KEYS', '*')) do \
-    redis.pcall('EXPIRE', key, 999999) redis.pcall('PERSIST', key) end end";
 /// The metrics that are 0 in a cluster without keys, sessions and clients.
 const EMPTY_METRICS: [&str; 7] = [
     "steadfast_memory_bytes{part=\"data\"}",
@@ -175,14 +171,7 @@ impl<'a> Audit<'a> {
             (stored != Value::Int(counted))
                 .then(|| format!("counted memory is not what is stored: {counted} and {stored}"))
         };
-        if compare().await.is_some() {
-            // A known fault: a shard that has had only plain HTTP writes still charges its keys as 0.5 did.
-            let write_and_compare = async || {
-                self.command(&format!("EVAL `{WRITE_ALL_SCRIPT}` 0")).await;
-                compare().await
-            };
-            self.eventually(BOUND, write_and_compare).await;
-        }
+        self.eventually(BOUND, compare).await;
         let flush = async || {
             Some(self.command("FLUSHALL").await).filter(Value::is_error).map(|it| format!("a flush fails: {it}"))
         };

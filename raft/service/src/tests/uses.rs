@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use steadfast_codec::types::{Database, Key};
 use steadfast_raft::node::api::ReadConsistency;
+use steadfast_state::entry::call::LookupMode::{NoTouch, Normal, Probe};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::keyspace::access_stats::key_hash;
 use steadfast_state::keyspace::lookups::HitCounts;
@@ -39,20 +40,21 @@ fn reads_count_once_by_whichever_way_and_node_they_come() {
         }
         // `{a}` and `{b}` lie on different shards. Only `KEY` exists.
         let ways: [(&[&str], _, _, _); 11] = [
-            (&["MGET", "KEY", "{a}"], FRESH, false, (1, 1, 1)),
-            (&["MGET", "KEY", "{b}"], FRESH, false, (1, 1, 1)),
-            (&["MGET", "KEY", "{a}"], STALE, false, (1, 1, 1)),
-            (&["EVAL", GET, "2", "KEY", "{a}"], FRESH, false, (1, 1, 1)),
-            (&["EVAL", GET, "2", "KEY", "{b}"], FRESH, false, (1, 1, 1)),
-            (&["LCS", "KEY", "{b}"], FRESH, false, (1, 1, 1)),
-            (&["SETNX", "KEY", "other"], FRESH, false, (1, 0, 0)),
-            (&["HGETALL", "{a}"], FRESH, false, (0, 0, 1)),
-            (&["TTL", "KEY"], FRESH, false, (0, 1, 0)),
-            (&["GET", "KEY"], FRESH, true, (0, 1, 0)),
-            (&["EVAL", GET, "2", "KEY", "{a}"], FRESH, true, (0, 1, 1)),
+            (&["MGET", "KEY", "{a}"], FRESH, Normal, (1, 1, 1)),
+            (&["MGET", "KEY", "{b}"], FRESH, Normal, (1, 1, 1)),
+            (&["MGET", "KEY", "{a}"], STALE, Normal, (1, 1, 1)),
+            (&["EVAL", GET, "2", "KEY", "{a}"], FRESH, Normal, (1, 1, 1)),
+            (&["EVAL", GET, "2", "KEY", "{b}"], FRESH, Normal, (1, 1, 1)),
+            (&["LCS", "KEY", "{b}"], FRESH, Normal, (1, 1, 1)),
+            (&["SETNX", "KEY", "other"], FRESH, Normal, (1, 0, 0)),
+            (&["HGETALL", "{a}"], FRESH, Normal, (0, 0, 1)),
+            (&["GET", "KEY"], FRESH, Probe, (0, 0, 0)),
+            (&["TTL", "KEY"], FRESH, Normal, (0, 1, 0)),
+            (&["GET", "KEY"], FRESH, NoTouch, (0, 1, 0)),
+            (&["EVAL", GET, "2", "KEY", "{a}"], FRESH, NoTouch, (0, 1, 1)),
         ];
         for (number, host) in hosts.iter().enumerate() {
-            for (way, (words, consistency, is_no_touch, expected)) in ways.into_iter().enumerate() {
+            for (way, (words, consistency, lookup_mode, expected)) in ways.into_iter().enumerate() {
                 let key = format!("{{a}}{number}:{way}");
                 put(host, &key, "value".into(), None).await.expect("there is room");
                 sleep(Duration::from_secs(1)).await;
@@ -60,7 +62,7 @@ fn reads_count_once_by_whichever_way_and_node_they_come() {
                 hosts.iter().for_each(|it| it.node.hits().reset());
                 let words: Vec<_> = words.iter().map(|word| if *word == "KEY" { &key[..] } else { word }).collect();
                 let mut calls = vec![parse(host, &words)];
-                calls[0].is_no_touch = is_no_touch;
+                calls[0].lookup_mode = lookup_mode;
                 host.node.keys().run_calls(&mut calls, consistency, Instant::now() + PATIENCE).await.expect("it runs");
                 sleep(Duration::from_secs(3)).await;
                 let HitCounts { hits, misses } = hosts.iter().map(|it| it.node.hits().get()).sum();

@@ -29,7 +29,7 @@ impl LocalReplicas {
     }
 
     pub fn set_eviction_rules(&self, map: &ClusterMap) {
-        self.capacity.allow_loans(map.release().has(Feature::MemoryLoans));
+        self.capacity.set_cluster_release(map.release());
         self.capacity.set_policy(map.eviction_policy());
     }
 

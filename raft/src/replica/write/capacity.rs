@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
-use steadfast_codec::{Decode, limits};
+use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::{Decode, Feature, limits};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::sync::Notify;
@@ -45,6 +47,7 @@ struct NodeMemoryCapacityInner {
     is_making_room: AtomicBool,
     /// The cluster's eviction policy, as its number.
     policy: AtomicU8,
+    cluster_release: Mutex<ReleaseVersion>,
     /// What the cold replicas could evict, as of the last budgets.
     cold_bytes: AtomicU64,
     /// Whether the node was over its limit while a replica lagged, as of the last budgets.
@@ -155,8 +158,15 @@ impl NodeMemoryCapacity {
         self.overshoot_bytes_max() / 2
     }
 
-    pub(crate) fn allow_loans(&self, is_allowed: bool) {
-        self.0.loan.set_allowed(is_allowed);
+    pub(crate) fn set_cluster_release(&self, release: ReleaseVersion) {
+        self.0.loan.set_allowed(release.has(Feature::MemoryLoans));
+        *self.0.cluster_release.lock() = release;
+    }
+
+    /// Returns the cluster's release if `state` still charges and ages its keys by the rules of an earlier one.
+    pub(crate) fn release_unknown_to(&self, state: &ShardStateMachine) -> Option<ReleaseVersion> {
+        let lacks = !state.keyspace().release().has(Feature::ExactCharges) && state.seal().is_none();
+        lacks.then(|| *self.0.cluster_release.lock()).filter(|release| release.has(Feature::ExactCharges))
     }
 
     pub(crate) fn set_policy(&self, policy: EvictionPolicy) {

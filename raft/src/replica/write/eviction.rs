@@ -21,8 +21,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use steadfast_codec::limits;
-use steadfast_codec::types::{LeaderTerm, NodeId};
+use steadfast_codec::types::{LeaderTerm, NodeId, ShardId};
+use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
+use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
 use steadfast_state::keyspace::access_stats;
 use tokio::time::Instant;
 
@@ -132,12 +134,22 @@ impl EvictionTracker {
         self.reports.lock().budgets.values().any(|(bytes_max, _)| *bytes_max < bytes)
     }
 
+    /// Returns a command that only tells the shard the cluster's release, if its rules for eviction are earlier ones.
+    /// Batches name their release, but a shard may get none.
+    pub(crate) fn release_announcement(&self) -> Option<LogCommand> {
+        let release = self.replica.capacity.release_unknown_to(&self.replica.read_content().state)?;
+        let options = BatchExecutionContext { release, ..BatchExecutionContext::default() };
+        (self.replica.group.shard != ShardId::META)
+            .then(|| LogCommand::Write(WriteRequest::batch(Vec::new(), [], options)))
+    }
+
     /// Whether eviction needs a log entry even without writes.
     fn needs_eviction_log_entry(&self) -> bool {
         let is_over_quota =
             self.replica.read_content().state.namespaces().evictable_over_quota_indexes().next().is_some();
+        let has_earlier_charges = 0 < self.replica.state_bytes() && self.release_announcement().is_some();
         let has_reads = !self.replica.uses.lock().is_empty();
-        is_over_quota || has_reads || self.is_over_budget()
+        is_over_quota || has_earlier_charges || has_reads || self.is_over_budget()
     }
 }
 

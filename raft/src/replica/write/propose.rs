@@ -506,6 +506,10 @@ impl ProposeLoop {
         let commands_bytes = entry.commands.iter().map(codec::command_encoded_len).sum::<usize>();
         let mut left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
         let tags = tag_commands(&entry.commands, waiting.iter().map(|it| it.tag), &script_replies, &mut left_bytes);
+        let announcement = self.eviction.release_announcement().filter(|it| {
+            entry.commands.len() < limits::ENTRY_COMMANDS_MAX && codec::command_encoded_len(it) <= left_bytes
+        });
+        left_bytes -= announcement.as_ref().map_or(0, codec::command_encoded_len);
         let term = leader.as_ref().map(types::term_from_leader_id).unwrap_or_default();
         entry.eviction = self.eviction.next_entry_eviction(term, left_bytes);
         self.last_deadlines =
@@ -523,6 +527,11 @@ impl ProposeLoop {
         let of_client = |it: &LogCommand| it.as_write_request().is_some();
         if Mutant::AckBeforeQuorum.is_enabled() && entry.commands.iter().any(of_client) {
             replies = self.mutant_reply_early(&entry, replies).await;
+        }
+        if let Some(announcement) = announcement {
+            entry.commands.push(announcement);
+            // Nobody waits for its reply.
+            replies.push(oneshot::channel().0);
         }
         let (done, finished) = oneshot::channel::<()>();
         let held = Arc::clone(&self.inflight);

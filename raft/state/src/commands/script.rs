@@ -35,7 +35,7 @@ use super::{CommandHandler, CommandSpec, KeySpec, check_reply_size, run_call, ru
 use crate::context::CommandContext;
 use crate::entry::access::UserRights;
 use crate::entry::call::{
-    RedisCall, RedisReply, ScriptKeyChange, ScriptKeyUse, ScriptPublishedMessage, ScriptTimeLimit,
+    LookupMode, RedisCall, RedisReply, ScriptKeyChange, ScriptKeyUse, ScriptPublishedMessage, ScriptTimeLimit,
 };
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
 use crate::failure::{Failure, FailureKind};
@@ -169,7 +169,7 @@ pub struct ScriptScratchKeyspace {
     /// What the calls that are not recorded have looked up.
     lookups: KeyLookups,
     /// Whether the running script is no use of the keys that it reads.
-    is_no_touch: bool,
+    lookup_mode: LookupMode,
     /// Messages to publish once the calls are logged.
     published: Vec<ScriptPublishedMessage>,
     /// The keys that the running script has read. `None`: they are not asked for, or are too many.
@@ -369,7 +369,7 @@ impl ScriptScratchKeyspace {
         if operation.keys == KeySpec::NONE || matches!(operation.handler, CommandHandler::Script(_)) {
             return Err(NOT_ALLOWED.into());
         }
-        let call = RedisCall { operation: number, db: self.db, args, is_no_touch: self.is_no_touch };
+        let call = RedisCall { operation: number, db: self.db, args, lookup_mode: self.lookup_mode };
         let limits = RequestLimits { value_bytes_max: self.write_limits().value_bytes_max, ..RequestLimits::V0_2 };
         super::validate_call_within(&call, self.keyspace.release(), limits)
             .map_err(|why| if why.kind() == FailureKind::WrongArity { WRONG_ARITY.into() } else { why })?;
@@ -762,7 +762,7 @@ impl ScriptScratchKeyspace {
     ) -> Result<RedisReply, Failure> {
         let Some(script) = call.as_script() else { return Ok(self.execute_and_record(call)) };
         (self.key_scope, self.is_read_only, self.largest_grown_key_size) = (key_scope, script.is_read_only, 0);
-        (self.db, self.reported_time, self.is_no_touch) = (script.db, None, call.is_no_touch);
+        (self.db, self.reported_time, self.lookup_mode) = (script.db, None, call.lookup_mode);
         // Each script draws its own random numbers.
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
         let (result, after) = run(&script, std::mem::take(self));

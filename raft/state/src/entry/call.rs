@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   call     database u4 | operation u12 | words u16, or 65,535 and u32 | (length u32 | bytes) ...
-//!            since 0.6: 1,024 is added to the operation of a call that is no use of the keys that it reads
+//!            since 0.6: 1,024 is added to the operation of a call that is no use of its keys, and 2,048 to a probe's
 //!   output   0 nil | 1 done | 2 integer i64 | 3 bytes: length u32 | bytes | 4 list: count u32 | output ...
 //!            5 failed: length u32 | text | 6 status: length u32 | text
 //!            7 map: count u32 | (output | output) ...   8 pairs: the same   9 set: as a list
@@ -34,8 +34,18 @@ pub struct RedisCall {
     /// The database of its keys.
     pub db: Database,
     pub args: Vec<Bytes>,
-    /// Whether the call is no use of the keys that it reads, as after `CLIENT NO-TOUCH ON`.
-    pub is_no_touch: bool,
+    pub lookup_mode: LookupMode,
+}
+
+/// How the keys that a call reads count for eviction and for statistics. The numbers are in logs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum LookupMode {
+    #[default]
+    Normal = 0,
+    /// They are hits or misses, but no uses, as after `CLIENT NO-TOUCH ON`.
+    NoTouch = 1,
+    /// They do not count: the node checks them for a blocked client.
+    Probe = 2,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -160,9 +170,8 @@ pub const DEPTH_MAX: u8 = 32;
 /// The number of bits in an operation's number. A call's database is encoded above them, where releases before 0.3 have
 /// zeros.
 const OPERATION_BITS: u32 = 12;
-/// Added to an operation's number for [`RedisCall::is_no_touch`]. Clients' operations lie below, and internal ones beyond
-/// twice as much.
-const NO_TOUCH: u16 = 1 << 10;
+/// The bits of a client's operation. Its [`LookupMode`] lies above them; internal operations have both of those bits set.
+const CLIENT_OPERATION_BITS: u32 = 10;
 
 impl RedisCall {
     /// Returns a call in database 0.
@@ -172,7 +181,7 @@ impl RedisCall {
 
     #[inline]
     pub fn in_db(operation: u16, db: Database, args: Vec<Bytes>) -> Self {
-        Self { operation, db, args, is_no_touch: false }
+        Self { operation, db, args, lookup_mode: LookupMode::Normal }
     }
 
     /// Moves the call out, and leaves one without arguments.
@@ -194,8 +203,8 @@ impl Encode for RedisCall {
     #[inline]
     fn put(&self, out: &mut impl ByteSink) {
         out.assert_encodable(|| self.operation >> OPERATION_BITS == 0, "number of an operation");
-        let flag = if self.is_no_touch && self.operation < NO_TOUCH { NO_TOUCH } else { 0 };
-        (u16::from(self.db.number()) << OPERATION_BITS | flag | self.operation).put(out);
+        let mode = (self.lookup_mode as u16) << CLIENT_OPERATION_BITS;
+        (u16::from(self.db.number()) << OPERATION_BITS | mode | self.operation).put(out);
         LongListCodec.put(&self.args, out);
     }
 }
@@ -206,9 +215,13 @@ impl Decode for RedisCall {
         let head: u16 = input.read()?;
         let db = Database::new((head >> OPERATION_BITS) as u8).expect("four bits are a database");
         let number = head % (1 << OPERATION_BITS);
-        let is_no_touch = number / NO_TOUCH == 1;
-        let operation = if is_no_touch { number - NO_TOUCH } else { number };
-        Ok(Self { operation, db, args: LongListCodec.get(input)?, is_no_touch })
+        let lookup_mode = match number >> CLIENT_OPERATION_BITS {
+            1 => LookupMode::NoTouch,
+            2 => LookupMode::Probe,
+            _ => LookupMode::Normal,
+        };
+        let operation = number - ((lookup_mode as u16) << CLIENT_OPERATION_BITS);
+        Ok(Self { operation, db, args: LongListCodec.get(input)?, lookup_mode })
     }
 }
 
@@ -367,9 +380,11 @@ mod tests {
 
     /// These bytes are on users' disks.
     #[test]
-    fn a_call_keeps_its_database_and_whether_it_touches() {
-        for (operation, is_no_touch, head) in [(5, false, 0x3005_u16), (5, true, 0x3405), (2_053, false, 0x3805)] {
-            let call = RedisCall { is_no_touch, ..RedisCall::in_db(operation, Database::new(3).unwrap(), vec![]) };
+    fn a_call_keeps_its_database_and_its_lookup_mode() {
+        use LookupMode::{NoTouch, Normal, Probe};
+        let heads = [(5, Normal, 0x3005_u16), (5, NoTouch, 0x3405), (5, Probe, 0x3805), (0xffe, Normal, 0x3ffe)];
+        for (operation, lookup_mode, head) in heads {
+            let call = RedisCall { lookup_mode, ..RedisCall::in_db(operation, Database::new(3).unwrap(), vec![]) };
             let mut encoded = BytesMut::new();
             call.put(&mut encoded);
             assert_eq!(encoded[..], [head.to_be_bytes(), [0, 0]].concat());

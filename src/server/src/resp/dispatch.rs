@@ -18,7 +18,7 @@ use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::commands::{CommandSpec, KeySpec};
-use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::call::{LookupMode, RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::RequiredAccess;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -453,7 +453,8 @@ impl RedisSession {
             return split.map_or_else(ClassifiedRedisCommand::Refused, ClassifiedRedisCommand::Split);
         }
         let is_no_touch = self.is_no_touch && self.port.node.cluster_has(Feature::KeyLookups);
-        let call = RedisCall { operation: number, db: self.db, args, is_no_touch };
+        let lookup_mode = if is_no_touch { LookupMode::NoTouch } else { LookupMode::Normal };
+        let call = RedisCall { operation: number, db: self.db, args, lookup_mode };
         let mut validated = self.port.node.commands().prepare_call(call);
         if self.tracking.on.is_some() && validated.as_ref().is_ok_and(|it| it.call.is_lua()) {
             // Its keys would be tracked here, and its run at the leader would count as another client's change.

@@ -28,6 +28,7 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::probes::run_probes;
 use super::queues::{BlockedClientQueues, QueuePlace};
 use crate::Node;
 use crate::waiter::is_transient;
@@ -169,11 +170,8 @@ impl BlockingCall {
     /// losing an item.
     async fn other_shards_answer(&self, key: &[u8]) -> bool {
         let deadline = Instant::now() + self.queues.timeout / OTHER_SHARDS_TIMEOUT_DIVISOR;
-        let mut probes = self.probes_of_other_shards(key);
-        let mut reads = Vec::new();
-        for calls in &mut probes {
-            reads.push(self.queues.node.keys().run_calls(calls, ReadConsistency::Linearizable, deadline));
-        }
+        let reads = self.probes_of_other_shards(key).into_iter();
+        let reads = reads.map(|probes| run_probes(&self.queues.node, probes, ReadConsistency::Linearizable, deadline));
         join_all(reads).await.iter().all(Result::is_ok)
     }
 
@@ -201,10 +199,8 @@ impl BlockingCall {
         let mut places = places.into_iter();
         // Large replies come a few at a time.
         while !calls.is_empty() {
-            let mut some = calls[..calls.len().min(limits::BATCH_CALLS_MAX)].to_vec();
-            let response =
-                self.queues.node.keys().run_calls(&mut some, ReadConsistency::Linearizable, deadline).await?;
-            let infos = response.body;
+            let some = calls[..calls.len().min(limits::BATCH_CALLS_MAX)].to_vec();
+            let infos = run_probes(&self.queues.node, some, ReadConsistency::Linearizable, deadline).await?;
             calls.drain(..infos.len());
             for (info, place) in infos.into_iter().zip(&mut places) {
                 let parts = if let RedisReply::Map(parts) = info { parts } else { Vec::new() };
@@ -268,12 +264,12 @@ impl BlockingCall {
         let mut reads = 0;
         let deadline = Instant::now() + self.queues.timeout;
         while done < probes.len() {
-            let mut some = probes[done..].iter().take(limits::BATCH_CALLS_MAX).cloned().collect();
+            let some = probes[done..].iter().take(limits::BATCH_CALLS_MAX).cloned().collect();
             let started = Instant::now();
-            let answered = self.queues.node.keys().run_calls(&mut some, consistency, deadline).await;
+            let answered = run_probes(&self.queues.node, some, consistency, deadline).await;
             self.execution_time += started.elapsed();
             reads += 1;
-            for reply in answered?.body {
+            for reply in answered? {
                 if is_wanted(&reply) {
                     return Ok((Some((done, reply)), reads));
                 }

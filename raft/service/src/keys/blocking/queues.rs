@@ -42,6 +42,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
+use super::probes::run_probes;
 use crate::Node;
 use crate::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
 
@@ -391,10 +392,9 @@ impl KeyWaiter for QueueWatcher<'_> {
 
 /// Counts the items that an awaited key has for blocked clients. `None`: the number is unknown.
 async fn count_available(node: &Node, awaited: &AwaitedKey) -> Option<usize> {
-    let mut calls = vec![awaited.probe.clone()];
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-    match node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await {
-        Ok(response) => match response.body.first() {
+    match run_probes(node, vec![awaited.probe.clone()], ReadConsistency::Linearizable, deadline).await {
+        Ok(replies) => match replies.first() {
             Some(RedisReply::Integer(count)) => usize::try_from(*count).ok(),
             // The stream or the group is gone: all its clients get the error.
             Some(RedisReply::Failed(why)) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),

@@ -6,7 +6,7 @@ use crate::commands::args::{SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::set::order::INTSET_MEMBERS_MAX;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, OPERATIONS};
-use crate::entry::call::{RedisCall, RedisReply};
+use crate::entry::call::{LookupMode, RedisCall, RedisReply};
 use crate::keyspace::lookups::LookupKind;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
@@ -81,12 +81,12 @@ impl RedisCall {
     /// Returns what the keys that the call reads count as, by the rules of Redis. `None`: they count as nothing.
     pub(crate) fn lookup_kind(&self) -> Option<LookupKind> {
         match self.name() {
-            _ if OPERATIONS.len() < usize::from(self.operation) => None,
+            _ if OPERATIONS.len() < usize::from(self.operation) || self.lookup_mode == LookupMode::Probe => None,
             "MEMORY" | "KEYVERSION" | "XUNREAD" | "XHASCONSUMER" => None,
             "OBJECT" | "TYPE" | "EXISTS" | "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME" => {
                 Some(LookupKind::Inspection)
             }
-            name if self.is_no_touch && name != "TOUCH" => Some(LookupKind::Inspection),
+            name if self.lookup_mode == LookupMode::NoTouch && name != "TOUCH" => Some(LookupKind::Inspection),
             _ => Some(LookupKind::Read),
         }
     }

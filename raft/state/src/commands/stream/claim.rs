@@ -29,6 +29,7 @@ pub(crate) const XACK: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let (key, group, ids) = (args.next_key()?, parse_group_or_consumer_name(args)?, parse_ids(args)?);
         args.write(|edit| {
+            edit.read(&key);
             edit.update_collection(&key, |stream: &mut Stream| {
                 let Some(group) = stream.group(&group) else { return Ok(RedisReply::Integer(0)) };
                 let done = ids.iter().filter(|id| stream.acknowledge(group, **id)).count();
@@ -273,7 +274,7 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
         let release = edit.release();
         // Redis 7.0 sends a delivery as a claim alone, and leaves its replicas' count of read entries behind.
         let is_delivery = edit.is_replaying_source() && ReleaseVersion::V0_5 <= release;
-        require_group(edit.get_typed::<Stream>(&key)?, &key, &name)?;
+        require_group(edit.read_typed::<Stream>(&key)?, &key, &name)?;
         edit.update_collection(&key, |stream: &mut Stream| {
             let (_, mut group) = require_group(Some(stream), &key, &name)?;
             let (mut claimed, mut outputs, mut gone) = (Vec::new(), Vec::new(), Vec::new());
@@ -327,7 +328,7 @@ fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     args.write(|edit| {
         let (now, mut room) = (edit.now(), edit.reply_budget());
         let mut visits = edit.visit_budget();
-        require_group(edit.get_typed::<Stream>(&key)?, &key, &name)?;
+        require_group(edit.read_typed::<Stream>(&key)?, &key, &name)?;
         edit.update_collection(&key, |stream: &mut Stream| {
             let (_, group) = require_group(Some(stream), &key, &name)?;
             let places = stream.pending_range(group, &ids);

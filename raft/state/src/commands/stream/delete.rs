@@ -116,6 +116,9 @@ fn parse_deletion(args: &mut RedisArgParser<'_>, key: &Key, group: Option<Bytes>
     let (policy, ids) = (policy.unwrap_or_default(), ids.ok_or(SYNTAX_ERROR)?);
     args.write(|edit| {
         let (mut visits, mut deleted) = (edit.visit_budget(), BTreeSet::new());
+        if group.is_some() {
+            edit.read(key);
+        }
         // In two steps, because only the second has a notification.
         let results = edit.set_event_name("XACK").update_collection(key, |stream: &mut Stream| {
             let (groups, group) = (policy.groups(stream), group.map(|name| stream.group(&name)));

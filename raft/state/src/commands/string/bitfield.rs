@@ -25,6 +25,9 @@ pub(crate) const BITFIELD: CommandSpec = CommandSpec {
         args.write(|edit| {
             let writes = steps.iter().filter(|step| !matches!(step.kind, BitfieldOpKind::Get));
             let len = writes.map(|step| step.field.end_offset().div_ceil(8)).max().unwrap_or(0);
+            if len == 0 {
+                edit.read(&key);
+            }
             let mut value = PatchedBytes::of(string_to_pad(edit, &key, len)?);
             let outputs = steps.iter().map(|step| step.execute(&mut value)).collect();
             let PatchedBytes { original, written } = value;

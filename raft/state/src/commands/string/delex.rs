@@ -30,7 +30,7 @@ pub(crate) const DELEX: CommandSpec = CommandSpec {
         args.write(|edit| {
             if let Some(condition) = condition {
                 let stored =
-                    edit.get_string(&key).or(Err("Key should be of string type if conditions are specified"))?;
+                    edit.read_string(&key).or(Err("Key should be of string type if conditions are specified"))?;
                 if stored.is_none() || !condition.holds(stored)? {
                     return Ok(RedisReply::Integer(0));
                 }

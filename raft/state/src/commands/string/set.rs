@@ -198,7 +198,9 @@ fn parse_set(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     args.write(|edit| {
         let returned = if options.returns_old { value_reply(edit, &key)? } else { RedisReply::Done };
         let may = match &options.condition {
-            Some(condition) => condition.holds(edit.get_string(&key)?)?,
+            // With GET, the key has been counted already.
+            Some(condition) if options.returns_old => condition.holds(edit.get_string(&key)?)?,
+            Some(condition) => condition.holds(edit.read_string(&key)?)?,
             None => options.allows_existence(edit, &key),
         };
         if !may {
