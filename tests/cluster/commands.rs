@@ -209,7 +209,7 @@ fn status_and_log_warn_of_differing_or_missing_settings() {
 
     restart_with_flags(&mut cluster, 2, &["--memory-max", "2MiB", "--redis-cluster", &free_address().to_string()]);
     wait_for_warning(&cluster, "memory is lower on n3 (memory_max = 2.0MiB)");
-    wait_for_warning(&cluster, "redirected to a port that is not open on n1, n2");
+    wait_for_warning(&cluster, "the Redis Cluster port is not open on n1, n2");
 }
 
 #[test]

@@ -18,6 +18,7 @@ use steadfast_testkit::resp::{RespReader, RespValue};
 use super::dev::DevProcess;
 use super::eventually;
 use super::harness::ProcessCluster;
+use super::http::TestHttpClient;
 use super::process::{PROGRAM, free_address};
 
 /// A connection. Replies are texts: `OK`, `1`, `[a, nil]`, `error ...`.
@@ -202,26 +203,18 @@ fn redis_clients_are_served_at_any_node() {
     let ended = first.stream.read(&mut [0; 1]);
     assert_eq!(ended.expect("it is closed in order"), 0);
 
-    check_cluster_redirects(dev.base_port + 301);
+    check_cluster_port(dev.base_port + 301);
     check_counts_survive_kill(&mut second, pids[2]);
 }
 
-/// Clients that route themselves are told where a key is, and find it there.
-fn check_cluster_redirects(port: u16) {
+/// Three nodes are one group, so each serves a client of Redis Cluster.
+fn check_cluster_port(port: u16) {
     let mut asked = RedisTextClient::connect(port);
-    let mut moved = 0;
-    for n in 0..50 {
-        let reply = asked.run_command(&format!("GET key{}", n + 1));
-        let found = if let Some(to) = reply.strip_prefix("error MOVED ") {
-            moved += 1;
-            let port = to.rsplit(':').next().expect("an address").parse().expect("a port");
-            RedisTextClient::connect(port).run_command(&format!("GET key{}", n + 1))
-        } else {
-            reply
-        };
-        assert_eq!(found, (n + 1).to_string());
+    assert!(asked.run_command("CLUSTER SLOTS").starts_with("[[0, 16383, [127.0.0.1, "));
+    let mut client = RedisTextClient::connect(port);
+    for n in 1..=50 {
+        assert_eq!(client.run_command(&format!("GET key{n}")), n.to_string());
     }
-    assert!((1..50).contains(&moved), "each node leads some: {moved}");
 }
 
 /// A client of a surviving node sees no error, and each increment counts once.
@@ -284,7 +277,7 @@ const JOBS: usize = 300;
 fn redis_job_queue_delivers_each_job_once_though_the_leader_dies() {
     let mut dev = DevProcess::start(&[]);
     let pids = dev.wait_until_up();
-    let leader = leader_of_key(dev.base_port + 300, "{jobs}");
+    let leader = leader_of_key(dev.base_port, "jobs");
     let ports: Vec<u16> = (1..=3).filter(|it| *it != leader).map(|it| dev.base_port + 200 + it).collect();
     let pid = i32::try_from(pids[usize::from(leader) - 1]).expect("a process");
     let pid = Pid::from_raw(pid).expect("a process");
@@ -323,13 +316,9 @@ fn redis_job_queue_delivers_each_job_once_though_the_leader_dies() {
 
 /// Returns the number of the node that leads a key.
 fn leader_of_key(base_port: u16, key: &str) -> u16 {
-    let reply = RedisTextClient::connect(base_port + 1).run_command(&format!("LLEN {key}"));
-    let Some(to) = reply.strip_prefix("error MOVED ") else {
-        assert_eq!(reply, "0");
-        return 1;
-    };
-    let port: u16 = to.rsplit(':').next().expect("an address").parse().expect("a port");
-    port - base_port
+    let mut client = TestHttpClient::new(SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + 1)));
+    let response = client.send("GET", &format!("/v1/kv/{key}"), &[], b"").expect("it answers");
+    response.header("steadfast-leader").expect("it names the leader").parse().expect("a number")
 }
 
 /// Pushes jobs, and kills a process half way.

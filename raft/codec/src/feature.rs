@@ -171,6 +171,8 @@ features! {
         MemoryLoans,
         /// A key is charged what it takes, and ages only as other keys' counts rise.
         ExactCharges,
+        /// The cluster map records node groups, and a shard's keys can be listed, counted and deleted by their slots.
+        NodeGroups,
     ],
 }
 

@@ -25,6 +25,7 @@ mod impls;
 mod key;
 pub mod limits;
 mod macros;
+mod slot_set;
 pub mod types;
 
 #[cfg(test)]
@@ -37,6 +38,7 @@ pub use self::formats::{
     MILLIS32, MILLIS64, NODE_OR_ZERO, NODES, OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec,
     ValidatedListCodec,
 };
+pub use self::slot_set::SlotSet;
 
 /// Most items of a list that memory is reserved for before they are read.
 pub const RESERVED_ITEMS_MAX: usize = 256;

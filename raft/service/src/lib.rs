@@ -24,6 +24,7 @@ pub mod latency;
 pub(crate) mod lifecycle;
 mod misplaced;
 pub mod modifiers;
+pub mod node_groups;
 mod release;
 pub mod sessions;
 pub mod settings;
@@ -34,14 +35,13 @@ pub(crate) mod waiter;
 mod tests;
 
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use steadfast_cluster::bootstrap::ClusterBootstrapper;
 use steadfast_cluster::membership::LocalMembershipReconciler;
 use steadfast_cluster::status::StatusMonitor;
-use steadfast_codec::types::{BootNumber, ClusterId, GroupId, NodeId, ShardId, Slot};
+use steadfast_codec::types::{BootNumber, ClusterId, GroupId, NodeId, ShardId};
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::ForwardingMode;
@@ -76,8 +76,8 @@ pub struct Node {
     pub(crate) caller: Option<Arc<access::AuthenticatedCaller>>,
     pub(crate) modifiers: Option<Arc<WriteModifiers>>,
     pub(crate) script_reads: Option<ScriptReadsListener>,
-    /// What requests about all keys cover besides the shards of this node, without forwarding.
-    pub(crate) extra_slots: Option<Arc<[RangeInclusive<Slot>]>>,
+    /// Whether requests come from a client of Redis Cluster, which sees this node's [group](node_groups) alone.
+    pub(crate) is_for_cluster_client: bool,
 }
 
 /// The components of a running node, which all clones of a [`Node`] share.
@@ -118,7 +118,7 @@ impl Node {
             caller: None,
             modifiers: None,
             script_reads: None,
-            extra_slots: None,
+            is_for_cluster_client: false,
         }
     }
 
@@ -130,11 +130,6 @@ impl Node {
     /// Returns a node whose writes all have these modifiers.
     pub fn with_modifiers(&self, modifiers: WriteModifiers) -> Self {
         Self { modifiers: Some(modifiers.into()), ..self.clone() }
-    }
-
-    /// Returns a handle whose requests about all keys also cover the shards that have any of `slots`.
-    pub fn with_extra_slots(&self, slots: Vec<RangeInclusive<Slot>>) -> Self {
-        Self { extra_slots: Some(slots.into()), ..self.clone() }
     }
 
     pub fn forwarding_mode(&self) -> ForwardingMode {

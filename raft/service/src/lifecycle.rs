@@ -296,7 +296,7 @@ impl NodeInner {
         self.spawn(async |inner| Node::new(inner).sessions().run_expiry_checks().await);
         self.spawn(async |inner| Node::new(inner).sessions().run_session_closing().await);
         self.spawn(async |inner| Node::new(inner).sessions().run_key_pruning().await);
-        self.spawn(super::status::sentinel::run_master_choice);
+        self.spawn(super::status::masters::run_master_choice);
         self.spawn(super::keys::flush::run_scheduled_flushes);
         self.spawn(async |inner| inner.monitor.fitness.run().await);
     }

@@ -8,7 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, LeaderTerm, LogPosition, NodeId, ReleaseVersion, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch,
 };
-use steadfast_io::transport::exchange::ReplicaReport;
+use steadfast_io::transport::exchange::{ClientPorts, ReplicaReport};
 pub use steadfast_io::transport::peer_state::UnreachableReason;
 use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::entry::modifiers::IdempotencyError;
@@ -231,6 +231,7 @@ pub struct NodeReachability {
 
 /// A node, as Redis clients are told of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each port asks for another")]
 pub struct RedisNode {
     pub node: NodeId,
     pub is_local: bool,
@@ -240,6 +241,10 @@ pub struct RedisNode {
     pub is_up: bool,
     /// Whether the node is up and wants Redis clients: it is neither stopping nor cut off from its majority.
     pub is_serving: bool,
+    /// The ports at which the node listens, as it last reported.
+    pub ports: Option<ClientPorts>,
+    /// Whether the node is up, wants Redis clients, and has the port for those of Redis Cluster.
+    pub serves_cluster_clients: bool,
     /// How long ago the node was last heard, if it ever was.
     pub heard_ms_ago: Option<u64>,
 }

@@ -161,8 +161,7 @@ settings! {
     #[arg(long, value_name = "ADDR")]
     redis_cluster: String => Option<SocketAddr> {
         unit: "address", default: "none", example: "127.0.0.1:4",
-        meaning: "listen address for [Redis Cluster clients](use/redis.md#ports), usually 127.0.0.1:7601; use the same \
-                  port offset from `http` on all nodes",
+        meaning: "listen address for [Redis Cluster clients](use/redis.md#ports), usually 127.0.0.1:7601",
         check: |set, all| all.optional_port(&set, &[all.redis()?]),
     }
 

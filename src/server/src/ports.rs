@@ -13,7 +13,7 @@ use crate::diagnostics::DiagnosticsSource;
 use crate::http::{AllowedHosts, HttpSharedState, OTHER_FILES};
 use crate::memcached::MemcachedPort;
 use crate::memory::{CONNECTIONS_DEFAULT, ClientMemoryPools};
-use crate::resp::{HttpToRedisClusterPortOffset, RedisPortSettings, RedisPortState, RedisPorts, describe_commands};
+use crate::resp::{MajorityWatch, RedisPortSettings, RedisPortState, RedisPorts, describe_commands};
 use crate::tls::TlsContext;
 
 /// What the process has for its ports, besides its settings.
@@ -53,16 +53,18 @@ impl PortStates {
         let count = numbers.into_iter().flatten().count() as u64;
         let files_wanted = recommended_file_limit(count, wanted.unwrap_or(CONNECTIONS_DEFAULT));
         let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, count, files_wanted)).unzip();
-        let start = |protocol, number, cluster: Option<HttpToRedisClusterPortOffset>| {
-            let settings =
-                RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout: config.redis_timeout() };
-            let port = RedisPortState::for_protocol(protocol, node, Arc::clone(&authenticator), number, settings);
-            configure_redis_port(port, config, sentinel_port, protocol == ClientProtocol::Redis && cluster.is_none())
+        let majority = redis.or(redis_cluster).map(|_| MajorityWatch::start(node));
+        let start = |protocol, number, is_for_cluster_clients| {
+            let (files, timeout) = (redis_files, config.redis_timeout());
+            let settings = RedisPortSettings { is_for_cluster_clients, files, memory: &memory, timeout };
+            let mut port = RedisPortState::for_protocol(protocol, node, Arc::clone(&authenticator), number, settings);
+            let is_redis = protocol == ClientProtocol::Redis;
+            majority.iter().filter(|_| is_redis).for_each(|watch| port.watch_majority(watch));
+            configure_redis_port(port, config, sentinel_port, is_redis && !is_for_cluster_clients)
         };
-        let offset = |number| Some(HttpToRedisClusterPortOffset::new(config.http.port(), number));
-        let redis = redis.map(|number| start(ClientProtocol::Redis, number, None));
-        let redis_cluster = redis_cluster.map(|number| start(ClientProtocol::Redis, number, offset(number)));
-        let memcached = memcached.map(|number| start(ClientProtocol::Memcached, number, None));
+        let redis = redis.map(|number| start(ClientProtocol::Redis, number, false));
+        let redis_cluster = redis_cluster.map(|number| start(ClientProtocol::Redis, number, true));
+        let memcached = memcached.map(|number| start(ClientProtocol::Memcached, number, false));
         let all = RedisPorts([&redis, &redis_cluster, &memcached].into_iter().flatten().cloned().collect());
         let mut http = HttpSharedState::new(node.clone(), authenticator, tls, (files, memory.clone()), all);
         http.hosts = Arc::new(AllowedHosts { names: config.host_names(), console_port: dev_console_port });

@@ -10,6 +10,7 @@ use steadfast_sys::runtime::Task;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::clients::observers::Observer;
+use crate::clients::slot_maps::SlotMapReader;
 use crate::clients::{ClientProfile, Clients, Connection};
 use crate::cluster::LOOK_INTERVAL;
 use crate::model::DUMP_SCRIPT;
@@ -159,7 +160,29 @@ impl<'a> Audit<'a> {
         }
     }
 
-    /// Empties the cluster.
+    /// Judges a cluster client's commands on all keys by each of its maps, and flushes a master by the oldest.
+    pub(crate) async fn check_slot_maps(&self, reader: &SlotMapReader) {
+        let may_regroup = self.script.changes_members() || self.script.mentions("lose-disk");
+        let find_wrong = async || {
+            let Some(latest) = reader.read_map(self.some_member()).await else {
+                return Some("there is no slot map".to_owned());
+            };
+            for map in if may_regroup { vec![latest] } else { reader.maps() } {
+                if let Some(wrong) = reader.find_wrong_reply(&map).await {
+                    return Some(wrong);
+                }
+            }
+            None
+        };
+        self.eventually(BOUND, find_wrong).await;
+        let map =
+            if may_regroup { reader.read_map(self.some_member()).await } else { reader.maps().into_iter().next() };
+        // Only once: a second flush would not show what the first has deleted.
+        if let Some(wrong) = reader.find_wrong_flush(&map.unwrap_or_default()).await {
+            self.clients.cluster.report_violation(wrong);
+        }
+    }
+
     pub(crate) async fn check_memory(&self) {
         let usage = format!("EVAL `{USAGE_SCRIPT}` 0 {}", names::all_keys().collect::<Vec<_>>().join(" "));
         let compare = async || {
@@ -172,6 +195,10 @@ impl<'a> Audit<'a> {
                 .then(|| format!("counted memory is not what is stored: {counted} and {stored}"))
         };
         self.eventually(BOUND, compare).await;
+    }
+
+    /// Empties the cluster.
+    pub(crate) async fn check_tables_empty(&self) {
         let flush = async || {
             Some(self.command("FLUSHALL").await).filter(Value::is_error).map(|it| format!("a flush fails: {it}"))
         };

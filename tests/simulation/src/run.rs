@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::audit::Audit;
 use crate::clients::observers::Observer;
+use crate::clients::slot_maps::SlotMapReader;
 use crate::clients::{ClientProfile, Clients, Connection, Exchange};
 use crate::cluster::SimCluster;
 use crate::cluster::bootstrap::{bootstrap_cluster, check_that_lost_majority_waits};
@@ -116,6 +117,16 @@ async fn simulate(script: &Script, clients: &Arc<Clients>) -> Evidence {
     if has_registers || are_clocks_far_off {
         sleep(TIME_EXCHANGE).await;
     }
+    let map_reader =
+        (script.mentions("cluster_port") || 6 <= cluster.machines.len()).then(|| SlotMapReader::new(clients));
+    if let Some(reader) = &map_reader {
+        let lacks_groups = async || {
+            let is_lacking = cluster.members().iter().any(|(_, node)| node.regroupings() == 0);
+            is_lacking.then(|| "no node groups are recorded".to_owned())
+        };
+        audit.eventually(TIME_EXCHANGE, lacks_groups).await;
+        background.push(runtime::spawn(Box::pin(Arc::clone(reader).run())));
+    }
     let declared = script.lines.iter().filter(|line| line.declares_client());
     let profiles = declared.map(|line| ClientProfile::new(&line.actor, &line.words[1..]));
     let (observers, profiles): (Vec<_>, _) =
@@ -142,6 +153,10 @@ async fn simulate(script: &Script, clients: &Arc<Clients>) -> Evidence {
         Box::pin(audit.check_copies(&observers, connections)).await;
         background.drain(1..).for_each(|observer| observer.abort());
         Box::pin(audit.check_memory()).await;
+        if let Some(reader) = &map_reader {
+            Box::pin(audit.check_slot_maps(reader)).await;
+        }
+        Box::pin(audit.check_tables_empty()).await;
         if cluster.options.has("settles") {
             cluster.check_leadership_settles().await;
         }

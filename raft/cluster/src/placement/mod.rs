@@ -1,6 +1,6 @@
 //! Replica placement, as pure functions. [`initial_placement`] lays out a new cluster; the result goes into the
 //! map, so it may differ between releases. [`policy`] decides later moves, and [`plan`] previews
-//! them.
+//! them. [`node_groups`] matches the masters of Redis Cluster clients with the result.
 //!
 //! ```text
 //!   3 nodes, 6 shards        first   second  third
@@ -28,6 +28,7 @@ use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 
 pub(crate) mod facts;
 pub mod memory;
+pub(crate) mod node_groups;
 pub mod plan;
 pub(crate) mod policy;
 pub(crate) mod resharding;

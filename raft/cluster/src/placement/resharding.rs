@@ -5,6 +5,7 @@
 //! | split for size | a shard is above [`SPLIT_BYTES`] or [`SPLIT_KEYS`] |
 //! | split for room | a node is nearly full, another is much emptier, and no move of a whole replica helps |
 //! | split for load | a shard takes most of a thread, and some other thread is mostly idle |
+//! | cut | a shard with more than [`CUT_KEYS`] lies in two [node groups](super::node_groups), which count its keys one by one |
 //! | merge | neighbours together are far below those sizes and that load, and no node would be more than half full with both |
 //!
 //! The thresholds lie far apart, so that data which swings around one of them changes the shards once.
@@ -12,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use steadfast_codec::layout;
-use steadfast_codec::types::{NodeId, ShardId};
+use steadfast_codec::types::{NodeId, ShardId, Slot};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
@@ -22,6 +23,7 @@ use super::usage::{EVEN_PERMILLE, HALF_FULL_PERMILLE};
 /// The size above which a shard is slow to move, to snapshot and to load.
 const SPLIT_BYTES: u64 = 16 << 30;
 const SPLIT_KEYS: u64 = 50_000_000;
+const CUT_KEYS: u64 = 1_000_000;
 /// Neighbours are merged if together they have at most 1/N of the sizes at which a shard is split.
 const MERGE_DIVISOR: u64 = 4;
 /// How full a node is when its shards are split, so that a part can go to a node that is emptier by the second number.
@@ -45,13 +47,14 @@ layout!(enum SplitMeasure, "measure of a split" { 0 => Bytes, 1 => Writes });
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DueReshard {
     Split { shard: ShardId, by: SplitMeasure, why: String },
+    Cut { shard: ShardId, at: Slot, why: String },
     Merge { lower: ShardId, upper: ShardId, why: String },
 }
 
 impl DueReshard {
     pub(crate) fn parents(&self) -> Vec<ShardId> {
         match *self {
-            Self::Split { shard, .. } => vec![shard],
+            Self::Split { shard, .. } | Self::Cut { shard, .. } => vec![shard],
             Self::Merge { lower, upper, .. } => vec![lower, upper],
         }
     }
@@ -75,7 +78,8 @@ pub(crate) fn due_reshards(map: &ClusterMap, facts: &PlacementFacts) -> Vec<DueR
     let split = |record: &ShardRecord, by, why| DueReshard::Split { shard: record.id(), by, why };
     let large = records.iter().filter_map(|it| Some(split(it, SplitMeasure::Bytes, view.why_split(it)?)));
     let busy = records.iter().filter_map(|it| Some(split(it, SplitMeasure::Writes, view.why_split_for_load(it)?)));
-    large.chain(busy).chain(merges.filter_map(|(lower, upper)| view.merge_if_due(lower, upper))).collect()
+    let cuts = records.iter().filter_map(|it| view.cut_if_due(it));
+    cuts.chain(large).chain(busy).chain(merges.filter_map(|(lower, upper)| view.merge_if_due(lower, upper))).collect()
 }
 
 fn has_leaving_node(map: &ClusterMap) -> bool {
@@ -193,9 +197,24 @@ impl<'a> ShardSizes<'a> {
         })
     }
 
+    /// Returns the first slot from `lower` to `upper` at which another node group begins.
+    fn group_border(&self, lower: &ShardRecord, upper: &ShardRecord) -> Option<Slot> {
+        self.map.node_groups()?.border_within(*lower.slots.first()?.start(), *upper.slots.last()?.end())
+    }
+
+    fn cut_if_due(&self, record: &ShardRecord) -> Option<DueReshard> {
+        let (shard, at) = (record.id(), self.group_border(record, record).filter(|_| CUT_KEYS < self.keys(record))?);
+        Some(DueReshard::Cut {
+            shard,
+            at,
+            why: format!("shard {shard} has the slots of several Redis Cluster masters"),
+        })
+    }
+
     fn merge_if_due(&self, lower: &ShardRecord, upper: &ShardRecord) -> Option<DueReshard> {
+        let keys_max = if self.group_border(lower, upper).is_some() { CUT_KEYS } else { SPLIT_KEYS };
         let is_small = self.bytes(lower) + self.bytes(upper) <= SPLIT_BYTES / MERGE_DIVISOR
-            && self.keys(lower) + self.keys(upper) <= SPLIT_KEYS / MERGE_DIVISOR
+            && self.keys(lower) + self.keys(upper) <= keys_max / MERGE_DIVISOR
             && self.load(lower) + self.load(upper) < IDLE_PERMILLE;
         let (staying, moving) = self.facts.staying_and_moving(lower, upper);
         let has_room = nodes_of(staying).all(|node| {

@@ -130,7 +130,7 @@ impl StatusMonitor {
             memory_bytes_max: self.replicas.capacity.ceiling_bytes(),
             is_memory_full: self.is_memory_full(),
             import_evicted_keys: self.evicted_by_imports(),
-            ports: self.ports.get().copied(),
+            ports: self.ports.get().copied().filter(|_| self.wants_redis_clients()),
             redis_address: self.redis_address.get().filter(|_| self.wants_redis_clients()).cloned(),
         }
     }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_codec::{CollectMap, limits};
 use steadfast_io::transport::exchange::{
-    NodeHazards, NodeHealthReport, NodeLoad, NodeWork, PeerStatusMessage, ReplicaReport,
+    ClientPorts, NodeHazards, NodeHealthReport, NodeLoad, NodeWork, PeerStatusMessage, ReplicaReport,
 };
 use steadfast_io::transport::peer::PeerHandle;
 use steadfast_io::transport::refusal::ConnectionRefusal;
@@ -15,10 +15,13 @@ use steadfast_raft::node::api::{NodeReachability, NodeReport, RedisNode, ShardRe
 use steadfast_raft::node::{BUILD_VERSION, HELD_UPGRADE_SUFFIX, elapsed_ms, is_age_within};
 use steadfast_raft::replica::Shard;
 use steadfast_state::entry::meta::ShardRecord;
+use steadfast_state::entry::node_groups::NodeGroups;
+use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::Instant;
 
 use super::StatusMonitor;
 use crate::placement::facts::PlacementFacts;
+use crate::placement::{node_groups, policy};
 
 #[derive(Debug, Default)]
 pub struct PeerReports {
@@ -36,6 +39,8 @@ struct ReceivedPeerReport {
     load: Option<NodeLoad>,
     /// The peer's Redis address, from its last report that had one.
     redis_address: Option<String>,
+    /// The peer's ports, from its last report that had them.
+    ports: Option<ClientPorts>,
     /// The peer's `memory_max`, from its last report that had its health.
     memory_bytes_max: Option<u64>,
 }
@@ -49,6 +54,7 @@ impl PeerReports {
         let mut latest = self.latest.lock();
         let known_bytes_max = latest.get(&node).and_then(|it| it.memory_bytes_max);
         let memory_bytes_max = health.as_ref().map_or(known_bytes_max, |it| it.memory_bytes_max);
+        let ports = health.as_ref().and_then(|it| it.ports).or_else(|| latest.get(&node)?.ports);
         let redis_address = health.as_ref().and_then(|it| it.redis_address.clone());
         let redis_address = redis_address.or_else(|| latest.remove(&node)?.redis_address);
         let report = ReceivedPeerReport {
@@ -60,6 +66,7 @@ impl PeerReports {
             hazards: exchange.hazards.clone(),
             load: exchange.load.clone(),
             redis_address,
+            ports,
             memory_bytes_max,
         };
         latest.insert(node, report);
@@ -159,12 +166,20 @@ impl StatusMonitor {
     /// Returns the nodes of the cluster map, by id, each with the Redis address that it last reported.
     pub fn redis_nodes(&self) -> Vec<RedisNode> {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
+        let has_cluster_port = |ports: ClientPorts| ports.redis_cluster.is_some();
         let of = |&node: &NodeId| {
             if node == me {
-                let address = self.redis_address.get().cloned();
-                let is_up = !self.ctx.tasks.is_stopping();
-                let is_serving = address.is_some() && self.wants_redis_clients();
-                return RedisNode { node, is_local: true, address, is_up, is_serving, heard_ms_ago: Some(0) };
+                let (address, ports) = (self.redis_address.get().cloned(), self.ports.get().copied());
+                return RedisNode {
+                    node,
+                    is_local: true,
+                    is_up: !self.ctx.tasks.is_stopping(),
+                    is_serving: address.is_some() && self.wants_redis_clients(),
+                    address,
+                    ports,
+                    serves_cluster_clients: ports.is_some_and(has_cluster_port) && self.wants_redis_clients(),
+                    heard_ms_ago: Some(0),
+                };
             }
             let peer = self.ctx.transport().peer(node).filter(PeerHandle::is_connected);
             let is_up = is_age_within(peer.and_then(|it| it.heard_ms_ago()), RedisNode::UP_SILENCE_MAX);
@@ -177,10 +192,25 @@ impl StatusMonitor {
                 address: report.and_then(|it| it.redis_address.clone()),
                 is_up,
                 is_serving,
+                ports: report.and_then(|it| it.ports),
+                serves_cluster_clients: is_up
+                    && report.and_then(|it| it.health.as_ref()?.ports).is_some_and(has_cluster_port),
                 heard_ms_ago: self.ctx.transport().peer(node).and_then(|it| it.heard_ms_ago()),
             }
         };
         table.cluster_map().nodes().keys().map(of).collect()
+    }
+
+    /// Returns the node groups that should replace those of `map`, if any should.
+    pub fn next_node_groups(&self, map: &ClusterMap) -> Option<NodeGroups> {
+        let serving = self.redis_nodes().into_iter().filter(|it| it.serves_cluster_clients).map(|it| it.node).collect();
+        let is_at_rest = || {
+            // A zone that is yet to be recorded would move replicas.
+            let has_its_zone =
+                |report: &NodeReport| map.nodes().get(&report.node).is_some_and(|it| it.zone == report.zone);
+            policy::is_at_rest(map, &self.placement_observations()) && self.node_reports().iter().all(has_its_zone)
+        };
+        node_groups::next_node_groups(map, &serving, is_at_rest)
     }
 
     pub fn node_reports(&self) -> Vec<NodeReport> {

@@ -140,7 +140,7 @@ pub struct NodeHealthReport {
     pub is_memory_full: bool,
     /// Keys that the node's replicas have recently evicted while it served an import.
     pub import_evicted_keys: u64,
-    /// Where the node serves clients, once it does.
+    /// Where the node serves clients, once it does. Since 0.6, only while it wants Redis clients.
     pub ports: Option<ClientPorts>,
     /// `host:port` at which clients reach the node's plain Redis port, if that is open and wants clients.
     pub redis_address: Option<String>,

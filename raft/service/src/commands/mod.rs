@@ -104,7 +104,7 @@ impl CommandsHandle<'_> {
 
     /// Returns the call by which a transaction runs a command about all keys in its place among the others.
     pub fn keyspace_call(self, db: Database, words: Vec<Bytes>) -> Result<RedisCall, Failure> {
-        let why = if self.node.forwarding != ForwardingMode::Proxy {
+        let why = if self.node.forwarding != ForwardingMode::Proxy || !self.node.sees_all_keys() {
             "it concerns all keys, which takes the port of --redis"
         } else if self.node.cluster_release().is_known_to_lack(Feature::CrossShardRequests) {
             "that needs release 0.3 on all nodes"

@@ -48,20 +48,23 @@ impl<'a> CommandsHandle<'a> {
         move |slot| table.shard_for_slot(slot)
     }
 
-    /// Whether a request may have keys of any slots: on one shard, or once all nodes run 0.3. False for clients that
-    /// route by slot themselves.
+    /// Whether a request may name keys of any slots. Clients that route by slot themselves must keep to one.
     pub fn allows_cross_slot(self) -> bool {
+        !self.node.is_for_cluster_client && self.may_use_all_shards()
+    }
+
+    /// Whether a request may reach all shards, as a script or a flush does: on one shard, or once all nodes run 0.3.
+    pub(crate) fn may_use_all_shards(self) -> bool {
         // A new cluster has yet to record its release. The request waits for that, and is checked again.
         self.node.forwarding == ForwardingMode::Proxy
+            && self.node.sees_all_keys()
             && (!self.node.cluster_release().is_known_to_lack(Feature::CrossShardRequests) || self.has_one_shard())
     }
 
     /// Returns what to add to the refusal of keys in several slots.
     pub fn cross_slot_hint(self) -> &'static str {
-        match self.node.forwarding {
-            ForwardingMode::Proxy => "; keys of any slots work together once all nodes run 0.3",
-            ForwardingMode::Redirect | ForwardingMode::Local => "",
-        }
+        let routes_itself = self.node.is_for_cluster_client || self.node.forwarding != ForwardingMode::Proxy;
+        if routes_itself { "" } else { "; keys of any slots work together once all nodes run 0.3" }
     }
 
     pub fn has_one_shard(self) -> bool {
@@ -71,7 +74,7 @@ impl<'a> CommandsHandle<'a> {
 
     /// Whether calls for different shards can run together, so that any script may use several.
     pub fn can_cross_shards(self) -> bool {
-        self.allows_cross_slot() && !self.has_one_shard()
+        self.may_use_all_shards() && !self.has_one_shard()
     }
 
     /// Returns a function that says which shards a call needs, by the current slot map.

@@ -1,31 +1,37 @@
 //! Requests about all keys of a database or prefix: deleting or swapping them, counting them and picking one.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom;
-use steadfast_codec::types::{Database, ShardId};
-use steadfast_codec::{Feature, limits};
-use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
+use steadfast_codec::types::Database;
+use steadfast_codec::{Encode, Feature, SlotSet, limits};
+use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
+use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
+use steadfast_raft::replica::read::paged::PagedQuery;
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_raft::routing::write::ShardWriteRequest;
 use steadfast_state::commands;
 use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
 use steadfast_state::commands::key::rename::{NO_ROOM_FOR_SWAP, SWAPDB};
+use steadfast_state::commands::paged::ReplyFragment;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::KeysHandle;
+use super::views::{PagedReadError, PagedShardQuery};
 use crate::misplaced::retry_misplaced;
+use crate::node_groups::CoveredShard;
+
+/// How often a key is drawn from a shard that has the slots of several groups, before its first fitting key is taken.
+const DRAWS_MAX: usize = 16;
 
 /// How far a deletion by prefix has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,9 +53,9 @@ pub enum DeletePrefixError {
 }
 
 /// Where a call about all keys runs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Destination {
-    Shard(ShardId),
+    Shard(CoveredShard),
     /// On every shard, at one instant.
     AllShards,
 }
@@ -71,7 +77,7 @@ impl<'a> KeysHandle<'a> {
                 .await
                 .map_err(DeletePrefixError::NotApplied)?;
             let delete = || async {
-                let destinations = self.destinations_for_all_keys().await.map_err(refuse)?;
+                let destinations = self.destinations_for(&self.node.covered_slots()).map_err(refuse)?;
                 self.delete_prefix_in(destinations, db, prefix, deadline).await
             };
             retry_misplaced!(self.node, delete().await, after = DeletePrefixError::NotApplied(_))
@@ -94,29 +100,26 @@ impl<'a> KeysHandle<'a> {
             if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
                 return Ok(DeletePrefixResult { complete: false, ..sum });
             }
-            let step =
-                async |destination| (destination, self.delete_prefix_step(destination, db, prefix, deadline).await);
-            let (mut failed, mut all_heirs) = (None, BTreeSet::new());
-            for (destination, step) in join_all(std::mem::take(&mut destinations).into_iter().map(step)).await {
-                match step {
-                    Ok((deleted, more)) => {
+            let step = async |at: Destination| (self.delete_prefix_step(&at, db, prefix, deadline).await, at);
+            let (mut failed, mut misplaced) = (None, Vec::new());
+            for (step, destination) in join_all(std::mem::take(&mut destinations).into_iter().map(step)).await {
+                match (step, destination) {
+                    (Ok((deleted, more)), destination) => {
                         has_applied = true;
                         sum.deleted += deleted;
                         destinations.extend(more.then_some(destination));
                     }
-                    Err(error) => {
-                        if matches!(error, RequestError::NotApplied(_))
-                            && let Some(heirs) = self.heirs_of(destination)
-                        {
-                            all_heirs.extend(heirs);
-                        } else {
-                            has_applied |= matches!(error, RequestError::Unknown(_));
-                            failed.get_or_insert(error);
-                        }
+                    (Err(RequestError::NotApplied(_)), Destination::Shard(part)) if self.is_placed_anew(&part) => {
+                        misplaced.extend_from_slice(part.slots.ranges());
+                    }
+                    (Err(error), _) => {
+                        has_applied |= matches!(error, RequestError::Unknown(_));
+                        failed.get_or_insert(error);
                     }
                 }
             }
-            destinations.extend(all_heirs.into_iter().map(Destination::Shard));
+            let heirs = self.node.shards_covering(&misplaced.into_iter().collect()).expect("there is a map by now");
+            destinations.extend(heirs.into_iter().map(Destination::Shard));
             match failed {
                 Some(error) if has_applied => return Err(DeletePrefixError::Interrupted(error)),
                 Some(error) => return Err(DeletePrefixError::NotApplied(error)),
@@ -126,17 +129,10 @@ impl<'a> KeysHandle<'a> {
         Ok(sum)
     }
 
-    /// Returns the shards that have the slots of one that was split or merged. `None`: it was not, or the request must
-    /// be placed again as a whole to stay atomic.
-    fn heirs_of(self, destination: Destination) -> Option<Vec<ShardId>> {
-        let Destination::Shard(shard) = destination else { return None };
-        if self.node.forwarding == ForwardingMode::Proxy {
-            return None;
-        }
-        self.inner.ctx.with_cluster_map(|map| {
-            let past = map.reshard_that_ended(shard)?.parent(shard)?;
-            Some(map.shards().values().filter(|record| record.shares_slots_with(past)).map(ShardRecord::id).collect())
-        })
+    /// Whether a deletion goes on in the shards that now have the slots of one that was split or merged. Otherwise it must
+    /// be placed again as a whole, to stay atomic.
+    fn is_placed_anew(self, part: &CoveredShard) -> bool {
+        !self.node.sees_all_keys() && self.inner.ctx.with_cluster_map(|map| !map.shards().contains_key(&part.shard))
     }
 
     /// Checks that the caller may `DEL` every key with `prefix`. The empty prefix is `FLUSHALL`,
@@ -168,7 +164,7 @@ impl<'a> KeysHandle<'a> {
 
     async fn delete_prefix_step(
         self,
-        destination: Destination,
+        destination: &Destination,
         db: Option<Database>,
         prefix: &Bytes,
         deadline: Instant,
@@ -177,7 +173,10 @@ impl<'a> KeysHandle<'a> {
             .databases()
             .filter(|it| db.is_none_or(|db| db == *it))
             .try_for_each(|db| self.authorize_delete_prefix(db, prefix))?;
-        let calls = self.prefix_deletion_calls(db, prefix);
+        let mut calls = self.prefix_deletion_calls(db, prefix);
+        if let Destination::Shard(CoveredShard { slots, is_whole: false, .. }) = destination {
+            calls.iter_mut().for_each(|call| drop(call.args.splice(2.., ["SLOTS".into(), slots.to_bytes()])));
+        }
         let (mut sum, mut has_more) = (0, false);
         for output in self.run_at(destination, calls, deadline).await? {
             let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
@@ -211,8 +210,8 @@ impl<'a> KeysHandle<'a> {
                 return Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }));
             }
             let swap = || async {
-                let destinations = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
-                let [destination] = destinations[..] else {
+                let destinations = self.destinations_for(&SlotSet::all()).map_err(RequestError::NotApplied)?;
+                let [destination] = &destinations[..] else {
                     return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
                 };
                 Ok(self.run_at(destination, vec![call.clone()], deadline).await?.swap_remove(0))
@@ -228,10 +227,9 @@ impl<'a> KeysHandle<'a> {
             self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
             self.authorize_all_keys(db, &DBSIZE)?;
             let count_all = || async {
-                let destinations = self.destinations_for_all_keys().await.map_err(RequestError::NotApplied)?;
-                let count =
-                    |destination| self.run_at(destination, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline);
-                try_join_all(destinations.into_iter().map(count)).await
+                let destinations =
+                    self.destinations_for(&self.node.counted_slots()).map_err(RequestError::NotApplied)?;
+                try_join_all(destinations.iter().map(|destination| self.count_at(destination, db, deadline))).await
             };
             let counts = retry_misplaced!(self.node, count_all().await)?;
             let count = |output: &RedisReply| {
@@ -240,6 +238,28 @@ impl<'a> KeysHandle<'a> {
             };
             Ok(counts.iter().flatten().map(count).sum())
         })
+    }
+
+    async fn count_at(
+        self,
+        at: &Destination,
+        db: Database,
+        deadline: Instant,
+    ) -> Result<Vec<RedisReply>, RequestError> {
+        let Destination::Shard(CoveredShard { shard, slots, is_whole: false }) = at.clone() else {
+            return self.run_at(at, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline).await;
+        };
+        let (query, started) = (PagedShardQuery { shard, query: PagedQuery::Count { db, slots } }, Instant::now());
+        let read = async {
+            self.open_reply_view(query, ReadConsistency::Linearizable, &[], deadline).await?.body.next_fragment().await
+        };
+        let refusal = match Box::pin(read).await {
+            Ok(ReplyFragment::Whole(count)) => return Ok(vec![count]),
+            Ok(_) => unreachable!("it answers with a number"),
+            Err(PagedReadError::Overloaded) => RequestRefusal::Overloaded { bound: InflightLimitKind::Reads },
+            Err(_unavailable) => RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) },
+        };
+        Err(RequestError::NotApplied(refusal))
     }
 
     pub fn random_key(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<Option<Bytes>, RequestError>> {
@@ -252,26 +272,49 @@ impl<'a> KeysHandle<'a> {
     }
 
     async fn draw_key(self, db: Database, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
-        let mut shards = self.covered_shards().await.map_err(RequestError::NotApplied)?;
-        let table = self.inner.ctx.routing_table();
+        let mut shards = self.node.shards_covering(&self.node.covered_slots()).map_err(RequestError::NotApplied)?;
         // Splits leave shards of unequal sizes.
-        let weight = |shard: &ShardId| table.shard_record(*shard).map_or(1, ShardRecord::slot_count);
-        let draw = |shards: &[ShardId]| shards.choose_weighted(&mut runtime::task_rng(), weight).ok().copied();
-        while let Some(shard) = draw(&shards) {
-            shards.retain(|other| *other != shard);
-            let args = vec![runtime::task_rng().random::<i64>().to_string().into()];
-            let calls = vec![RedisCall::of(&RANDOMKEY, db, args)];
-            if let Some(RedisReply::Bytes(key)) = self.run_at(Destination::Shard(shard), calls, deadline).await?.pop() {
+        let draw =
+            |all: &[CoveredShard]| all.choose_weighted(&mut runtime::task_rng(), |it| it.slots.count()).ok().cloned();
+        while let Some(drawn) = draw(&shards) {
+            shards.retain(|other| other.shard != drawn.shard);
+            if let Some(key) = self.draw_key_in(drawn, db, deadline).await? {
                 return Ok(Some(key));
             }
         }
         Ok(None)
     }
 
-    /// Returns where calls about all keys go: to all shards at once if commits may cross shards, and else to each.
-    async fn destinations_for_all_keys(self) -> Result<Vec<Destination>, RequestRefusal> {
-        let shards = self.covered_shards().await?;
-        if 1 < shards.len() && self.node.commands().allows_cross_slot() {
+    async fn draw_key_in(
+        self,
+        part: CoveredShard,
+        db: Database,
+        deadline: Instant,
+    ) -> Result<Option<Bytes>, RequestError> {
+        let (slots, destination) = (part.slots.clone(), Destination::Shard(part));
+        for _ in 0..DRAWS_MAX {
+            let args = vec![runtime::task_rng().random::<i64>().to_string().into()];
+            let drawn = self.run_at(&destination, vec![RedisCall::of(&RANDOMKEY, db, args)], deadline).await?.pop();
+            let Some(RedisReply::Bytes(key)) = drawn else { return Ok(None) };
+            if slots.has_key(&key) {
+                return Ok(Some(key));
+            }
+        }
+        let mut walk = self.walk_prefixes(db, vec![Bytes::new()], slots)?;
+        while walk.position().is_some() {
+            if let Some(listed) = walk.next_keys(limits::PAGE_KEYS_MAX).await?.pop() {
+                return Ok(Some(listed.key));
+            }
+            // A page from a replica here is read without a pause.
+            tokio::task::yield_now().await;
+        }
+        Ok(None)
+    }
+
+    /// Returns where calls about all keys in `slots` go: to all shards at once if that may be, and else to each.
+    fn destinations_for(self, slots: &SlotSet) -> Result<Vec<Destination>, RequestRefusal> {
+        let shards = self.node.shards_covering(slots)?;
+        if 1 < shards.len() && slots.is_all() && self.node.commands().may_use_all_shards() {
             return Ok(vec![Destination::AllShards]);
         }
         Ok(shards.into_iter().map(Destination::Shard).collect())
@@ -280,14 +323,14 @@ impl<'a> KeysHandle<'a> {
     /// Runs keyless calls atomically. Permissions are not checked.
     async fn run_at(
         self,
-        destination: Destination,
+        destination: &Destination,
         calls: Vec<RedisCall>,
         deadline: Instant,
     ) -> Result<Vec<RedisReply>, RequestError> {
         let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
         let response = match destination {
             Destination::AllShards => Box::pin(self.write_across_shards(&request, deadline)).await?,
-            Destination::Shard(shard) => {
+            &Destination::Shard(CoveredShard { shard, .. }) => {
                 self.inner.router.send(&ShardWriteRequest { shard, request }, ForwardingMode::Proxy, deadline).await?
             }
         };

@@ -8,25 +8,23 @@
 //! 3. else, as after a restart, by hashing the keys of the shard.
 //!
 //! If the key is gone as well, the cursor is refused. The hash also covers the list of shards, so the key tells which
-//! list a scan began with, and the scan keeps that list when shards are split or merged. A scan of one node's shards
-//! also keeps its list when leaders move, and appends the shards that come to the node.
+//! list a scan began with, and the scan keeps that list when shards are split or merged.
 //!
 //! ```text
 //!   request   version u8 = 1 | cursor u64
 //!   answer    option key
 //! ```
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{ClusterId, Database, ShardId};
-use steadfast_codec::{Feature, KeyNameCodec, OptionalValueCodec, layout, limits};
+use steadfast_codec::types::{Database, ShardId};
+use steadfast_codec::{Feature, KeyNameCodec, OptionalValueCodec, SlotSet, layout, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
-use steadfast_raft::node::api::{ForwardingMode, ListedKey, RequestError};
+use steadfast_raft::node::api::{ListedKey, RequestError};
 use steadfast_state::commands::key::cursors::ScanCursorCodec;
 
 use super::KeysHandle;
@@ -54,24 +52,13 @@ impl CursorReading {
     fn cursor_for(&self, key: &[u8]) -> u64 {
         self.numbering.cursor_for(self.shards[self.index], key)
     }
-
-    /// Appends those of `shards` that the scan lacks. Their former leader may not list them any more.
-    fn extended(mut self, cluster: ClusterId, shards: &[ShardId]) -> Self {
-        let mut all: BTreeSet<_> = self.shards.iter().copied().collect();
-        self.shards.extend(shards.iter().copied().filter(|shard| all.insert(*shard)));
-        self.numbering = ScanCursorCodec::new(cluster, &self.shards, all.into_iter().collect());
-        self
-    }
 }
 
 /// Why `SCAN` cannot go on from a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScanCursorError {
     /// The cursor stands for no position that can be found.
-    #[error(
-        "it is not from this cluster, or has expired and its key is gone, or the node leads other \
-         shards by now"
-    )]
+    #[error("it is not from this cluster or this group of nodes, or has expired and its key is gone")]
     BadCursor,
     /// A shard was not read. The cursor stays valid.
     #[error(transparent)]
@@ -88,9 +75,9 @@ impl<'a> KeysHandle<'a> {
         count: usize,
     ) -> BoxFuture<'a, Result<(Vec<ListedKey>, u64), ScanCursorError>> {
         Box::pin(async move {
-            let mut walk = self.iterate_keys(db, prefix).await?;
+            let mut walk = self.iterate_keys(db, prefix, self.node.covered_slots())?;
             let numbering = match cursor {
-                0 => self.numberings(&walk.shards).next().map(|(numbering, shards)| {
+                0 => self.numberings(walk.slots.clone()).next().map(|(numbering, shards)| {
                     walk.shards = shards;
                     numbering
                 }),
@@ -101,26 +88,18 @@ impl<'a> KeysHandle<'a> {
             let Some((shard, key)) = walk.position() else { return Ok((keys, 0)) };
             let next = numbering.cursor_for(shard, key);
             self.inner.replicas.cursors.remember_resume_key(next, key);
-            if self.node.forwarding != ForwardingMode::Proxy {
-                self.inner.replicas.cursors.remember_partial_scan(numbering, walk.shards);
-            }
             Ok((keys, next))
         })
     }
 
-    /// Returns how a scan of the shards `walked` numbers its cursors, and how it did before each split or merge, latest
-    /// first, with the shards that it covered then.
-    fn numberings(self, walked: &[ShardId]) -> impl Iterator<Item = (ScanCursorCodec, Vec<ShardId>)> + Send + use<> {
+    /// Returns how a scan of `slots` numbers its cursors, and how it did before each split or merge, latest first, with
+    /// the shards that it covered then.
+    fn numberings(self, slots: SlotSet) -> impl Iterator<Item = (ScanCursorCodec, Vec<ShardId>)> + Send + use<> {
         let table = self.inner.ctx.routing_table();
         let cluster = self.node.cluster_id().unwrap_or_default();
-        let walks_all = self.node.forwarding == ForwardingMode::Proxy;
-        // The map may have changed since the walk began.
-        let walked: Vec<_> =
-            walked.iter().filter_map(|it| table.cluster_map().present_or_past_shard(*it).cloned()).collect();
         table.cluster_map().shard_lists().map(move |all| {
             let is_walked = |shard: &ShardId| {
-                let first = table.cluster_map().present_or_past_shard(*shard).map(|record| *record.slots[0].start());
-                walks_all || first.is_some_and(|slot| walked.iter().any(|it| it.owns(slot)))
+                table.cluster_map().present_or_past_shard(*shard).is_none_or(|it| 0 < slots.within(&it.slots).count())
             };
             let covered: Vec<_> = all.iter().copied().filter(is_walked).collect();
             (ScanCursorCodec::new(cluster, &covered, all.into_iter().collect()), covered)
@@ -139,17 +118,12 @@ impl<'a> KeysHandle<'a> {
             let index = shards.iter().position(|it| *it == shard)?;
             Some(CursorReading { numbering, shards, index })
         };
-        let readings: Vec<_> = self.numberings(&walk.shards).filter_map(reading).collect();
+        let readings: Vec<_> = self.numberings(walk.slots.clone()).filter_map(reading).collect();
         if key.is_none() {
             key = self.search_key_of_cursor(walk.clone(), cursor, &readings).await?;
         }
         let Some(key) = key else { return Ok(None) };
-        let is_meant = |it: &CursorReading| it.cursor_for(&key) == cursor;
-        let found = readings.into_iter().find(is_meant).or_else(|| {
-            let begun = self.inner.replicas.cursors.partial_scans().into_iter().filter_map(reading).find(is_meant)?;
-            Some(begun.extended(self.node.cluster_id().unwrap_or_default(), &walk.shards))
-        });
-        let Some(reading) = found else { return Ok(None) };
+        let Some(reading) = readings.into_iter().find(|it| it.cursor_for(&key) == cursor) else { return Ok(None) };
         walk.shards = reading.shards;
         walk.seek(reading.index, key);
         Ok(Some(reading.numbering))
@@ -168,6 +142,8 @@ impl<'a> KeysHandle<'a> {
             let both = slots(reading.shards[reading.index]).zip(slots(shard));
             both.is_some_and(|(one, other)| one.start() <= other.end() && other.start() <= one.end())
         };
+        // A scan may resume at a key that it does not return.
+        search.slots = SlotSet::all();
         let mut shards = table.data_shards();
         // Most cursors are recent.
         shards.sort_by_cached_key(|shard| readings.iter().position(|it| overlaps(it, *shard)));

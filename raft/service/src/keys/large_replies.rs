@@ -33,6 +33,7 @@ use super::KeysHandle;
 use super::cross_shard::READ_ATTEMPTS_MAX;
 use super::views::{PagedReadError, PagedShardQuery, ReplyView};
 use crate::misplaced::retry_misplaced;
+use crate::node_groups::CoveredShard;
 
 /// Most writes of a node that run at the same time with a raised limit on their replies.
 const LARGE_WRITES_MAX: usize = 2;
@@ -229,8 +230,7 @@ impl<'a> KeysHandle<'a> {
         Ok(ReplyStream::new(views, steps))
     }
 
-    /// Lists the keys that match a pattern, each shard as of one instant. Without forwarding, only the shards that this
-    /// node leads are listed.
+    /// Lists the keys that match a pattern, each shard as of one instant.
     pub fn stream_keys(
         self,
         db: Database,
@@ -240,10 +240,19 @@ impl<'a> KeysHandle<'a> {
         Box::pin(async move {
             let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, literal_prefix(&pattern));
             let prefixes = prefixes.map_err(|denied| Failure::new(FailureKind::NoPermission, denied.to_string()))?;
-            let query = PagedQuery::Keys { db, prefixes, pattern };
+            let query = |CoveredShard { shard, slots, is_whole }| {
+                let (prefixes, pattern) = (prefixes.clone(), pattern.clone());
+                let query = if is_whole {
+                    PagedQuery::Keys { db, prefixes, pattern }
+                } else {
+                    PagedQuery::KeysInSlots { db, prefixes, pattern, slots }
+                };
+                PagedShardQuery { shard, query }
+            };
             let open = || async {
-                let shards = self.covered_shards().await.map_err(|why| PagedReadError::Unavailable(why.to_string()))?;
-                let queries = shards.into_iter().map(|shard| PagedShardQuery { shard, query: query.clone() }).collect();
+                let shards = self.node.shards_covering(&self.node.counted_slots());
+                let shards = shards.map_err(|why| PagedReadError::Unavailable(why.to_string()))?;
+                let queries = shards.into_iter().map(query).collect();
                 self.open_lists(queries, ReadConsistency::Linearizable, deadline).await
             };
             let (views, lens) = retry_misplaced!(self.node, open().await)?;

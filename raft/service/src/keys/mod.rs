@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rand::RngExt as _;
-use steadfast_codec::types::{Key, LeaderTerm, Revision, ShardId, TtlMs, Value};
+use steadfast_codec::types::{Key, LeaderTerm, Revision, TtlMs, Value};
 use steadfast_codec::{Encode, Feature, limits};
 use steadfast_raft::node::api::{
-    ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
+    FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
-use steadfast_raft::node::elapsed_ms;
-use steadfast_raft::replica::Shard;
 use steadfast_raft::routing::read::ReadRequest;
 use steadfast_raft::routing::sessions::{check_not_refused, session_reply};
 use steadfast_state::commands::cross_shard::sessions::sequential_key;
@@ -25,7 +23,7 @@ use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::events::pubsub::SubscriptionKind;
 use super::{Node, NodeInner};
@@ -174,7 +172,7 @@ impl<'a> KeysHandle<'a> {
         // Also on one shard, which may be split before the script runs.
         let may_cross_shards = request.has_scripts()
             && self.node.cluster_has(Feature::CrossShardRequests)
-            && self.node.commands().allows_cross_slot();
+            && self.node.commands().may_use_all_shards();
         let reports_reads = self.asks_for_script_reads(request);
         let Atomicity::Batch(options) = &mut request.mode else { return };
         *options = BatchExecutionContext {
@@ -305,61 +303,6 @@ impl<'a> KeysHandle<'a> {
             }
             *output = std::mem::replace(reply, RedisReply::Nil);
         }
-    }
-
-    /// Returns the shards for a request about all keys: all data shards, or without forwarding those that cluster clients
-    /// take this node to hold. They are the ones that it leads, or else those of the node whose replica it appears as,
-    /// and those of [`Node::with_extra_slots`].
-    async fn covered_shards(self) -> Result<Vec<ShardId>, RequestRefusal> {
-        if self.node.forwarding == ForwardingMode::Proxy {
-            return self.inner.replicas.all_data_shard_ids_in_cluster();
-        }
-        let mut shards = self.led_shards().await?;
-        let routes = self.node.status().shard_routes();
-        let first = routes.iter().find(|it| it.replicas.contains(&self.node.id()));
-        let master = first.and_then(|it| it.leader).filter(|_| shards.is_empty());
-        let extra = self.node.extra_slots.as_deref().unwrap_or_default();
-        for route in routes {
-            let is_extra =
-                route.slots.iter().any(|own| extra.iter().any(|it| it.start() <= own.end() && own.start() <= it.end()));
-            if is_extra || (master.is_some() && route.leader == master) {
-                shards.push(route.shard);
-            }
-        }
-        shards.sort_unstable();
-        shards.dedup();
-        Ok(shards)
-    }
-
-    /// Returns the data shards that this node leads. It waits for elections, during which no node would answer for a shard.
-    async fn led_shards(self) -> Result<Vec<ShardId>, RequestRefusal> {
-        let mut shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
-        let table = self.inner.ctx.routing_table();
-        let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-        for shard in &shards {
-            if self.inner.replicas.get(*shard).is_some() || table.is_new_child_on(*shard, self.node.id()) {
-                Box::pin(self.wait_for_leader(*shard, deadline)).await?;
-            }
-        }
-        let is_led = |shard: Shard| shard.leadership().leader == Some(shard.replica_id());
-        shards.retain(|shard| self.inner.replicas.get(*shard).is_some_and(is_led));
-        Ok(shards)
-    }
-
-    /// Waits until this node's replica of a shard is open, and knows its leader.
-    async fn wait_for_leader(self, shard: ShardId, deadline: Instant) -> Result<(), RequestRefusal> {
-        let started = Instant::now();
-        let waiting = async {
-            let replica = self.inner.replicas.wait_until_open(shard).await;
-            while let leadership = replica.leadership()
-                && leadership.leader.is_none()
-            {
-                replica.wait_leadership_change_from(&leadership).await;
-            }
-        };
-        timeout_at(deadline, waiting)
-            .await
-            .map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })
     }
 
     /// Stores a value under `prefix` and a number that is greater than any before. Returns that key and its revision.

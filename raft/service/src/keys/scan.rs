@@ -148,7 +148,7 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> Result<KeyListPage, RequestError> {
         let fetch = || async {
-            let shards = self.covered_shards().await.map_err(RequestError::NotApplied)?;
+            let shards = self.inner.replicas.all_data_shard_ids_in_cluster().map_err(RequestError::NotApplied)?;
             self.fetch_page_of(shards, scan.clone(), (consistency, seen), deadline).await
         };
         retry_misplaced!(self.node, fetch().await)

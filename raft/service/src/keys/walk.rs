@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, ShardId, Slot};
-use steadfast_raft::node::api::{ForwardingMode, ListedKey, ReadConsistency, RequestError, ScanRequest};
+use steadfast_codec::{SlotSet, limits};
+use steadfast_raft::node::api::{ListedKey, ReadConsistency, RequestError, ScanRequest};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
@@ -24,6 +24,8 @@ pub struct KeyWalk {
     db: Database,
     /// The shards that the walk covers, in the order in which it reads them.
     pub(crate) shards: Vec<ShardId>,
+    /// The slots whose keys the walk returns. Its shards may have others.
+    pub(crate) slots: SlotSet,
     /// The parts of the walk's prefix that the caller may list, ascending and disjoint.
     prefixes: Vec<Bytes>,
     /// The index of the shard that is being read.
@@ -33,23 +35,23 @@ pub struct KeyWalk {
     from: Bytes,
 }
 
-impl<'a> KeysHandle<'a> {
-    /// Starts to iterate over the keys with `prefix`. Without forwarding, it covers what cluster clients take
-    /// this node to hold.
-    pub fn iterate_keys(self, db: Database, prefix: &'a [u8]) -> BoxFuture<'a, Result<KeyWalk, RequestError>> {
-        Box::pin(async move {
-            let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, prefix)?;
-            Ok(KeyWalk {
-                // A shard whose leader moves away during a page is still read.
-                node: self.node.with_forwarding(ForwardingMode::Proxy),
-                shards: self.covered_shards().await.map_err(RequestError::NotApplied)?,
-                db,
-                prefixes,
-                shard_index: 0,
-                prefix_index: 0,
-                from: Bytes::new(),
-            })
-        })
+impl KeysHandle<'_> {
+    /// Starts to iterate over the keys with `prefix` that lie in `slots`.
+    pub fn iterate_keys(self, db: Database, prefix: &[u8], slots: SlotSet) -> Result<KeyWalk, RequestError> {
+        self.walk_prefixes(db, self.permitted_prefixes(&CommandPermission::SCAN, db, prefix)?, slots)
+    }
+
+    /// Permissions are not checked.
+    pub(super) fn walk_prefixes(
+        self,
+        db: Database,
+        prefixes: Vec<Bytes>,
+        slots: SlotSet,
+    ) -> Result<KeyWalk, RequestError> {
+        let shards = self.node.shards_covering(&slots).map_err(RequestError::NotApplied)?;
+        let shards = shards.into_iter().map(|covered| covered.shard).collect();
+        let node = self.node.clone();
+        Ok(KeyWalk { node, db, shards, slots, prefixes, shard_index: 0, prefix_index: 0, from: Bytes::new() })
     }
 }
 
@@ -98,6 +100,9 @@ impl KeyWalk {
                     None | Some(_) => keys.pop().expect("the page is full").key,
                 };
                 break;
+            }
+            if !self.slots.is_all() {
+                keys.retain(|listed| self.slots.has_key(&listed.key));
             }
             Ok(keys)
         })

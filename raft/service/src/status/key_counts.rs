@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use steadfast_codec::types::{Database, GroupId, NodeId, ShardId};
+use steadfast_codec::types::{Database, ShardId};
 use steadfast_codec::{Feature, layout};
 use steadfast_io::transport::call::{PeerCall, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
-use steadfast_raft::node::api::ForwardingMode;
 use steadfast_raft::replica::Shard;
+use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::{Instant, sleep};
 
 use super::StatusHandle;
+use crate::node_groups::CoveredShard;
 
 /// Asks a replica for the counts of its databases, in their order.
 pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<KeyCounts>> =
@@ -31,15 +32,15 @@ layout!(struct KeyCounts { keys, expiring_keys });
 
 impl<'a> StatusHandle<'a> {
     /// Returns the counts of all databases, in their order, without the shards of which no replica answers. A client
-    /// that asks each node itself gets those of the shards that this node leads.
+    /// of Redis Cluster gets those of this node's group, which has its share of a shard that it covers in part.
     pub fn key_counts(self) -> BoxFuture<'a, Vec<KeyCounts>> {
         Box::pin(async move {
             let deadline = Instant::now() + CHILD_WAIT_MAX;
             let of_shards = loop {
-                let shards = self.inner.replicas.all_data_shard_ids_in_cluster().unwrap_or_default();
-                let counts = join_all(shards.iter().map(|shard| self.key_counts_of(*shard))).await;
-                let awaits_child = self.node.forwarding == ForwardingMode::Proxy
-                    && shards.iter().zip(&counts).any(|(shard, count)| count.is_none() && self.is_resharded(*shard));
+                let shards = self.node.shards_covering(&self.node.counted_slots()).unwrap_or_default();
+                let counts = join_all(shards.iter().map(|covered| self.key_counts_in(covered))).await;
+                let awaits_child =
+                    shards.iter().zip(&counts).any(|(it, count)| count.is_none() && self.is_resharded(it.shard));
                 if !awaits_child || deadline <= Instant::now() {
                     break counts;
                 }
@@ -54,6 +55,21 @@ impl<'a> StatusHandle<'a> {
             }
             sums
         })
+    }
+
+    async fn key_counts_in(self, covered: &CoveredShard) -> Option<Vec<KeyCounts>> {
+        let record = self.inner.ctx.with_cluster_map(|map| map.shards().get(&covered.shard).cloned())?;
+        // Rounded at the borders, so that the groups' shares add up.
+        let share = |count: u64| {
+            let below = |slot: u16| {
+                count.saturating_mul((slot - record.slots[0].start().number()).into()) / record.slot_count()
+            };
+            let parts =
+                covered.slots.ranges().iter().map(|it| below(it.end().number() + 1) - below(it.start().number()));
+            if covered.is_whole { count } else { parts.sum() }
+        };
+        let counts = self.key_counts_of(&record).await?.into_iter();
+        Some(counts.map(|it| KeyCounts { keys: share(it.keys), expiring_keys: share(it.expiring_keys) }).collect())
     }
 
     /// Returns the data shards that this node leads, and the number and bytes of their keys with each prefix.
@@ -75,15 +91,9 @@ impl<'a> StatusHandle<'a> {
         ctx.with_cluster_map(|map| map.unfinished_reshard_of(shard).is_some() || !map.shards().contains_key(&shard))
     }
 
-    async fn key_counts_of(self, shard: ShardId) -> Option<Vec<KeyCounts>> {
-        let local = self.inner.replicas.get(shard);
-        if self.node.forwarding != ForwardingMode::Proxy {
-            return local.filter(Shard::is_leader).map(|replica| count_keys(&replica));
-        }
-        let (group, nodes): (GroupId, Vec<NodeId>) = self.inner.ctx.with_cluster_map(|map| {
-            let record = map.shards().get(&shard)?;
-            Some((record.group, record.replicas.iter().map(|replica| replica.node()).collect()))
-        })?;
+    async fn key_counts_of(self, record: &ShardRecord) -> Option<Vec<KeyCounts>> {
+        let (local, group) = (self.inner.replicas.get(record.id()), record.group);
+        let nodes: Vec<_> = record.replicas.iter().map(|replica| replica.node()).collect();
         if let Some(replica) = local.filter(|_| nodes.contains(&self.node.id())) {
             return Some(count_keys(&replica));
         }

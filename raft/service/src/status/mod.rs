@@ -14,7 +14,7 @@ use steadfast_cluster::status::cache::{
 use steadfast_cluster::status::health::{ClusterConditions, RunningImportGuard};
 use steadfast_cluster::status::metrics::TwoMetricLabels;
 use steadfast_codec::CollectMap;
-use steadfast_codec::types::{Database, LeaderTerm, ShardId, Slot};
+use steadfast_codec::types::{Database, LeaderTerm, ShardId};
 use steadfast_io::transport::exchange::ClientPorts;
 use steadfast_raft::node::api::{
     ClientRoutingTable, LocalClusterStatus, NodeReport, RedisNode, ShardReport, ShardRoute,
@@ -32,8 +32,8 @@ use super::{Node, NodeInner};
 pub mod diagnostics;
 pub mod inspect;
 pub mod key_counts;
+pub(super) mod masters;
 pub mod probe;
-pub(super) mod sentinel;
 
 const RESTORING_REASON: &str = "a restore has not ended; wait for it, repeat it, or run `steadfast restore --abandon`";
 
@@ -131,6 +131,7 @@ impl<'a> StatusHandle<'a> {
     /// Tells the peers at which ports this node serves clients. Only the first call counts.
     pub fn set_advertised_client_ports(self, ports: ClientPorts) {
         self.inner.monitor.ports.get_or_init(|| ports);
+        self.inner.ctx.transport().trigger_status_exchange();
     }
 
     /// Tells the peers the `host:port` at which clients reach the plain Redis port. Only the first call counts.
@@ -157,17 +158,6 @@ impl<'a> StatusHandle<'a> {
             route
         });
         routes.collect()
-    }
-
-    /// Returns the HTTP address of the node that leads a slot, if that is known to be another node, and is up.
-    pub fn other_leader_of(self, slot: Slot) -> Option<String> {
-        let shard = self.node.commands().slot_to_shard_fn()(slot)?;
-        if self.inner.replicas.get(shard).is_some_and(|replica| replica.is_leader()) {
-            return None;
-        }
-        let leader = self.shard_routes().into_iter().find(|route| route.shard == shard)?.leader?;
-        self.redis_nodes().iter().find(|it| it.node == leader && it.is_up && !it.is_local)?;
-        self.routing_info().nodes.into_iter().find(|(node, _)| *node == leader).map(|(_, http)| http)
     }
 
     /// Returns the route of the shard that owns the first slot.

@@ -7,8 +7,7 @@ use std::future::pending;
 use futures_util::future::{join, join_all};
 use steadfast_cluster::membership::changes::MembershipChangeRequest::{Merge, Split};
 use steadfast_codec::Feature;
-use steadfast_codec::types::{Database, Slot};
-use steadfast_raft::node::api::ForwardingMode;
+use steadfast_codec::types::Database;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::membership::ReshardPhase;
 
@@ -246,8 +245,7 @@ async fn repeat_during_split(host: &SimHost, fabric: &SimNetwork, check: impl As
 fn a_flush_by_a_cluster_client_follows_a_split() {
     with_hosts(3, |hosts, fabric| async move {
         bootstrap_shards(&hosts, 2).await;
-        let slots = Slot::new(0).unwrap()..=Slot::new(Slot::COUNT - 1).unwrap();
-        let node = hosts[0].node.with_forwarding(ForwardingMode::Redirect).with_extra_slots(vec![slots]);
+        let node = hosts[0].node.for_cluster_clients();
         let flush = async || {
             let flushed = node.keys().delete_prefix(None, &Bytes::new(), deadline()).await;
             assert!(flushed.unwrap().complete);

@@ -39,7 +39,7 @@ fn reads_count_once_by_whichever_way_and_node_they_come() {
             put(&hosts[0], &format!("ballast {number}"), vec![7; 80_000].into(), None).await.expect("there is room");
         }
         // `{a}` and `{b}` lie on different shards. Only `KEY` exists.
-        let ways: [(&[&str], _, _, _); 11] = [
+        let ways: [(&[&str], _, _, _); 12] = [
             (&["MGET", "KEY", "{a}"], FRESH, Normal, (1, 1, 1)),
             (&["MGET", "KEY", "{b}"], FRESH, Normal, (1, 1, 1)),
             (&["MGET", "KEY", "{a}"], STALE, Normal, (1, 1, 1)),

@@ -23,7 +23,7 @@ use crate::replica::relocation::SteppedRelocator;
 /// Pages are listed by regions of so many bytes.
 const REGION_BYTES: usize = 1 << 30;
 /// The pages that stay have room for 1/N more blocks, since they also hold some that no replica owns.
-const SPARE_DIVISOR: usize = 32;
+const SPARE_DIVISOR: usize = 128;
 /// The most that the allocator keeps of a page for itself.
 const PAGE_HEADER_BYTES_MAX: usize = 4 << 10;
 /// The work of a step, which takes about a millisecond. Looking at a block counts as 1.

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use rand::RngExt as _;
 use steadfast_codec::types::{Database, LogTime, Slot};
-use steadfast_codec::{ConvertingCodec, DecodeError, LIST32, layout};
+use steadfast_codec::{ConvertingCodec, DecodeError, LIST32, SlotSet, layout};
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::paged::PagedReply;
 use steadfast_state::context::CommandContext;
-use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::runtime;
 use tokio::time::Instant;
@@ -24,6 +24,18 @@ pub enum PagedQuery {
         prefixes: Vec<Bytes>,
         pattern: Bytes,
     },
+    /// Those of such keys that lie in `slots`. Since 0.6, as is `Count`.
+    KeysInSlots {
+        db: Database,
+        prefixes: Vec<Bytes>,
+        pattern: Bytes,
+        slots: SlotSet,
+    },
+    /// The number of keys in `slots`. Its reply is short, but it visits all keys.
+    Count {
+        db: Database,
+        slots: SlotSet,
+    },
 }
 
 const DATABASE: ConvertingCodec<Database, u8> = ConvertingCodec(
@@ -31,7 +43,12 @@ const DATABASE: ConvertingCodec<Database, u8> = ConvertingCodec(
     |number| Database::new(number).ok_or(DecodeError::OutOfBounds { what: "database" }),
 );
 
-layout!(enum PagedQuery, "query" { 1 => Call(call), 2 => Keys { db: DATABASE, prefixes: LIST32, pattern } });
+layout!(enum PagedQuery, "query" {
+    1 => Call(call),
+    2 => Keys { db: DATABASE, prefixes: LIST32, pattern },
+    3 => KeysInSlots { db: DATABASE, prefixes: LIST32, pattern, slots },
+    4 => Count { db: DATABASE, slots },
+});
 
 /// A query, and the memory that a reply may take if it must be built.
 #[derive(Debug)]
@@ -63,8 +80,18 @@ impl ReadQuery for PagedRead {
             let reply = match &query {
                 PagedQuery::Call(call) => state.open_reply(call, now, context)?,
                 PagedQuery::Keys { db, prefixes, pattern } => {
-                    state.check_listable()?;
-                    list_keys(state, *db, prefixes, pattern, now)
+                    let is_meant = |key: &[u8]| glob_matches(pattern, key);
+                    reply_from_keys(state, (*db, prefixes), is_meant, now, |keys| PagedReply::from_strings(keys))?
+                }
+                PagedQuery::KeysInSlots { db, prefixes, pattern, slots } => {
+                    let is_meant = |key: &[u8]| glob_matches(pattern, key) && slots.has_key(key);
+                    reply_from_keys(state, (*db, prefixes), is_meant, now, |keys| PagedReply::from_strings(keys))?
+                }
+                PagedQuery::Count { db, slots } => {
+                    let is_meant = |key: &[u8]| slots.has_key(key);
+                    reply_from_keys(state, (*db, &[Bytes::new()]), is_meant, now, |keys| {
+                        PagedReply::from_reply(RedisReply::from_count(keys.count()))
+                    })?
                 }
             };
             Ok(reply.map(|reply| (header, reply)))
@@ -73,22 +100,22 @@ impl ReadQuery for PagedRead {
     }
 }
 
-/// Lists the matching keys as copies: a view of the state would keep the values alive too. The error is the deadline of
-/// a key that is present but expired by `now`.
-fn list_keys(
+/// Makes a reply from the keys that have one of `prefixes` and are meant. It copies them: a view of the state would keep
+/// the values alive too. The inner error is the deadline of a key that is present but expired by `now`.
+fn reply_from_keys(
     state: &ShardStateMachine,
-    db: Database,
-    prefixes: &[Bytes],
-    pattern: &[u8],
+    (db, prefixes): (Database, &[Bytes]),
+    is_meant: impl Fn(&[u8]) -> bool,
     now: LogTime,
-) -> Result<PagedReply, LogTime> {
+    reply: impl FnOnce(&mut dyn Iterator<Item = &[u8]>) -> PagedReply,
+) -> Result<Result<PagedReply, LogTime>, ShardReadError> {
+    state.check_listable()?;
     let mut due = None;
     let walked = prefixes.iter().flat_map(|prefix| state.scan(db, prefix, prefix));
-    let keys = walked.filter_map(|(key, stored)| {
-        let stored = stored.filter(|_| glob_matches(pattern, key))?;
+    let reply = reply(&mut walked.filter_map(|(key, stored)| {
+        let stored = stored.filter(|_| is_meant(key))?;
         due = due.max(stored.effective_deadline().filter(|end| *end <= now));
         Some(key)
-    });
-    let reply = PagedReply::from_strings(keys);
-    due.map_or(Ok(reply), Err)
+    }));
+    Ok(due.map_or(Ok(reply), Err))
 }

@@ -130,7 +130,7 @@ impl PagedReply {
         Self::from_range(range, ReplyShape::List, LogTime(0))
     }
 
-    fn from_reply(reply: RedisReply) -> Self {
+    pub fn from_reply(reply: RedisReply) -> Self {
         let held_bytes = (reply.approx_bytes() + size_of::<RedisReply>() * count_items(&reply)) as u64;
         let fragments = split(reply).unwrap_or_else(|reply| Box::new(once(ReplyFragment::Whole(reply))));
         Self { open: vec![fragments], held_bytes, shared_value: None }

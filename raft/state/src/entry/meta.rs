@@ -13,6 +13,7 @@ use super::eviction::EvictionPolicy;
 use super::library::FunctionLibraries;
 use super::membership::{MembershipOperationStep, NodeAddresses};
 use super::namespace::NamespaceTable;
+use super::node_groups::NodeGroups;
 use crate::failure::Failure;
 
 /// A change of the cluster map. Each is idempotent: a duplicate changes nothing.
@@ -106,6 +107,8 @@ pub enum MetaCommand {
     },
     /// Replaces a data shard's namespaces by a copy with other shares of the quotas. Ignored unless it has that version.
     QuotaShares(Arc<NamespaceTable>),
+    /// Replaces the groups that Redis Cluster clients see. Ignored unless they are the next version. Since 0.6.
+    SetNodeGroups(Arc<NodeGroups>),
 }
 
 impl MetaCommand {

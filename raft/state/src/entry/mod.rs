@@ -18,6 +18,7 @@ pub mod membership;
 pub mod meta;
 pub mod modifiers;
 pub mod namespace;
+pub mod node_groups;
 pub mod reply;
 pub mod request;
 pub mod session;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use steadfast_codec::SlotSet;
 use steadfast_codec::types::{Database, Key, ReleaseVersion};
 
 use super::removals::RemovedKeyTable;
@@ -86,6 +87,27 @@ impl KeyspaceWriteView<'_> {
     pub(crate) fn remove_prefix(&mut self, db: Database, prefix: &[u8]) -> usize {
         self.mark_any_key_changed();
         self.keyspace.remove_prefix(db, prefix)
+    }
+
+    /// Removes the keys with `prefix` that lie in `slots`, and returns their number. Watchers get events only if there
+    /// are at most `events_max`.
+    pub(crate) fn remove_prefix_in_slots(
+        &mut self,
+        db: Database,
+        prefix: &[u8],
+        slots: &SlotSet,
+        events_max: usize,
+    ) -> usize {
+        let is_meant = |stored: &StoredKeyValue| slots.has_key(stored.key());
+        let meant =
+            self.keyspace.iter_prefix(db, prefix, b"").filter(|it| is_meant(it) && it.is_unexpired_at(self.now()));
+        let keys: Vec<_> = meant.take(events_max + 1).map(StoredKeyValue::to_key).collect();
+        if keys.len() <= events_max {
+            return keys.iter().filter(|key| self.remove(key)).count();
+        }
+        let (before, range) = (self.keyspace.db_totals(db).keys, db.sort_key_range(prefix));
+        self.remove_between(&range.start, Some(&range.end), is_meant);
+        before - self.keyspace.db_totals(db).keys
     }
 
     /// Removes the keys that `is_meant` accepts, from the sort key `from` up to but without `to`, without events.

@@ -1,7 +1,7 @@
 //! The state as a stream of bytes: what snapshots hold, and what replicas are compared by.
 //!
 //! ```text
-//!   header    version u8 = 3 to 10 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
+//!   header    version u8 = 3 to 11 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
 //!             since version 5: | uses
 //!             for each namespace: | evicted u64 | uses
 //!             since version 8: | the release whose rules apply | [`RemovedKeyTable`] | pieces u32
@@ -33,8 +33,8 @@
 //! which no log has before that; version 5 when keys are evicted or a policy is set; version 6 once there have been
 //! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
 //! while an upload is staged, or after a commit across shards; version 9 once there has been a session, a probe, a backup, a restore or a
-//! change of the replica count, and while there are idempotency records; version 10 once the shard follows release 0.4.
-//! Earlier versions are still read: version 1 had no
+//! change of the replica count, and while there are idempotency records; version 10 once the shard follows release 0.4;
+//! version 11 for a map with node groups. Earlier versions are still read: version 1 had no
 //! map, and the map of version 2 had a fixed set of nodes.
 //!
 //! Everything else is derived: the deadline index and the byte count follow from the keys. Expired keys stay in the
@@ -69,7 +69,9 @@ use crate::keyspace::{Keyspace, tree};
 use crate::values::collection::{Collection, CollectionItems, StoredType, ValueType};
 use crate::values::sequence;
 
-const CONTENT_VERSION: u8 = 10;
+const CONTENT_VERSION: u8 = 11;
+/// The last snapshot version of releases 0.4 and 0.5.
+const CONTENT_VERSION_RESHARDS: u8 = 10;
 /// The last snapshot version of release 0.3.
 const CONTENT_VERSION_SESSIONS: u8 = 9;
 /// The snapshot version before sessions.
@@ -107,7 +109,7 @@ impl ShardStateMachine {
         reader: ReleaseVersion,
         write: &mut dyn FnMut(Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (header, version) = (self.encode_header(reader), self.content_version());
+        let (header, version) = (self.encode_header(reader), self.content_version(reader));
         let mut nodes = vec![self.keyspace.take_keys()];
         let mut buffer = self.encoder_before_keys(header, reader).write_full_chunks(write)?;
         while let Some(node) = nodes.pop() {
@@ -129,7 +131,7 @@ impl ShardStateMachine {
 
     fn encode_header(&self, reader: ReleaseVersion) -> BytesMut {
         let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES);
-        let (version, pieces) = (self.content_version(), self.uploads.pieces());
+        let (version, pieces) = (self.content_version(reader), self.uploads.pieces());
         let (access_stats, sessions) = (self.keyspace.access_stats(), &self.keyspace.sessions);
         let idempotency_records = self.keyspace.idempotency.encoded_records_for(reader);
         let checkpoints = self.keyspace.checkpoint_records();
@@ -174,7 +176,7 @@ impl ShardStateMachine {
             pieces: self.uploads.pieces().into_iter(),
             prepared_writes: self.two_phase.writes.iter(),
             records: Some(records.into_iter().flatten()),
-            ..SnapshotChunkEncoder::new(header, self.content_version())
+            ..SnapshotChunkEncoder::new(header, self.content_version(reader))
         }
     }
 
@@ -183,14 +185,16 @@ impl ShardStateMachine {
     }
 
     /// Returns the earliest version of the format that can hold the state.
-    fn content_version(&self) -> u8 {
+    fn content_version(&self, reader: ReleaseVersion) -> u8 {
         let (keyspace, meta) = (&self.keyspace, &self.meta);
         let settings = [meta.users().version, meta.libraries().version, meta.namespaces().version];
         let has_tables = !keyspace.sessions.is_unused()
             || 0 < keyspace.idempotency.encoded_records().len()
             || 0 < keyspace.probe_counter;
-        if 0 < meta.restore_fence().number || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release()) {
+        if meta.node_groups().is_some() && ReleaseVersion::V0_6 <= reader {
             CONTENT_VERSION
+        } else if 0 < meta.restore_fence().number || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release()) {
+            CONTENT_VERSION_RESHARDS
         } else if has_tables || meta.needs_version_9() {
             CONTENT_VERSION_SESSIONS
         } else if ReleaseVersion::V0_3 <= keyspace.release() || !self.uploads.is_empty() || !self.two_phase.is_unused()

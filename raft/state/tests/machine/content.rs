@@ -1,6 +1,7 @@
 //! The content stream: its bytes, its chunks, and what is refused.
 
 use bytes::Bytes;
+use steadfast_codec::SlotSet;
 use steadfast_codec::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
 use steadfast_codec::types::{
     ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, Revision, ShardId,
@@ -12,6 +13,7 @@ use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, SentinelMaster, ShardRecord};
+use steadfast_state::entry::node_groups::{NodeGroup, NodeGroups};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::access_stats::{EvictionAccessStats, key_hash};
@@ -378,4 +380,28 @@ fn sentinel_master_changes_only_by_epoch_and_outlasts_a_snapshot() {
     state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
     state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
     assert_eq!(loader.finish().expect("it is whole").cluster_map().sentinel_master(), Some(master(2, 3)));
+}
+
+/// These bytes are on users' disks.
+#[test]
+fn node_groups_change_only_by_version_and_are_in_snapshots_but_not_in_backups() {
+    let groups = |version, master| {
+        let groups = vec![NodeGroup { nodes: vec![NodeId(master), NodeId(1)], slots: SlotSet::all() }];
+        NodeGroups { version, regroupings: 1, is_matched: true, groups }
+    };
+    let encoded = MetaCommand::SetNodeGroups(groups(1, 2).into()).to_bytes();
+    assert_eq!(encoded, unhex("1c 0000000000000001 0000000000000001 01 0001 0002 00000002 00000001 0001 0000 3fff"));
+    let changes =
+        [groups(1, 2), groups(2, 3), groups(2, 4), groups(4, 4)].map(|it| MetaCommand::SetNodeGroups(it.into()));
+    let commands =
+        [MetaCommand::Release(ReleaseVersion::V0_6)].into_iter().chain(changes).map(LogCommand::Meta).collect();
+    let mut state = ShardStateMachine::default();
+    state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    for (reader, version, expected) in
+        [(ReleaseVersion::V0_6, 11, Some(groups(2, 3).into())), (ReleaseVersion::V0_5, 10, None)]
+    {
+        let (chunks, mut loader) = (Vec::from_iter(state.chunks_for_release(reader)), SnapshotStateLoader::default());
+        chunks.iter().for_each(|chunk| loader.feed(chunk).expect("it is valid"));
+        assert_eq!((chunks[0][0], loader.finish().unwrap().cluster_map().node_groups()), (version, expected.as_ref()));
+    }
 }

@@ -26,8 +26,8 @@ use crate::access::{ClientLogin, LoginError, has_no_token_or_users};
 use crate::resp::{
     BEHIND_UNKNOWN_WRITE, BufferedRedisConnection as Wire, CommandPipeline, LOGIN_TIMEOUT, LargeRead,
     RedisClientDisconnected as Disconnected, RedisClientInfo, RedisPortState, ReplyBuffer, RequestParser,
-    RespShardBatchExecutor, flush_keys, next_reply_page, open_large_read, open_wire, recycle_list, with_deadline,
-    yield_if_batch_is_full,
+    RespShardBatchExecutor, flush_keys, next_reply_page, open_large_read, open_wire, recycle_list, request_error_reply,
+    with_deadline, yield_if_batch_is_full,
 };
 
 /// A memcached command needs the permission of the Redis command that does the same.
@@ -427,7 +427,7 @@ impl MemcachedSession {
             self.flush_now().await
         } else {
             let scheduled = node.keys().schedule_flush(LogTime(now.0 + delay_ms), self.port.deadline()).await;
-            scheduled.map_err(|error| self.port.request_error_to_redis_error(&error, None, true))
+            scheduled.map_err(|error| request_error_reply(&error))
         };
         change.outcome = match &flushed {
             Ok(()) => "applied",
@@ -441,7 +441,7 @@ impl MemcachedSession {
     async fn flush_now(&self) -> Result<(), Failure> {
         let (port, node) = (&self.port, &self.port.node);
         let replaced = node.keys().scheduled_flush(port.deadline()).await;
-        let replaced = replaced.map_err(|error| port.request_error_to_redis_error(&error, None, true))?;
+        let replaced = replaced.map_err(|error| request_error_reply(&error))?;
         flush_keys(port, Some(Database::ZERO)).await?;
         let Some(time) = replaced else { return Ok(()) };
         node.keys().cancel_flush(time, port.deadline()).await.map_err(|error| {

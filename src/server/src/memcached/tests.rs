@@ -33,7 +33,8 @@ const MIB: usize = 1 << 20;
 
 fn open_port(node: &Node, gate: Option<Arc<Authenticator>>) -> Arc<RedisPortState> {
     let memory = &ClientMemoryPools::new(Some(256 << 20));
-    let settings = RedisPortSettings { cluster: None, files: None, memory, timeout: RedisTimeout::default() };
+    let settings =
+        RedisPortSettings { is_for_cluster_clients: false, files: None, memory, timeout: RedisTimeout::default() };
     let gate = gate.unwrap_or_else(|| Authenticator::new(AuditLog::default()).into());
     RedisPortState::for_protocol(ClientProtocol::Memcached, node, gate, 7701, settings).into()
 }

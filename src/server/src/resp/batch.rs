@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use super::clients::RedisClientInfo;
 use super::port::RedisPortState;
+use super::reply::{read_error_reply, request_error_reply};
 use super::tracking::connection::ActiveTracking;
 
 /// Bytes of calls at which a batch is full.
@@ -241,11 +242,11 @@ impl ShardBatch {
             }
             ShardBatchOutcome::Failed(error) => {
                 let failed = |it: &PipelinedCall| {
-                    RedisReply::from(port.request_error_to_redis_error(
-                        error,
-                        Some(it.summary.slot),
-                        it.summary.is_write,
-                    ))
+                    RedisReply::from(if it.summary.is_write {
+                        request_error_reply(error)
+                    } else {
+                        read_error_reply(error)
+                    })
                 };
                 let outputs: Vec<_> = self.commands.iter().map(failed).collect();
                 port.record_command_stats(calls, &outputs, client, (took, stages));

@@ -254,7 +254,7 @@ impl RedisSession {
     async fn fetch_code_and_classify(&mut self, args: Vec<Bytes>, fetched: &mut FetchedCode) -> ClassifiedRedisCommand {
         if is_fcall(&args[0]) {
             if fetched.libraries.is_none() {
-                fetched.libraries = Some(Box::pin(self.port.sync_libraries()).await);
+                fetched.libraries = Some(Box::pin(self.port.sync_cluster_map()).await);
             }
             if let Some(Err(failed)) = &fetched.libraries {
                 self.transaction.mark_failed_if_open();
@@ -371,8 +371,10 @@ impl RedisSession {
             wire.memory.reserve_replies(reply_bytes_max).await?;
         }
         // Check again: the client controls how long it has taken to get here.
-        if let Err(why) =
-            COMMANDS.check_acl_for_command(self, args).and_then(|()| check_size(command, args, &self.port.node))
+        if let Err(why) = COMMANDS
+            .check_acl_for_command(self, args)
+            .and_then(|()| check_size(command, args, &self.port.node))
+            .and_then(|()| self.check_channel_served(args))
         {
             self.mark_transaction_failed(&args[0], &args[1..]);
             let reply = why.into();
@@ -400,8 +402,7 @@ impl RedisSession {
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             if runs_now.is_some_and(|it| it.name == "KEYS") && reply.is_too_large() {
                 let deadline = Instant::now() + limits::TIMEOUT_MAX;
-                let node = self.node_for_keys();
-                let open = node.keys().stream_keys(self.db, args[1].clone(), deadline);
+                let open = self.login.node.keys().stream_keys(self.db, args[1].clone(), deadline);
                 Box::pin(send_streamed(open, self.protocol, 0, wire)).await?;
                 RedisReply::Done
             } else if runs_now.is_some_and(|it| it.name == "SYNC") && reply == RedisReply::Done {
@@ -455,12 +456,8 @@ impl RedisSession {
         let is_no_touch = self.is_no_touch && self.port.node.cluster_has(Feature::KeyLookups);
         let lookup_mode = if is_no_touch { LookupMode::NoTouch } else { LookupMode::Normal };
         let call = RedisCall { operation: number, db: self.db, args, lookup_mode };
-        let mut validated = self.port.node.commands().prepare_call(call);
-        if self.tracking.on.is_some() && validated.as_ref().is_ok_and(|it| it.call.is_lua()) {
-            // Its keys would be tracked here, and its run at the leader would count as another client's change.
-            validated = validated.and_then(|it| self.port.check_led_here(&it.call).map(|()| it));
-        }
-        match validated {
+        let validated = self.port.node.commands().prepare_call(call);
+        match validated.and_then(|it| self.check_call_served(&it.call).map(|()| it)) {
             Ok(prepared) if prepared.summary.is_ordinary => ClassifiedRedisCommand::Batched(prepared),
             Ok(prepared) => match prepared.call.blocking_spec() {
                 Some(wait) => ClassifiedRedisCommand::Blocking(prepared.call, wait),
@@ -561,7 +558,7 @@ impl RedisSession {
 
     /// Returns the call that a transaction makes for a command. `None`: the connection answers it after the calls.
     fn parse_for_transaction(
-        &self,
+        &mut self,
         command: Option<&ConnectionCommandSpec>,
         args: &[Bytes],
     ) -> Result<Option<RedisCall>, Failure> {
@@ -596,7 +593,7 @@ impl RedisSession {
             Err(why) if is_error_deferred_to_exec(operation, &args[1..], &why) => Ok(None),
             Err(why) => Err(why),
             // Some clients follow only the redirect of a queued command, and not that of `EXEC`.
-            Ok(call) => self.port.check_led_here(&call).map(|()| Some(call)),
+            Ok(call) => self.check_call_served(&call).map(|()| Some(call)),
         }
     }
 }

@@ -33,12 +33,7 @@ impl RedisPorts {
     }
 
     pub(crate) fn sample(&self) {
-        for port in self.0.iter() {
-            port.sample_rates();
-            if port.cluster.is_some() {
-                port.led_slots.sample(&port.node);
-            }
-        }
+        self.0.iter().for_each(|port| port.sample_rates());
     }
 
     pub(crate) fn clients(&self) -> impl Iterator<Item = ClientView> {

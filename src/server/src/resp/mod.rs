@@ -29,6 +29,8 @@
 //!     pause        CLIENT PAUSE
 //!     slow_commands  SLOWLOG, LATENCY
 //!     cluster      the slot map for cluster clients
+//!     redirection  when those get MOVED
+//!     majority     closes connections that are better off at another node
 //!     sentinel     the node that Sentinel clients are sent to
 //!     monitor      the commands that MONITOR shows
 //!     traffic      bytes received and sent
@@ -46,16 +48,17 @@ use tokio::io::AsyncWriteExt;
 
 pub(crate) use self::batch::RespShardBatchExecutor;
 pub(crate) use self::clients::{RedisClientDisconnected, RedisClientInfo};
-pub(crate) use self::cluster::HttpToRedisClusterPortOffset;
 #[cfg(feature = "simulation")]
 pub(crate) use self::commands::connection_command_synopses;
 pub(crate) use self::commands::{cpu_seconds, describe_commands, flush_keys, normalize_acl_command_rule};
 pub(crate) use self::connection::{open_wire, with_deadline, yield_if_batch_is_full};
+pub(crate) use self::majority::MajorityWatch;
 pub(crate) use self::metrics::{RedisPorts, RedisTotals};
 pub(crate) use self::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline, LargeRead};
 pub(crate) use self::port::{RedisPortSettings, RedisPortState};
 pub(crate) use self::recycle::recycle_list;
 pub(crate) use self::reply::ReplyBuffer;
+pub(crate) use self::reply::request_error_reply;
 pub(crate) use self::session::LOGIN_TIMEOUT;
 pub(crate) use self::stream::{next_reply_page, open_large_read};
 pub(crate) use self::wire::{BufferedRedisConnection, RequestParser};
@@ -75,7 +78,7 @@ mod connection;
 mod counters;
 mod direct;
 mod dispatch;
-mod led_slots;
+mod majority;
 mod metrics;
 mod monitor;
 mod opening;
@@ -90,6 +93,7 @@ mod question;
 mod rates;
 mod rdb;
 mod recycle;
+mod redirection;
 mod reply;
 mod round;
 mod sentinel;

@@ -49,14 +49,15 @@ impl RedisPortState {
     /// Returns the answer of each other node that is up and has a plain port, or why there is none.
     pub(super) async fn ask_each_peer<T: Decode>(&self, question: &ClientQuestion) -> Vec<(NodeId, Result<T, String>)> {
         let nodes = self.node.status().redis_nodes().into_iter();
-        let peers = nodes.filter(|it| it.is_up && !it.is_local && it.address.is_some() && self.cluster.is_none());
+        let peers = nodes.filter(|it| it.is_up && !it.is_local && it.address.is_some() && !self.is_for_cluster_clients);
         let ask = async |peer: NodeId| (peer, question.ask(&self.node, peer).await);
         join_all(peers.map(|it| ask(it.node))).await
     }
 
     /// Returns the other node that has given out a client id.
     pub(super) fn peer_of_client(&self, id: u64) -> Option<NodeId> {
-        let peers = self.node.status().redis_nodes().into_iter().filter(|it| !it.is_local && self.cluster.is_none());
+        let peers =
+            self.node.status().redis_nodes().into_iter().filter(|it| !it.is_local && !self.is_for_cluster_clients);
         peers.map(|it| it.node).find(|node| is_id_of_node(id, *node))
     }
 }

@@ -25,7 +25,7 @@ use steadfast_service::commands::placement::CallPlacement;
 use steadfast_service::keys::large_replies::MgetItem;
 use steadfast_service::keys::rounds::ClientCalls;
 use steadfast_state::commands::nulls::NullArrays;
-use steadfast_state::commands::prepared::{CallSummary, PreparedCall};
+use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_sys::mutant::Mutant;
@@ -40,7 +40,7 @@ use super::capacity::{CLIENT_REPLIES_BYTES_MAX, ConnectionMemory};
 use super::clients::RedisClientDisconnected;
 use super::port::RedisPortState;
 use super::recycle::{recycle_calls, recycle_list};
-use super::reply::{ReplyBuffer, RespVersion};
+use super::reply::{ReplyBuffer, RespVersion, read_error_reply, request_error_reply};
 use super::round::RoundPlanner;
 use super::split::{CrossSlotReplyMerge, CrossSlotSplitCommand};
 use super::wire::BufferedRedisConnection;
@@ -479,16 +479,15 @@ impl CommandPipeline {
             !is_gathered || !unavailable.is_empty() && (loses_coordinator || batch.commands.iter().any(is_hit));
         let (failed, spared): (Vec<_>, Vec<_>) =
             batch.commands.into_iter().partition(|command| !is_gathered || !is_explained || is_hit(command));
-        for PipelinedCall { position, summary: CallSummary { slot, is_write, .. }, .. } in failed {
-            self.set_result(position, port.request_error_to_redis_error(error, Some(slot), is_write).into());
+        for PipelinedCall { position, summary, .. } in failed {
+            let why = if summary.is_write { request_error_reply(error) } else { read_error_reply(error) };
+            self.set_result(position, why.into());
         }
         self.requeue(spared);
         let is_behind = |command: &mut PipelinedCall| is_outage && (!is_explained || is_hit(command));
-        for PipelinedCall { position, summary: CallSummary { slot, .. }, .. } in
-            self.waiting.extract_if(.., is_behind).collect::<Vec<_>>()
-        {
+        for PipelinedCall { position, .. } in self.waiting.extract_if(.., is_behind).collect::<Vec<_>>() {
             // Whatever the outcome of the earlier commands, these changed nothing.
-            self.set_result(position, port.request_error_to_redis_error(error, Some(slot), false).into());
+            self.set_result(position, read_error_reply(error).into());
         }
     }
 

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::clients::RedisClientDisconnected;
 use super::parser::args_memory_bytes;
+use super::reply::request_error_reply;
 use super::session::RedisSession;
 use super::transaction::deep_copy_args;
 use super::wire::BufferedRedisConnection;
@@ -61,7 +62,7 @@ pub(super) async fn execute_blocking(
         }
     };
     let (port, call) = (&session.port, blocking.call());
-    let reply = result.unwrap_or_else(|error| port.request_error_to_redis_error(&error, call.slot(), true).into());
+    let reply = result.unwrap_or_else(|error| request_error_reply(&error).into());
     port.record_command_stats(
         std::slice::from_ref(call),
         std::slice::from_ref(&reply),

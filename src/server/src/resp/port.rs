@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use steadfast_client::api::activity::ClientProtocol;
-use steadfast_codec::types::Slot;
+use steadfast_codec::Feature;
 use steadfast_config::{PipelineOrder, RedisTimeout};
-use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, WriteTimings};
+use steadfast_raft::node::api::{ReadConsistency, WriteTimings};
 use steadfast_service::Node;
 use steadfast_service::commands::placement::CallPlacement;
 use steadfast_service::keys::blocking::BlockedClientQueues;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
 use super::capacity::RedisPortMemoryBudgets;
 use super::client_id::ClientIdRange;
 use super::clients::{RedisClientInfo, RedisClientRegistry};
-use super::cluster::{HttpToRedisClusterPortOffset, RedisClusterTopology, RedisRole};
+use super::cluster::{RedisClusterTopology, RedisRole};
 use super::counters::PerThreadCounters;
-use super::led_slots::LedSlots;
+use super::majority::MajorityWatch;
 use super::monitor::MonitorRegistry;
 use super::pause::ClientPause;
 use super::rates::RecentRates;
-use super::reply;
+use super::reply::read_error_reply;
 use super::sentinel::Sentinel;
 use super::slow_commands::{SlowCommands, SlowlogSettings};
 use super::tracking::redirect::RemoteRedirects;
@@ -45,8 +45,7 @@ const TOO_MANY_MEMCACHED_CLIENTS: &[u8] = b"ERROR Too many open connections\r\n"
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RedisPortSettings<'a> {
-    /// How to find the other nodes, if the port serves cluster clients.
-    pub(crate) cluster: Option<HttpToRedisClusterPortOffset>,
+    pub(crate) is_for_cluster_clients: bool,
     pub(crate) files: Option<u64>,
     pub(crate) memory: &'a ClientMemoryPools,
     pub(crate) timeout: RedisTimeout,
@@ -59,9 +58,9 @@ pub(crate) struct RedisPortState {
     /// The node, with full rights. Client requests use the node handle of their login.
     pub(crate) node: Node,
     pub(crate) authenticator: Arc<Authenticator>,
-    /// How cluster clients find the other nodes, if the port serves such clients.
-    pub(super) cluster: Option<HttpToRedisClusterPortOffset>,
-    pub(super) led_slots: LedSlots,
+    pub(super) is_for_cluster_clients: bool,
+    /// Present on the Redis ports, whose clients can go to another node.
+    majority: Option<Arc<MajorityWatch>>,
     /// Present on the plain port.
     pub(super) sentinel: Option<Arc<Sentinel>>,
     pub(super) monitors: Arc<MonitorRegistry>,
@@ -107,20 +106,18 @@ impl RedisPortState {
         number: u16,
         settings: RedisPortSettings<'_>,
     ) -> Self {
-        let RedisPortSettings { cluster, files, memory, timeout } = settings;
+        let RedisPortSettings { is_for_cluster_clients, files, memory, timeout } = settings;
         let refusal = if protocol == ClientProtocol::Memcached { TOO_MANY_MEMCACHED_CLIENTS } else { TOO_MANY_CLIENTS };
         let connections = ConnectionTable::new(files, memory, ConnectionLimitPolicy::Reject(refusal));
         let waits_max = WAITS_PER_CONNECTION * connections.connections_max as usize;
-        // Cluster clients get redirects.
-        let route = if cluster.is_some() { ForwardingMode::Redirect } else { ForwardingMode::Proxy };
+        let node = if is_for_cluster_clients { node.for_cluster_clients() } else { node.clone() };
         let capacity = Arc::new(RedisPortMemoryBudgets::new(memory, node.keys().unread_reply_bytes()));
         let mut slow_commands = SlowCommands::default();
         Self {
             protocol,
-            node: node.with_forwarding(route),
             authenticator,
-            cluster,
-            led_slots: LedSlots::default(),
+            is_for_cluster_clients,
+            majority: None,
             sentinel: None,
             monitors: Arc::default(),
             pause: ClientPause::default(),
@@ -129,7 +126,7 @@ impl RedisPortState {
             number,
             clients: Arc::default(),
             connections,
-            wait_queues: BlockedClientQueues::new(node.with_forwarding(route), waits_max, timeout.duration),
+            wait_queues: BlockedClientQueues::new(node.clone(), waits_max, timeout.duration),
             tracking: TrackingTable::new(&capacity, memory.limit_bytes),
             redirects: RemoteRedirects::new(&capacity),
             capacity,
@@ -137,12 +134,13 @@ impl RedisPortState {
             idle_timeout: None,
             splits_multi_key: false,
             // Cluster clients spread a pipeline over the nodes themselves.
-            order: if cluster.is_some() { PipelineOrder::Shard } else { PipelineOrder::Connection },
+            order: if is_for_cluster_clients { PipelineOrder::Shard } else { PipelineOrder::Connection },
             began: Instant::now(),
             consistency: ReadConsistency::Linearizable,
             counters: PerThreadCounters::new(node.threads().count()),
             slow_from_us: slow_commands.settings_mut().recorded_from_us().into(),
             slow_commands: slow_commands.into(),
+            node,
         }
     }
 
@@ -161,26 +159,36 @@ impl RedisPortState {
         Instant::now() + self.timeout.duration
     }
 
+    /// Has `watch` close this port's connections while they are better off at another node.
+    pub(crate) fn watch_majority(&mut self, watch: &Arc<MajorityWatch>) {
+        watch.add_port(&self.clients);
+        self.majority = Some(Arc::clone(watch));
+    }
+
     /// Serves Sentinel clients that ask for the master `name`. They reach this port at `address`. Connections that
     /// come in at `sentinel_port` see nothing but a Sentinel.
     pub(crate) fn start_sentinel(&mut self, name: &str, address: &str, sentinel_port: Option<u16>) {
-        self.sentinel = Some(Sentinel::start(&self.node, name, address, sentinel_port, &self.clients));
+        let majority = self.majority.clone().expect("the majority is watched first");
+        self.sentinel = Some(Sentinel::start(&self.node, name, address, sentinel_port, majority));
     }
 
-    /// Redirects a cluster client before its call is sent, if another node is known to lead the call's keys.
-    pub(super) fn check_led_here(&self, call: &RedisCall) -> Result<(), Failure> {
-        let moved = || {
-            let cluster = self.cluster?;
-            let slot = Slot::for_key_bytes(call.keys().next()?);
-            cluster.moved_error(slot, &self.node.status().other_leader_of(slot)?)
-        };
-        moved().map_or(Ok(()), Err)
+    /// Whether the port lacks node groups although the cluster may have recorded them, or is about to.
+    pub(super) fn awaits_groups(&self) -> bool {
+        self.is_for_cluster_clients
+            && self.node.regroupings() == 0
+            && !self.node.cluster_release().is_known_to_lack(Feature::NodeGroups)
+    }
+
+    /// Catches up with the first groups. By provisional ones, a master that has just started would count too few keys.
+    pub(super) async fn sync_groups(&self) -> Result<(), Failure> {
+        if self.awaits_groups() { self.sync_cluster_map().await } else { Ok(()) }
     }
 
     pub(super) fn role(&self) -> RedisRole {
-        match self.cluster {
-            Some(cluster) => RedisClusterTopology::new(&self.node, cluster).role(self.node.id()),
-            None => RedisRole::Master { replicas: Vec::new() },
+        if self.is_for_cluster_clients {
+            RedisClusterTopology::new(&self.node).own_role()
+        } else {
+            RedisRole::Master { replicas: Vec::new() }
         }
     }
 
@@ -192,11 +200,11 @@ impl RedisPortState {
 
     /// Whether the port sends clients away, because the node has lost its majority or is unfit.
     pub(super) fn sends_clients_away(&self) -> bool {
-        self.sentinel.is_some() && self.node.status().sends_clients_away()
+        self.majority.is_some() && self.node.status().sends_clients_away()
     }
 
     pub(super) fn client_ids(&self) -> ClientIdRange {
-        ClientIdRange::new(self.node.id(), self.node.boot(), self.cluster.is_some())
+        ClientIdRange::new(self.node.id(), self.node.boot(), self.is_for_cluster_clients)
     }
 
     pub(super) fn slow_commands(&self) -> MutexGuard<'_, SlowCommands> {
@@ -232,27 +240,9 @@ impl RedisPortState {
             .is_some_and(|slot| self.node.commands().call_placement_fn()(call, slot) == CallPlacement::SeveralShards)
     }
 
-    /// Catches up with the function libraries, from which an `FCALL` takes its code when it is parsed.
-    pub(super) async fn sync_libraries(&self) -> Result<(), Failure> {
+    /// Catches up with the cluster map. It has the function libraries, from which an `FCALL` takes its code when it is parsed.
+    pub(super) async fn sync_cluster_map(&self) -> Result<(), Failure> {
         let synced = self.node.settings().confirm_latest(self.deadline()).await;
-        synced.map_err(|error| self.request_error_to_redis_error(&error, None, false))
-    }
-
-    /// Returns the error reply for a command on this slot. A read-only command never has an unknown outcome.
-    pub(crate) fn request_error_to_redis_error(
-        &self,
-        error: &RequestError,
-        slot: Option<Slot>,
-        writes: bool,
-    ) -> Failure {
-        if let (RequestError::Unknown(why), false) = (error, writes) {
-            return Failure::new(FailureKind::TryAgain, why.to_string());
-        }
-        if let (RequestError::Redirect(there), Some(cluster), Some(slot)) = (error, &self.cluster, slot)
-            && let Some(moved) = cluster.moved_error(slot, &there.http)
-        {
-            return moved;
-        }
-        reply::request_error_reply(error)
+        synced.map_err(|error| read_error_reply(&error))
     }
 }

@@ -306,7 +306,7 @@ pub(super) fn is_definitely_not_applied(reply: &RedisReply) -> bool {
 ///
 /// Clients retry automatically after `TRYAGAIN`, `CLUSTERDOWN` and `LOADING`, so these are used only if the
 /// command was certainly not applied. In a pipeline, [`ReplyBuffer`] may withhold them even then.
-pub(super) fn request_error_reply(error: &RequestError) -> Failure {
+pub(crate) fn request_error_reply(error: &RequestError) -> Failure {
     let refusal = match error {
         RequestError::Unknown(why) => {
             let why = format!("the write may or may not have been applied: {why}");
@@ -345,6 +345,14 @@ pub(super) fn request_error_reply(error: &RequestError) -> Failure {
         | RequestRefusal::Stopping { .. } => FailureKind::TryAgain,
     };
     Failure::new(kind, refusal.to_string())
+}
+
+/// Returns the error reply to a command that only reads, and so never has an unknown outcome.
+pub(super) fn read_error_reply(error: &RequestError) -> Failure {
+    match error {
+        RequestError::Unknown(why) => Failure::new(FailureKind::TryAgain, why.to_string()),
+        RequestError::NotApplied(_) | RequestError::Redirect(_) => request_error_reply(error),
+    }
 }
 
 fn session_error_reply(error: SessionError) -> Failure {

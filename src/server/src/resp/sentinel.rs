@@ -1,29 +1,24 @@
 //! Redis Sentinel's view of the cluster, which lets a plain client outlive its node (decision 22).
 //!
-//! Every node is a Sentinel, and names the master that the cluster map has. It keeps confirming that map with a
-//! majority, and names none without one, so that clients ask the next node. Until all nodes run 0.4 the map has no
+//! Every node is a Sentinel, and names the master that the cluster map has. It names none unless a
+//! [majority](super::majority) confirms that map, so that clients ask the next node. Until all nodes run 0.4 the map has no
 //! master, and the first shard's leader is named, as 0.3 does.
-//!
-//! Clients ask for the master again only once their connection ends, and nothing tells theirs from others. So a node
-//! that has lost its majority, or is unfit, closes all connections that need one.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use steadfast_codec::types::NodeId;
-use steadfast_raft::node::fitness::Fitness;
 use steadfast_service::Node;
 use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::SWITCH_MASTER_CHANNEL;
 use steadfast_sys::runtime::spawn;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
-use super::clients::RedisClientRegistry;
 use super::cluster::split_host_port;
+use super::majority::MajorityWatch;
 
 /// The commands of the Sentinel port, which are those of Redis Sentinel.
 const COMMANDS: &[&str] = &[
@@ -44,12 +39,8 @@ const COMMANDS: &[&str] = &[
 ];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// For how many election timeouts a node may miss its majority. An election takes up to two.
-const TIMEOUTS_UNCONFIRMED_MAX: u32 = 5;
 /// For how many election timeouts a client's question waits for a master, so that a failover looks like a pause.
 const TIMEOUTS_WAITED_MAX: u32 = 3;
-/// How often a node without a majority closes the subscribed and blocked connections made since it last did so.
-const CLOSE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Sentinel {
@@ -60,8 +51,7 @@ pub(super) struct Sentinel {
     pub(super) own_port: Option<u16>,
     /// Whether a client has sent `SENTINEL`.
     was_asked: AtomicBool,
-    /// When a majority last confirmed this node's cluster map.
-    confirmed_at: Mutex<Option<Instant>>,
+    pub(super) majority: Arc<MajorityWatch>,
 }
 
 /// A node with a Redis port for clients that are not in cluster mode.
@@ -102,13 +92,11 @@ impl Sentinel {
         name: &str,
         address: &str,
         own_port: Option<u16>,
-        clients: &Arc<RedisClientRegistry>,
+        majority: Arc<MajorityWatch>,
     ) -> Arc<Self> {
         node.status().advertise_redis_address(address.to_owned());
-        let (was_asked, confirmed_at) = Default::default();
-        let sentinel = Arc::new(Self { node: node.clone(), name: name.to_owned(), own_port, was_asked, confirmed_at });
-        drop(spawn(watch_majority(Arc::downgrade(&sentinel), Arc::clone(clients))));
-        drop(spawn(close_clients_when_unfit(Arc::downgrade(&sentinel), Arc::clone(clients))));
+        let was_asked = false.into();
+        let sentinel = Arc::new(Self { node: node.clone(), name: name.to_owned(), own_port, was_asked, majority });
         drop(spawn(announce_changes(Arc::downgrade(&sentinel))));
         sentinel
     }
@@ -127,19 +115,9 @@ impl Sentinel {
         }
     }
 
-    pub(super) fn unconfirmed_max(&self) -> Duration {
-        TIMEOUTS_UNCONFIRMED_MAX * self.node.tuning().election_max
-    }
-
-    /// Returns for how long this node may miss its majority. Slow disks and links make an election take longer.
-    fn patience(&self) -> Duration {
-        self.unconfirmed_max() + 3 * (self.node.status().election_timeout() - self.node.tuning().election_max)
-    }
-
     /// Returns what this node knows as a Sentinel. `None`: this node's cluster map may be out of date.
     pub(super) fn view(&self) -> Option<SentinelView> {
-        self.confirmed_at.lock().filter(|at| at.elapsed() < self.patience())?;
-        let route = self.node.status().first_shard_route()?;
+        let route = self.node.status().first_shard_route().filter(|_| self.majority.is_confirmed())?;
         let nodes = self.node.status().redis_nodes();
         let instances = nodes.iter().filter_map(|it| {
             let (host, port) = split_host_port(it.address.as_ref()?)?;
@@ -179,59 +157,6 @@ impl Sentinel {
             channel,
             &format!("slave {host}:{port} {host} {port} @ {} {} {}", self.name, master.host, master.port),
         );
-    }
-}
-
-/// Keeps having a majority confirm this node's cluster map, and sends clients away while that fails.
-async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegistry>) {
-    let (mut failed_for, mut closed_at) = (Duration::ZERO, None::<Instant>);
-    while let Some(sentinel) = sentinel.upgrade() {
-        let (node, started) = (&sentinel.node, Instant::now());
-        let timeout = node.status().election_timeout();
-        if node.settings().confirm_latest(started + timeout).await.is_ok() {
-            (*sentinel.confirmed_at.lock(), failed_for, closed_at) = (Some(started), Duration::ZERO, None);
-            node.status().set_cut_off(false);
-            sleep_until(started + node.tuning().election_max).await;
-            continue;
-        }
-        sleep_until(started + POLL_INTERVAL / 2).await;
-        if node.cluster_id().is_some() {
-            // A process that was paused has not tried for that long.
-            failed_for += started.elapsed().min(timeout);
-        }
-        if sentinel.patience() <= failed_for && closed_at.is_none_or(|at| CLOSE_INTERVAL <= at.elapsed()) {
-            node.status().set_cut_off(true);
-            if closed_at.replace(Instant::now()).is_none() {
-                tracing::warn!(
-                    "this node cannot keep up with a majority, so it closes the Redis connections that need one"
-                );
-                clients.close_users_of_majority();
-            } else {
-                clients.close_waiting();
-            }
-        }
-    }
-}
-
-/// Closes the connections once each time that this node becomes unfit. It still serves those who know no other node.
-async fn close_clients_when_unfit(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegistry>) {
-    let mut was_unfit = false;
-    while let Some(sentinel) = sentinel.upgrade() {
-        let status = sentinel.node.status();
-        let is_unfit = matches!(status.fitness(), Fitness::Unfit(_)) && status.sends_clients_away();
-        if is_unfit && !was_unfit {
-            // Until the other nodes have heard of it, they would send the clients back.
-            let delay = status.election_timeout();
-            clients.announce_closing(delay);
-            sleep(delay).await;
-            // A node that the others need is fit again as soon as its fault has ended.
-            if status.sends_clients_away() {
-                clients.close_users_of_majority();
-            }
-        }
-        was_unfit = is_unfit;
-        drop(sentinel);
-        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -9,7 +9,6 @@ use steadfast_service::Node;
 use tokio::time::Instant;
 
 use super::clients::{RedisClientDetails, RedisClientInfo};
-use super::led_slots::SlotsSeen;
 use super::monitor::Monitor;
 use super::pause::KeptSessions;
 use super::port::RedisPortState;
@@ -48,8 +47,8 @@ pub(super) struct RedisSession {
     /// Whether the client has said that it takes an RDB file, and no changes after it.
     pub(super) wants_rdb_only: bool,
     pub(super) has_quit: bool,
-    /// Present on the port for cluster clients.
-    pub(super) slots_seen: Option<SlotsSeen>,
+    /// The number of regroupings that a client of Redis Cluster is taken to [know of](super::redirection).
+    pub(super) known_regroupings: u64,
     /// The sessions that the client has opened or kept alive last, which a pause must not end.
     pub(super) kept_sessions: KeptSessions,
 }
@@ -63,7 +62,7 @@ impl RedisSession {
         let transaction = MultiState::new(&port);
         Self {
             consistency: port.consistency,
-            slots_seen: port.cluster.map(|_| SlotsSeen::Connected(port.led_slots.sample(&port.node))),
+            known_regroupings: port.node.regroupings(),
             kept_sessions: KeptSessions::default(),
             is_sentinel: port.sentinel.as_ref().is_some_and(|it| it.own_port == Some(client.local_port())),
             port,
@@ -93,34 +92,16 @@ impl RedisSession {
         self.tracking.on.as_ref().map_or(&self.login.node, |on| &on.node)
     }
 
-    /// Returns the node handle for `KEYS`. A new connection gets no shard that has moved, so tools see each key once.
-    pub(super) fn node_for_keys(&self) -> Node {
-        self.node_for_listings(|seen| Some(seen.time()))
-    }
-
-    /// Returns the node handle for `SCAN`, which may repeat a key but must miss none. A client such as Lettuce opens new
-    /// connections for it, with its old slot map.
-    pub(super) fn node_for_scan(&self) -> Node {
-        self.node_for_listings(SlotsSeen::earliest_map_time)
-    }
-
-    /// Returns the node handle that acts for the client's user, and lists the keys that the client expects here.
-    fn node_for_listings(&self, map_time: fn(SlotsSeen) -> Option<Instant>) -> Node {
-        let node = &self.login.node;
-        let Some(seen) = self.slots_seen else { return node.clone() };
-        node.with_extra_slots(self.port.led_slots.for_listing(&self.port.node, map_time(seen), self.allows_stale_reads))
-    }
-
     pub(super) fn id(&self) -> u64 {
         self.port.client_ids().id(self.client.number)
     }
 
     /// Returns the kind of Redis server that the client sees.
     pub(super) fn redis_mode(&self) -> &'static str {
-        match self.port.cluster {
-            _ if self.is_sentinel => "sentinel",
-            Some(_) => "cluster",
-            None => "standalone",
+        match (self.is_sentinel, self.port.is_for_cluster_clients) {
+            (true, _) => "sentinel",
+            (false, true) => "cluster",
+            (false, false) => "standalone",
         }
     }
 
@@ -155,6 +136,7 @@ impl RedisSession {
         self.buffer_invalidations(replies)
             | self.buffer_monitor_lines(replies)
             | (0 < self.subscriptions.write_messages(replies, self.protocol))
+            | self.subscriptions.end_moved_subscriptions(replies, self.protocol)
     }
 
     pub(super) fn buffer_invalidations(&self, replies: &mut ReplyBuffer) -> bool {

@@ -49,7 +49,7 @@ pub(super) fn split_by_slot(
     let first = slots.clone().next();
     let is_apart = slots.clone().skip(1).any(|slot| Some(slot) != first);
     // Cluster clients split it themselves.
-    if is_apart && port.cluster.is_some() {
+    if is_apart && port.is_for_cluster_clients {
         return Ok(None);
     }
     // Callers of `MSET` count on all or nothing wherever that is possible.

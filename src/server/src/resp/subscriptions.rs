@@ -11,8 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_codec::types::Slot;
 use steadfast_service::Node;
 use steadfast_service::events::pubsub::{Delivery, PubSubMessage, Subscriber, SubscriptionKind};
+use steadfast_service::node_groups::GroupRole;
 use steadfast_state::entry::call::RedisReply;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
@@ -35,6 +37,8 @@ pub(super) struct RedisSubscriptions {
     /// Present while there are subscriptions.
     subscriber: Option<Subscriber>,
     has_changed: bool,
+    /// The number of regroupings as of which the shard channels belong to this node.
+    regroupings: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +57,7 @@ impl RedisSubscriptions {
             node: port.node.clone(),
             subscriber: None,
             has_changed: false,
+            regroupings: 0,
         }
     }
 
@@ -97,6 +102,9 @@ impl RedisSubscriptions {
             before = if written == 0 { 0 } else { before.saturating_sub(written) };
         }
         let mut names = names.to_vec();
+        if self.count(SubscriptionKind::ShardChannel) == 0 {
+            self.regroupings = self.port.node.regroupings();
+        }
         if subscribes {
             let subscriber = self.subscriber.get_or_insert_with(|| {
                 let client = Arc::clone(&self.client);
@@ -126,13 +134,40 @@ impl RedisSubscriptions {
                 wire.send_replies(0).await?;
             }
         }
+        self.note_counts();
+        self.client.lock_details().command = name;
+        Ok(())
+    }
+
+    fn note_counts(&mut self) {
         let counts = SubscriptionKind::ALL.map(|interest| self.count(interest));
         if counts == [0; 3] {
             self.subscriber = None;
         }
-        let mut named = self.client.lock_details();
-        (named.command, named.subscriptions) = (name, counts);
-        Ok(())
+        self.client.lock_details().subscriptions = counts;
+    }
+
+    fn follows_groups(&self) -> bool {
+        self.port.is_for_cluster_clients && 0 < self.count(SubscriptionKind::ShardChannel)
+    }
+
+    /// Ends the subscriptions to shard channels that a regrouping has given to another master, as Redis does. The client
+    /// subscribes there, and would get each message twice. Returns whether any has ended.
+    pub(super) fn end_moved_subscriptions(&mut self, replies: &mut ReplyBuffer, protocol: RespVersion) -> bool {
+        if !self.follows_groups() || self.regroupings == self.port.node.regroupings() {
+            return false;
+        }
+        self.regroupings = self.port.node.regroupings();
+        let Some(subscriber) = &mut self.subscriber else { return false };
+        let mut moved = subscriber.subscribed_names(SubscriptionKind::ShardChannel);
+        moved.retain(|name| self.port.node.role_for_slot(Slot::for_key_bytes(name)).0 != GroupRole::Master);
+        for name in &moved {
+            subscriber.unsubscribe(SubscriptionKind::ShardChannel, name);
+            let left = count_reply(subscriber.subscription_count(SubscriptionKind::ShardChannel));
+            replies.put_push(&[static_bulk("sunsubscribe"), RedisReply::Bytes(name.clone()), left], protocol);
+        }
+        self.note_counts();
+        !moved.is_empty()
     }
 
     /// Appends a batch of queued messages and returns their count. Earlier output must have been sent.
@@ -174,6 +209,7 @@ impl RedisSubscriptions {
             biased;
             () = subscriber.messages_ready() => {}
             () = sleep(RIGHTS_CHECK_INTERVAL), if has_user => {}
+            () = async { self.port.node.wait_for_regrouping(self.regroupings).await }, if self.follows_groups() => {}
         }
     }
 }

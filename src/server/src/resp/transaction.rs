@@ -8,7 +8,6 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_codec::{Feature, limits};
 use steadfast_lua::declares_no_writes;
-use steadfast_raft::node::api::ForwardingMode;
 use steadfast_service::Node;
 use steadfast_service::commands::CROSSSLOT;
 use steadfast_service::modifiers::WriteModifiers;
@@ -23,6 +22,7 @@ use steadfast_state::permissions::CommandPermission;
 
 use super::parser::args_memory_bytes;
 use super::port::RedisPortState;
+use super::reply::{read_error_reply, request_error_reply};
 use crate::listener::MemoryReservation;
 
 /// Memory that a watched key takes besides its name.
@@ -229,9 +229,8 @@ impl MultiState {
         let keys = self.admit_watched(&port.node, db, keys)?;
         let deadline = port.deadline();
         let read = |key: Key| async move {
-            let slot = Slot::for_key(&key);
             let condition = port.node.keys().read_unchanged_condition(key, deadline).await;
-            condition.map_err(|error| port.request_error_to_redis_error(&error, Some(slot), false))
+            condition.map_err(|error| read_error_reply(&error))
         };
         let conditions: Vec<_> =
             stream::iter(keys).map(read).buffered(CONCURRENT_WATCH_READS_MAX).try_collect().await?;
@@ -353,7 +352,7 @@ impl MultiState {
             node.authorize(|rights| rights.in_db(db).check_access(&permission, keys.iter().map(|key| &key[..])))?;
         }
         if !functions.is_empty() {
-            port.sync_libraries().await?;
+            port.sync_cluster_map().await?;
             reparse_queued_fcalls(node, &mut calls, functions, calls_bytes_max).map_err(|why| {
                 Failure::new(FailureKind::Discarded, format!("Transaction discarded because of: {why}"))
             })?;
@@ -363,25 +362,20 @@ impl MultiState {
         let slots: BTreeSet<Slot> = slots.collect();
         if 1 < slots.len() && !port.node.commands().allows_cross_slot() {
             let refusal = CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI");
-            let hint = port.cluster.map_or(port.node.commands().cross_slot_hint(), |_| ", or to the port of --redis");
+            let of_release = port.node.commands().cross_slot_hint();
+            let hint = if port.is_for_cluster_clients { ", or to the port of --redis" } else { of_release };
             return Err(refusal.with_suffix(hint));
         }
-        // A script without keys has a slot too, to which a cluster client must be redirected.
-        let slot = slots.first().copied().or_else(|| calls.iter().find_map(RedisCall::slot));
         let deadline = port.deadline();
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
-        // A leader may have moved since the calls were queued. Forwarding would let scripts and modifiers cross slots.
-        let may_forward =
-            port.cluster.is_some() && modifiers.is_none() && calls.iter().all(|it| it.as_script().is_none());
-        let forwarding = may_forward.then(|| node.with_forwarding(ForwardingMode::Proxy));
-        let modified = modifiers.map(|modifiers| node.with_modifiers(*modifiers)).or(forwarding);
+        let modified = modifiers.map(|modifiers| node.with_modifiers(*modifiers));
         match modified.as_ref().unwrap_or(node).keys().exec_transaction(watched, calls, deadline).await {
             Ok(WriteResult::Undone(why)) => Err(why.to_execabort_error()),
             Ok(result) => Ok(result.into_call_replies().map(|mut outputs| {
                 nulls.iter().zip(&mut outputs).for_each(|(nulls, output)| nulls.mark(output));
                 (outputs, deferred)
             })),
-            Err(error) => Err(port.request_error_to_redis_error(&error, slot, true)),
+            Err(error) => Err(request_error_reply(&error)),
         }
     }
 }

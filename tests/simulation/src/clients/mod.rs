@@ -11,6 +11,7 @@
 //! still records the replies that come later, so few outcomes stay unknown. The replies to a `bystander` are not judged.
 
 pub(crate) mod observers;
+pub(crate) mod slot_maps;
 mod variables;
 pub(crate) mod wire;
 

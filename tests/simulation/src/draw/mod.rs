@@ -257,8 +257,8 @@ impl Draw {
         let faults = [
             changes_db && (text.contains(OTHER_DATABASE_KEY) || is_app && self.confines_users()),
             has(&["SELECT"]) && (text.contains("$revision") || self.client.has("tracking")),
-            // The Redis Cluster port knows only the shards that its node leads.
-            self.client.has("cluster_port") && (changes_db || is_about_all),
+            // The model knows no node groups. With several, the audit judges the commands on all keys.
+            self.client.has("cluster_port") && (changes_db || is_about_all && self.may_have_several_groups()),
             // Of two deadlines that one line gives, the model's clock cannot tell which is later.
             has(&["GT", "LT"]) && has(&["IDEMPOTENT", "Idempotency"]),
             // The model has no permissions, so what is forbidden must fail as a whole.

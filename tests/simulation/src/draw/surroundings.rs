@@ -58,6 +58,10 @@ impl Draw {
         self.changes_members() && self.has("formation", 50)
     }
 
+    pub(super) fn may_have_several_groups(&self) -> bool {
+        6 <= self.nodes + if self.changes_members() { 2 } else { 0 }
+    }
+
     pub(super) fn has_registers(&self) -> bool {
         self.has("registers", 8)
     }

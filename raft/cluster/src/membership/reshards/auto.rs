@@ -93,6 +93,7 @@ impl<'a> AutoSharder<'a> {
     async fn begin(&self, map: &ClusterMap, due: DueReshard) {
         let (request, why) = match due {
             DueReshard::Merge { lower, upper, why } => (MembershipRequest::Merge { lower, upper }, why),
+            DueReshard::Cut { shard, at, why } => (MembershipRequest::Split { shard, at }, why),
             DueReshard::Split { shard, by, why } => {
                 let record = &map.shards()[&shard];
                 let Some(point) = self.membership.find_split_point(record, by).await else { return };
@@ -119,7 +120,7 @@ impl<'a> AutoSharder<'a> {
 /// Returns how long a split or merge must have been due before it begins.
 fn waiting_time(map: &ClusterMap, due: &DueReshard, now: LogTime) -> Duration {
     match due {
-        DueReshard::Split { by: SplitMeasure::Bytes, .. } => Duration::ZERO,
+        DueReshard::Split { by: SplitMeasure::Bytes, .. } | DueReshard::Cut { .. } => Duration::ZERO,
         DueReshard::Split { by: SplitMeasure::Writes, .. } => LOAD_LASTING_TIME,
         DueReshard::Merge { .. } if due.parents().iter().all(|it| is_merge_wanted_now(map, *it, now)) => Duration::ZERO,
         DueReshard::Merge { upper, .. } => MERGE_CALM_TIME * (1 << undone_merges(map, *upper).min(4)),

@@ -100,6 +100,16 @@ pub(crate) fn next_placement_step(map: &ClusterMap, cluster_state: &PlacementFac
     PlacementDecision { decision, blocked }
 }
 
+/// Whether no replica is moving, or is about to.
+pub(crate) fn is_at_rest(map: &ClusterMap, facts: &PlacementFacts) -> bool {
+    map.shards().values().all(|record| record.phase == GroupCreationPhase::Active)
+        && map.nodes().values().all(|record| matches!(record.phase, NodePhase::Active | NodePhase::Draining))
+        && map.pending_changes().is_empty()
+        && facts.unreported.is_empty()
+        && !facts.awaits_sizes(map)
+        && next_placement_step(map, facts).decision.is_none()
+}
+
 /// Whether every data shard has as many replicas as the map asks for.
 pub(crate) fn has_replica_count(map: &ClusterMap) -> bool {
     let count = map.replica_count();
@@ -381,7 +391,7 @@ impl<'a> PlacementPlannerState<'a> {
                 let permille_max = self.permille_full(*from, 0).max(Some(COMFORTABLE_PERMILLE));
                 fitting.retain(|(shard, _)| self.permille_full(*to, self.bytes(*shard)) <= permille_max);
                 // One that is not led there moves without a change of leader.
-                fitting.sort_by_key(|(_, old)| old.first() == Some(from));
+                fitting.sort_by_key(|(shard, old)| (self.is_master_of(*from, *shard), old.first() == Some(from)));
                 let moved = fitting
                     .into_iter()
                     .find_map(|(shard, old)| self.place_if_safe(shard, old, with_node_replaced(old, *from, *to)));
@@ -411,6 +421,13 @@ impl<'a> PlacementPlannerState<'a> {
             && self.has_memory_for(to, shard)
     }
 
+    /// Whether Redis Cluster clients send a shard's requests to `node`, which without a replica would have to forward them.
+    fn is_master_of(&self, node: NodeId, shard: ShardId) -> bool {
+        let slot = self.map.shards()[&shard].slots.first().map(|range| *range.start());
+        let groups = self.map.node_groups().filter(|it| 1 < it.groups.len());
+        groups.zip(slot).and_then(|(groups, slot)| groups.of_slot(slot)?.nodes.first()) == Some(&node)
+    }
+
     fn weighs_bytes(&self) -> bool {
         self.map.has_auto_shards()
             && self.eligible_targets().all(|it| self.cluster_state.memory_bytes_max.contains_key(&it))
@@ -428,7 +445,9 @@ impl<'a> PlacementPlannerState<'a> {
                 }
             }
         }
-        let (shard, from, to) = relieving_moves(&nodes).find(|&(shard, from, to)| self.may_move(shard, from, to))?;
+        let moves = || relieving_moves(&nodes).filter(|&(shard, from, to)| self.may_move(shard, from, to));
+        let (shard, from, to) =
+            moves().find(|&(shard, from, _)| !self.is_master_of(from, shard)).or_else(|| moves().next())?;
         let old = &self.target_nodes[&shard];
         self.place_if_safe(shard, old, with_node_replaced(old, from, to))
     }

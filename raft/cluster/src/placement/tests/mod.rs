@@ -19,6 +19,7 @@ use super::plan::{self, PlacementPlan};
 use super::resharding::{DueReshard, due_reshards};
 use super::{initial_placement, policy, *};
 
+mod node_groups;
 mod routing_table;
 mod shrinking;
 
@@ -513,6 +514,7 @@ impl PlacementTestCluster {
             let request = match due_reshards(&self.map, &self.up).first() {
                 None => return count,
                 Some(&DueReshard::Merge { lower, upper, .. }) => MembershipRequest::Merge { lower, upper },
+                Some(&DueReshard::Cut { shard, at, .. }) => MembershipRequest::Split { shard, at },
                 Some(&DueReshard::Split { shard, .. }) => {
                     let slots = &self.map.shards()[&shard].slots[0];
                     let middle = Slot::new((slots.start().number() + slots.end().number()).div_ceil(2));

@@ -21,7 +21,6 @@ use std::sync::atomic::AtomicUsize;
 use futures_util::future::{BoxFuture, join3};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
-use steadfast_raft::node::api::ForwardingMode;
 use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::replicas::LocalReplicas;
 
@@ -82,7 +81,7 @@ impl<'a> EventsHandle<'a> {
 
     /// Returns a subscriber without subscriptions. `give_up` is called if the subscriber falls too far behind.
     pub fn new_subscriber(self, give_up: impl Fn() + Send + Sync + 'static) -> Subscriber {
-        Subscriber::new(&self.inner.channels.registry, Box::new(give_up))
+        Subscriber::new(&self.inner.channels.registry, self.node.is_for_cluster_client, Box::new(give_up))
     }
 
     pub fn local_subscription_count(self, interest: SubscriptionKind) -> usize {
@@ -112,11 +111,7 @@ impl<'a> EventsHandle<'a> {
     ) -> BoxFuture<'a, Result<PendingPublishReply, ChannelNameTooLong>> {
         Box::pin(async move {
             ChannelNameTooLong::check(channel)?;
-            Ok(self
-                .inner
-                .channels
-                .publish(to, channel, payload, self.node.forwarding != ForwardingMode::Redirect)
-                .await)
+            Ok(self.inner.channels.publish(to, channel, payload, !self.node.is_for_cluster_client).await)
         })
     }
 
@@ -169,11 +164,22 @@ impl PubSubBroker {
         count
     }
 
-    /// Delivers a relayed message or a notification to local subscribers, and returns their number.
+    /// Delivers a message to local subscribers, and returns their number.
     fn deliver_locally(&self, to: SubscriptionKind, channel: &[u8], payload: &[u8]) -> usize {
+        self.deliver_to_some(to, channel, payload, true)
+    }
+
+    fn deliver_to_some(
+        &self,
+        to: SubscriptionKind,
+        channel: &[u8],
+        payload: &[u8],
+        with_cluster_clients: bool,
+    ) -> usize {
         let registry = &self.registry;
         let _order = self.order.lock();
-        let recipients = registry.recipients(to, channel);
+        let mut recipients = registry.recipients(to, channel);
+        recipients.retain(|(backlog, _)| with_cluster_clients || !backlog.is_of_cluster_client);
         if recipients.is_empty() {
             return 0;
         }
@@ -212,7 +218,7 @@ mod tests {
             let give_up = Box::new(move || {
                 given_up.fetch_add(1, Relaxed);
             });
-            let mut subscriber = Subscriber::new(&self.registry, give_up);
+            let mut subscriber = Subscriber::new(&self.registry, false, give_up);
             names.iter().for_each(|name| subscriber.subscribe(interest, name.as_bytes()));
             subscriber
         }

@@ -14,7 +14,6 @@ use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::{Decode, Encode, Feature, layout, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
-use steadfast_raft::node::api::ForwardingMode;
 
 use super::{PubSubBroker, SubscriptionKind};
 use crate::events::EventsHandle;
@@ -75,7 +74,7 @@ impl<'a> EventsHandle<'a> {
     /// Returns each other node's answer to `query`, unless clients ask each node themselves. Nodes that fail are
     /// omitted.
     async fn query_peers<T: Decode>(self, query: &PubSubQuery) -> Vec<Vec<T>> {
-        if self.node.forwarding == ForwardingMode::Redirect {
+        if self.node.is_for_cluster_client {
             return Vec::new();
         }
         let responses = join_all(self.inner.ctx.transport().call_all(PUBSUB_QUERY, query)).await;

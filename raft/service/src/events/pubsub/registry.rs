@@ -189,10 +189,14 @@ impl SubscriptionRegistry {
 }
 
 impl Subscriber {
-    pub(super) fn new(registry: &Arc<SubscriptionRegistry>, give_up: Box<dyn Fn() + Send + Sync>) -> Self {
+    pub(super) fn new(
+        registry: &Arc<SubscriptionRegistry>,
+        is_of_cluster_client: bool,
+        give_up: Box<dyn Fn() + Send + Sync>,
+    ) -> Self {
         let mut listeners = registry.subscriptions.lock();
         listeners.last += 1;
-        let backlog = Arc::new(SubscriberBacklog::new(listeners.last, give_up));
+        let backlog = Arc::new(SubscriberBacklog::new(listeners.last, is_of_cluster_client, give_up));
         listeners.all.insert(backlog.number, Arc::clone(&backlog));
         drop(listeners);
         let registry = Arc::clone(registry);
@@ -354,6 +358,8 @@ pub struct Delivery {
 /// The messages that wait for one subscriber, who is dropped if too many wait.
 pub(super) struct SubscriberBacklog {
     number: u64,
+    /// Whether the subscriber is notified only of the keys of this node's group.
+    pub(super) is_of_cluster_client: bool,
     queue: Mutex<DeliveryQueue>,
     ready: Notify,
     on_overflow: Box<dyn Fn() + Send + Sync>,
@@ -407,8 +413,8 @@ impl fmt::Debug for SubscriberBacklog {
 }
 
 impl SubscriberBacklog {
-    fn new(number: u64, on_overflow: Box<dyn Fn() + Send + Sync>) -> Self {
-        Self { number, queue: Mutex::default(), ready: Notify::new(), on_overflow }
+    fn new(number: u64, is_of_cluster_client: bool, on_overflow: Box<dyn Fn() + Send + Sync>) -> Self {
+        Self { number, is_of_cluster_client, queue: Mutex::default(), ready: Notify::new(), on_overflow }
     }
 
     pub(super) fn queued_bytes(&self) -> usize {

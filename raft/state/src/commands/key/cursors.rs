@@ -18,8 +18,6 @@ const CURSOR_END: u64 = 1 << 53;
 const CACHE_BYTES_MAX: usize = 8 << 20;
 /// The accounted size of a cached cursor, besides its key.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
-/// How many different sets of shards a node remembers its partial scans to cover.
-const PARTIAL_SCANS_MAX: usize = 32;
 
 /// The keys at which the scans of a node resume.
 #[derive(Debug, Default)]
@@ -33,8 +31,6 @@ struct ScanCursorCache {
     /// Counts the changes to `entries`, which orders them for eviction.
     clock: u64,
     bytes: usize,
-    /// The numberings and shards of recent scans that cover only this node's part of the keys, latest first.
-    partial_scans: Vec<(ScanCursorCodec, Vec<ShardId>)>,
 }
 
 #[derive(Debug)]
@@ -106,18 +102,6 @@ impl ScanCursors {
 
     pub fn redeem(&self, cursor: u64) -> Option<Bytes> {
         self.0.lock().redeem(cursor)
-    }
-
-    /// Notes the shards of a scan, which cannot be told from its cursor once leaders have moved.
-    pub fn remember_partial_scan(&self, numbering: ScanCursorCodec, shards: Vec<ShardId>) {
-        let scans = &mut self.0.lock().partial_scans;
-        scans.retain(|(other, _)| *other != numbering);
-        scans.insert(0, (numbering, shards));
-        scans.truncate(PARTIAL_SCANS_MAX);
-    }
-
-    pub fn partial_scans(&self) -> Vec<(ScanCursorCodec, Vec<ShardId>)> {
-        self.0.lock().partial_scans.clone()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Deleting keys, by name or by prefix.
 
-use steadfast_codec::limits;
 use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::{Decode, SlotSet, limits};
 
 use crate::commands::args::SYNTAX_ERROR;
 use crate::commands::cost::CommandCost;
@@ -10,10 +10,11 @@ use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
 /// Deletes a shard's keys by prefix. With `ALL`, more keys than `count` go in one step, without events. Without it, as
-/// during an upgrade from 0.2, the call is repeated until none is left.
+/// during an upgrade from 0.2, the call is repeated until none is left. `SLOTS` is `ALL` for the keys of an encoded
+/// [`SlotSet`], and visits every key with the prefix.
 pub const DELPREFIX: CommandSpec = CommandSpec {
     name: "DELPREFIX",
-    synopsis: "prefix count [ALL]",
+    synopsis: "prefix count [ALL|SLOTS slots]",
     summary: "Deletes a shard's keys by prefix. Returns the count and whether more may remain.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
@@ -21,10 +22,16 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let (db, prefix) = (args.db(), args.next_bytes()?.clone());
         let count = usize::try_from(args.next_integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
+        let mut slots = None;
         let takes_all = match args.next_word_uppercased().as_deref() {
             None => false,
             Some("ALL") => {
                 args.raise_required_release(ReleaseVersion::V0_3);
+                true
+            }
+            Some("SLOTS") => {
+                args.raise_required_release(ReleaseVersion::V0_6);
+                slots = Some(SlotSet::from_bytes(args.next_bytes()?.clone()).or(Err(SYNTAX_ERROR))?);
                 true
             }
             Some(_) => return Err(SYNTAX_ERROR),
@@ -32,6 +39,10 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
         args.write(|edit| {
             // It declares no keys, so it could not be undone for the size of its reply.
             check_reply_size(RedisReply::List(vec![RedisReply::Integer(0); 2]), edit.reply_budget().remaining_bytes())?;
+            if let Some(slots) = slots {
+                let deleted = edit.remove_prefix_in_slots(db, &prefix, &slots, count);
+                return Ok(RedisReply::List(vec![RedisReply::from_count(deleted), RedisReply::Integer(0)]));
+            }
             let (keys, more) = edit.keys_with_prefix(db, &prefix, count, limits::SCAN_VISITS_MAX);
             let (deleted, more) = if more && takes_all {
                 (edit.remove_prefix(db, &prefix), false)

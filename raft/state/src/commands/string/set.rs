@@ -199,7 +199,9 @@ fn parse_set(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
         let returned = if options.returns_old { value_reply(edit, &key)? } else { RedisReply::Done };
         let may = match &options.condition {
             // GET has counted the key already. As in Redis, a comparison is no miss.
-            Some(condition) if options.returns_old || edit.get(&key).is_none() => condition.holds(edit.get_string(&key)?)?,
+            Some(condition) if options.returns_old || edit.get(&key).is_none() => {
+                condition.holds(edit.get_string(&key)?)?
+            }
             Some(condition) => condition.holds(edit.read_string(&key)?)?,
             None => options.allows_existence(edit, &key),
         };

@@ -192,6 +192,7 @@ layout!(enum MetaCommand, "meta command" {
     25 => IncrementalMark(mark),
     26 => AlignedSeal { seal, clock_lag_ms },
     27 => QuotaShares(namespaces),
+    28 => SetNodeGroups(groups),
 });
 layout!(struct Mark { id, previous });
 layout!(struct FollowProgress { source, as_of });

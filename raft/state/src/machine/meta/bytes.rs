@@ -22,8 +22,10 @@
 //!   | option (followed source text | option as of u64)
 //!   | has auto shards u8 | last shard u32
 //!   | reshards u16                   operation u64 | phase u8 | since u64 | parents u16 | record ... | children, likewise
+//!   in version 11:
+//!   option node groups
 //!
-//!   addresses, records, change, request, users, libraries, namespaces: as in entries
+//!   addresses, records, change, request, users, libraries, namespaces, node groups: as in entries
 //! ```
 
 use std::collections::BTreeMap;
@@ -71,6 +73,9 @@ impl ClusterMap {
             (self.has_auto_shards, self.last_shard).put(out);
             out.put_list16(self.reshards.values());
         }
+        if 11 <= content {
+            self.node_groups.put(out);
+        }
     }
 
     pub(crate) fn needs_version_9(&self) -> bool {
@@ -113,6 +118,9 @@ impl ClusterMap {
             let reshards: Vec<Reshard>;
             (meta.has_auto_shards, meta.last_shard, reshards) = input.read()?;
             meta.reshards = Arc::new(reshards.into_iter().map(|it| (it.operation, it)).collect_map());
+        }
+        if 11 <= content {
+            meta.node_groups = input.read()?;
         }
         Ok(meta)
     }

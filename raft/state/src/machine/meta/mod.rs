@@ -42,6 +42,7 @@ use crate::entry::meta::{
     ShardRecord,
 };
 use crate::entry::namespace::NamespaceTable;
+use crate::entry::node_groups::NodeGroups;
 use crate::entry::session::routing_key;
 
 mod bytes;
@@ -68,6 +69,7 @@ pub struct ClusterMap {
     /// The number of replicas of each data shard. `None`: as many as at bootstrap.
     replica_count: Option<u16>,
     sentinel_master: Option<SentinelMaster>,
+    node_groups: Option<Arc<NodeGroups>>,
     scheduled_flush: Option<LogTime>,
     last_backup_at: Option<LogTime>,
     restore: Option<RestoreRecord>,
@@ -169,6 +171,11 @@ impl ClusterMap {
         self.sentinel_master
     }
 
+    /// Returns the groups that Redis Cluster clients see. `None`: some node runs 0.5, or none has opened their port.
+    pub fn node_groups(&self) -> Option<&Arc<NodeGroups>> {
+        self.node_groups.as_ref()
+    }
+
     /// Returns the instant of the latest backup that was stored.
     pub fn last_backup_at(&self) -> Option<LogTime> {
         self.last_backup_at
@@ -217,6 +224,7 @@ impl ClusterMap {
             shards,
             changes: BTreeMap::new(),
             paused: false,
+            node_groups: None,
             operations: BTreeMap::new(),
             replica_count: u16::try_from(self.replica_count()).ok(),
             reshards: self.finished_reshards().into(),
@@ -300,6 +308,7 @@ impl ClusterMap {
             MetaCommand::ScheduleFlush(time) => self.scheduled_flush != Some(*time),
             MetaCommand::EndFlush(time) => self.scheduled_flush == Some(*time),
             MetaCommand::SetSentinelMaster(master) => master.epoch == self.sentinel_master.map_or(0, |it| it.epoch) + 1,
+            MetaCommand::SetNodeGroups(new) => new.version == self.node_groups.as_ref().map_or(0, |it| it.version) + 1,
             MetaCommand::Users(users) => users.version == self.users.version + 1,
             MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
             MetaCommand::Namespaces(namespaces) => self.namespaces.version < namespaces.version,
@@ -352,6 +361,7 @@ impl ClusterMap {
             MetaCommand::ScheduleFlush(time) => self.scheduled_flush = Some(*time),
             MetaCommand::EndFlush(_) => self.scheduled_flush = None,
             MetaCommand::SetSentinelMaster(master) => self.sentinel_master = Some(*master),
+            MetaCommand::SetNodeGroups(groups) => self.node_groups = Some(Arc::clone(groups)),
             MetaCommand::Users(users) => self.users = Arc::clone(users),
             MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
             MetaCommand::Namespaces(namespaces) | MetaCommand::QuotaShares(namespaces) => {

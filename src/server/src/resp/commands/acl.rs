@@ -25,7 +25,7 @@ use crate::resp::command::{
     is_keyword,
 };
 use crate::resp::port::RedisPortState;
-use crate::resp::reply::{count_reply, map_reply, text_reply};
+use crate::resp::reply::{count_reply, map_reply, request_error_reply, text_reply};
 use crate::resp::session::RedisSession;
 use crate::resp::tracking::visibility::check_prefixes;
 
@@ -205,7 +205,7 @@ async fn set_user(
     let edit = AclChange::SetUser { name, starts_enabled: false, edits };
     let deadline = port.deadline();
     let edited = port.authenticator.change_acl(&session.login.node, &edit, deadline).await;
-    edited.map(|_| RedisReply::Done).map_err(|error| edit_error_to_failure(port, &error))
+    edited.map(|_| RedisReply::Done).map_err(|error| edit_error_to_failure(&error))
 }
 
 async fn delete_users(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -223,7 +223,7 @@ async fn delete_users(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
         match port.authenticator.change_acl(&login.node, &AclChange::DeleteUser(&name), deadline).await {
             Ok(_) => deleted += 1,
             Err(AclChangeError::NotFound(..)) => {}
-            Err(error) if deleted == 0 => return Err(edit_error_to_failure(port, &error)),
+            Err(error) if deleted == 0 => return Err(edit_error_to_failure(&error)),
             Err(error) => {
                 let why = format!("{deleted} users are deleted, then: {error}");
                 return Err(Failure::new(FailureKind::OutcomeUnknown, why));
@@ -233,9 +233,9 @@ async fn delete_users(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     Ok(RedisReply::Integer(deleted))
 }
 
-fn edit_error_to_failure(port: &RedisPortState, error: &AclChangeError) -> Failure {
+fn edit_error_to_failure(error: &AclChangeError) -> Failure {
     match error {
-        AclChangeError::Request(error) => port.request_error_to_redis_error(error, None, true),
+        AclChangeError::Request(error) => request_error_reply(error),
         AclChangeError::Invalid(_) | AclChangeError::NotFound(..) | AclChangeError::InUse(_) => {
             error.to_string().into()
         }

@@ -13,7 +13,7 @@ use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
 use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS};
 use crate::resp::port::RedisPortState;
-use crate::resp::reply::text_reply;
+use crate::resp::reply::{request_error_reply, text_reply};
 
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("GET", 1..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(config_get(&it.session.port, it.args)))),
@@ -51,7 +51,7 @@ async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     if let Some(policy) = policy {
         let deadline = port.deadline();
         if let Err(error) = port.node.settings().set_eviction_policy(policy, deadline).await {
-            return Err(port.request_error_to_redis_error(&error, None, true));
+            return Err(request_error_reply(&error));
         }
     }
     if let Some(flags) = notify {
@@ -97,7 +97,7 @@ fn config_get(port: &RedisPortState, patterns: &[Bytes]) -> RedisReply {
         ("appendfsync", "always".to_owned()),
         ("appendonly", "yes".to_owned()),
         ("bind", String::new()),
-        ("cluster-enabled", if port.cluster.is_some() { "yes" } else { "no" }.to_owned()),
+        ("cluster-enabled", if port.is_for_cluster_clients { "yes" } else { "no" }.to_owned()),
         ("databases", Database::COUNT.to_string()),
         ("latency-monitor-threshold", set.latency_threshold_ms.to_string()),
         ("maxclients", port.connections.connections_max.to_string()),

@@ -14,7 +14,7 @@ use crate::resp::command::{
     ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
 };
 use crate::resp::port::RedisPortState;
-use crate::resp::reply::{count_reply, map_reply, text_reply};
+use crate::resp::reply::{count_reply, map_reply, request_error_reply, text_reply};
 
 #[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
@@ -29,7 +29,7 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
 ];
 
 async fn function_dump(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.port.sync_libraries().await?;
+    it.session.port.sync_cluster_map().await?;
     Ok(RedisReply::Bytes(it.session.port.node.settings().libraries().dump().into()))
 }
 
@@ -61,7 +61,7 @@ async fn function_restore(it: ConnectionCommandContext<'_>) -> RespHandlerResult
 
 async fn function_delete(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let name = String::from_utf8_lossy(&it.args[0]);
-    let may_be_repeated = it.session.port.cluster.is_some();
+    let may_be_repeated = it.session.port.is_for_cluster_clients;
     edit_libraries(&it.session.port, RedisReply::Done, |all| {
         if all.by_name.remove(&*name).is_some() || may_be_repeated { Ok(()) } else { Err("Library not found".into()) }
     })
@@ -80,7 +80,7 @@ async fn function_flush(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 }
 
 async fn function_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.port.sync_libraries().await?;
+    it.session.port.sync_cluster_map().await?;
     let all = &it.session.port.node.settings().libraries().by_name;
     let functions: usize = all.values().map(|library| library.functions.len()).sum();
     let lua = map_reply([("libraries_count", count_reply(all.len())), ("functions_count", count_reply(functions))]);
@@ -102,7 +102,7 @@ async fn function_load(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 
 /// Whether a cluster client may have loaded this very library at another master.
 fn is_repeated_load(port: &RedisPortState, all: &FunctionLibraries, name: &str, library: &FunctionLibrary) -> bool {
-    port.cluster.is_some() && all.by_name.get(name).is_some_and(|loaded| loaded.code == library.code)
+    port.is_for_cluster_clients && all.by_name.get(name).is_some_and(|loaded| loaded.code == library.code)
 }
 
 async fn edit_libraries(
@@ -112,12 +112,12 @@ async fn edit_libraries(
 ) -> Result<RedisReply, Failure> {
     match port.node.settings().edit_libraries(&edit, port.deadline()).await {
         Ok(edited) => edited.map(|()| reply),
-        Err(error) => Err(port.request_error_to_redis_error(&error, None, true)),
+        Err(error) => Err(request_error_reply(&error)),
     }
 }
 
 async fn function_list(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.port.sync_libraries().await?;
+    it.session.port.sync_cluster_map().await?;
     let all = it.session.port.node.settings().libraries();
     let mut options = it.args.iter();
     let mut pattern = &b"*"[..];

@@ -32,7 +32,7 @@ const SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
     ("Commandstats", false, |it, lines| it.port.counters.sum().write_commandstats(&mut lines.0)),
     ("Errorstats", true, |it, lines| it.port.counters.sum().write_errorstats(&mut lines.0)),
     ("Latencystats", false, |it, lines| it.port.counters.sum().write_latencystats(&mut lines.0)),
-    ("Cluster", true, |it, lines| lines.add("cluster_enabled", u8::from(it.port.cluster.is_some()))),
+    ("Cluster", true, |it, lines| lines.add("cluster_enabled", u8::from(it.port.is_for_cluster_clients))),
 ];
 
 const SENTINEL_SECTIONS: &[(&str, bool, InfoSectionFn)] = &[

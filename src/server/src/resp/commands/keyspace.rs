@@ -1,10 +1,10 @@
 //! Commands about all keys: `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL`, and those about the keys of a slot.
 
 use bytes::Bytes;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Slot};
+use steadfast_codec::{SlotSet, limits};
 use steadfast_service::Node;
-use steadfast_service::keys::all_keys::{DeletePrefixError, DeletePrefixResult};
+use steadfast_service::keys::all_keys::DeletePrefixError;
 use steadfast_service::keys::cursors::ScanCursorError;
 use steadfast_service::keys::sequences::ListedSequentialKeys;
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::resp::command::{ConnectionCommandContext, RespHandlerResult};
 use crate::resp::port::RedisPortState;
-use crate::resp::reply::{count_reply, request_error_reply, text_reply};
+use crate::resp::reply::{count_reply, read_error_reply, request_error_reply, text_reply};
 
 /// Most keys that `KEYS` collects and sorts, and their bytes. More are [streamed](crate::resp::stream).
 const KEYS_MAX: usize = 100_000;
@@ -24,27 +24,21 @@ const KEYS_BYTES_MAX: usize = limits::REPLY_BYTES_MAX;
 
 pub(super) async fn count_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
+    port.sync_groups().await?;
     let keys = port.node.keys().count_keys(it.session.db, port.deadline()).await;
-    keys.map(count_reply).map_err(|error| port.request_error_to_redis_error(&error, None, false))
+    keys.map(count_reply).map_err(|error| read_error_reply(&error))
 }
 
 pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let key = port.node.keys().random_key(it.session.db, port.deadline()).await;
-    Ok(key
-        .map_err(|error| port.request_error_to_redis_error(&error, None, false))?
-        .map_or(RedisReply::Nil, RedisReply::Bytes))
+    Ok(key.map_err(|error| read_error_reply(&error))?.map_or(RedisReply::Nil, RedisReply::Bytes))
 }
 
 pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     check_flush_args(it.args)?;
-    let port = &it.session.port;
-    let Some(seen) = it.session.slots_seen else {
-        return flush_keys(port, db).await.map(|()| RedisReply::Done);
-    };
-    let node = port.node.with_extra_slots(port.led_slots.for_flush(&port.node, seen, port.began));
-    let flushed = node.keys().delete_prefix(db, &Bytes::new(), Instant::now() + limits::TIMEOUT_MAX).await;
-    check_flushed(port, flushed).map(|()| RedisReply::Done)
+    it.session.port.sync_groups().await?;
+    flush_keys(&it.session.port, db).await.map(|()| RedisReply::Done)
 }
 
 pub(super) async fn swap_databases(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -54,28 +48,24 @@ pub(super) async fn swap_databases(it: ConnectionCommandContext<'_>) -> RespHand
         return Err("SWAPDB is not allowed in cluster mode".into());
     }
     let swapped = it.session.login.node.keys().swap_databases(dbs, Instant::now() + limits::TIMEOUT_MAX).await;
-    let reply = swapped.map_err(|error| port.request_error_to_redis_error(&error, None, true))?;
+    let reply = swapped.map_err(|error| request_error_reply(&error))?;
     reply.failure().cloned().map_or(Ok(RedisReply::Done), Err)
 }
 
 /// Empties one database, or else all. It does not check permissions.
 pub(crate) async fn flush_keys(port: &RedisPortState, db: Option<Database>) -> Result<(), Failure> {
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
-    check_flushed(port, port.node.keys().delete_prefix(db, &Bytes::new(), deadline).await)
-}
-
-fn check_flushed(port: &RedisPortState, flushed: Result<DeletePrefixResult, DeletePrefixError>) -> Result<(), Failure> {
-    let why = match flushed {
+    let why = match port.node.keys().delete_prefix(db, &Bytes::new(), deadline).await {
         Ok(done) if done.complete => return Ok(()),
         Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
-        Err(DeletePrefixError::NotApplied(error)) => return Err(port.request_error_to_redis_error(&error, None, true)),
+        Err(DeletePrefixError::NotApplied(error)) => return Err(request_error_reply(&error)),
         Err(DeletePrefixError::Interrupted(error)) => error.to_string(),
     };
     Err(Failure::new(FailureKind::OutcomeUnknown, why + "; the same command deletes the rest"))
 }
 
 pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (node, scan) = (it.session.node_for_scan(), KeyScanArgs::parse(it.args)?);
+    let (node, scan) = (&it.session.login.node, KeyScanArgs::parse(it.args)?);
     // The pattern's literal prefix bounds the search.
     let (keys, next) =
         match node.keys().scan(it.session.db, scan.cursor, literal_prefix(scan.pattern), scan.count).await {
@@ -90,9 +80,10 @@ pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult 
 }
 
 pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (node, pattern) = (&it.session.node_for_keys(), &it.args[0]);
+    it.session.port.sync_groups().await?;
+    let (node, pattern) = (&it.session.login.node, &it.args[0]);
     let (mut keys, mut bytes) = (Vec::new(), 0);
-    let walked = for_each_key(node, it.session.db, literal_prefix(pattern), |key| {
+    let walked = for_each_key(node, it.session.db, literal_prefix(pattern), node.counted_slots(), |key| {
         if glob_matches(pattern, key) {
             bytes += key.len();
             keys.push(Bytes::copy_from_slice(key));
@@ -106,7 +97,7 @@ pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> Resp
     if let Some(sequences) =
         ListedSequentialKeys::among(keys.iter().map(|key| &key[..])).filter(|_| !node.commands().has_one_shard())
     {
-        let second_look = for_each_key(node, it.session.db, literal_prefix(pattern), |key| {
+        let second_look = for_each_key(node, it.session.db, literal_prefix(pattern), node.counted_slots(), |key| {
             if sequences.has_skipped(key) && glob_matches(pattern, key) {
                 skipped.push(Bytes::copy_from_slice(key));
             }
@@ -120,8 +111,8 @@ pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> Resp
 
 pub(super) async fn count_in_slot(node: &Node, db: Database, slot: Slot) -> RespHandlerResult {
     let mut found = 0_u64;
-    let walked = for_each_key(node, db, b"", |key| {
-        found += u64::from(Slot::for_key_bytes(key) == slot);
+    let walked = for_each_key(node, db, b"", node.counted_slots().within(&[slot..=slot]), |_| {
+        found += 1;
         true
     });
     walked.await.map(|_| count_reply(found))
@@ -129,8 +120,8 @@ pub(super) async fn count_in_slot(node: &Node, db: Database, slot: Slot) -> Resp
 
 pub(super) async fn keys_in_slot(node: &Node, db: Database, slot: Slot, keys_max: usize) -> RespHandlerResult {
     let mut keys = Vec::new();
-    let walked = for_each_key(node, db, b"", |key| {
-        if keys.len() < keys_max && Slot::for_key_bytes(key) == slot {
+    let walked = for_each_key(node, db, b"", node.counted_slots().within(&[slot..=slot]), |key| {
+        if keys.len() < keys_max {
             keys.push(Bytes::copy_from_slice(key));
         }
         keys.len() < keys_max
@@ -138,14 +129,15 @@ pub(super) async fn keys_in_slot(node: &Node, db: Database, slot: Slot, keys_max
     walked.await.map(|_| sorted_keys_reply(keys))
 }
 
-/// Calls `see` with each key that has `prefix`, while it returns true. Returns whether it saw all.
+/// Calls `see` with each key in `slots` that has `prefix`, while it returns true. Returns whether it saw all.
 async fn for_each_key(
     node: &Node,
     db: Database,
     prefix: &[u8],
+    slots: SlotSet,
     mut see: impl FnMut(&[u8]) -> bool,
 ) -> Result<bool, Failure> {
-    let mut walk = node.keys().iterate_keys(db, prefix).await.map_err(|error| request_error_reply(&error))?;
+    let mut walk = node.keys().iterate_keys(db, prefix, slots).map_err(|error| request_error_reply(&error))?;
     while walk.position().is_some() {
         let page = walk.next_keys(limits::PAGE_KEYS_MAX).await.map_err(|error| request_error_reply(&error))?;
         if !page.iter().all(|listed| see(&listed.key)) {

@@ -115,7 +115,7 @@ fn describe_master(port: &RedisPortState, view: &SentinelView, master: &Sentinel
         ("num-slaves", others.clone()),
         ("num-other-sentinels", others),
         ("quorum", view.quorum.to_string()),
-        ("failover-timeout", sentinel_of(port)?.unconfirmed_max().as_millis().to_string()),
+        ("failover-timeout", sentinel_of(port)?.majority.unconfirmed_max().as_millis().to_string()),
         ("parallel-syncs", "1".to_owned()),
     ];
     Ok(describe(port, master, "master", &sentinel_of(port)?.name, &more))

@@ -1,9 +1,12 @@
 //! Commands about the node and its cluster: `CLUSTER`, `SLOWLOG`, `LATENCY`, `MONITOR`, `WAIT`, `TIME`.
 
+use std::time::Duration;
+
 use steadfast_codec::types::Slot;
 use steadfast_state::commands::args::{SYNTAX_ERROR, truncate_for_error};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
+use tokio::time::timeout;
 
 use super::keyspace;
 use crate::resp::cluster::{RedisClusterTopology, RedisRole, redis_node_id};
@@ -11,8 +14,10 @@ use crate::resp::command::ConnectionCommandHandler::Immediate;
 use crate::resp::command::{
     ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
 };
-use crate::resp::led_slots::SlotsSeen;
 use crate::resp::reply::{count_reply, report_reply, text_reply, unknown_or_wrong_arity};
+
+/// Below the two seconds after which Jedis gives up on a reply.
+const FIRST_GROUPS_WAIT_MAX: Duration = Duration::from_millis(1_500);
 
 #[rustfmt::skip]
 pub(super) const LATENCY: &[RedisSubcommandSpec] = &[
@@ -85,14 +90,15 @@ pub(super) fn waitaof_reply_from_quorum_size(it: ConnectionCommandContext<'_>) -
 
 pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (port, node) = (&it.session.port, &it.session.login.node);
-    let Some(cluster) = port.cluster else {
+    if !port.is_for_cluster_clients {
         return Err("This instance has cluster support disabled: use the port of --redis-cluster".into());
-    };
-    // Not `NODES`, which programs also send for diagnosis, while their library keeps its slot map.
-    if ["SLOTS", "SHARDS"].iter().any(|name| is_keyword(&it.args[0], name)) {
-        it.session.slots_seen = Some(SlotsSeen::Asked(port.led_slots.sample(&port.node)));
     }
-    let topology = RedisClusterTopology::new(&port.node, cluster);
+    // A new cluster is about to record its groups, and a client would keep the provisional ones.
+    let is_about_map = ["SLOTS", "SHARDS", "NODES"].iter().any(|name| is_keyword(&it.args[0], name));
+    if is_about_map && port.awaits_groups() && node.cluster_id().is_some() {
+        drop(timeout(FIRST_GROUPS_WAIT_MAX, node.wait_for_regrouping(0)).await);
+    }
+    let topology = RedisClusterTopology::new(&port.node);
     Ok(match (it.args[0].to_ascii_uppercase().as_slice(), &it.args[1..]) {
         (b"SLOTS", []) => topology.slots_reply(),
         (b"SHARDS", []) => topology.shards_reply(),

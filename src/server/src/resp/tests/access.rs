@@ -16,7 +16,7 @@ fn with_auth_port(shards: u32, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
             gate,
             7501,
             RedisPortSettings {
-                cluster: None,
+                is_for_cluster_clients: false,
                 files: None,
                 memory: &ClientMemoryPools::new(None),
                 timeout: RedisTimeout::default(),

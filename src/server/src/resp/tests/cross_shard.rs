@@ -121,7 +121,7 @@ fn the_slow_log_marks_what_crosses_shards_unless_it_is_split() {
     with_node(6, async |node| {
         for (splits_multi_key, marked) in [(false, 3), (true, 2)] {
             let (memory, timeout) = (&ClientMemoryPools::new(None), RedisTimeout::default());
-            let settings = RedisPortSettings { cluster: None, files: None, memory, timeout };
+            let settings = RedisPortSettings { is_for_cluster_clients: false, files: None, memory, timeout };
             let mut port = RedisPortState::new(&node, Authenticator::new(AuditLog::default()).into(), 7501, settings);
             port.splits_multi_key = splits_multi_key;
             let mut client = RespTestClient::connect(&Arc::new(port));

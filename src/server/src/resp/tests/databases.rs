@@ -114,7 +114,7 @@ fn swapdb_swaps_the_keys_of_all_shards_with_their_deadlines_and_wakes_readers() 
 fn a_flush_that_fails_in_a_transaction_is_not_audited_as_applied() {
     with_port(2, async |port| {
         let (queue, lines) = std::sync::mpsc::sync_channel(9);
-        let mut port = nodes::open_port(&port.node, None);
+        let mut port = nodes::open_port(&port.node, false);
         port.authenticator = Authenticator::new(AuditLog::to_queue(queue)).into();
         let mut client = RespTestClient::connect(&Arc::new(port));
         client.run_inline("MULTI\r\nPING\r\nSET k v\r\nFLUSHDB oops\r\nFLUSHDB\r\nEXEC").await;

@@ -1,7 +1,6 @@
 //! Commands about all keys, in scripts and transactions.
 
 use super::*;
-use crate::resp::cluster::HttpToRedisClusterPortOffset;
 
 /// Returns the replies of a transaction's `EXEC`.
 async fn exec(client: &mut RespTestClient, commands: &[&str]) -> String {
@@ -78,34 +77,6 @@ fn a_scan_in_a_script_begins_again_if_its_position_is_lost() {
         let mut client = RespTestClient::connect(&port);
         client.run_inline("MSET a 1 b 1").await;
         assert_eq!(eval(&mut client, "return redis.call('scan', '2000000000000')").await, "*2 $1 0 *2 $1 a $1 b");
-    });
-}
-
-#[test]
-fn the_cluster_port_refuses_what_needs_several_shards() {
-    with_port(2, async |plain| {
-        let cluster = Some(HttpToRedisClusterPortOffset::new(7301, 7601));
-        let (memory, timeout) = (&ClientMemoryPools::new(None), RedisTimeout::default());
-        let settings = RedisPortSettings { cluster, files: None, memory, timeout };
-        let port = RedisPortState::new(&plain.node, Arc::clone(&plain.authenticator), 7601, settings);
-        let mut client = RespTestClient::connect(&Arc::new(port));
-        assert_eq!(RespTestClient::connect(&plain).run_inline("MSET a 1 b 2\r\nDEL a b").await, "+OK :2");
-        for command in ["MSET a 1 b 2", "MGET a b", "RENAME a b", "BLPOP a b 0", "EVAL \"return 1\" 2 a b"] {
-            assert_eq!(client.run_inline(command).await, "-CROSSSLOT Keys in request don't hash to the same slot");
-        }
-        let apart = client.run_inline("MULTI\r\nSET a 1\r\nSET b 1\r\nEXEC").await;
-        assert!(apart.contains("-CROSSSLOT"), "{apart}");
-        let undeclared = client.run_inline("EVAL \"return redis.call('SET', 'b', 1)\" 1 a").await;
-        assert!(undeclared.starts_with("-ERR Script attempted to access a key in another slot"), "{undeclared}");
-        for command in ["FLUSHDB", "FLUSHALL SYNC", "SCAN 0", "KEYS *", "RANDOMKEY"] {
-            let replies = exec(&mut client, &[command]).await;
-            assert!(replies.contains("without MULTI -EXECABORT"), "{replies}");
-            let replies = client.run_inline(&format!("EVAL \"redis.pcall(unpack(ARGV))\" 0 {command}")).await;
-            assert!(replies.starts_with("-ERR") && replies.contains("to the port of --redis"), "{replies}");
-        }
-        assert_eq!(exec(&mut client, &["DBSIZE"]).await, "*1 :0");
-        let info = eval(&mut client, "return redis.call('info')").await;
-        assert!(info.contains("redis_version:") && !info.contains("Keyspace"), "{info}");
     });
 }
 

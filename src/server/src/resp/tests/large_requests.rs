@@ -14,7 +14,7 @@ const LIMITS: RequestLimits = RequestLimits {
 fn with_client(shards: u32, limits: RequestLimits, test: impl AsyncFnOnce(RespTestClient)) {
     with_request_limits(shards, limits, async |node| {
         let settings = RedisPortSettings {
-            cluster: None,
+            is_for_cluster_clients: false,
             timeout: RedisTimeout::default(),
             files: None,
             memory: &ClientMemoryPools::new(Some(256 << 20)),

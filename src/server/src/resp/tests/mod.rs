@@ -27,6 +27,7 @@ mod access;
 mod allocations;
 mod channels;
 mod clients;
+mod cluster;
 mod commands;
 mod cross_shard;
 mod databases;
@@ -94,7 +95,8 @@ fn with_port(shards: u32, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
 }
 
 fn open_port(node: &Node, memory: &ClientMemoryPools) -> RedisPortState {
-    let settings = RedisPortSettings { cluster: None, files: None, memory, timeout: RedisTimeout::default() };
+    let settings =
+        RedisPortSettings { is_for_cluster_clients: false, files: None, memory, timeout: RedisTimeout::default() };
     RedisPortState::new(node, Authenticator::new(AuditLog::default()).into(), 7501, settings)
 }
 

@@ -1,26 +1,27 @@
-//! What clients learn of other nodes: the slot map, and the counts of subscribers and keys.
+//! What clients learn of other nodes: the counts of subscribers and keys.
 
 use steadfast_codec::types::{ShardId, Slot};
+use steadfast_io::transport::exchange::ClientPorts;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::events::pubsub::SubscriptionKind::Channel;
 use tokio::time::sleep;
 
 use super::*;
-use crate::resp::HttpToRedisClusterPortOffset;
-use crate::resp::metrics::RedisPorts;
+use crate::resp::MajorityWatch;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Nodes on the hosts `m0`, `m1` and so on, each with its plain port.
+/// Nodes on the hosts `m0`, `m1` and so on, each with both Redis ports.
 pub(super) struct RedisTestNodes {
     pub(super) network: SimNetwork,
     pub(super) disks: Vec<SimDisk>,
     pub(super) ports: Vec<Arc<RedisPortState>>,
+    pub(super) cluster_ports: Vec<Arc<RedisPortState>>,
 }
 
-pub(super) fn open_port(node: &Node, cluster: Option<HttpToRedisClusterPortOffset>) -> RedisPortState {
+pub(super) fn open_port(node: &Node, is_for_cluster_clients: bool) -> RedisPortState {
     let settings = RedisPortSettings {
-        cluster,
+        is_for_cluster_clients,
         files: None,
         memory: &ClientMemoryPools::new(None),
         timeout: RedisTimeout::default(),
@@ -30,12 +31,16 @@ pub(super) fn open_port(node: &Node, cluster: Option<HttpToRedisClusterPortOffse
 
 pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(RedisTestNodes)) {
     steadfast_sim::simulate(7, async {
-        let (network, mut ports) = (SimNetwork::new(7), Vec::new());
+        let (network, mut ports, mut cluster_ports) = (SimNetwork::new(7), Vec::new(), Vec::new());
         let disks: Vec<_> = (0..count).map(|_| SimDisk::new(7)).collect();
         for (at, disk) in disks.iter().enumerate() {
             let machine = SimMachine::new(&format!("m{at}"), disk.clone());
             let node = start_node_with(ClusterToken::default(), &network, machine, NodeTuning::default()).await;
-            let mut port = open_port(&node, None);
+            node.status().set_advertised_client_ports(ClientPorts { http: 7301, redis_cluster: Some(7601) });
+            let ([mut port, mut cluster_port], watch) =
+                ([false, true].map(|it| open_port(&node, it)), MajorityWatch::start(&node));
+            [&mut port, &mut cluster_port].into_iter().for_each(|it| it.watch_majority(&watch));
+            cluster_ports.push(Arc::new(cluster_port));
             port.start_sentinel("main", &format!("m{at}:7501"), Some(7801));
             ports.push(Arc::new(port));
             ports[at].answer_peers();
@@ -45,7 +50,7 @@ pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(Redis
         ports[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
         // Simulated time, in which all nodes report to each other.
         sleep(Duration::from_secs(3)).await;
-        test(RedisTestNodes { network, disks, ports }).await;
+        test(RedisTestNodes { network, disks, ports, cluster_ports }).await;
     });
 }
 
@@ -55,8 +60,7 @@ impl RedisTestNodes {
     }
 
     pub(super) async fn ask_cluster_port(&self, at: usize, commands: &str) -> String {
-        let port = open_port(&self.ports[at].node, Some(HttpToRedisClusterPortOffset::new(7301, 7601)));
-        RespTestClient::connect(&Arc::new(port)).run_inline(commands).await
+        RespTestClient::connect(&self.cluster_ports[at]).run_inline(commands).await
     }
 
     pub(super) async fn subscribe(&self, at: usize, command: &str) -> RespTestClient {
@@ -90,7 +94,7 @@ impl RedisTestNodes {
 fn lease_reads_need_no_peer_until_the_lease_ends() {
     with_nodes(3, 1, async |nodes| {
         let leader = nodes.leader(0);
-        let mut port = open_port(&nodes.ports[leader].node, None);
+        let mut port = open_port(&nodes.ports[leader].node, false);
         port.consistency = ReadConsistency::Lease;
         let (mut by_setting, mut by_command) =
             (RespTestClient::connect(&Arc::new(port)), RespTestClient::connect(&nodes.ports[leader]));
@@ -134,32 +138,6 @@ fn a_woken_client_does_not_wait_out_the_unavailable_shard_of_another_key() {
         let pushed = Instant::now();
         worker.expect_bytes(b"*2\r\n").await;
         assert!(pushed.elapsed() < Duration::from_secs(2), "{:?}", pushed.elapsed());
-    });
-}
-
-#[test]
-fn the_slot_map_lists_live_replicas() {
-    with_nodes(3, 1, async |nodes| {
-        let leader = nodes.leader(0);
-        let slots = nodes.ask_cluster_port(leader, "CLUSTER SLOTS").await;
-        assert!(slots.starts_with(&format!("*1 *5 :0 :16383 *4 $2 m{leader} :7601 ")), "{slots}");
-        assert_eq!(nodes.ask_cluster_port(leader, "CLUSTER SHARDS").await.matches(" replica ").count(), 2);
-        let id = nodes.ask_cluster_port(leader, "CLUSTER MYID").await.replace("$40 ", "");
-        assert_eq!(nodes.ask_cluster_port(leader, "CLUSTER NODES").await.matches(&format!(" slave {id} ")).count(), 2);
-        assert!(nodes.ask_cluster_port(leader, &format!("CLUSTER REPLICAS {id}")).await.starts_with("*2 "));
-        nodes.cut_off((leader + 1) % 3);
-        sleep(Duration::from_secs(3)).await;
-        assert!(nodes.ask_cluster_port(leader, "CLUSTER SLOTS").await.starts_with("*1 *4 "));
-        assert!(nodes.ask_cluster_port(leader, "CLUSTER NODES").await.contains(" slave,fail "));
-    });
-}
-
-#[test]
-fn the_slot_map_lists_each_leader_once_and_never_as_a_replica() {
-    with_nodes(3, 6, async |nodes| {
-        let shards = nodes.ask_cluster_port(0, "CLUSTER SHARDS").await;
-        assert_eq!((shards.matches(" master ").count(), shards.matches(" replica ").count()), (3, 0), "{shards}");
-        assert_eq!(shards.matches(" slots *4 ").count(), 3, "{shards}");
     });
 }
 
@@ -243,36 +221,10 @@ fn info_counts_the_keys_of_shards_on_other_nodes() {
         nodes.ask(0, &(0..40).map(|key| format!("SET {key} v\r\n")).collect::<String>()).await;
         nodes.ask(0, "SELECT 3\r\nSET a v EX 100\r\nSET b v").await;
         sleep(Duration::from_secs(1)).await;
-        let mut led_keys = 0;
         for at in 0..5 {
             let info = nodes.ask(at, "INFO keyspace").await;
             assert!(info.ends_with(" db0:keys=40,expires=0,avg_ttl=0 db3:keys=2,expires=1,avg_ttl=0"), "{info}");
-            let led = nodes.ask_cluster_port(at, "INFO keyspace").await;
-            led_keys += led.split_once("db0:keys=").map_or(0, |(_, it)| it.split(',').next().unwrap().parse().unwrap());
         }
-        assert_eq!(led_keys, 40, "cluster clients add the nodes' counts");
-    });
-}
-
-#[test]
-fn a_former_master_says_that_it_is_a_replica_and_covers_its_masters_keys() {
-    with_nodes(3, 1, async |nodes| {
-        let old = nodes.leader(0);
-        let new = (old + 1) % 3;
-        let port = Arc::new(open_port(&nodes.ports[old].node, Some(HttpToRedisClusterPortOffset::new(7301, 7601))));
-        let mut client = RespTestClient::connect(&port);
-        assert_eq!(client.run_inline("SET k v").await, "+OK");
-        assert!(client.run_inline("ROLE").await.starts_with("*3 $6 master :0 *2 "));
-        nodes.transfer_all(new).await;
-        assert_eq!(
-            client.run_inline("DBSIZE\r\nKEYS *\r\nSCAN 0\r\nRANDOMKEY").await,
-            ":1 *1 $1 k *2 $1 0 *1 $1 k $1 k"
-        );
-        assert_eq!(client.run_inline("ROLE").await, format!("*5 $5 slave $2 m{new} :7601 $9 connected :0"));
-        assert!(client.run_inline("HELLO").await.contains(" role $7 replica "));
-        assert!(client.run_inline("INFO replication").await.contains(&format!(" role:slave master_host:m{new} ")));
-        assert_eq!(client.run_inline("DBSIZE\r\nFLUSHALL").await, ":1 +OK");
-        assert_eq!(nodes.ask(new, "DBSIZE").await, ":0");
     });
 }
 
@@ -299,37 +251,6 @@ fn every_master_accepts_the_same_change_of_functions() {
 }
 
 #[test]
-fn a_flush_at_one_master_leaves_the_keys_of_the_others() {
-    with_nodes(3, 6, async |nodes| {
-        nodes.ask(0, &(0..40).map(|key| format!("SET {key} v\r\n")).collect::<String>()).await;
-        let of_other = nodes.ask_cluster_port(1, "DBSIZE").await;
-        assert_ne!(of_other, ":0");
-        assert_eq!(nodes.ask_cluster_port(0, "FLUSHALL\r\nDBSIZE").await, "+OK :0");
-        assert_eq!(nodes.ask_cluster_port(1, "DBSIZE").await, of_other);
-    });
-}
-
-#[test]
-fn adjacent_slots_are_one_range_and_a_flush_covers_what_its_client_was_told() {
-    with_nodes(3, 2, async |nodes| {
-        let node = &nodes.ports[0].node;
-        for shard in [1, 2].map(ShardId) {
-            node.admin().transfer_leader(shard, node.id(), Instant::now() + PATIENCE).await.unwrap();
-        }
-        // A node names itself only once a majority has confirmed it, which a read waits for.
-        assert_eq!(nodes.ask(0, "GET a\r\nGET b").await, "$-1 $-1");
-        assert!(nodes.ask_cluster_port(0, "CLUSTER SLOTS").await.starts_with("*1 *5 :0 :16383 *4 $2 m0 "));
-        assert!(nodes.ask_cluster_port(0, "CLUSTER SHARDS").await.contains(" slots *2 :0 :16383 "));
-        assert!(nodes.ask_cluster_port(0, "CLUSTER NODES").await.contains(" connected 0-16383"));
-        let port = Arc::new(open_port(node, Some(HttpToRedisClusterPortOffset::new(7301, 7601))));
-        assert_eq!(RespTestClient::connect(&port).run_inline("SET a 1\r\nSET b 1").await, "+OK +OK");
-        nodes.transfer_all(1).await;
-        assert_eq!(RespTestClient::connect(&port).run_inline("FLUSHALL").await, "+OK");
-        assert_eq!(nodes.ask(0, "DBSIZE").await, ":0");
-    });
-}
-
-#[test]
 fn a_read_that_finds_nothing_resets_idle_at_every_node_and_changes_no_key() {
     with_nodes(3, 1, async |nodes| {
         nodes.ask(0, "XGROUP CREATE s g 0 MKSTREAM\r\nXGROUP CREATECONSUMER s g c").await;
@@ -347,168 +268,15 @@ fn a_read_that_finds_nothing_resets_idle_at_every_node_and_changes_no_key() {
 }
 
 #[test]
-fn a_transaction_is_redirected_as_it_is_queued_and_otherwise_follows_its_leader() {
-    with_nodes(3, 1, async |nodes| {
-        let old = nodes.leader(0);
-        let new = (old + 1) % 3;
-        let port = Arc::new(open_port(&nodes.ports[old].node, Some(HttpToRedisClusterPortOffset::new(7301, 7601))));
-        let mut client = RespTestClient::connect(&port);
-        client.send("MULTI\r\nINCR k\r\n").await;
-        client.read_until("+QUEUED").await;
-        nodes.transfer_all(new).await;
-        assert_eq!(client.run_inline("EXEC").await, "*1 :1");
-        let replies = client.run_inline("MULTI\r\nINCR k\r\nEXEC").await;
-        assert!(replies.starts_with(&format!("+OK -MOVED 7629 m{new}:7601 -EXECABORT ")), "{replies}");
-    });
-}
-
-#[test]
 fn the_audit_log_names_the_databases_of_each_swap() {
     with_nodes(3, 1, async |nodes| {
         let (queue, lines) = std::sync::mpsc::sync_channel(9);
-        let mut port = open_port(&nodes.ports[0].node, None);
+        let mut port = open_port(&nodes.ports[0].node, false);
         port.authenticator = Authenticator::new(AuditLog::to_queue(queue)).into();
         RespTestClient::connect(&Arc::new(port))
             .run_inline("SWAPDB 1 2\r\nMULTI\r\nSWAPDB 3 4\r\nSWAPDB 5 6\r\nEXEC")
             .await;
         let detail = |line: String| serde_json::from_str::<serde_json::Value>(&line).unwrap()["detail"].take();
         assert_eq!(lines.try_iter().map(detail).collect::<Vec<_>>(), ["1 2", "3 4", "5 6"]);
-    });
-}
-
-#[test]
-fn a_flush_follows_a_shard_only_to_a_master_that_its_client_may_not_know() {
-    for (shards, is_known) in [(6, true), (2, false)] {
-        with_nodes(3, shards, async |nodes| {
-            let node = &nodes.ports[0].node;
-            for shard in [1, 2].map(ShardId) {
-                node.admin().transfer_leader(shard, node.id(), Instant::now() + PATIENCE).await.unwrap();
-            }
-            nodes.ask(0, &(0..40).map(|key| format!("SET {key} v\r\n")).collect::<String>()).await;
-            let port = Arc::new(open_port(node, Some(HttpToRedisClusterPortOffset::new(7301, 7601))));
-            RespTestClient::connect(&port).run_inline("PING").await;
-            nodes.transfer_all(1).await;
-            sleep(Duration::from_secs(11)).await;
-            let before = nodes.ask_cluster_port(1, "DBSIZE").await;
-            assert_eq!(RespTestClient::connect(&port).run_inline("FLUSHALL").await, "+OK");
-            assert_eq!(nodes.ask_cluster_port(1, "DBSIZE").await == before, is_known, "{shards} shards");
-        });
-    }
-}
-
-fn open_cluster_port(node: &Node) -> Arc<RedisPortState> {
-    Arc::new(open_port(node, Some(HttpToRedisClusterPortOffset::new(7301, 7601))))
-}
-
-async fn make_leader(node: &Node, shard: ShardId) {
-    node.admin().transfer_leader(shard, node.id(), Instant::now() + PATIENCE).await.unwrap();
-    sleep(Duration::from_millis(500)).await;
-}
-
-/// Runs a test in which the first node leads both shards. Shard 1 has the keys `b` and `c`, and shard 2 has `a`.
-fn with_one_master(test: impl AsyncFnOnce(RedisTestNodes)) {
-    with_nodes(3, 2, async |nodes| {
-        for shard in [1, 2].map(ShardId) {
-            make_leader(&nodes.ports[0].node, shard).await;
-        }
-        assert_eq!(nodes.ask(0, "MSET a 1 b 1 c 1").await, "+OK");
-        test(nodes).await;
-    });
-}
-
-#[test]
-fn a_listing_covers_what_the_node_held_while_the_connection_was_open() {
-    with_one_master(async |nodes| {
-        let ports = [0, 1].map(|at| open_cluster_port(&nodes.ports[at].node));
-        let [mut at_master, mut at_replica] = ports.each_ref().map(RespTestClient::connect);
-        at_replica.run_inline("READONLY").await;
-        let page = at_master.run_inline("SCAN 0 COUNT 1").await;
-        let resume = format!("SCAN {}", page.split(' ').nth(2).unwrap());
-        make_leader(&nodes.ports[1].node, ShardId(2)).await;
-        sleep(Duration::from_secs(11)).await;
-        for client in [&mut at_master, &mut at_replica] {
-            assert_eq!(client.run_inline("KEYS *\r\nSCAN 0").await, "*3 $1 a $1 b $1 c *2 $1 0 *3 $1 b $1 c $1 a");
-        }
-        let mut fresh = RespTestClient::connect(&ports[0]);
-        assert_eq!(fresh.run_inline("KEYS *").await, "*2 $1 b $1 c");
-        assert_eq!(fresh.run_inline(&resume).await, "*2 $1 0 *2 $1 c $1 a", "a pool may use any connection");
-        at_master.run_inline("CLUSTER SLOTS").await;
-        assert_eq!(at_master.run_inline("KEYS *").await, "*2 $1 b $1 c");
-    });
-}
-
-#[test]
-fn a_scan_on_a_new_connection_follows_a_shard_to_a_new_master() {
-    with_one_master(async |nodes| {
-        let port = open_cluster_port(&nodes.ports[0].node);
-        RespTestClient::connect(&port).run_inline("CLUSTER NODES").await;
-        make_leader(&nodes.ports[1].node, ShardId(2)).await;
-        sleep(Duration::from_secs(11)).await;
-        let [mut outdated, mut informed] = [&port, &port].map(RespTestClient::connect);
-        assert_eq!(outdated.run_inline("SCAN 0").await, "*2 $1 0 *3 $1 b $1 c $1 a");
-        informed.run_inline("CLUSTER SLOTS").await;
-        assert_eq!(informed.run_inline("SCAN 0").await, "*2 $1 0 *2 $1 b $1 c");
-    });
-}
-
-#[test]
-fn a_flush_follows_a_shard_that_left_an_unused_port_even_after_cluster_nodes() {
-    with_one_master(async |nodes| {
-        let port = open_cluster_port(&nodes.ports[0].node);
-        RedisPorts(vec![Arc::clone(&port)]).sample();
-        make_leader(&nodes.ports[1].node, ShardId(2)).await;
-        RespTestClient::connect(&port).run_inline("CLUSTER NODES\r\nFLUSHALL").await;
-        assert_eq!(nodes.ask(0, "DBSIZE").await, ":0");
-    });
-}
-
-#[test]
-fn a_flush_after_a_restart_covers_the_shards_that_prefer_the_node() {
-    steadfast_sim::simulate(7, async {
-        let (network, machine) = (SimNetwork::new(7), SimMachine::new("m0", SimDisk::new(7)));
-        let start =
-            async || Node::start(machine.node_config(), machine.start_process(&network).await.unwrap()).await.unwrap();
-        let node = start().await;
-        let other = start_node_on(ClusterToken::default(), &network, "m1").await;
-        let _third = start_node_on(ClusterToken::default(), &network, "m2").await;
-        let nodes = (0..3).map(|at| PeerAddress(format!("m{at}:7401"))).collect();
-        let request = BootstrapRequest { nodes, shards: 3, replicas: 3 };
-        other.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
-        sleep(Duration::from_secs(3)).await;
-        node.stop_without_handover().await;
-        drop(node);
-        machine.wait_for_exit().await;
-        machine.disk.kill_process();
-        let node = start().await;
-        sleep(PATIENCE).await;
-        for route in node.status().shard_routes() {
-            make_leader(if route.replicas[0] == node.id() { &other } else { &node }, route.shard).await;
-        }
-        let mut plain = RespTestClient::connect(&Arc::new(open_port(&other, None)));
-        assert_eq!(plain.run_inline("MSET a 1 b 1 c 1").await, "+OK");
-        assert_eq!(RespTestClient::connect(&open_cluster_port(&node)).run_inline("FLUSHALL").await, "+OK");
-        assert_eq!(plain.run_inline("DBSIZE").await, ":0");
-    });
-}
-
-#[test]
-fn a_connection_before_the_first_election_does_not_widen_a_flush() {
-    steadfast_sim::simulate(7, async {
-        let (network, mut ports) = (SimNetwork::new(7), Vec::new());
-        for at in 0..3 {
-            ports.push(open_cluster_port(&start_node_on(ClusterToken::default(), &network, &format!("m{at}")).await));
-        }
-        let (node, other) = (&ports[0].node, &ports[1].node);
-        ports[0].led_slots.sample(node);
-        let nodes = (0..3).map(|at| PeerAddress(format!("m{at}:7401"))).collect();
-        let request = BootstrapRequest { nodes, shards: 6, replicas: 3 };
-        node.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
-        sleep(Duration::from_secs(3)).await;
-        make_leader(node, ShardId(2)).await;
-        assert_eq!(RespTestClient::connect(&ports[0]).run_inline("SET b 1").await, "+OK");
-        make_leader(other, ShardId(2)).await;
-        sleep(Duration::from_secs(11)).await;
-        assert_eq!(RespTestClient::connect(&ports[0]).run_inline("FLUSHALL").await, "+OK");
-        assert_eq!(RespTestClient::connect(&ports[1]).run_inline("GET b").await, "$1 1");
     });
 }

@@ -80,7 +80,7 @@ fn a_script_that_leaves_its_shard_for_the_first_time_keeps_its_place() {
     for order in [PipelineOrder::Connection, PipelineOrder::Shard] {
         with_port(6, async |ready| {
             let (memory, timeout) = (&ClientMemoryPools::new(None), RedisTimeout::default());
-            let settings = RedisPortSettings { cluster: None, files: None, memory, timeout };
+            let settings = RedisPortSettings { is_for_cluster_clients: false, files: None, memory, timeout };
             let mut port = RedisPortState::new(&ready.node, Arc::clone(&ready.authenticator), 7501, settings);
             port.order = order;
             let [child, parent, ..] = key_of_each_shard(&port.node);

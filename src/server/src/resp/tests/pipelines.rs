@@ -195,7 +195,7 @@ fn retry_codes_are_sent_only_if_no_write_could_repeat() {
         // It belongs to no cluster, so it refuses keys at once; but it can publish.
         let node = start_node(ClusterToken::default()).await;
         let settings = RedisPortSettings {
-            cluster: None,
+            is_for_cluster_clients: false,
             files: None,
             memory: &ClientMemoryPools::new(None),
             timeout: RedisTimeout::default(),
@@ -232,7 +232,12 @@ fn connection_can_close_in_place_of_an_error_about_availability() {
         // It belongs to no cluster, so no shard is available.
         let node = start_node(ClusterToken::default()).await;
         let timeout = RedisTimeout { duration: Duration::from_millis(700), closes_connection: true };
-        let settings = RedisPortSettings { cluster: None, files: None, memory: &ClientMemoryPools::new(None), timeout };
+        let settings = RedisPortSettings {
+            is_for_cluster_clients: false,
+            files: None,
+            memory: &ClientMemoryPools::new(None),
+            timeout,
+        };
         let port = Arc::new(RedisPortState::new(&node, Authenticator::new(AuditLog::default()).into(), 7501, settings));
         let mut client = RespTestClient::connect(&port);
         assert!(client.run_inline("GET").await.starts_with("-ERR wrong number"), "other errors are sent");

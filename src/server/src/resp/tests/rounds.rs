@@ -78,7 +78,7 @@ fn the_writes_of_a_round_count_once_if_its_leader_never_hears_of_their_commit() 
 fn a_full_node_refuses_only_the_members_that_add_data() {
     let settings = NodeTuning { memory_bytes_max: Some(1 << 20), ..NodeTuning::default() };
     with_configured_node(1, ClusterToken::default(), settings, async |node| {
-        let port = Arc::new(open_port(&node, None));
+        let port = Arc::new(open_port(&node, false));
         let set = |key: &str| format!("SET {key} {}", "v".repeat(10_000));
         while ask(&port, "SET small 1").await != "+OK" {}
         let mut keys = 0..;

@@ -226,12 +226,10 @@ pub(super) const HEALTH: Check = Check {
             code: "redis-cluster-port",
             scope: Scope::Warning,
             severity: Severity::Warning,
-            when: "a node lacks `redis_cluster`, or has it at another offset from `http` than the others, which \
-                   redirect clients there",
-            what: "Redis Cluster clients are redirected to a port that is not open on {nodes}, so some of their \
-                   commands fail",
+            when: "a node lacks `redis_cluster`, which others have",
+            what: "the Redis Cluster port is not open on {nodes}, so its clients cannot fail over there",
             fix: "restart {flags}",
-            examine: |facts| Vec::from_iter(odd_redis_cluster_ports(facts)),
+            examine: |facts| Vec::from_iter(closed_redis_cluster_ports(facts)),
         },
         Rule {
             code: "operation-in-effect",
@@ -392,15 +390,14 @@ fn fullest_table(tables: &[TableUsage]) -> Option<Evidence> {
     )
 }
 
-/// Returns evidence against nodes whose Redis Cluster port is closed or at an unusual offset. A node derives its peers'
-/// Redis Cluster ports from their HTTP ports, by its own offset.
-fn odd_redis_cluster_ports(facts: &HealthFacts) -> Option<Evidence> {
+/// Returns evidence against nodes whose Redis Cluster port is closed, and suggests ports like those of the others.
+fn closed_redis_cluster_ports(facts: &HealthFacts) -> Option<Evidence> {
     let offset = |ports: PortFacts| Some(i32::from(ports.redis_cluster?) - i32::from(ports.http));
     let offsets: Vec<i32> = facts.reports.values().filter_map(|node| offset(node.ports?)).collect();
     let count = |offset: &&i32| offsets.iter().filter(|other| other == offset).count();
     // Of equally common offsets, that of the first node counts.
     let usual = *offsets.iter().rev().max_by_key(count)?;
-    let nodes = reporting(facts, |_, node| node.ports.is_some_and(|ports| offset(ports) != Some(usual)));
+    let nodes = reporting(facts, |_, node| node.ports.is_some_and(|ports| ports.redis_cluster.is_none()));
     let flag = |id: &u32| {
         let port = i32::from(facts.reports[id].ports?.http) + usual;
         Some(format!("n{id} with `--redis-cluster HOST:{port}`"))

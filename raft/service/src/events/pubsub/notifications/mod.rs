@@ -210,12 +210,19 @@ impl PubSubBroker {
         let (flags, key) = (self.notifications.setting().flags, event.key.as_bytes());
         let db = event.key.db().to_string();
         let channel = |prefix, name: &[u8]| [prefix, db.as_bytes(), DB_SUFFIX, name].concat();
+        // Clients of Redis Cluster subscribe at every master.
+        let is_in_group = self.ctx.with_cluster_map(|map| {
+            map.node_groups().is_none_or(|it| it.of_node(self.ctx.node_id()).is_some_and(|own| own.slots.has_key(key)))
+        });
+        let deliver = |channel: &[u8], payload: &[u8]| {
+            self.deliver_to_some(SubscriptionKind::Channel, channel, payload, is_in_group)
+        };
         for (_, name) in names::notifications_for(event).filter(|(class, _)| flags.has_flag(*class)) {
             if flags.has_flag(b'K') {
-                self.deliver_locally(SubscriptionKind::Channel, &channel(KEYSPACE_PREFIX, key), name.as_bytes());
+                deliver(&channel(KEYSPACE_PREFIX, key), name.as_bytes());
             }
             if flags.has_flag(b'E') {
-                self.deliver_locally(SubscriptionKind::Channel, &channel(KEYEVENT_PREFIX, name.as_bytes()), key);
+                deliver(&channel(KEYEVENT_PREFIX, name.as_bytes()), key);
             }
         }
     }

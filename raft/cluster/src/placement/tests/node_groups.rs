@@ -1,0 +1,138 @@
+//! The groups that Redis Cluster clients see, through a cluster's life.
+
+use steadfast_codec::SlotSet;
+use steadfast_state::entry::node_groups::{NodeGroup, NodeGroups};
+
+use super::*;
+use crate::placement::node_groups::next_node_groups;
+
+impl PlacementTestCluster {
+    /// Records the groups that are due, and checks that they divide all nodes and all slots.
+    fn regroup(&mut self) -> NodeGroups {
+        let is_at_rest = policy::is_at_rest(&self.map, &self.up);
+        if let Some(next) = next_node_groups(&self.map, &self.up.reachable, || is_at_rest) {
+            assert!(self.apply_command(&MetaCommand::SetNodeGroups(next.into())));
+        }
+        let recorded = NodeGroups::clone(self.map.node_groups().expect("there are some"));
+        let mut nodes: Vec<_> = recorded.groups.iter().flat_map(|group| &group.nodes).collect();
+        nodes.sort_unstable();
+        assert_eq!(nodes, Vec::from_iter(self.map.nodes().keys()));
+        let ranges = recorded.groups.iter().flat_map(|group| group.slots.ranges().to_vec());
+        assert!(ranges.collect::<SlotSet>().is_all());
+        assert_eq!(recorded.groups.iter().map(|group| group.slots.count()).sum::<u64>(), u64::from(Slot::COUNT));
+        assert!(recorded.groups.iter().all(|group| 0 < group.slots.count()));
+        recorded
+    }
+
+    fn settle_and_regroup(&mut self) -> NodeGroups {
+        self.run_until_stable();
+        let groups = self.regroup();
+        assert_eq!(self.regroup(), groups, "they come to rest");
+        assert!(groups.groups.iter().all(|group| self.map.nodes().len().min(3) <= group.nodes.len()), "{groups:?}");
+        groups
+    }
+
+    /// Returns the percentage of slots whose master has no replica of them.
+    fn forwarded_percent(&self, groups: &NodeGroups) -> u64 {
+        let forwarded = |group: &NodeGroup| -> u64 {
+            let far = self.map.shards().values().filter(|it| it.replicas.iter().all(|it| it.node() != group.nodes[0]));
+            far.map(|record| group.slots.within(&record.slots).count()).sum()
+        };
+        100 * groups.groups.iter().map(forwarded).sum::<u64>() / u64::from(Slot::COUNT)
+    }
+}
+
+fn slots_of(groups: &NodeGroups) -> Vec<SlotSet> {
+    groups.groups.iter().map(|group| group.slots.clone()).collect()
+}
+
+#[test]
+fn every_three_nodes_are_a_group_while_there_are_shards_for_it() {
+    for (nodes, shards) in
+        (1..=13).filter(|nodes| *nodes != 2).flat_map(|nodes| [1, 2, 4, 6, 9, 32].map(|it| (nodes, it)))
+    {
+        let groups = PlacementTestCluster::new(nodes, shards).settle_and_regroup();
+        assert_eq!(groups.groups.len(), (nodes / 3).clamp(1, shards) as usize, "{nodes} nodes, {shards} shards");
+    }
+    assert_eq!(PlacementTestCluster::with_auto_shards(9).settle_and_regroup().groups.len(), 3);
+}
+
+#[test]
+fn the_masters_of_nine_nodes_share_the_slots_and_have_their_replicas() {
+    for (shards, zones) in [(6, ""), (9, ""), (9, "abcabcabc"), (9, "aaabbbccc"), (27, "aaabbbccc")] {
+        let mut cluster = PlacementTestCluster::new(9, shards);
+        for (node, zone) in (1..).map(NodeId).zip(zones.chars()) {
+            cluster.apply_command(&MetaCommand::SetZone { node, zone: zone.into() });
+        }
+        let groups = cluster.settle_and_regroup();
+        assert!(cluster.forwarded_percent(&groups) < 10, "{shards} shards in {zones:?}: {groups:?}");
+        for group in &groups.groups {
+            assert!(
+                group.slots.count() * 100 / u64::from(Slot::COUNT) <= 40,
+                "{shards} shards in {zones:?}: {groups:?}"
+            );
+            let its_zones: BTreeSet<_> = group.nodes.iter().map(|node| &cluster.map.nodes()[node].zone).collect();
+            assert_eq!(its_zones.len(), if zones.is_empty() { 1 } else { 3 });
+        }
+    }
+}
+
+#[test]
+fn a_failover_changes_only_the_master_and_its_return_nothing() {
+    let mut cluster = PlacementTestCluster::new(9, 9);
+    let before = cluster.settle_and_regroup();
+    let lost = before.groups[1].nodes[0];
+    cluster.up.reachable.remove(&lost);
+    let after = cluster.regroup();
+    assert_eq!((slots_of(&after), after.regroupings, &after.groups[0]), (slots_of(&before), 1, &before.groups[0]));
+    assert!(before.groups[1].nodes[1..].contains(&after.groups[1].nodes[0]));
+    cluster.up.reachable.insert(lost);
+    assert_eq!(cluster.regroup(), after);
+}
+
+#[test]
+fn new_machines_take_over_the_groups_with_their_slots() {
+    let mut cluster = PlacementTestCluster::new(9, 9);
+    let before = cluster.settle_and_regroup();
+    for node in (1..=9).map(NodeId) {
+        let addresses = node_addresses(cluster.map.last_node_id().0 + 1);
+        cluster.plan_and_begin(MembershipRequest::Replace { node, addresses, zone: String::new() }).unwrap();
+        let successor = cluster.join_new_node();
+        assert!(cluster.regroup().of_node(node).unwrap().nodes.contains(&successor));
+        cluster.run_until_stable();
+        cluster.up.reachable.remove(&node);
+        let after = cluster.settle_and_regroup();
+        assert_eq!((slots_of(&after), after.regroupings), (slots_of(&before), 1), "after {node}");
+    }
+}
+
+#[test]
+fn groups_follow_a_cluster_that_grows_and_shrinks_but_only_once_replicas_rest() {
+    let mut cluster = PlacementTestCluster::new(3, 12);
+    let mut groups = cluster.settle_and_regroup();
+    for nodes in 4..=12 {
+        cluster.add_node_in_zone("");
+        assert_eq!(slots_of(&cluster.regroup()), slots_of(&groups));
+        groups = cluster.settle_and_regroup();
+        assert_eq!(groups.groups.len(), nodes / 3);
+    }
+    for nodes in (3..12).rev() {
+        let node = *groups.groups[0].nodes.last().unwrap();
+        cluster.plan_and_begin(MembershipRequest::Remove { node }).unwrap();
+        groups = cluster.settle_and_regroup();
+        assert_eq!(groups.groups.len(), nodes / 3);
+    }
+}
+
+#[test]
+fn a_large_shard_is_cut_where_another_group_begins_and_is_not_merged_again() {
+    let mut cluster = PlacementTestCluster::with_auto_shards(6);
+    let groups = cluster.settle_and_regroup();
+    assert_eq!(cluster.settle_with(1 << 20, GIB), 0);
+    // These are the keys of the first shard, and of its children.
+    cluster.up.shard_keys = [(1, 1_000_001), (2, 500_000), (3, 500_001)].map(|(id, keys)| (ShardId(id), keys)).into();
+    assert_eq!(cluster.settle_with(1 << 20, GIB), 1);
+    let shards = cluster.map.shards().values().filter(|record| !record.slots.is_empty());
+    assert!(shards.into_iter().all(|record| groups.groups.iter().any(|group| group.slots.ranges() == record.slots)));
+    assert_eq!(cluster.regroup(), groups);
+}

@@ -1,0 +1,141 @@
+//! What a client of Redis Cluster sees of a node: the slots of its group (decision 22).
+//!
+//! Such a client sends a request about all keys to each master, and adds up the replies. So the request covers exactly
+//! the group's slots, whichever shards have them and whichever nodes lead those.
+//!
+//! Until all nodes run 0.6, no groups are recorded, and the earlier nodes show each leader as a master. The *provisional*
+//! groups agree with them. Since those change with each election, a request that must miss no key then covers all.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use steadfast_codec::types::{NodeId, ShardId, Slot};
+use steadfast_codec::{Feature, SlotSet};
+use steadfast_raft::node::api::{RequestRefusal, ShardRoute};
+use steadfast_state::entry::node_groups::{NodeGroup, NodeGroups};
+use steadfast_state::machine::meta::ClusterMap;
+
+use crate::Node;
+
+/// What a node is in the group that has some slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupRole {
+    Master,
+    Replica,
+    Outsider,
+}
+
+/// The part of a shard that a request about all keys covers.
+#[derive(Clone, Debug)]
+pub(crate) struct CoveredShard {
+    pub(crate) shard: ShardId,
+    pub(crate) slots: SlotSet,
+    /// Whether the shard has no other slots, so that its keys need not be told apart.
+    pub(crate) is_whole: bool,
+}
+
+impl Node {
+    /// Returns a handle for the requests of Redis Cluster clients.
+    pub fn for_cluster_clients(&self) -> Self {
+        Self { is_for_cluster_client: true, ..self.clone() }
+    }
+
+    /// Returns the recorded groups, or else provisional ones.
+    pub fn node_groups(&self) -> Arc<NodeGroups> {
+        let recorded = self.inner.ctx.with_cluster_map(|map| map.node_groups().cloned());
+        recorded.unwrap_or_else(|| self.provisional_groups().into())
+    }
+
+    /// Returns how often the slots have been divided among groups. 0: the groups are provisional.
+    pub fn regroupings(&self) -> u64 {
+        self.inner.ctx.with_cluster_map(regroupings)
+    }
+
+    /// Waits until the slots have been divided more than `known` times.
+    pub fn wait_for_regrouping(&self, known: u64) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut tables = self.inner.ctx.watch_routing_table();
+            let changed = tables.wait_for(|table| known < regroupings(table.cluster_map()));
+            changed.await.expect("the node keeps the sending end");
+        })
+    }
+
+    /// Returns this node's role for a slot, and [`Self::regroupings`] as of the same map.
+    pub fn role_for_slot(&self, slot: Slot) -> (GroupRole, u64) {
+        self.inner.ctx.with_routing_table(|table| {
+            let role = match table.cluster_map().node_groups() {
+                Some(groups) => groups.of_slot(slot).and_then(|it| it.nodes.iter().position(|node| *node == self.id())),
+                None => table
+                    .shard_for_slot(slot)
+                    .and_then(|it| self.inner.replicas.get(it))
+                    .map(|it| usize::from(!it.is_leader())),
+            };
+            let role =
+                role.map_or(GroupRole::Outsider, |at| if at == 0 { GroupRole::Master } else { GroupRole::Replica });
+            (role, regroupings(table.cluster_map()))
+        })
+    }
+
+    /// Whether the client's requests about all keys cover the whole cluster, and are meant to.
+    pub(crate) fn sees_all_keys(&self) -> bool {
+        let has_one_group = |map: &ClusterMap| map.node_groups().is_some_and(|it| it.groups.len() == 1);
+        !self.is_for_cluster_client || self.inner.ctx.with_cluster_map(has_one_group)
+    }
+
+    /// Returns the slots of a request that may cover too many keys, but must miss none: a flush or a scan.
+    pub fn covered_slots(&self) -> SlotSet {
+        if self.regroupings() == 0 { SlotSet::all() } else { self.counted_slots() }
+    }
+
+    /// Returns the slots of a request whose replies a client adds up.
+    pub fn counted_slots(&self) -> SlotSet {
+        if !self.is_for_cluster_client {
+            return SlotSet::all();
+        }
+        self.node_groups().of_node(self.id()).map(|group| group.slots.clone()).unwrap_or_default()
+    }
+
+    /// Returns the shards that have any of `slots`, by ascending id.
+    pub(crate) fn shards_covering(&self, slots: &SlotSet) -> Result<Vec<CoveredShard>, RequestRefusal> {
+        let table = self.inner.ctx.routing_table();
+        if !table.has_cluster_map() {
+            return Err(self.inner.replicas.no_map_refusal());
+        }
+        let map = table.cluster_map();
+        let covered = map.shards().values().map(|record| {
+            let slots = slots.within(&record.slots);
+            // Provisional groups have whole shards, unless those have just been merged.
+            let is_whole = slots.count() == record.slot_count() || !map.release().has(Feature::NodeGroups);
+            CoveredShard { shard: record.id(), slots, is_whole }
+        });
+        Ok(covered.filter(|it| 0 < it.slots.count()).collect())
+    }
+
+    /// Returns a group for each node that leads shards. Each other node follows the leader of its first shard.
+    fn provisional_groups(&self) -> NodeGroups {
+        let (routes, nodes) = (self.status().shard_routes(), self.status().redis_nodes());
+        let is_up = |node: &NodeId| nodes.iter().any(|it| it.node == *node && it.is_up);
+        let master = |route: &ShardRoute| {
+            let mut candidates = route.leader.iter().chain(&route.replicas).copied();
+            candidates.clone().find(is_up).or_else(|| candidates.next())
+        };
+        let (mut groups, mut followers) = (Vec::new(), Vec::new());
+        for node in nodes.iter().map(|it| it.node) {
+            let led = routes.iter().filter(|route| master(route) == Some(node));
+            match led.flat_map(|route| route.slots.clone()).collect::<SlotSet>() {
+                slots if slots.count() == 0 => followers.push(node),
+                slots => groups.push(NodeGroup { nodes: vec![node], slots }),
+            }
+        }
+        for node in followers {
+            let followed =
+                routes.iter().find(|route| route.replicas.contains(&node)).or(routes.first()).and_then(master);
+            groups.iter_mut().filter(|it| Some(it.nodes[0]) == followed).for_each(|group| group.nodes.push(node));
+        }
+        NodeGroups { groups, ..NodeGroups::default() }
+    }
+}
+
+fn regroupings(map: &ClusterMap) -> u64 {
+    map.node_groups().map_or(0, |groups| groups.regroupings)
+}
