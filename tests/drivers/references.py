@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from launcher import HOST, MASTER_NAME, Server, await_condition
-from resp import ask
+from resp import ask, reply_of
 
 SLOTS = 16384
 
@@ -43,11 +43,15 @@ def sentinels(program: str, folder: Path, ports: list[int], master_port: int, *s
         yield servers
 
 
+def cluster_node(program: str, folder: Path, port: int, *settings: str) -> Server:
+    return redis(program, folder, port, 'save ""', "cluster-enabled yes", f"cluster-port {port + 3}", *settings)
+
+
 @contextlib.contextmanager
 def redis_masters(program: str, folder: Path, first_port: int, *settings: str) -> Iterator[list[Server]]:
     """A Redis Cluster of three masters. They talk to each other on the three ports after their own."""
     ports = [first_port + i for i in range(3)]
-    servers = [redis(program, folder, port, 'save ""', "cluster-enabled yes", f"cluster-port {port + 3}", *settings) for port in ports]
+    servers = [cluster_node(program, folder, port, *settings) for port in ports]
     with contextlib.ExitStack() as stack:
         for i, port in enumerate(ports):
             stack.enter_context(servers[i])
@@ -55,4 +59,24 @@ def redis_masters(program: str, folder: Path, first_port: int, *settings: str) -
             for earlier in ports[:i]:
                 ask(port, "CLUSTER", "MEET", HOST, earlier, earlier + 3)
         await_condition("Redis Cluster to form", lambda: all("cluster_state:ok" in ask(it, "CLUSTER", "INFO") for it in ports))
+        yield servers
+
+
+@contextlib.contextmanager
+def redis_cluster(program: str, folder: Path, first_port: int, *settings: str) -> Iterator[list[Server]]:
+    """Three masters with a replica each. They take twelve ports."""
+    settings = (*settings, "repl-diskless-sync-delay 0")
+    with redis_masters(program, folder, first_port, *settings) as masters, contextlib.ExitStack() as stack:
+        replicas = []
+        for master in masters:
+            port, master_id = master.port + 6, ask(master.port, "CLUSTER", "MYID")
+            replicas.append(stack.enter_context(cluster_node(program, folder, port, *settings)))
+            ask(port, "CLUSTER", "MEET", HOST, master.port, master.port + 3)
+            await_condition("a replica to meet its master", lambda: reply_of(port, "CLUSTER", "REPLICATE", master_id) == "OK")
+            await_condition("a replica to sync", lambda: "state=online" in ask(master.port, "INFO", "replication"))
+            # Clients are shown a replica only once it has received a write.
+            ask(master.port, "FLUSHALL")
+        servers = masters + replicas
+        await_condition("all nodes to know the replicas", lambda: all(
+            [len(it) for it in ask(server.port, "CLUSTER", "SLOTS")] == [4] * 3 for server in servers))
         yield servers
