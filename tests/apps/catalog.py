@@ -29,8 +29,6 @@ class App:
     all_modes: bool = False
     # Only checks that hang take so long.
     timeout_s: int = 120
-    # How long the leaders stay on a node with --move-leaders.
-    move_pause_s: float = 0.5
 
     @property
     def project(self) -> str:
@@ -54,10 +52,7 @@ APPS = {app.name: app for app in [
     App("redis-py-cache", "pip", "redis", "python redis_py_cache.py"),
     App("node-redis-cache", "npm", "redis", "node node_redis_cache.js"),
     App("spring-boot", "maven", "spring-boot-starter-parent", "java-spring-boot", all_modes=True, timeout_s=400),
-    # Redisson 4.8 leaks a connection with each write that MOVED sends to a node it takes for a replica, as it does with
-    # Redis. After 64 such writes it stalls until its scan of the cluster, every 5 s, finds that node to be the master.
-    # Its retries last about 7 s, so the leaders must stay for the next scan.
-    App("redisson", "maven", "redisson", "java-redisson", all_modes=True, timeout_s=400, move_pause_s=7),
+    App("redisson", "maven", "redisson", "java-redisson", all_modes=True, timeout_s=400),
     App("jcache-tck", "maven", "cache-tests", "java-jcache-tck", timeout_s=600),
     App("go-redis", "go", "github.com/redis/go-redis/v9", "go-redis", all_modes=True),
     App("rueidis", "go", "github.com/redis/rueidis", "rueidis", all_modes=True),
@@ -116,10 +111,10 @@ class Workspace(contextlib.ExitStack):
             "LANG": "C.UTF-8",
         }
 
-    def start(self, name: str, command: str) -> subprocess.Popen:
+    def start(self, name: str, command: str, output: int | None = None) -> subprocess.Popen:
         with open(self.folder / f"{name}.log", "w") as log:
             process = subprocess.Popen(command.split(), cwd=self.folder, env=self.environment, start_new_session=True,
-                                       stdin=subprocess.PIPE, stdout=log, stderr=log, bufsize=0)
+                                       stdin=subprocess.PIPE, stdout=output or log, stderr=log, bufsize=0)
         self.callback(kill_group, process)
         return process
 

@@ -10,9 +10,12 @@ import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.time.Duration;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.Callable;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
 
 /** What the Java programs share. ../catalog.py and ../queues.py say what a program must do. */
 public final class Checks {
@@ -25,6 +28,10 @@ public final class Checks {
 
     public interface Enqueue {
         void accept(int job) throws Exception;
+    }
+
+    public interface Requests {
+        Object answer(String verb, String[] words) throws Exception;
     }
 
     private Checks() {}
@@ -96,6 +103,25 @@ public final class Checks {
                 Thread.sleep(500);
             }
         }
+    }
+
+    /** Answers the requests of ../cluster_clients.py. */
+    public static void serve(Requests requests) throws IOException {
+        var input = new BufferedReader(new InputStreamReader(System.in));
+        for (String line; (line = input.readLine()) != null; ) {
+            var words = line.split(" ");
+            try {
+                var reply = requests.answer(words[0], Arrays.copyOfRange(words, 1, words.length));
+                var items = reply instanceof Collection<?> all ? all.stream() : Stream.of(reply);
+                System.out.println("reply: " + items.map(String::valueOf).collect(Collectors.joining(" ")));
+            } catch (Exception error) {
+                System.out.println("error: " + oneLine(error));
+            }
+        }
+    }
+
+    public static void hear(String text) {
+        System.out.println("message: " + text);
     }
 
     private static String oneLine(Object value) {

@@ -1,10 +1,12 @@
 // What the JavaScript programs share. ../catalog.py and ../queues.py say what a program must do.
 const assert = require("node:assert/strict");
+const { createInterface } = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { isDeepStrictEqual } = require("node:util");
 
 const HOST = "127.0.0.1";
 const WAIT_MS = 20_000;
+const CLUSTER_NODES = process.env.CLUSTER_PORTS?.split(" ").map((port) => ({ host: HOST, port: Number(port) }));
 
 /** Runs the checks, and ends the process. */
 async function run(checks) {
@@ -27,4 +29,20 @@ async function eventually(read, wanted) {
   assert.deepEqual(got, wanted);
 }
 
-module.exports = { HOST, WAIT_MS, eventually, run };
+/** Answers the requests of ../cluster_clients.py. */
+async function serve(requests) {
+  for await (const line of createInterface({ input: process.stdin })) {
+    const [verb, ...words] = line.split(" ");
+    try {
+      console.log(`reply: ${[await requests[verb](...words)].flat().join(" ")}`);
+    } catch (error) {
+      console.log(`error: ${error}`);
+    }
+  }
+}
+
+function hear(text) {
+  console.log(`message: ${text}`);
+}
+
+module.exports = { CLUSTER_NODES, HOST, WAIT_MS, eventually, hear, run, serve };

@@ -180,3 +180,19 @@ func Produce(enqueue func(job string) error) {
 		}
 	}
 }
+
+// Serve answers the requests of ../../cluster_clients.py.
+func Serve(requests map[string]func(words []string) any) {
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		words := strings.Fields(input.Text())
+		answer := func() { fmt.Println("reply:", strings.Trim(fmt.Sprint(requests[words[0]](words[1:])), "[]")) }
+		if failure := attempt(answer); failure != nil {
+			fmt.Println("error:", oneLine(failure))
+		}
+	}
+}
+
+// Hear reports a message that a subscriber has received.
+func Hear(text string) {
+	fmt.Println("message:", text)
+}

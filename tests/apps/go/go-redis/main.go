@@ -55,7 +55,7 @@ func cluster() redis.UniversalClient {
 }
 
 func main() {
-	Main(map[string]func(){"check": check})
+	Main(map[string]func(){"check": check, "serve": serve})
 }
 
 func check() {

@@ -191,10 +191,8 @@ func broadcast(s setup) {
 func flush(s setup) {
 	s.set(s.key("key"), "value")
 	awaitCached(s.client, s.key("key"), "value")
-	for _, node := range s.other.Nodes() {
-		if role := Must(node.Do(ctx, node.B().Role().Build()).ToArray()); Must(role[0].ToString()) == "master" {
-			OK(node.Do(ctx, node.B().Flushall().Build()).Error())
-		}
+	for _, node := range masters(s.other) {
+		OK(node.Do(ctx, node.B().Flushall().Build()).Error())
 	}
 	awaitCached(s.client, s.key("key"), "")
 }

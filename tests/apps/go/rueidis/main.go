@@ -37,7 +37,7 @@ func direct(variable string) rueidis.ClientOption {
 }
 
 func main() {
-	Main(map[string]func(){"check": check})
+	Main(map[string]func(){"check": check, "serve": serve})
 }
 
 func check() {

@@ -18,7 +18,8 @@ public final class Main {
                 case "work" -> jobs().work();
                 case "produce" -> Checks.produce(jobs()::enqueue);
                 case "count" -> System.out.println(jobs().unfinished());
-                default -> throw new IllegalArgumentException("expected check, work, produce or count");
+                case "serve" -> Checks.serve(new ClusterRequests(Redisson.create(cluster())));
+                default -> throw new IllegalArgumentException("expected check, work, produce, count or serve");
             }
             System.exit(0);
         } catch (Throwable error) {

@@ -32,7 +32,9 @@ public final class Main {
             case "work" -> queue().work();
             case "produce" -> Checks.produce(queue()::enqueue);
             case "count" -> System.out.println(queue().unfinished());
-            default -> throw new IllegalArgumentException("expected check, work, produce or count");
+            case "serve" -> Checks.serve(args[1].equals("lettuce") ? new LettuceRequests() : new JedisRequests());
+            case "serve-template" -> Checks.serve(startWithoutWeb(TemplateRequests.class, new Setup(args[1], Topology.CLUSTER)));
+            default -> throw new IllegalArgumentException("expected check, work, produce, count, serve or serve-template");
         }
         // The libraries' threads would keep the process alive.
         System.exit(0);
@@ -57,7 +59,11 @@ public final class Main {
 
     private static Jobs queue() {
         var setup = new Setup("lettuce", Checks.port() == 0 ? Topology.SENTINEL : Topology.STANDALONE);
-        return start(new SpringApplicationBuilder(Jobs.class).web(WebApplicationType.NONE), setup).getBean(Jobs.class);
+        return startWithoutWeb(Jobs.class, setup);
+    }
+
+    private static <T> T startWithoutWeb(Class<T> bean, Setup setup) {
+        return start(new SpringApplicationBuilder(bean).web(WebApplicationType.NONE), setup).getBean(bean);
     }
 
     private static ConfigurableApplicationContext start(SpringApplicationBuilder builder, Setup setup) {
