@@ -46,6 +46,11 @@ pub(crate) fn next_node_groups(
     let mut next = recorded.clone();
     planner.update_members(&mut next.groups);
     next.is_matched &= next.groups == recorded.groups;
+    for (group, before) in next.groups.iter_mut().zip(&recorded.groups) {
+        if !group.nodes.contains(&before.nodes[0]) || !serving.contains(&before.nodes[0]) {
+            planner.choose_master(group);
+        }
+    }
     let is_urgent = next.groups.iter().any(|it| it.nodes.is_empty()) || next.groups.is_empty() && planner.count() == 1;
     if is_urgent || !next.is_matched && is_at_rest() {
         let formed = planner.form(&next.groups);
@@ -54,11 +59,6 @@ pub(crate) fn next_node_groups(
         }
         planner.even_out(&mut next.groups);
         next.is_matched = !is_urgent || next.groups.len() == 1;
-    }
-    for group in &mut next.groups {
-        if !serving.contains(&group.nodes[0]) {
-            planner.choose_master(group);
-        }
     }
     (next != recorded).then(|| NodeGroups { version: recorded.version + 1, ..next })
 }

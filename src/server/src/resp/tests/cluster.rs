@@ -6,7 +6,7 @@ use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use steadfast_codec::types::{ShardId, Slot};
 use tokio::time::sleep;
 
-use super::nodes::{PATIENCE, RedisTestNodes, with_nodes};
+use super::nodes::{PATIENCE, RedisTestNodes, open_port, with_nodes};
 use super::*;
 
 const KEYS: usize = 60;
@@ -81,7 +81,7 @@ fn three_nodes_are_one_group_whose_map_outlasts_leaders_and_splits() {
         assert!(slots.starts_with(&format!("*1 *5 :0 :16383 *4 $2 m{master} :7601 ")), "{slots}");
         assert_eq!(nodes.ask_cluster_port(0, "CLUSTER SHARDS").await.matches(" replica ").count(), 2);
         let id = nodes.ask_cluster_port(master, "CLUSTER MYID").await.replace("$40 ", "");
-        assert_eq!(nodes.ask_cluster_port(0, "CLUSTER NODES").await.matches(&format!(" slave {id} ")).count(), 2);
+        assert_eq!(nodes.ask_cluster_port(master, "CLUSTER NODES").await.matches(&format!(" slave {id} ")).count(), 2);
         assert!(nodes.ask_cluster_port(0, &format!("CLUSTER REPLICAS {id}")).await.starts_with("*2 "));
         assert!(nodes.ask_cluster_port(master, "ROLE").await.starts_with("*3 $6 master :0 *2 "));
         let replica = (master + 1) % 3;
@@ -231,7 +231,7 @@ fn a_regrouping_redirects_older_connections_and_ends_their_shard_subscriptions()
                     written.starts_with("-MOVED ") && written.ends_with(&format!(" m{}:7601", group[0])),
                     "{written}"
                 );
-                listener.read_until("sunsubscribe").await;
+                assert!(listener.read_until(":0").await.contains(" sunsubscribe "));
             }
         }
     });
@@ -265,4 +265,27 @@ fn keys_must_share_a_slot_and_only_a_lone_group_offers_all_keys_to_scripts() {
             assert_eq!(ask("MULTI\r\nDBSIZE\r\nEXEC").await, "+OK +QUEUED *1 :0");
         });
     }
+}
+
+#[test]
+fn until_groups_are_recorded_leaders_are_masters_and_a_flush_misses_nothing() {
+    steadfast_sim::simulate(7, async {
+        let (network, mut ports) = (SimNetwork::new(7), Vec::new());
+        // No node advertises the port, so no groups are recorded, as during an upgrade.
+        for at in 0..3 {
+            let node = start_node_on(ClusterToken::default(), &network, &format!("m{at}")).await;
+            ports.push(Arc::new(open_port(&node, true)));
+        }
+        let nodes = (0..3).map(|at| PeerAddress(format!("m{at}:7401"))).collect();
+        let request = BootstrapRequest { nodes, shards: 3, replicas: 3 };
+        ports[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
+        sleep(Duration::from_secs(3)).await;
+        let ask = async |at: usize, commands: &str| RespTestClient::connect(&ports[at]).run_inline(commands).await;
+        assert_eq!(ask(0, "SET a 1\r\nSET b 1\r\nSET c 1").await, "+OK +OK +OK");
+        assert_eq!(ports[0].node.node_groups().groups.len(), 3);
+        for at in 0..3 {
+            assert_eq!(ask(at, "DBSIZE\r\nSCAN 0").await, ":1 *2 $1 0 *3 $1 b $1 c $1 a");
+        }
+        assert_eq!(ask(0, "FLUSHALL\r\nSCAN 0").await, "+OK *2 $1 0 *0");
+    });
 }
