@@ -120,8 +120,7 @@ func functions(s setup) {
 }
 
 func channels(s setup) {
-	channel := s.key("news")
-	expectMessages := func(subscription *redis.PubSub, publish func(context.Context, string, any) *redis.IntCmd) {
+	expectMessages := func(channel string, subscription *redis.PubSub, publish func(context.Context, string, any) *redis.IntCmd) {
 		defer subscription.Close()
 		Expect(Must(subscription.ReceiveTimeout(ctx, Wait)).(*redis.Subscription).Count, 1)
 		OK(subscription.Ping(ctx, "alive"))
@@ -132,9 +131,10 @@ func channels(s setup) {
 			Expect([]string{message.Channel, message.Payload}, []string{channel, strconv.Itoa(i)})
 		}
 	}
-	expectMessages(s.client.Subscribe(ctx, channel), s.other.Publish)
-	expectMessages(s.client.PSubscribe(ctx, s.key("*")), s.other.Publish)
-	expectMessages(s.client.SSubscribe(ctx, channel), s.other.SPublish)
+	// Each has its own channel, because in a cluster an earlier message may still be on its way to another node.
+	expectMessages(s.key("news"), s.client.Subscribe(ctx, s.key("news")), s.other.Publish)
+	expectMessages(s.key("sport.chess"), s.client.PSubscribe(ctx, s.key("sport.*")), s.other.Publish)
+	expectMessages(s.key("weather"), s.client.SSubscribe(ctx, s.key("weather")), s.other.SPublish)
 }
 
 func blockingPop(s setup) {
