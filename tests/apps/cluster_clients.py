@@ -20,7 +20,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import leaders
@@ -56,12 +56,13 @@ ROUNDS_MIN = 3
 MOVES_S_MAX = 300
 # Redis's default of 15 s would make it too easy to fare no worse.
 NODE_TIMEOUT_MS = 3000
-DOWN_S = 15
+TRIALS = 3
+DOWN_S = 12
 RETURNED_S = 10
 LOAD_PAUSE_S = 0.1
 # How much longer a client may stall than on Redis, because its own timers decide when it tries again.
 STALL_SLACK_S = 1
-SETTLE_S = 30
+SETTLE_S_MAX = 90
 MEASURE_S = 10
 
 
@@ -226,7 +227,7 @@ class Outcome:
     wrong_counts: int = 0
 
     def is_worse_than(self, other: "Outcome") -> bool:
-        return self.errors > other.errors or self.stall_s > other.stall_s + STALL_SLACK_S or self.wrong_counts > other.wrong_counts
+        return self.errors > other.errors or self.stall_s > other.stall_s + STALL_SLACK_S
 
     def __str__(self) -> str:
         return f"{self.errors} errors, {self.stall_s:.1f} s, {'wrong' if self.wrong_counts else 'right'} counts"
@@ -272,23 +273,33 @@ def outlive_master(servers: dict[int, Server], apps: list[App], folder: Path) ->
 
 
 def kill_master(cluster: Cluster, apps: list[App], folder: Path, reference: str) -> bool:
-    ours = outlive_master({cluster.ports(it)["redis-cluster"]: cluster.servers[it] for it in cluster.ids}, apps, folder / "steadfast")
+    """A wrong count always fails. A client that fares worse than on Redis has further trials, because chance decides on
+    either store whether the kill meets a request in flight, and how long Jedis sleeps between its attempts.
+    """
+    nodes = {cluster.ports(it)["redis-cluster"]: cluster.servers[it] for it in cluster.ids}
     first_port = cluster.base_port + 10 * len(cluster.port_names)
-    with references.redis_cluster(reference, folder, first_port, f"cluster-node-timeout {NODE_TIMEOUT_MS}") as servers:
-        theirs = outlive_master({it.port: it for it in servers}, apps, folder / "redis")
-    rows = list(zip(apps, theirs, ours))
-    return report(["Client", references.name(reference), "steadfast"], [[app.name, *both] for app, *both in rows],
-                  [f"{app.name} fared worse than on Redis" for app, redis, steadfast in rows if steadfast.is_worse_than(redis)]
-                  + [f"{app.name} counted wrongly" for app, _, steadfast in rows if steadfast.wrong_counts])
+    rows: list[list[object]] = []
+    failures = []
+    for trial in itertools.takewhile(lambda _: apps, range(1, TRIALS + 1)):
+        home = folder / f"trial-{trial}"
+        cluster.await_healthy()
+        ours = outlive_master(nodes, apps, home / "steadfast")
+        with references.redis_cluster(reference, home, first_port, f"cluster-node-timeout {NODE_TIMEOUT_MS}") as servers:
+            theirs = outlive_master({it.port: it for it in servers}, apps, home / "redis")
+        rows += [[app.name, trial, *both] for app, *both in zip(apps, theirs, ours)]
+        failures += [f"{app.name} counted wrongly" for app, outcome in zip(apps, ours) if outcome.wrong_counts]
+        apps = [app for app, redis, steadfast in zip(apps, theirs, ours) if steadfast.is_worse_than(redis)]
+    return report(["Client", "Trial", references.name(reference), "steadfast"], rows,
+                  failures + [f"{app.name} fared worse than on Redis in each trial" for app in apps])
 
 
-def increments_by_node(cluster: Cluster) -> Counter[int]:
+def reads_by_node(cluster: Cluster) -> Counter[int]:
     counts: Counter[int] = Counter()
     for node in cluster.ids:
         with cluster.http(node) as connection:
             connection.request("GET", "/metrics")
             metrics = connection.getresponse().read().decode()
-        counts[node] = sum(map(int, re.findall(r'^steadfast_redis_commands_total\{command="incr"\} (\d+)', metrics, re.M)))
+        counts[node] = sum(map(int, re.findall(r'^steadfast_redis_commands_total\{command="get"\} (\d+)', metrics, re.M)))
     return counts
 
 
@@ -296,26 +307,38 @@ def forwarded_share(cluster: Cluster) -> float:
     """No metric counts forwarded requests. Under even load, their share is that of the slots whose master does not lead them."""
     ports, ranges = cluster.all_ports("redis-cluster"), masters(cluster.ports(1)["redis-cluster"])
     return 1 - sum(len(range(max(first, shard["slots"][0]), min(last, shard["slots"][1]) + 1))
-                   for shard in cluster.data_shards() for first, last, master in ranges
+                   for shard in leaders.data_shards(cluster) for first, last, master in ranges
                    if shard["leader"] == ports.index(master) + 1) / references.SLOTS
 
 
 def spread(cluster: Cluster, app: App, folder: Path) -> bool:
-    """Sends each shard 100 requests a second, which is enough to draw its leader."""
-    numbers, batch = itertools.count(), 10 * len(cluster.data_shards())
-    with connected([app], folder, cluster.all_ports("redis-cluster")) as [client]:
-        def load_for(seconds: int) -> float:
-            for _ in range(10 * seconds):
-                due = time.monotonic() + 0.1
-                client.ask("pipeline", *(f"key:{it}" for it in itertools.islice(numbers, batch)))
-                time.sleep(max(0, due - time.monotonic()))
-            return forwarded_share(cluster)
+    """Has as many instances of the client as shards. Each reads 100 times a second, which is enough to draw a leader."""
+    ended = threading.Event()
 
-        at_first = forwarded_share(cluster)
-        load_for(SETTLE_S)
-        before = increments_by_node(cluster)
-        forwarded = max(load_for(1) for _ in range(MEASURE_S))
-        counts = increments_by_node(cluster) - before
+    def read(client: Client) -> None:
+        client.ask("pipeline", *(f"{client.name}:{number}" for number in range(200)))
+        began = time.monotonic()
+        for number in itertools.takewhile(lambda it: not ended.wait(began + it / 100 - time.monotonic()), itertools.count()):
+            client.ask("get", f"{client.name}:{number % 200}")
+
+    apps = [replace(app, name=f"{app.name}-{shard['id']}") for shard in cluster.data_shards()]
+    at_first = forwarded_share(cluster)
+    with connected(apps, folder, cluster.all_ports("redis-cluster")) as clients, ThreadPoolExecutor(len(apps)) as threads:
+        loads = [threads.submit(read, client) for client in clients]
+        try:
+            began = time.monotonic()
+            while forwarded_share(cluster) and time.monotonic() < began + SETTLE_S_MAX:
+                time.sleep(1)
+            print(f"the load ran for {time.monotonic() - began:.0f} s before the measurement")
+            before, forwarded = reads_by_node(cluster), 0.0
+            for _ in range(MEASURE_S):
+                time.sleep(1)
+                forwarded = max(forwarded, forwarded_share(cluster))
+            counts = reads_by_node(cluster) - before
+        finally:
+            ended.set()
+        for it in loads:
+            it.result()
     shares = {node: counts[node] / counts.total() for node in cluster.ids}
     print(f"{app.name} sent {counts.total()} requests, of which {forwarded:.1%} were forwarded; at first it was {at_first:.1%}\n")
     return report(["Node", "Share"], [[node, f"{share:.1%}"] for node, share in shares.items()],

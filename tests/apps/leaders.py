@@ -19,6 +19,11 @@ from launcher import Cluster
 MOVE_INTERVAL_S = 0.5
 
 
+def data_shards(cluster: Cluster) -> list[dict[str, Any]]:
+    """Asks a node, because `steadfast cluster status` fails while a shard is between two leaders."""
+    return [shard for shard in cluster.shards_seen_by(1) if shard["slots"]]
+
+
 def move_leader(cluster: Cluster, shard: dict[str, Any]) -> bool:
     """The cluster refuses if the shard has just ended, or if the chosen node lags."""
     node = random.choice([it for it in shard["voters"] if it != shard["leader"]])
@@ -47,13 +52,13 @@ def moving(cluster: Cluster, log: Path) -> Iterator[Counter[str]]:
         due = time.monotonic()
         while not ended.wait(due - time.monotonic()):
             due = time.monotonic() + MOVE_INTERVAL_S
-            for shard in cluster.shards_seen_by(1):
-                if shard["slots"] and shard["leader"]:
+            for shard in data_shards(cluster):
+                if shard["leader"]:
                     threads.submit(move, shard)
 
     def reshard() -> None:
         for change in itertools.takewhile(lambda _: not ended.is_set(), itertools.cycle(["split", "merge"])):
-            shards = sorted(cluster.data_shards(), key=lambda it: it["slots"])
+            shards = sorted(data_shards(cluster), key=lambda it: it["slots"])
             largest = max(shards, key=lambda it: it["slots"][1] - it["slots"][0])
             # Any neighbours merge, so that shards come to lie in two node groups.
             ids = [it["id"] for it in ([largest] if change == "split" else random.choice(list(itertools.pairwise(shards))))]
