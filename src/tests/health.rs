@@ -207,9 +207,6 @@ const PROVOCATIONS: &[Provocation] = &[
     ("redis-cluster-port", Warn, "restart n3 with `--redis-cluster HOST:7603`", |it| {
         set_redis_cluster_ports(it, [Some(7601), Some(7602), None]);
     }),
-    ("redis-cluster-port", Warn, "restart n1 with `--redis-cluster HOST:7601`", |it| {
-        set_redis_cluster_ports(it, [Some(6379), Some(7602), Some(7603)]);
-    }),
     ("redis-cluster-port", Warn, "n1 with `--redis-cluster HOST:7601`, n3 with `--redis-cluster HOST:7603`", |it| {
         set_redis_cluster_ports(it, [None, Some(7602), None]);
     }),

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use steadfast_codec::types::{NodeId, ShardId, Slot};
 use steadfast_codec::{Feature, SlotSet};
 use steadfast_raft::node::api::{RequestRefusal, ShardRoute};
+use steadfast_raft::replica::Shard;
 use steadfast_state::entry::node_groups::{NodeGroup, NodeGroups};
 use steadfast_state::machine::meta::ClusterMap;
 
@@ -22,6 +23,8 @@ use crate::Node;
 pub enum GroupRole {
     Master,
     Replica,
+    /// A replica that a client may wrongly take for a master, and that therefore serves only stale reads.
+    RedirectingReplica,
     Outsider,
 }
 
@@ -60,19 +63,19 @@ impl Node {
         })
     }
 
-    /// Returns this node's role for a slot, and [`Self::regroupings`] as of the same map.
-    pub fn role_for_slot(&self, slot: Slot) -> (GroupRole, u64) {
+    pub fn role_for_slot(&self, slot: Slot) -> GroupRole {
         self.inner.ctx.with_routing_table(|table| {
-            let role = match table.cluster_map().node_groups() {
-                Some(groups) => groups.of_slot(slot).and_then(|it| it.nodes.iter().position(|node| *node == self.id())),
-                None => table
-                    .shard_for_slot(slot)
-                    .and_then(|it| self.inner.replicas.get(it))
-                    .map(|it| usize::from(!it.is_leader())),
+            let Some(groups) = table.cluster_map().node_groups() else {
+                let replica = table.shard_for_slot(slot).and_then(|shard| self.inner.replicas.get(shard));
+                let role = |it: Shard| if it.is_leader() { GroupRole::Master } else { GroupRole::RedirectingReplica };
+                return replica.map_or(GroupRole::Outsider, role);
             };
-            let role =
-                role.map_or(GroupRole::Outsider, |at| if at == 0 { GroupRole::Master } else { GroupRole::Replica });
-            (role, regroupings(table.cluster_map()))
+            match groups.of_slot(slot).and_then(|group| group.nodes.iter().position(|node| *node == self.id())) {
+                Some(0) => GroupRole::Master,
+                Some(_) if groups.redirecting.contains(&self.id()) => GroupRole::RedirectingReplica,
+                Some(_) => GroupRole::Replica,
+                None => GroupRole::Outsider,
+            }
         })
     }
 

@@ -33,9 +33,11 @@ const IMBALANCE_DIVISOR: u64 = 5;
 const CANDIDATES_MAX: usize = 200;
 
 /// Returns what should replace the groups of `map`, if anything. `is_at_rest` says whether replicas will stay put.
+/// If the cluster `is_new`, no client has a map of an earlier release.
 pub(crate) fn next_node_groups(
     map: &ClusterMap,
     serving: &BTreeSet<NodeId>,
+    is_new: bool,
     is_at_rest: impl FnOnce() -> bool,
 ) -> Option<NodeGroups> {
     if serving.is_empty() {
@@ -56,10 +58,12 @@ pub(crate) fn next_node_groups(
         let formed = planner.form(&next.groups);
         if is_urgent || planner.is_worth_regrouping(&next.groups, &formed) {
             (next.groups, next.regroupings) = (formed, next.regroupings + 1);
+            next.redirecting = planner.members().filter(|_| !is_new || 1 < next.regroupings).collect();
         }
         planner.even_out(&mut next.groups);
         next.is_matched = !is_urgent || next.groups.len() == 1;
     }
+    next.redirecting.retain(|node| next.groups.iter().any(|group| group.nodes[1..].contains(node)));
     (next != recorded).then(|| NodeGroups { version: recorded.version + 1, ..next })
 }
 
@@ -186,7 +190,7 @@ impl GroupPlanner<'_> {
         }
         let runs = self.slot_runs();
         let divisions = self.candidate_masters(&runs).into_iter().map(|masters| {
-            let (groups, local_slots) = divide_slots(&runs, &masters);
+            let (groups, local_slots) = divide_slots(&runs, &masters, earlier);
             (groups, (local_slots, masters.iter().filter(is_earlier_master).count()))
         });
         let (mut groups, _) = divisions.min_by_key(|(_, rank)| Reverse(*rank)).expect("there are enough nodes");
@@ -232,8 +236,9 @@ impl GroupPlanner<'_> {
     }
 }
 
-/// Gives each master about as many slots, if possible of its own replicas. Also returns how many slots are such.
-fn divide_slots(runs: &[SlotRun], masters: &[NodeId]) -> (Vec<NodeGroup>, u64) {
+/// Gives each master about as many slots, if possible of its own replicas, and then of its `earlier` group. Also
+/// returns how many slots are of its own replicas.
+fn divide_slots(runs: &[SlotRun], masters: &[NodeId], earlier: &[NodeGroup]) -> (Vec<NodeGroup>, u64) {
     let share = u64::from(Slot::COUNT) / masters.len() as u64;
     let is_held = |run: &SlotRun, at: usize| run.holders.contains(&masters[at]);
     let mut runs: Vec<_> = runs.iter().collect();
@@ -247,7 +252,12 @@ fn divide_slots(runs: &[SlotRun], masters: &[NodeId]) -> (Vec<NodeGroup>, u64) {
         let is_needed_by_empty_group = runs.len() - index <= loads.iter().filter(|load| **load == 0).count();
         let fits =
             |load| load == 0 || !is_needed_by_empty_group && load + run.len() <= share + share / IMBALANCE_DIVISOR;
-        let rank = |at: &usize| (!(is_held(run, *at) && fits(loads[*at])), loads[*at], !is_held(run, *at));
+        let owners =
+            earlier.iter().find(|group| group.slots.contains(*run.slots.start())).map_or(&[][..], |it| &it.nodes);
+        let rank = |&at: &usize| {
+            let (is_held, fits) = (is_held(run, at), fits(loads[at]));
+            (!(is_held && fits), !(owners.contains(&masters[at]) && fits), loads[at], !is_held)
+        };
         let at = (0..masters.len()).min_by_key(rank).expect("there are masters");
         loads[at] += run.len();
         local_slots += if is_held(run, at) { run.len() } else { 0 };

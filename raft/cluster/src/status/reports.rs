@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
+use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_codec::{CollectMap, limits};
 use steadfast_io::transport::exchange::{
     ClientPorts, NodeHazards, NodeHealthReport, NodeLoad, NodeWork, PeerStatusMessage, ReplicaReport,
@@ -210,7 +210,10 @@ impl StatusMonitor {
                 |report: &NodeReport| map.nodes().get(&report.node).is_some_and(|it| it.zone == report.zone);
             policy::is_at_rest(map, &self.placement_observations()) && self.node_reports().iter().all(has_its_zone)
         };
-        node_groups::next_node_groups(map, &serving, is_at_rest)
+        // An upgrade restarts each node, or replaces it.
+        let is_new =
+            self.ctx.directory.current_boot() == BootNumber(1) && map.operations().values().all(|it| it.node.is_none());
+        node_groups::next_node_groups(map, &serving, is_new, is_at_rest)
     }
 
     pub fn node_reports(&self) -> Vec<NodeReport> {

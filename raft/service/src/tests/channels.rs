@@ -43,7 +43,7 @@ fn pubsub_messages_reach_subscribers_at_every_node_in_order() {
         }
         let names = [Bytes::from("news"), Bytes::from("other")];
         assert_eq!(hosts[1].node.events().cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [3, 0]);
-        let here = hosts[1].node.with_forwarding(ForwardingMode::Redirect);
+        let here = hosts[1].node.for_cluster_clients();
         assert_eq!(here.events().cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [1, 0]);
         listeners.remove(1);
         let listened = hosts[1].node.events().cluster_active_channels(SubscriptionKind::Channel, b"n*").await;

@@ -107,34 +107,6 @@ fn scan_continues_after_a_restart_or_is_refused() {
 }
 
 #[test]
-fn scan_of_the_locally_led_shards_takes_in_those_that_come() {
-    with_hosts(3, |mut hosts, _fabric| async move {
-        bootstrap_with_shards(&hosts, 6).await;
-        let all = put_keys(&hosts[0], "k", 60).await;
-        sleep(4 * limits::LEADER_STABLE_MIN).await;
-        let (mut seen, mut firsts, mut cursors) = (BTreeSet::new(), Vec::new(), Vec::new());
-        for host in &hosts {
-            let node = host.node.with_forwarding(ForwardingMode::Redirect);
-            let (first, cursor) = scan_page(&node, 0, 1).await.unwrap();
-            firsts.push(first[0].clone());
-            seen.extend(first.into_iter().chain(scan_page(&node, cursor, 60).await.unwrap().0));
-            cursors.push(cursor);
-        }
-        assert_eq!(seen, all);
-        let other = hosts[1].node.with_forwarding(ForwardingMode::Redirect);
-        assert_eq!(scan_page(&other, cursors[0], 1).await, Err(ScanCursorError::BadCursor));
-        // The others take over its shards.
-        hosts.remove(2).crash().await;
-        sleep(PATIENCE).await;
-        seen = firsts.into_iter().take(2).collect();
-        for (host, cursor) in hosts.iter().zip(cursors) {
-            seen.extend(scan_page(&host.node.with_forwarding(ForwardingMode::Redirect), cursor, 60).await.unwrap().0);
-        }
-        assert_eq!(seen, all);
-    });
-}
-
-#[test]
 fn scan_reads_one_shard_per_page() {
     with_hosts(3, |hosts, _fabric| async move {
         bootstrap_with_shards(&hosts, 8).await;

@@ -81,17 +81,17 @@ impl ReadQuery for PagedRead {
                 PagedQuery::Call(call) => state.open_reply(call, now, context)?,
                 PagedQuery::Keys { db, prefixes, pattern } => {
                     let is_meant = |key: &[u8]| glob_matches(pattern, key);
-                    reply_from_keys(state, (*db, prefixes), is_meant, now, |keys| PagedReply::from_strings(keys))?
+                    list_keys(state, *db, prefixes, is_meant, now)?
                 }
                 PagedQuery::KeysInSlots { db, prefixes, pattern, slots } => {
                     let is_meant = |key: &[u8]| glob_matches(pattern, key) && slots.has_key(key);
-                    reply_from_keys(state, (*db, prefixes), is_meant, now, |keys| PagedReply::from_strings(keys))?
+                    list_keys(state, *db, prefixes, is_meant, now)?
                 }
                 PagedQuery::Count { db, slots } => {
-                    let is_meant = |key: &[u8]| slots.has_key(key);
-                    reply_from_keys(state, (*db, &[Bytes::new()]), is_meant, now, |keys| {
-                        PagedReply::from_reply(RedisReply::from_count(keys.count()))
-                    })?
+                    state.check_listable()?;
+                    // Keys that are due count, as in `DBSIZE`. Among many, one would always fall due before the next try.
+                    let keys = state.scan(*db, b"", b"").filter(|(key, stored)| stored.is_some() && slots.has_key(key));
+                    Ok(PagedReply::from_reply(RedisReply::from_count(keys.count())))
                 }
             };
             Ok(reply.map(|reply| (header, reply)))
@@ -100,22 +100,23 @@ impl ReadQuery for PagedRead {
     }
 }
 
-/// Makes a reply from the keys that have one of `prefixes` and are meant. It copies them: a view of the state would keep
-/// the values alive too. The inner error is the deadline of a key that is present but expired by `now`.
-fn reply_from_keys(
+/// Lists the keys that are meant as copies: a view of the state would keep the values alive too. The inner error is the
+/// deadline of a key that is present but expired by `now`.
+fn list_keys(
     state: &ShardStateMachine,
-    (db, prefixes): (Database, &[Bytes]),
+    db: Database,
+    prefixes: &[Bytes],
     is_meant: impl Fn(&[u8]) -> bool,
     now: LogTime,
-    reply: impl FnOnce(&mut dyn Iterator<Item = &[u8]>) -> PagedReply,
 ) -> Result<Result<PagedReply, LogTime>, ShardReadError> {
     state.check_listable()?;
     let mut due = None;
     let walked = prefixes.iter().flat_map(|prefix| state.scan(db, prefix, prefix));
-    let reply = reply(&mut walked.filter_map(|(key, stored)| {
+    let keys = walked.filter_map(|(key, stored)| {
         let stored = stored.filter(|_| is_meant(key))?;
         due = due.max(stored.effective_deadline().filter(|end| *end <= now));
         Some(key)
-    }));
+    });
+    let reply = PagedReply::from_strings(keys);
     Ok(due.map_or(Ok(reply), Err))
 }

@@ -35,8 +35,12 @@ const BLAMED_GROWTH_DIVISOR: u64 = 16;
 const WRITE_ROOM_DIVISOR: u64 = 16;
 const WRITE_ROOM_BYTES_MIN: u64 = 48 << 20;
 const FILL_TIME: Duration = Duration::from_secs(1);
-/// The longest pause after an entry, so that writes do not time out, and a follower that is elected can soon take over.
+/// The longest pause while there is memory for writes, so that writes do not time out, and a follower that is elected can soon take over.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// Past the memory for writes, the pause grows on: by this much for each MiB that an entry retains, for each reserve that
+/// the process is over. At a fixed pause, a snapshot on a busy machine would outlast any reserve.
+const OVERDRAFT_PAUSE_PER_MIB: Duration = Duration::from_millis(250);
+const OVERDRAFT_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// What a command may copy besides its own bytes: a tree's leaf that a copy of the state shares.
 const COPIED_BYTES_PER_COMMAND: usize = 2 << 10;
 /// Writes that add at most this much never wait for room in the process.
@@ -164,7 +168,11 @@ impl MemoryHeadroom {
         let retained_bytes = entry.encoded_len() + commands * COPIED_BYTES_PER_COMMAND + indirect_bytes;
         let pause = FILL_TIME.as_nanos() * retained_bytes as u128 / u128::from(usable_bytes.max(1));
         // A timer cannot wait less.
-        (1_000_000 <= pause).then(|| Duration::from_nanos_u128(pause.min(PAUSE_MAX.as_nanos())))
+        let pause = (1_000_000 <= pause).then(|| Duration::from_nanos_u128(pause.min(PAUSE_MAX.as_nanos())))?;
+        let over_bytes = (memory.resident_bytes)().saturating_sub(write_limit_bytes(memory));
+        let more = (OVERDRAFT_PAUSE_PER_MIB.as_nanos() * retained_bytes as u128 * u128::from(over_bytes)) >> 20;
+        let more = more / u128::from(memory.limit_bytes / RESERVE_DIVISOR).max(1);
+        Some(pause + Duration::from_nanos_u128(more.min(OVERDRAFT_PAUSE_MAX.as_nanos())))
     }
 }
 
@@ -204,6 +212,18 @@ fn usable_bytes(memory: ProcessMemory) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_pause_after_a_large_entry_grows_on_past_the_memory_for_writes() {
+        let entry =
+            TimestampedLogCommands { stamp: Default::default(), expired_max: 0, eviction: None, commands: vec![] };
+        let pause_ms = |resident: fn() -> u64, retained_bytes| {
+            let headroom = MemoryHeadroom(Some(ProcessMemory::new(1_024 << 20, resident)));
+            headroom.pause_after(&entry, retained_bytes).unwrap().as_millis()
+        };
+        assert_eq!([pause_ms(|| 960 << 20, 4 << 20), pause_ms(|| 992 << 20, 4 << 20)], [250, 750]);
+        assert_eq!([pause_ms(|| 2_000 << 20, 4 << 20), pause_ms(|| 992 << 20, 100)], [2_250, 250]);
+    }
 
     #[test]
     fn a_write_that_lacks_room_lowers_the_aim_until_it_is_heard() {

@@ -59,7 +59,7 @@ const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
 const SEVERAL_SHARDS: Failure = Failure::from_static(
     FailureKind::Limit,
     "This Redis command is not allowed from script here: it concerns all keys, and a script sees only one of \
-     this cluster's shards. Send it by itself, or to the port of --redis once all nodes run 0.3",
+     this cluster's shards. Send it by itself, or to the port of --redis",
 );
 const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
 const WRONG_ARITY: &str = "Wrong number of args calling Redis command from script";

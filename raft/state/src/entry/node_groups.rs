@@ -1,7 +1,7 @@
 //! The masters and replicas that Redis Cluster clients see (decision 22).
 //!
 //! ```text
-//!   groups   version u64 | regroupings u64 | is matched u8 | groups u16 | (nodes | slots) ...
+//!   groups   version u64 | regroupings u64 | is matched u8 | redirecting nodes | groups u16 | (nodes | slots) ...
 //! ```
 
 use steadfast_codec::types::{NodeId, Slot};
@@ -16,6 +16,9 @@ pub struct NodeGroups {
     pub regroupings: u64,
     /// Whether the groups have been compared with the placement of replicas since a node last came or went.
     pub is_matched: bool,
+    /// The replicas that a map from before the last regrouping may show as masters, and no later one does. They answer
+    /// `MOVED`: nothing else makes a client read the map again, and it would count their group's keys twice.
+    pub redirecting: Vec<NodeId>,
     pub groups: Vec<NodeGroup>,
 }
 
@@ -27,7 +30,7 @@ pub struct NodeGroup {
     pub slots: SlotSet,
 }
 
-layout!(struct NodeGroups { version, regroupings, is_matched, groups });
+layout!(struct NodeGroups { version, regroupings, is_matched, redirecting: NODES, groups });
 layout!(struct NodeGroup { nodes: NODES, slots });
 
 impl NodeGroups {

@@ -306,8 +306,8 @@ fn assert_load_error(bytes: &[u8], error: StateLoadError) {
 #[test]
 fn malformed_snapshots_are_refused() {
     let two = "0000000000000002";
-    let version = DecodeError::UnknownVersion { what: "a snapshot", found: 11, known: 10 };
-    assert_load_error(&[11], version.into());
+    let version = DecodeError::UnknownVersion { what: "a snapshot", found: 12, known: 11 };
+    assert_load_error(&[12], version.into());
     assert_load_error(&small_snapshot_with(two, &[SMALL_B, SMALL_AB]), StateLoadError::OutOfOrder);
     assert_load_error(&small_snapshot_with(two, &[SMALL_B, SMALL_B]), StateLoadError::OutOfOrder);
     let few = small_snapshot_with("0000000000000003", &[SMALL_AB, SMALL_B]);
@@ -387,10 +387,13 @@ fn sentinel_master_changes_only_by_epoch_and_outlasts_a_snapshot() {
 fn node_groups_change_only_by_version_and_are_in_snapshots_but_not_in_backups() {
     let groups = |version, master| {
         let groups = vec![NodeGroup { nodes: vec![NodeId(master), NodeId(1)], slots: SlotSet::all() }];
-        NodeGroups { version, regroupings: 1, is_matched: true, groups }
+        NodeGroups { version, regroupings: 1, is_matched: true, redirecting: vec![NodeId(1)], groups }
     };
     let encoded = MetaCommand::SetNodeGroups(groups(1, 2).into()).to_bytes();
-    assert_eq!(encoded, unhex("1c 0000000000000001 0000000000000001 01 0001 0002 00000002 00000001 0001 0000 3fff"));
+    assert_eq!(
+        encoded,
+        unhex("1c 0000000000000001 0000000000000001 01 0001 00000001 0001 0002 00000002 00000001 0001 0000 3fff")
+    );
     let changes =
         [groups(1, 2), groups(2, 3), groups(2, 4), groups(4, 4)].map(|it| MetaCommand::SetNodeGroups(it.into()));
     let commands =

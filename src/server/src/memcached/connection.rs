@@ -84,7 +84,8 @@ impl MemcachedSession {
             let is_fatal = fatal.is_some();
             requests.extend(fatal.map(|request| Box::new(MemcachedRequest { is_quiet: false, ..*request })));
             if requests.is_empty() {
-                let is_idle = parser.command_memory_needed() == 0;
+                // A client whose request waits for memory is not idle.
+                let is_idle = wire.memory.input_reservation_has_room_for(parser.command_memory_needed());
                 let deadline = self.login_deadline.or_else(|| self.port.idle_deadline().filter(|_| is_idle));
                 with_deadline(deadline, || wait_for_input(wire, &parser)).await?;
                 continue;

@@ -130,7 +130,10 @@ where
         } else if was_silent {
             // Only now: the input may hold more commands than one batch.
             let is_listening = || session.subscriptions.is_subscribed() || session.monitor.is_some();
-            let deadline = deadline.or_else(|| port.idle_deadline().filter(|_| parser.is_idle() && !is_listening()));
+            // A client whose command waits for memory is not idle.
+            let is_idle =
+                || wire.memory.input_reservation_has_room_for(parser.command_memory_needed()) && !is_listening();
+            let deadline = deadline.or_else(|| port.idle_deadline().filter(|_| is_idle()));
             with_deadline(deadline, || wait_for_input(wire, session, &parser)).await?;
         }
         session.tracking.after_replies();

@@ -374,7 +374,7 @@ impl RedisSession {
         if let Err(why) = COMMANDS
             .check_acl_for_command(self, args)
             .and_then(|()| check_size(command, args, &self.port.node))
-            .and_then(|()| self.check_channel_served(args))
+            .and_then(|()| self.check_command_served(args))
         {
             self.mark_transaction_failed(&args[0], &args[1..]);
             let reply = why.into();
@@ -558,7 +558,7 @@ impl RedisSession {
 
     /// Returns the call that a transaction makes for a command. `None`: the connection answers it after the calls.
     fn parse_for_transaction(
-        &mut self,
+        &self,
         command: Option<&ConnectionCommandSpec>,
         args: &[Bytes],
     ) -> Result<Option<RedisCall>, Failure> {

@@ -21,8 +21,8 @@ pub(super) fn is_publish(args: &[Bytes]) -> bool {
 
 impl PendingPublish {
     /// Sends the message of words that pass [`is_publish`], if the client may.
-    pub(super) async fn send(table: ConnectionCommandTable, session: &mut RedisSession, args: &[Bytes]) -> Self {
-        if let Err(why) = table.check_acl_for_command(session, args).and_then(|()| session.check_channel_served(args)) {
+    pub(super) async fn send(table: ConnectionCommandTable, session: &RedisSession, args: &[Bytes]) -> Self {
+        if let Err(why) = table.check_acl_for_command(session, args).and_then(|()| session.check_command_served(args)) {
             return Self(Err(why));
         }
         let to =

@@ -1,8 +1,4 @@
 //! When a client of Redis Cluster is sent to another node.
-//!
-//! Every node of a group serves the group's slots, so a map from before a failover stays right. But a client whose map is
-//! from before a regrouping may take a replica for a master, and would then count the group's keys twice. Only `MOVED`
-//! makes it read the map again. So a replica redirects the connections that are older than the groups.
 
 use bytes::Bytes;
 use steadfast_codec::types::Slot;
@@ -17,33 +13,33 @@ use super::session::RedisSession;
 impl RedisSession {
     /// Redirects a call with keys, if it has come to the wrong node. Any node runs a script without keys.
     #[inline]
-    pub(super) fn check_call_served(&mut self, call: &RedisCall) -> Result<(), Failure> {
+    pub(super) fn check_call_served(&self, call: &RedisCall) -> Result<(), Failure> {
         let key = self.port.is_for_cluster_clients.then(|| call.keys().next()).flatten();
         key.map_or(Ok(()), |key| self.check_slot_served(Slot::for_key_bytes(key), !call.is_write()))
     }
 
-    /// Redirects a command about a shard channel, if it has come to the wrong node.
-    pub(super) fn check_channel_served(&mut self, args: &[Bytes]) -> Result<(), Failure> {
-        let [name, channel, ..] = args else { return Ok(()) };
+    /// Redirects `WATCH`, or a command about a shard channel, if it has come to the wrong node.
+    pub(super) fn check_command_served(&self, args: &[Bytes]) -> Result<(), Failure> {
+        let [name, first, ..] = args else { return Ok(()) };
+        if !self.port.is_for_cluster_clients || self.needs_login() {
+            return Ok(());
+        }
         let subscribes = is_keyword(name, "SSUBSCRIBE");
         // Earlier releases serve every channel at every node.
-        let has_groups = || self.port.is_for_cluster_clients && !self.needs_login() && 0 < self.port.node.regroupings();
-        if (subscribes || is_keyword(name, "SPUBLISH")) && has_groups() {
-            self.check_slot_served(Slot::for_key_bytes(channel), subscribes)?;
+        let is_about_channel = (subscribes || is_keyword(name, "SPUBLISH")) && 0 < self.port.node.regroupings();
+        if is_about_channel || is_keyword(name, "WATCH") {
+            self.check_slot_served(Slot::for_key_bytes(first), subscribes)?;
         }
         Ok(())
     }
 
-    fn check_slot_served(&mut self, slot: Slot, is_read: bool) -> Result<(), Failure> {
-        let (role, regroupings) = self.port.node.role_for_slot(slot);
-        let knows_groups = 0 < regroupings && regroupings <= self.known_regroupings;
-        match role {
-            GroupRole::Master => self.known_regroupings = regroupings,
-            GroupRole::Replica if knows_groups || is_read && self.allows_stale_reads => {}
-            GroupRole::Replica | GroupRole::Outsider => {
-                return RedisClusterTopology::new(&self.port.node).moved_error(slot).map_or(Ok(()), Err);
+    fn check_slot_served(&self, slot: Slot, is_read: bool) -> Result<(), Failure> {
+        match self.port.node.role_for_slot(slot) {
+            GroupRole::Master | GroupRole::Replica => Ok(()),
+            GroupRole::RedirectingReplica if is_read && self.allows_stale_reads => Ok(()),
+            GroupRole::RedirectingReplica | GroupRole::Outsider => {
+                RedisClusterTopology::new(&self.port.node).moved_error(slot).map_or(Ok(()), Err)
             }
         }
-        Ok(())
     }
 }

@@ -47,8 +47,6 @@ pub(super) struct RedisSession {
     /// Whether the client has said that it takes an RDB file, and no changes after it.
     pub(super) wants_rdb_only: bool,
     pub(super) has_quit: bool,
-    /// The number of regroupings that a client of Redis Cluster is taken to [know of](super::redirection).
-    pub(super) known_regroupings: u64,
     /// The sessions that the client has opened or kept alive last, which a pause must not end.
     pub(super) kept_sessions: KeptSessions,
 }
@@ -62,7 +60,6 @@ impl RedisSession {
         let transaction = MultiState::new(&port);
         Self {
             consistency: port.consistency,
-            known_regroupings: port.node.regroupings(),
             kept_sessions: KeptSessions::default(),
             is_sentinel: port.sentinel.as_ref().is_some_and(|it| it.own_port == Some(client.local_port())),
             port,

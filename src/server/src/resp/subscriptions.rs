@@ -160,7 +160,7 @@ impl RedisSubscriptions {
         self.regroupings = self.port.node.regroupings();
         let Some(subscriber) = &mut self.subscriber else { return false };
         let mut moved = subscriber.subscribed_names(SubscriptionKind::ShardChannel);
-        moved.retain(|name| self.port.node.role_for_slot(Slot::for_key_bytes(name)).0 != GroupRole::Master);
+        moved.retain(|name| self.port.node.role_for_slot(Slot::for_key_bytes(name)) != GroupRole::Master);
         for name in &moved {
             subscriber.unsubscribe(SubscriptionKind::ShardChannel, name);
             let left = count_reply(subscriber.subscription_count(SubscriptionKind::ShardChannel));

@@ -10,7 +10,7 @@ impl PlacementTestCluster {
     /// Records the groups that are due, and checks that they divide all nodes and all slots.
     fn regroup(&mut self) -> NodeGroups {
         let is_at_rest = policy::is_at_rest(&self.map, &self.up);
-        if let Some(next) = next_node_groups(&self.map, &self.up.reachable, || is_at_rest) {
+        if let Some(next) = next_node_groups(&self.map, &self.up.reachable, true, || is_at_rest) {
             assert!(self.apply_command(&MetaCommand::SetNodeGroups(next.into())));
         }
         let recorded = NodeGroups::clone(self.map.node_groups().expect("there are some"));
@@ -135,4 +135,18 @@ fn a_large_shard_is_cut_where_another_group_begins_and_is_not_merged_again() {
     let shards = cluster.map.shards().values().filter(|record| !record.slots.is_empty());
     assert!(shards.into_iter().all(|record| groups.groups.iter().any(|group| group.slots.ranges() == record.slots)));
     assert_eq!(cluster.regroup(), groups);
+}
+
+#[test]
+fn after_an_upgrade_a_replica_redirects_until_it_has_been_the_master() {
+    let mut cluster = PlacementTestCluster::new(3, 6);
+    let first = next_node_groups(&cluster.map, &cluster.up.reachable, false, || true).unwrap();
+    let mut replicas = first.groups[0].nodes[1..].to_vec();
+    replicas.sort_unstable();
+    assert_eq!(first.redirecting, replicas);
+    cluster.up.reachable.remove(&first.groups[0].nodes[0]);
+    cluster.apply_command(&MetaCommand::SetNodeGroups(first.into()));
+    let after = cluster.regroup();
+    replicas.retain(|node| *node != after.groups[0].nodes[0]);
+    assert_eq!((after.redirecting.len(), after.redirecting), (1, replicas));
 }

@@ -62,7 +62,7 @@ pub(super) fn reset_connection(
 ) -> RespHandlerResult {
     let new = RedisSession::new(Arc::clone(&session.port), Arc::clone(&session.client));
     let login_deadline = new.login_deadline.map(|it| session.login_deadline.unwrap_or(it));
-    *session = RedisSession { login_deadline, known_regroupings: session.known_regroupings, ..new };
+    *session = RedisSession { login_deadline, ..new };
     Ok(RedisReply::Status("RESET".into()))
 }
 

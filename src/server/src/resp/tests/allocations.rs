@@ -47,7 +47,7 @@ fn gets_and_sets_stay_within_their_allocations() {
         let found = format!("$256\r\n{value}\r\n");
         let pipelined_get = allocations_per_command(port, &["GET", "KEY"], &found, 16).await;
         let get = allocations_per_command(port, &["GET", "KEY"], &found, 1).await;
-        println!("SET x16 {pipelined_set:.1}, SET {set:.1}, GET x16 {pipelined_get:.1}, GET {get:.1}");
+        println!("SET x16 {pipelined_set:.1}, SET {set:.1}, GET x16 {pipelined_get:.1}, GET {get:.2}");
         assert!((1.0..=32.0).contains(&set) && pipelined_set <= 12.0 && pipelined_get <= 2.5 && get <= 3.0);
     });
 }

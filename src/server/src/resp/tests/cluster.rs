@@ -165,9 +165,15 @@ fn only_the_slots_of_another_group_are_redirected() {
             assert_eq!(nodes.ask_cluster_port(*at, &format!("INCR {key}")).await, format!(":{count}"));
         }
         for at in groups[1].iter().copied() {
-            for command in
-                ["INCR KEY", "GET KEY", "BLPOP KEY 0", "SSUBSCRIBE KEY", "SPUBLISH KEY 1", "EVAL return 1 KEY"]
-            {
+            for command in [
+                "INCR KEY",
+                "GET KEY",
+                "WATCH KEY",
+                "BLPOP KEY 0",
+                "SSUBSCRIBE KEY",
+                "SPUBLISH KEY 1",
+                "EVAL return 1 KEY",
+            ] {
                 assert_eq!(nodes.ask_cluster_port(at, &command.replace("KEY", &key)).await, moved, "{command}");
             }
             let queued = nodes.ask_cluster_port(at, &format!("MULTI\r\nINCR {key}\r\nEXEC")).await;
@@ -203,7 +209,7 @@ fn each_master_notifies_of_its_own_keys_and_the_plain_port_of_all() {
 }
 
 #[test]
-fn a_regrouping_redirects_older_connections_and_ends_their_shard_subscriptions() {
+fn after_a_regrouping_replicas_redirect_and_end_their_shard_subscriptions() {
     with_nodes(6, 2, async |nodes| {
         let groups = nodes.groups().await;
         let mut clients = Vec::new();
@@ -222,7 +228,7 @@ fn a_regrouping_redirects_older_connections_and_ends_their_shard_subscriptions()
         for at in group.iter().copied() {
             let (writer, listener, key) = &mut clients[at];
             let written = writer.run_inline(&format!("SET {key} 2")).await;
-            assert_eq!(nodes.ask_cluster_port(at, &format!("SET {key} 3")).await, "+OK", "a new connection is served");
+            assert_eq!(nodes.ask_cluster_port(at, &format!("SET {key} 3")).await, written, "on a new connection");
             if at == group[0] {
                 assert_eq!(written, "+OK");
                 assert_eq!(nodes.ask_cluster_port(at, &format!("SPUBLISH {key} 1")).await, ":1");

@@ -170,3 +170,14 @@ fn the_idle_timeout_spares_active_subscribed_and_blocked_clients() {
         blocked.expect_bytes(b"*2\r\n$4\r\njobs\r\n$1\r\na\r\n").await;
     });
 }
+
+#[test]
+fn a_client_that_stops_within_a_command_is_idle() {
+    with_node(1, async |node| {
+        let mut port = super::nodes::open_port(&node, false);
+        port.idle_timeout = Some(Duration::from_secs(1));
+        let mut client = RespTestClient::connect(&Arc::new(port));
+        client.send("*2\r\n$3\r\nGET").await;
+        assert_eq!(tokio::time::timeout(Duration::from_secs(2), client.read_to_end()).await.as_deref(), Ok(""));
+    });
+}
