@@ -4,16 +4,20 @@ use std::collections::BTreeSet;
 
 use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use steadfast_codec::types::{ShardId, Slot};
+use steadfast_io::transport::exchange::ClientPorts;
 use tokio::time::sleep;
 
-use super::nodes::{PATIENCE, RedisTestNodes, open_port, with_nodes};
+use super::nodes::{PATIENCE, RedisTestNodes, with_nodes};
 use super::*;
 
 const KEYS: usize = 60;
 
 impl RedisTestNodes {
-    /// Returns the nodes of each group, its master first.
+    /// Has the nodes advertise their cluster ports, and returns the nodes of each group, its master first.
     async fn groups(&self) -> Vec<Vec<usize>> {
+        for port in &self.ports {
+            port.node.status().set_advertised_client_ports(ClientPorts { http: 7301, redis_cluster: Some(7601) });
+        }
         let node = &self.ports[0].node;
         node.wait_for_regrouping(0).await;
         // Simulated time, in which the other nodes learn them.
@@ -275,20 +279,11 @@ fn keys_must_share_a_slot_and_only_a_lone_group_offers_all_keys_to_scripts() {
 
 #[test]
 fn until_groups_are_recorded_leaders_are_masters_and_a_flush_misses_nothing() {
-    steadfast_sim::simulate(7, async {
-        let (network, mut ports) = (SimNetwork::new(7), Vec::new());
-        // No node advertises the port, so no groups are recorded, as during an upgrade.
-        for at in 0..3 {
-            let node = start_node_on(ClusterToken::default(), &network, &format!("m{at}")).await;
-            ports.push(Arc::new(open_port(&node, true)));
-        }
-        let nodes = (0..3).map(|at| PeerAddress(format!("m{at}:7401"))).collect();
-        let request = BootstrapRequest { nodes, shards: 3, replicas: 3 };
-        ports[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
-        sleep(Duration::from_secs(3)).await;
-        let ask = async |at: usize, commands: &str| RespTestClient::connect(&ports[at]).run_inline(commands).await;
+    // No node advertises the port, so no groups are recorded, as during an upgrade.
+    with_nodes(3, 3, async |nodes| {
+        let ask = async |at: usize, commands: &str| nodes.ask_cluster_port(at, commands).await;
         assert_eq!(ask(0, "SET a 1\r\nSET b 1\r\nSET c 1").await, "+OK +OK +OK");
-        assert_eq!(ports[0].node.node_groups().groups.len(), 3);
+        assert_eq!(nodes.ports[0].node.node_groups().groups.len(), 3);
         for at in 0..3 {
             assert_eq!(ask(at, "DBSIZE\r\nSCAN 0").await, ":1 *2 $1 0 *3 $1 b $1 c $1 a");
         }

@@ -174,7 +174,7 @@ fn the_idle_timeout_spares_active_subscribed_and_blocked_clients() {
 #[test]
 fn a_client_that_stops_within_a_command_is_idle() {
     with_node(1, async |node| {
-        let mut port = super::nodes::open_port(&node, false);
+        let mut port = nodes::open_port(&node, false);
         port.idle_timeout = Some(Duration::from_secs(1));
         let mut client = RespTestClient::connect(&Arc::new(port));
         client.send("*2\r\n$3\r\nGET").await;

@@ -1,7 +1,6 @@
 //! What clients learn of other nodes: the counts of subscribers and keys.
 
 use steadfast_codec::types::{ShardId, Slot};
-use steadfast_io::transport::exchange::ClientPorts;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::events::pubsub::SubscriptionKind::Channel;
 use tokio::time::sleep;
@@ -36,7 +35,6 @@ pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(Redis
         for (at, disk) in disks.iter().enumerate() {
             let machine = SimMachine::new(&format!("m{at}"), disk.clone());
             let node = start_node_with(ClusterToken::default(), &network, machine, NodeTuning::default()).await;
-            node.status().set_advertised_client_ports(ClientPorts { http: 7301, redis_cluster: Some(7601) });
             let ([mut port, mut cluster_port], watch) =
                 ([false, true].map(|it| open_port(&node, it)), MajorityWatch::start(&node));
             [&mut port, &mut cluster_port].into_iter().for_each(|it| it.watch_majority(&watch));

@@ -329,7 +329,7 @@ fn a_woken_client_considers_all_its_keys() {
 
 #[test]
 fn waiting_for_a_key_is_no_miss() {
-    super::nodes::with_nodes(3, 1, async |nodes| {
+    with_nodes(3, 1, async |nodes| {
         for at in 0..3 {
             assert_eq!(nodes.ask(at, "BLPOP a b 0.5\r\nBZPOPMIN a 0.5\r\nGET a").await, "*-1 *-1 $-1");
             let stats = nodes.ask(at, "INFO stats").await;
