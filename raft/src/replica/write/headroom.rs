@@ -32,7 +32,7 @@ const RESERVE_DIVISOR: u64 = 16;
 /// Views are given up at the process's memory limit if it has grown by 1/N of that limit while they were kept.
 const BLAMED_GROWTH_DIVISOR: u64 = 16;
 /// A node aims to leave 1/N of the process's memory limit for writes, and at least so many bytes.
-const WRITE_ROOM_DIVISOR: u64 = 16;
+const WRITE_ROOM_DIVISOR: u64 = 8;
 const WRITE_ROOM_BYTES_MIN: u64 = 48 << 20;
 const FILL_TIME: Duration = Duration::from_secs(1);
 /// The longest pause while there is memory for writes, so that writes do not time out, and a follower that is elected can soon take over.
@@ -227,9 +227,9 @@ mod tests {
 
     #[test]
     fn a_write_that_lacks_room_lowers_the_aim_until_it_is_heard() {
-        let headroom = MemoryHeadroom(Some(ProcessMemory::new(1_024 << 20, || 890 << 20)));
+        let headroom = MemoryHeadroom(Some(ProcessMemory::new(1_024 << 20, || 826 << 20)));
         let excess_mib = || headroom.excess_bytes(headroom.take_wanted_bytes()) >> 20;
-        assert_eq!((excess_mib(), headroom.growth_max(0) >> 20), (-6, 23));
+        assert_eq!((excess_mib(), headroom.growth_max(0) >> 20), (-6, 44));
         headroom.ask_for_growth(32 << 20);
         assert_eq!([excess_mib(), excess_mib()], [26, -6]);
     }
