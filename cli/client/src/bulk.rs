@@ -10,7 +10,7 @@ use super::answer::{header_number, read_limited_body};
 use super::error::root_cause;
 use super::kv::Consistency;
 use super::{ApiRequest, ApiResponse, Client, ClientError, RESPONSE_GRACE, SyncBoxFuture, append_query_parameter};
-use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, NDJSON};
+use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, ImportPart, NDJSON};
 use crate::api::header;
 use crate::api::key::to_key64;
 
@@ -88,22 +88,41 @@ impl Client {
     ///
     /// After an error for which [`ClientError::import_lines`] returns a line, all lines up to that line are imported.
     pub async fn import(&self, lines: Bytes, first_line: u64, if_absent: bool) -> Result<ImportAnswer, ClientError> {
-        let mut target = IMPORT_PATH.to_owned();
-        append_query_parameter(&mut target, "first_line", &first_line.to_string());
-        if if_absent {
-            append_query_parameter(&mut target, "if_absent", "true");
-        }
-        self.send_import(target, lines).await
+        self.send_import(import_target(first_line, if_absent), lines).await
+    }
+
+    /// Like [`Client::import`], for a request that may begin or end within a collection.
+    pub async fn import_part(
+        &self,
+        lines: Bytes,
+        first_line: u64,
+        if_absent: bool,
+        part: ImportPart,
+    ) -> Result<ImportAnswer, ClientError> {
+        let call = import_request(import_target(first_line, if_absent), lines);
+        self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
     }
 
     pub(super) async fn send_import(&self, target: String, lines: Bytes) -> Result<ImportAnswer, ClientError> {
-        let call = ApiRequest {
-            headers: vec![("content-type", NDJSON.to_owned())],
-            body: lines,
-            default_timeout: IMPORT_TIMEOUT,
-            ..ApiRequest::new(Method::POST, target)
-        };
-        self.send(call).await?.parse_json(true)
+        self.send(import_request(target, lines)).await?.parse_json(true)
+    }
+}
+
+fn import_target(first_line: u64, if_absent: bool) -> String {
+    let mut target = IMPORT_PATH.to_owned();
+    append_query_parameter(&mut target, "first_line", &first_line.to_string());
+    if if_absent {
+        append_query_parameter(&mut target, "if_absent", "true");
+    }
+    target
+}
+
+fn import_request(target: String, lines: Bytes) -> ApiRequest {
+    ApiRequest {
+        headers: vec![("content-type", NDJSON.to_owned())],
+        body: lines,
+        default_timeout: IMPORT_TIMEOUT,
+        ..ApiRequest::new(Method::POST, target)
     }
 }
 

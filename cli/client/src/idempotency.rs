@@ -15,7 +15,7 @@ use crate::api::header;
 use crate::api::problem::{Outcome, code};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long writes go without idempotency keys after a cluster has refused one.
+/// How long writes go without idempotency keys after a cluster has shown that it knows none.
 const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -111,7 +111,10 @@ impl Client {
         if !result.as_ref().is_err_and(refuses_keys) {
             return result;
         }
-        pool.0.lock().refused_until = Some(Instant::now() + REFUSAL_MEMORY);
+        // A table that is full concerns one shard, and may have room for the next write.
+        if !result.is_err_and(|error| error.has_code("idempotency-full")) {
+            pool.0.lock().refused_until = Some(Instant::now() + REFUSAL_MEMORY);
+        }
         self.send_to_responsive_node(best, call, deadline).await
     }
 

@@ -16,7 +16,12 @@ impl Client {
     pub async fn delete_prefix(&self, prefix: &[u8]) -> Result<DeletePrefixAnswer, ClientError> {
         let (prefix, prefix64) = text_or_base64(prefix);
         let request = DeletePrefixRequest { prefix, prefix64 };
-        self.send(ApiRequest::post_json(prefix::PATH.to_owned(), &request)).await?.parse_json(true)
+        let mut call = ApiRequest::post_json(prefix::PATH.to_owned(), &request);
+        // The client never repeats it by itself, because releases before 0.6 ignore the key.
+        if let Some(key) = &self.idempotency_key {
+            call = call.with_header(crate::api::header::IDEMPOTENCY_KEY, key);
+        }
+        self.send(call).await?.parse_json(true)
     }
 
     /// Reads any number of keys and returns one item per key, in order. A routed client asks the

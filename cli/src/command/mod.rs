@@ -142,20 +142,15 @@ impl CliCommand {
         run_and_report(self.execute(globals), globals)
     }
 
-    /// Refuses a `--db` that would seem to confine a quota or a permission, while that reaches other keys.
+    /// Refuses a `--db` that would seem to confine a quota, while that reaches other keys.
     fn check_database(&self, db: Option<u8>) -> Result<(), CliError> {
-        let what = match (self, db) {
+        match (self, db) {
             (Self::Namespace(cache::NamespaceSubcommand::Set { prefix, .. }), Some(1..)) if prefix != "*" => {
-                "a namespace is in database 0, or with the prefix * in all databases"
+                let what = "a namespace is in database 0, or with the prefix * in all databases";
+                Err(CliError::usage(what, "leave out --db"))
             }
-            (Self::Role(users::RoleSubcommand::Set { read, write, watch, admin, .. }), Some(1..))
-                if *admin || !read.is_empty() || !write.is_empty() || !watch.is_empty() =>
-            {
-                "a role's prefixes hold in all databases"
-            }
-            _ => return Ok(()),
-        };
-        Err(CliError::usage(what, "leave out --db"))
+            _ => Ok(()),
+        }
     }
 
     fn warn_of_ignored_database(&self, db: Option<u8>) {
@@ -163,6 +158,7 @@ impl CliCommand {
             (Self::Lock(_) | Self::Elect(_), Some(1..)) => {
                 "all databases share the locks, and a command after -- needs a --db of its own"
             }
+            (Self::Role(users::RoleSubcommand::Set { .. }), Some(1..)) => "a role's prefixes hold in all databases",
             (Self::Keys(_), Some(_)) => "the keys of all databases are ranked together",
             _ => return,
         };
@@ -175,10 +171,12 @@ impl CliCommand {
             self.warn_of_ignored_database(globals.db);
         }
         let client = globals.build_client()?;
-        let is_bulk = matches!(&self, Self::Import(_)) || matches!(&self, Self::Del(del) if del.is_by_prefix());
-        if is_bulk && (globals.session.is_some() || globals.idempotency_key.is_some()) {
-            let what = "an import or a deletion by prefix takes neither --session nor --idempotency-key";
-            return Err(CliError::usage(what, "leave it out"));
+        let is_import = matches!(&self, Self::Import(_));
+        if is_import && (globals.session.is_some() || globals.idempotency_key.is_some()) {
+            return Err(CliError::usage("an import takes neither --session nor --idempotency-key", "leave it out"));
+        }
+        if globals.session.is_some() && matches!(&self, Self::Del(del) if del.is_by_prefix()) {
+            return Err(CliError::usage("a deletion by prefix takes no --session", "leave it out"));
         }
         match self {
             Self::Cluster(command) => command.run(&client, globals.quiet).await,

@@ -208,5 +208,8 @@ fn read_password_file(file: &Path) -> io::Result<String> {
     if line.trim() != line {
         print_stderr("warning: the password begins or ends with white space, which clients must send too");
     }
+    if line.contains(['\u{a0}', '\u{2007}', '\u{202f}']) {
+        print_stderr("warning: the password has a no-break space, which differs from the space that people type");
+    }
     Ok(line.to_owned())
 }

@@ -5,6 +5,7 @@ use std::{fmt, io};
 
 use steadfast_client::api::skipped::SkippedImportKeys;
 use steadfast_codec::types::{LogTime, Slot};
+use steadfast_lua::library::check_loads_in_redis;
 use steadfast_rdb::RdbFileWriter;
 use steadfast_state::commands::key::dump::serialize::{FieldDeadlines, RdbValue};
 use steadfast_state::machine::StoredKeyValue;
@@ -151,7 +152,15 @@ impl RdbConverter {
     pub fn finish(mut self) -> io::Result<(Vec<u8>, RdbSummary)> {
         let (sessions, backup) = (self.reader.session_count(), self.reader.finish()?);
         let (map, left_out) = (backup.meta.cluster_map(), &mut self.summary.left_out);
-        map.libraries().by_name.values().for_each(|it| self.writer.put_library(&mut self.out, it.code.as_bytes()));
+        for (name, library) in &map.libraries().by_name {
+            // Redis does not start on a file with a library that it cannot load.
+            if check_loads_in_redis(library.code.as_bytes()).is_ok() {
+                self.writer.put_library(&mut self.out, library.code.as_bytes());
+            } else {
+                let what = "libraries that Redis would refuse, as for using a global outside their functions";
+                left_out.add_other(what, name.as_bytes());
+            }
+        }
         map.users().users.keys().for_each(|name| left_out.add_other("users", name.as_bytes()));
         map.namespaces()
             .list()

@@ -173,6 +173,16 @@ features! {
         ExactCharges,
         /// The cluster map records node groups, and a shard's keys can be listed, counted and deleted by their slots.
         NodeGroups,
+        /// The cluster map records `notify-keyspace-events`.
+        RecordedNotifyFlags,
+        /// A script's reply names the commands that it has run, for `MONITOR` and the audit log.
+        ScriptCalls,
+        /// Nodes tell each other which keys their blocked clients wait for.
+        WaiterCensus,
+        /// An idempotency record keeps a reply of any size.
+        WholeRecords,
+        /// An import builds a collection under a staging key, also across its requests.
+        StagedImports,
     ],
 }
 

@@ -162,8 +162,8 @@ pub const REPLY_BYTES_MAX: usize = SCAN_PAGE_BYTES_MAX;
 pub const LARGE_REPLY_BYTES_MAX: usize = 72 << 20;
 /// Bytes at which a page of a streamed reply ends.
 pub const REPLY_PAGE_BYTES: usize = 128 << 10;
-/// Most collection items that a call visits: the shard writes nothing else meanwhile. It is written into each entry,
-/// too.
+/// Most collection items that a read visits before it is paged. A write, which runs in the background if it is long,
+/// may visit any number.
 pub const VISITS_MAX: usize = 1 << 20;
 /// Most items that a read's calls visit while blocking others: a millisecond or two. A call that needs more by itself
 /// runs on a view of the state, on a thread of its own.
@@ -259,7 +259,7 @@ pub const SESSION_PAGE_ITEMS_MAX: usize = 100;
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// How long the reply to a write with an idempotency key is kept, unless that is set.
 pub const IDEMPOTENCY_TTL_DEFAULT: Duration = Duration::from_secs(10 * 60);
-/// The largest reply that is kept for an idempotency key.
+/// The largest reply that is kept for an idempotency key before release 0.6.
 pub const IDEMPOTENCY_REPLY_BYTES_MAX: usize = 64 << 10;
 /// The replies kept for idempotency keys may take 1/N as much as the data.
 pub const IDEMPOTENCY_MEMORY_DIVISOR: u64 = 16;

@@ -481,6 +481,7 @@ fn create_prelude_helpers_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua
         Ok(())
     };
     native.set("randomseed", lua.create_function(seed)?)?;
+    native.set("clock", lua.create_function(|_, (): ()| Ok(time::thread_cpu_time().as_secs_f64()))?)?;
     Ok(native)
 }
 
@@ -574,7 +575,9 @@ fn math_random(lua: &Lua, running: &ScriptRunState, bounds: &MultiValue) -> mlua
     let mut rng = running.rng.get();
     let drawn = (rng.next_u64() >> 11) as f64 / (1_u64 << 53) as f64;
     running.rng.set(rng);
-    let bounds: Vec<_> = bounds.iter().map(|it| value::as_number(it).map(f64::trunc)).collect();
+    // Lua's functions take a string of digits for a number, and `ARGV` has only strings.
+    let bounds = bounds.iter().map(|it| Ok(lua.coerce_number(it.clone())?.map(f64::trunc)));
+    let bounds = bounds.collect::<mlua::Result<Vec<_>>>()?;
     let (first, last) = match bounds[..] {
         [] => return Ok(drawn),
         [Some(last)] => (1.0, last),

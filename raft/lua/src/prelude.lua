@@ -215,7 +215,7 @@ end
 local libraries = {}
 for name, library in pairs({
     bit = native.bit, cjson = native.cjson, cmsgpack = native.cmsgpack, math = math, redis = redis, string = string,
-    struct = native.struct, table = table,
+    struct = native.struct, table = table, os = { clock = native.clock },
     -- Valkey's name.
     server = redis,
     coroutine = {

@@ -31,7 +31,9 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, running: &ScriptRunSt
         Ok(Value::Table(table))
     };
     match output {
-        RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) => of(reply),
+        RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) | RedisReply::WithCalls(reply, _) => {
+            of(reply)
+        }
         RedisReply::Nil | RedisReply::NilList if is_resp3 => Ok(Value::Nil),
         RedisReply::Nil | RedisReply::NilList => Ok(Value::Boolean(false)),
         RedisReply::Boolean(value) if is_resp3 => Ok(Value::Boolean(*value)),
@@ -186,6 +188,8 @@ pub(super) fn to_command_arg(value: &Value) -> Option<Bytes> {
     match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Some(number.to_string().into()),
+        // Scripts subtract by `HINCRBY key field -n`, and -0 is no integer.
+        Value::Number(0.0) => Some("0".into()),
         Value::Number(number) => Some(float_for_client(&format_float(*number)).into_owned().into()),
         _ => None,
     }

@@ -38,6 +38,12 @@ impl Node {
         Self { caller: Some(Arc::new(caller)), ..self.clone() }
     }
 
+    /// Returns a handle without the limits of this one's user, for work whose rights have been checked.
+    #[must_use]
+    pub fn with_full_rights(&self) -> Self {
+        Self { caller: None, ..self.clone() }
+    }
+
     /// Returns what the caller may do now. `None`: everything.
     pub fn caller_rights_if_restricted(&self) -> Result<Option<UserRights>, AccessDenied> {
         let Some(caller) = &self.caller else { return Ok(None) };

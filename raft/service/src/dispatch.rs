@@ -31,12 +31,14 @@ use steadfast_raft::replica::snapshots::fetch::{FETCH_CHUNK, FETCH_MANIFEST};
 use steadfast_raft::routing::confirm::CONFIRM_LEADERSHIP;
 use steadfast_raft::routing::final_outcome::FINAL_OUTCOME;
 
+use super::census::Census;
 use super::commands::scripts::{SCRIPT_CACHE, SCRIPT_KILL};
 use super::events::pubsub::census::SUBSCRIBER_COUNTS;
 use super::events::pubsub::notifications::{NOTIFY_FLAGS, NotifySetting};
 use super::events::pubsub::pieces::PUBLISH;
 use super::events::pubsub::query::PUBSUB_QUERY;
 use super::events::watch::remote::SHARD_EVENTS;
+use super::keys::blocking::waiters::WAITERS;
 use super::keys::consumer_polls::CONSUMER_POLLS;
 use super::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use super::keys::views::VIEW;
@@ -142,8 +144,9 @@ impl NodeInner {
             Kind::Publish => PUBLISH.serve(body, move |frame| ready(self.channels.handle_publish(from, frame))),
             Kind::PubSubQuery => PUBSUB_QUERY.serve(body, move |it| ready(Ok(self.channels.handle_pubsub_query(it)))),
             Kind::SubscriberCounts => {
-                SUBSCRIBER_COUNTS.serve(body, move |it| ready(Ok(self.channels.recount(from, it))))
+                SUBSCRIBER_COUNTS.serve(body, move |it| ready(Ok(self.channels.apply_update(from, it))))
             }
+            Kind::Waiters => WAITERS.serve(body, move |it| ready(Ok(self.waiters.apply_update(from, it)))),
             Kind::KeyCounts => KEY_COUNTS.serve(body, move |()| ready(self.count_keys(group))),
             Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |it| self.set_notify_flags(it).await),
             Kind::ShardEvents => {

@@ -15,6 +15,7 @@
 
 pub mod access;
 pub mod admin;
+mod census;
 pub mod commands;
 pub(crate) mod dispatch;
 pub mod events;
@@ -76,6 +77,7 @@ pub struct Node {
     pub(crate) caller: Option<Arc<access::AuthenticatedCaller>>,
     pub(crate) modifiers: Option<Arc<WriteModifiers>>,
     pub(crate) script_reads: Option<ScriptReadsListener>,
+    pub(crate) script_calls: Option<Arc<dyn keys::script_calls::ScriptCallListener>>,
     /// Whether requests come from a client of Redis Cluster, which sees this node's [group](node_groups) alone.
     pub(crate) is_for_cluster_client: bool,
 }
@@ -95,6 +97,7 @@ pub(crate) struct NodeInner {
     pub(crate) crossing_scripts: CrossShardScripts,
     pub(crate) views: ViewStore,
     pub(crate) consumer_polls: keys::consumer_polls::ConsumerPolls,
+    pub(crate) waiters: keys::blocking::waiters::WaiterCensus,
     pub(crate) bulk_writes: keys::bulk_writes::BulkWritePacer,
     pub(crate) rounds: keys::rounds::OpenRounds,
     pub(crate) large_replies: LargeReplyLimiter,
@@ -118,6 +121,7 @@ impl Node {
             caller: None,
             modifiers: None,
             script_reads: None,
+            script_calls: None,
             is_for_cluster_client: false,
         }
     }
@@ -130,6 +134,12 @@ impl Node {
     /// Returns a node whose writes all have these modifiers.
     pub fn with_modifiers(&self, modifiers: WriteModifiers) -> Self {
         Self { modifiers: Some(modifiers.into()), ..self.clone() }
+    }
+
+    /// Returns the zone that the cluster map records for this node, if any.
+    pub fn zone(&self) -> Option<String> {
+        let zone = self.inner.ctx.with_cluster_map(|map| Some(map.nodes().get(&self.id())?.zone.clone()));
+        zone.filter(|zone| !zone.is_empty())
     }
 
     pub fn forwarding_mode(&self) -> ForwardingMode {

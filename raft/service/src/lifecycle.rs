@@ -231,6 +231,7 @@ impl NodeInner {
             bulk_writes: Default::default(),
             large_replies: LargeReplyLimiter::default(),
             consumer_polls: Default::default(),
+            waiters: Default::default(),
             probe: Default::default(),
             sessions_transfer_term: Default::default(),
             inspection_handlers: Default::default(),
@@ -298,6 +299,8 @@ impl NodeInner {
         self.spawn(async |inner| Node::new(inner).sessions().run_key_pruning().await);
         self.spawn(super::status::masters::run_master_choice);
         self.spawn(super::keys::flush::run_scheduled_flushes);
+        self.spawn(async |inner| super::census::run_census(&inner.waiters, &inner.ctx).await);
+        self.spawn(super::events::pubsub::notifications::run_setting_upkeep);
         self.spawn(async |inner| inner.monitor.fitness.run().await);
     }
 

@@ -148,7 +148,7 @@ impl Node {
     pub(super) fn count_idempotency_record(&self, request: &WriteRequest, result: &WriteResult) {
         let is_recorded = request.modifiers().idempotency.is_some() && !matches!(result, WriteResult::Aborted { .. });
         if is_recorded && let Ok(user) = self.caller_identity() {
-            let bytes = RECORD_OVERHEAD_BYTES + result.approx_bytes().min(limits::IDEMPOTENCY_REPLY_BYTES_MAX);
+            let bytes = RECORD_OVERHEAD_BYTES + result.approx_bytes();
             self.inner.idempotency_shares.count(user, bytes as u64, self.tuning().idempotency_ttl);
         }
     }

@@ -31,15 +31,25 @@ const ITEM_OVERHEAD_BYTES: u64 = 12;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IdempotencyTable {
     items: ItemSequence,
-    /// The bytes of the records that a split or merge has brought, and their last deadline. Until then they count
-    /// against no limit: one child of a split may get them all, and has a smaller limit than its parent.
+    /// The bytes of the records that a split has brought beyond this shard's part, and their last deadline. Until then
+    /// they count against no limit: one child may get all records, and has a smaller limit than its parent.
     pub(crate) inherited: (u64, LogTime),
 }
 
 impl IdempotencyTable {
     /// Returns the records of `parents` that belong with `slots`. Of two with one id, the later request's stays.
-    pub(crate) fn inherited_from<'a>(parents: impl Iterator<Item = &'a Self>, slots: &RangeInclusive<Slot>) -> Self {
+    pub(crate) fn inherited_from<'a>(
+        parents: impl Iterator<Item = &'a Self>,
+        slots: &RangeInclusive<Slot>,
+        (now, release): (LogTime, ReleaseVersion),
+    ) -> Self {
         let mut parents: Vec<_> = parents.collect();
+        // Otherwise each split and merge would make room for as many records again.
+        let counted_bytes = match parents[..] {
+            _ if release < ReleaseVersion::V0_6 => 0,
+            [split] => split.own_bytes(now) / 2,
+            _ => u64::MAX,
+        };
         parents.sort_by_key(|it| it.bytes());
         let largest = parents.pop().cloned().unwrap_or_default();
         let mut table = largest.clone();
@@ -56,7 +66,7 @@ impl IdempotencyTable {
             }
         }
         let last = table.items.iter_rev().next().map(|(_, item)| decode::<(u8, LogTime, u128)>(item.bytes()).1);
-        table.inherited = (table.bytes(), last.unwrap_or_default());
+        table.inherited = (table.bytes().saturating_sub(counted_bytes), last.unwrap_or_default());
         table
     }
 
@@ -192,21 +202,24 @@ fn decode<T: Decode>(item: &[u8]) -> T {
 }
 
 impl IdempotencyRecord {
-    /// Returns the record of a request after which the shard had this revision and time. `None`: the request has
+    /// Returns the record of a request after which the shard had this revision, time and release. `None`: the request has
     /// changed nothing and may run again.
     pub(crate) fn of(
         Idempotency { id, sequence, fingerprint, ttl, .. }: Idempotency,
         request: &WriteRequest,
         result: &WriteResult,
         has_written: bool,
-        (revision, log_time): (Revision, LogTime),
+        (revision, log_time, release): (Revision, LogTime, ReleaseVersion),
     ) -> Option<Self> {
         (has_written || is_final(request, result)).then(|| {
             let deadline = LogTime(log_time.0.saturating_add(ttl.0));
             let is_slotted = request.modifiers().has_slotted_record
                 || request.as_session_command().is_some_and(|it| Some(ReleaseVersion::V0_5) <= it.release);
             let slot = is_slotted.then(|| Slot::for_key_bytes(request.record_key()));
-            Self { id, deadline, sequence, fingerprint, revision, log_time, result: encode_for_replay(result), slot }
+            let is_kept =
+                ReleaseVersion::V0_6 <= release || result.approx_bytes() <= limits::IDEMPOTENCY_REPLY_BYTES_MAX;
+            let result = if is_kept { encode_for_replay(result) } else { Bytes::new() };
+            Self { id, deadline, sequence, fingerprint, revision, log_time, result, slot }
         })
     }
 
@@ -270,20 +283,17 @@ fn is_final(request: &WriteRequest, result: &WriteResult) -> bool {
 }
 
 fn encode_for_replay(result: &WriteResult) -> Bytes {
-    let mut encoded = BytesMut::new();
-    if result.approx_bytes() <= limits::IDEMPOTENCY_REPLY_BYTES_MAX {
-        let mut result = result.clone();
-        if let WriteResult::Executed { results, .. } = &mut result {
-            results.iter_mut().for_each(drop_published_messages);
-        }
-        AnyWriteResult.put(&result, &mut encoded);
+    let (mut encoded, mut result) = (BytesMut::new(), result.clone());
+    if let WriteResult::Executed { results, .. } = &mut result {
+        results.iter_mut().for_each(keep_reply_alone);
     }
+    AnyWriteResult.put(&result, &mut encoded);
     encoded.freeze()
 }
 
-/// Drops a script's messages from its result, because a repeat of the request must not publish them again.
-fn drop_published_messages(result: &mut KeyCommandResult) {
-    if let KeyCommandResult::Output(RedisReply::WithMessages(reply, _)) = result {
+/// Drops a script's messages and calls from its result, because a repeat must not publish or report them again.
+fn keep_reply_alone(result: &mut KeyCommandResult) {
+    while let KeyCommandResult::Output(RedisReply::WithMessages(reply, _) | RedisReply::WithCalls(reply, _)) = result {
         *result = KeyCommandResult::Output(std::mem::replace(reply, RedisReply::Nil));
     }
 }

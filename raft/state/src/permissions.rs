@@ -75,6 +75,8 @@ impl AclCategory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandPermission {
     pub name: &'static str,
+    /// Empty: the command has none, or it is not known.
+    pub subcommand: &'static str,
     /// What `ACL CAT` lists the command under.
     pub category: AclCategory,
     pub access: RequiredAccess,
@@ -119,6 +121,9 @@ pub enum AccessDenied {
 /// Sentinel clients log in at the address that a message on this channel names, so users may not publish there.
 pub const SWITCH_MASTER_CHANNEL: &[u8] = b"+switch-master";
 
+/// Every user may hear these channels, without which a Sentinel client would never fail over.
+const SENTINEL_CHANNELS: [&[u8]; 4] = [SWITCH_MASTER_CHANNEL, b"+slave", b"+sdown", b"-sdown"];
+
 /// Commands of the ACL category `@dangerous` besides those of administrators: they take long, or destroy much.
 const DANGEROUS: [&str; 7] = ["FLUSHALL", "FLUSHDB", "KEYS", "RESTORE", "SORT", "SORT_RO", "SWAPDB"];
 
@@ -140,13 +145,23 @@ impl CommandPermission {
     pub const WATCH: Self = Self::new("WATCH", AclCategory::Watch, RequiredAccess::Watch);
 
     pub const fn new(name: &'static str, category: AclCategory, access: RequiredAccess) -> Self {
-        Self { name, category, access }
+        Self { name, subcommand: "", category, access }
     }
 
-    /// Whether a rule's name (`get`, `@string`, `@read`, ...) matches this command.
+    /// Returns the permission for the subcommand `word`, if the command's `synopsis` begins with it among others.
+    #[must_use]
+    pub fn for_subcommand(self, synopsis: &'static str, word: &[u8]) -> Self {
+        let subcommand = subcommand_names(synopsis).find(|it| word.eq_ignore_ascii_case(it.as_bytes()));
+        Self { subcommand: subcommand.unwrap_or_default(), ..self }
+    }
+
+    /// Whether a rule's name (`get`, `script|load`, `@string`, `@read`, ...) matches this command.
     pub fn matches_rule(&self, name: &str) -> bool {
         match name.strip_prefix('@') {
-            None => name.eq_ignore_ascii_case(self.name),
+            None => {
+                let (command, subcommand) = name.split_once('|').unwrap_or((name, self.subcommand));
+                command.eq_ignore_ascii_case(self.name) && subcommand.eq_ignore_ascii_case(self.subcommand)
+            }
             Some("all") => true,
             Some("read") => self.access == RequiredAccess::Read && self.category != AclCategory::Scripting,
             Some("write") => self.access == RequiredAccess::Write,
@@ -208,6 +223,13 @@ impl UserRights {
         permission: &CommandPermission,
         names: impl IntoIterator<Item = &'a [u8]>,
     ) -> Result<(), AccessDenied> {
+        let mut names = names.into_iter().peekable();
+        if permission.name == "SUBSCRIBE" && names.peek().is_some() {
+            while names.next_if(|name| SENTINEL_CHANNELS.contains(name)).is_some() {}
+            if names.peek().is_none() {
+                return Ok(());
+            }
+        }
         let is_granted = match permission.access {
             RequiredAccess::Nothing | RequiredAccess::Login => return Ok(()),
             RequiredAccess::Admin => false,
@@ -228,9 +250,12 @@ impl UserRights {
             if permission.name == "PUBLISH" && name == SWITCH_MASTER_CHANNEL {
                 return false;
             }
+            if permission.name == "SUBSCRIBE" && SENTINEL_CHANNELS.contains(&name) {
+                return true;
+            }
             self.allowed_prefixes(permission).any(|prefix| name.starts_with(prefix))
         };
-        match names.into_iter().all(is_allowed) {
+        match names.all(is_allowed) {
             true => Ok(()),
             false if permission.access == RequiredAccess::Channel => Err(AccessDenied::Channel(permission.name)),
             false => Err(AccessDenied::Key(permission.name)),
@@ -275,9 +300,14 @@ impl UserRights {
         };
         match split(KEYSPACE_PREFIX).or_else(|| split(KEYEVENT_PREFIX).map(|(db, _)| (db, payload))) {
             Some((db, key)) => self.in_db(db).has_prefix_for(RequiredAccess::Watch, key),
-            None => self.has_prefix_for(RequiredAccess::Channel, channel),
+            None => SENTINEL_CHANNELS.contains(&channel) || self.has_prefix_for(RequiredAccess::Channel, channel),
         }
     }
+}
+
+/// Returns the alternatives that a command's synopsis begins with.
+pub fn subcommand_names(synopsis: &'static str) -> impl Iterator<Item = &'static str> {
+    synopsis.trim_start_matches('[').split(' ').next().unwrap_or_default().split('|')
 }
 
 /// Whether a channel, or the start of a pattern such as `__key*__:*`, is for keyspace notifications.

@@ -13,7 +13,9 @@ use crate::diagnostics::DiagnosticsSource;
 use crate::http::{AllowedHosts, HttpSharedState, OTHER_FILES};
 use crate::memcached::MemcachedPort;
 use crate::memory::{CONNECTIONS_DEFAULT, ClientMemoryPools};
-use crate::resp::{MajorityWatch, RedisPortSettings, RedisPortState, RedisPorts, describe_commands};
+use crate::resp::{
+    MajorityWatch, RedisPortSettings, RedisPortState, RedisPorts, describe_commands, describe_node_to_scripts,
+};
 use crate::tls::TlsContext;
 
 /// What the process has for its ports, besides its settings.
@@ -64,6 +66,7 @@ impl PortStates {
         };
         let redis = redis.map(|number| start(ClientProtocol::Redis, number, false));
         let redis_cluster = redis_cluster.map(|number| start(ClientProtocol::Redis, number, true));
+        redis.iter().chain(&redis_cluster).for_each(describe_node_to_scripts);
         let memcached = memcached.map(|number| start(ClientProtocol::Memcached, number, false));
         let all = RedisPorts([&redis, &redis_cluster, &memcached].into_iter().flatten().cloned().collect());
         let mut http = HttpSharedState::new(node.clone(), authenticator, tls, (files, memory.clone()), all);
@@ -74,7 +77,13 @@ impl PortStates {
         if config.correctness_probe {
             node.status().start_probe();
         }
-        Ok(Self { memory, http, redis, redis_cluster, memcached: memcached.map(|port| Arc::new(MemcachedPort(port))) })
+        Ok(Self {
+            memory,
+            http,
+            redis,
+            redis_cluster,
+            memcached: memcached.map(|port| Arc::new(MemcachedPort::new(port))),
+        })
     }
 }
 

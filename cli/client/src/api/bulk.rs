@@ -224,6 +224,37 @@ impl Manifest {
     }
 }
 
+/// One of the requests of an import, among which the lines of a collection may be divided.
+///
+/// The cluster shows such a collection only once it is whole. Until then [`ImportAnswer::lines`] leaves its lines out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ImportPart {
+    /// A random number that all requests of the import share.
+    pub import_id: u16,
+    /// Whether the request before this one was [continued](Self::is_continued).
+    pub continues: bool,
+    /// Whether the last collection of this request goes on in the next.
+    pub is_continued: bool,
+}
+
+impl ImportPart {
+    /// Parses the value of [the header](super::header::IMPORT_PART), such as `7; continues; continued`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split(';').map(str::trim);
+        let part = Self { import_id: words.next()?.parse().ok()?, ..Self::default() };
+        words.try_fold(part, |part, word| match word {
+            "continues" => Some(Self { continues: true, ..part }),
+            "continued" => Some(Self { is_continued: true, ..part }),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn header_value(self) -> String {
+        let word = |is_set, word| if is_set { word } else { "" };
+        format!("{}{}{}", self.import_id, word(self.continues, "; continues"), word(self.is_continued, "; continued"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

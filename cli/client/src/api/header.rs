@@ -42,3 +42,5 @@ pub const SERVER_TIMING: &str = "server-timing";
 pub const IMPORT_LINES: &str = "steadfast-import-lines";
 /// On an export from which the user's permissions may hide keys.
 pub const PARTIAL: &str = "steadfast-partial";
+/// Marks a request as an [`ImportPart`](super::bulk::ImportPart). Releases before 0.6 ignore it.
+pub const IMPORT_PART: &str = "steadfast-import-part";

@@ -1,7 +1,8 @@
 //! Reads keys from CSV, as spreadsheets and databases write it.
 //!
 //! A table has either a header row or exactly two columns, key and value. Ambiguous input is
-//! rejected, with the header line that would resolve it.
+//! rejected, with the header line that would resolve it. A title above the header, and columns with other names, are
+//! left out and reported.
 
 use std::io::{self, BufRead, Chain, Read};
 
@@ -18,6 +19,11 @@ const SAMPLE_ROWS: usize = 100;
 const HEADER: &str = "add a header line: key,value";
 /// What columns may be called. Those without a name are left out.
 const COLUMN_NAMES: [&str; 8] = ["key", "value", "key64", "value64", "ttl", "ttl_ms", "expires_at_ms", ""];
+/// Stands for the name of a column that is left out.
+const OTHER_COLUMN: &str = "other";
+/// What a spreadsheet's last row may be called.
+const SUM_NAMES: [&str; 4] = ["total", "totals", "sum", "grand total"];
+
 /// A sentinel appended to the table: alone in a row it is skipped, inside a field it reveals an
 /// unclosed quote.
 const END_SENTINEL: &[u8] = b"\n\0";
@@ -26,6 +32,8 @@ pub(super) struct CsvKeyReader<R> {
     rows: CsvRowReader<R>,
     dialect: CsvDialect,
     row: ByteRecord,
+    /// The line and the name of the last key, if it may be a spreadsheet's sum.
+    sum_row: Option<(u64, String)>,
 }
 
 type CsvRowReader<R> = Reader<LineByLineReader<Chain<R, &'static [u8]>>>;
@@ -39,6 +47,8 @@ struct CsvDialect {
     columns: Vec<String>,
     has_header: bool,
     trims_spaces: bool,
+    /// What is left out, in words.
+    left_out: Vec<String>,
 }
 
 /// A row used to detect the dialect, with its line number.
@@ -131,11 +141,21 @@ impl<R: BufRead> CsvKeyReader<R> {
         for _ in 0..dialect.skip_rows {
             read_next_row(&mut rows, &mut row)?;
         }
-        Ok(Self { rows, dialect, row })
+        Ok(Self { rows, dialect, row, sum_row: None })
     }
 
     pub(super) fn has_header(&self) -> bool {
         self.dialect.has_header
+    }
+
+    /// Returns what was left out of the rows read so far, and what perhaps should have been.
+    pub(super) fn remarks(&self) -> Vec<String> {
+        let sum = self.sum_row.iter().map(|(line, key)| {
+            format!(
+                "ends with the key {key:?} on line {line}, which was imported; delete it if it is a spreadsheet's sum"
+            )
+        });
+        self.dialect.left_out.iter().map(|what| format!("has {what}, which was left out")).chain(sum).collect()
     }
 
     /// Returns the next key, and on which line it begins.
@@ -160,6 +180,9 @@ impl<R: BufRead> CsvKeyReader<R> {
         // Of two columns for the same each row fills one.
         line.key.take_if(|key| key.is_empty() && line.key64.is_some());
         line.value.take_if(|value| value.is_empty() && line.value64.is_some());
+        let is_sum =
+            |key: &&String| SUM_NAMES.iter().any(|it| key.trim().trim_end_matches(':').eq_ignore_ascii_case(it));
+        self.sum_row = line.key.as_ref().filter(is_sum).map(|key| (at, key.clone()));
         Ok(Some((at, line)))
     }
 }
@@ -188,7 +211,7 @@ fn set_column_value(line: &mut Line, name: &str, text: &str) -> Result<(), Strin
     match name {
         "key" => line.key = Some(text.to_owned()),
         "value" => line.value = Some(text.to_owned()),
-        _ if text.trim().is_empty() => {}
+        _ if name == OTHER_COLUMN || text.trim().is_empty() => {}
         "key64" => line.key64 = Some(text.trim().to_owned()),
         "value64" => line.value64 = Some(text.trim().to_owned()),
         "ttl" => {
@@ -247,16 +270,25 @@ impl CsvDialect {
                 continue;
             };
             let (line, names) = &rows[skip + at];
-            if 0 < at {
+            // Rows with two fields may be keys of a table without a header.
+            let above = &rows[skip..skip + at];
+            if above.iter().any(|(_, row)| 1 < row.iter().filter(|field| !field.trim().is_empty()).count()) {
                 let why = "it looks like a header, but is not the first line";
                 let fix = "remove the lines above it; if it is really a key, add a header \
                      line at the top";
                 return Err(ImportParseError::new(*line, why, fix));
             }
-            let columns = names.iter().map(|name| name.trim().to_lowercase());
-            let columns = validate_column_names(*line, columns.collect())?;
+            let mut left_out: Vec<_> = above.iter().map(|(line, _)| format!("a title on line {line}")).collect();
+            let columns = column_names(*line, names, &mut left_out)?;
             let trims_spaces = names.iter().any(|name| name.trim() != name);
-            return Ok(Self { delimiter: *delimiter, skip_rows: skip + 1, columns, has_header: true, trims_spaces });
+            return Ok(Self {
+                delimiter: *delimiter,
+                skip_rows: skip + at + 1,
+                columns,
+                has_header: true,
+                trims_spaces,
+                left_out,
+            });
         }
         let first = samples.iter().find_map(|(_, rows)| rows.get(skip).filter(|it| has_only_known_column_names(&it.1)));
         if let Some((line, _)) = first {
@@ -296,7 +328,7 @@ impl CsvDialect {
             return Err(ImportParseError::new(1 + skip_rows as u64, why, fix));
         }
         let columns = vec!["key".to_owned(), "value".to_owned()];
-        Ok(Self { delimiter, skip_rows, columns, has_header: false, trims_spaces: false })
+        Ok(Self { delimiter, skip_rows, columns, has_header: false, trims_spaces: false, left_out: Vec::new() })
     }
 }
 
@@ -331,15 +363,18 @@ fn has_only_known_column_names(row: &[String]) -> bool {
     1 < row.len() && row.iter().all(is_name)
 }
 
-/// Returns the column names, if an import knows each and none occurs twice.
-fn validate_column_names(line: u64, names: Vec<String>) -> Result<Vec<String>, ImportParseError> {
-    for (i, name) in names.iter().enumerate() {
-        let is_twice = !name.is_empty() && names[..i].contains(name);
-        if is_twice || !COLUMN_NAMES.contains(&name.as_str()) {
-            let why = format!("unknown column {name:?}");
-            let fix = "remove it; the supported columns are key, value, ttl, ttl_ms, \
-                       expires_at_ms, and key64 and value64 for base64url";
-            return Err(ImportParseError::new(line, &why, fix));
+/// Returns what the columns of a header stand for, and adds those to `left_out` that an import does not know.
+fn column_names(line: u64, header: &[String], left_out: &mut Vec<String>) -> Result<Vec<String>, ImportParseError> {
+    let mut names = Vec::new();
+    for written in header.iter().map(|name| name.trim()) {
+        let name = written.to_lowercase();
+        if !COLUMN_NAMES.contains(&name.as_str()) {
+            left_out.push(format!("the column {written:?}"));
+            names.push(OTHER_COLUMN.to_owned());
+        } else if name.is_empty() || !names.contains(&name) {
+            names.push(name);
+        } else {
+            return Err(ImportParseError::new(line, &format!("the column {name:?} occurs twice"), "remove one"));
         }
     }
     Ok(names)

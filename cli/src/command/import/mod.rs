@@ -6,6 +6,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use self::source::{GZIP_MAGIC, ImportSource, decompress_if_gzip};
 use super::error::CliError;
 use super::stderr::{print_stderr, progress_bar};
 use super::text;
-use crate::api::bulk::{ImportAnswer, Line};
+use crate::api::bulk::{ImportAnswer, ImportPart, Line};
 use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
@@ -281,6 +282,8 @@ impl ImportCliArgs {
     ) -> Result<CliCommandResult, CliError> {
         let evicted_before = evictions::fetch_import_evicted_warning(client).await;
         let mut all = ImportAnswer { lines: source.lines_read, ..ImportAnswer::default() };
+        let [low, high, ..] = RandomState::new().hash_one(()).to_le_bytes();
+        let mut place = ImportPart { import_id: u16::from_le_bytes([low, high]), ..ImportPart::default() };
         loop {
             let (first_line, mut part) = (source.lines_read + 1, Vec::new());
             while source.lines_read + 1 - first_line < REQUEST_LINES_MAX && part.len() < REQUEST_BYTES_MAX {
@@ -292,8 +295,16 @@ impl ImportCliArgs {
                 break;
             }
             source.check_goes_to(self.db)?;
-            let sent = client.import(part.into(), first_line, self.if_absent).await;
-            let done = sent.map_err(|error| checkpoint_and_wrap_error(error, all.lines, source, keeper))?;
+            let is_continued = source.may_continue_collection(self.partial);
+            place = ImportPart { continues: place.is_continued, is_continued, ..place };
+            let sent = client.import_part(part.into(), first_line, self.if_absent, place).await;
+            // A collection that began in an earlier part is imported only once it is whole.
+            let imported_lines = |lines: u64| if lines < first_line { all.lines } else { lines };
+            let mut done = sent.map_err(|error| {
+                let lines = imported_lines(error.import_lines().unwrap_or(0));
+                checkpoint_and_wrap_error(error, lines, source, keeper)
+            })?;
+            done.lines = imported_lines(done.lines);
             // A part of blank lines says nothing of the key that they stand for.
             if done.passed_over {
                 source.pass_over_key();
@@ -312,9 +323,12 @@ impl ImportCliArgs {
         if let Some(why) = source.truncation_reason().filter(|_| !self.partial) {
             return Err(CliError::TruncatedExport {
                 what: format!("{}: {why}", source.name),
-                state: "the keys read so far are imported".to_owned(),
+                state: "the keys read so far are imported, except a last collection that may be incomplete".to_owned(),
                 advice: "get a complete copy, and import that".to_owned(),
             });
+        }
+        for remark in source.remarks_on_table() {
+            print_stderr(&format!("warning: {} {remark}", source.name));
         }
         let libraries = source.take_libraries().map_err(|error| self.add_progress_to_error(error, all.lines))?;
         let mut skipped = source.skipped_keys();
@@ -367,7 +381,6 @@ fn checkpoint_and_wrap_error(
     source: &mut ImportSource,
     keeper: &ImportCheckpointFile,
 ) -> CliError {
-    let lines = error.import_lines().unwrap_or(lines).max(lines);
     // Where nothing is imported there is nothing to resume.
     match if lines == 0 { Ok(()) } else { keeper.save(source, lines) } {
         Ok(()) => CliError::Import { error, lines },

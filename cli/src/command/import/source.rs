@@ -45,6 +45,8 @@ pub(super) struct ImportSource {
     input: ImportFormatReader,
     /// The next key, until the lines before it are read.
     pending_key: Option<(u64, Line)>,
+    /// What was read of an export beyond `lines_read`: a line, if there is one, or why it cannot be read.
+    next_line: Option<Result<(Vec<u8>, bool), String>>,
     /// The lines of a Redis key that are still to come.
     rest: VecDeque<Line>,
     /// Redis keys of several lines that are not completely imported: the line before each, and its last.
@@ -125,6 +127,7 @@ impl ImportSource {
             name,
             input,
             pending_key: None,
+            next_line: None,
             rest: VecDeque::new(),
             spans: Vec::new(),
             lines_read,
@@ -260,7 +263,14 @@ impl ImportSource {
         let next = match &mut self.input {
             ImportFormatReader::Export(text) => {
                 let begin = part.len();
-                let mut read = append_text_line(text, part).map_err(|why| {
+                let read = match self.next_line.take() {
+                    Some(next) => next.map(|(line, is_read)| {
+                        part.extend(line);
+                        is_read
+                    }),
+                    None => append_text_line(text, part),
+                };
+                let mut read = read.map_err(|why| {
                     ImportParseError::new(self.lines_read + 1, &why, "check the file").into_command_error(&self.name)
                 })?;
                 if !part.ends_with(b"\n") && !is_complete_json(&part[begin..]) {
@@ -317,6 +327,28 @@ impl ImportSource {
         self.keys += 1;
         line.push_to(part);
         Ok(true)
+    }
+
+    /// Whether a collection in the last line may go on. In an export that is cut there, it may, unless the user wants the
+    /// `partial` input.
+    pub(super) fn may_continue_collection(&mut self, partial: bool) -> bool {
+        let ImportFormatReader::Export(text) = &mut self.input else { return !self.rest.is_empty() };
+        if self.end.is_some() {
+            return false;
+        }
+        let next = self.next_line.get_or_insert_with(|| {
+            let mut line = Vec::new();
+            append_text_line(text, &mut line).map(|is_read| (line, is_read))
+        });
+        match next {
+            Ok((line, true)) if line.ends_with(b"\n") || is_complete_json(line) => continues_collection(line),
+            Ok(_) | Err(_) => !partial,
+        }
+    }
+
+    /// Returns what the user should know of a CSV file that has been read.
+    pub(super) fn remarks_on_table(&self) -> Vec<String> {
+        if let ImportFormatReader::Csv(table) = &self.input { table.remarks() } else { Vec::new() }
     }
 
     /// Appends the first line of a Redis key. Returns whether there is one.

@@ -77,6 +77,10 @@ impl ImportItems {
         !self.deadlines_ms.is_empty()
     }
 
+    pub fn has_only_expired_fields(&self, now_ms: u64) -> bool {
+        self.has_field_deadlines() && self.deadlines_ms.iter().all(|at_ms| (1..=now_ms).contains(at_ms))
+    }
+
     fn args_per_item(&self) -> usize {
         words_per_item(self.kind)
     }

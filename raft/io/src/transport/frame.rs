@@ -144,10 +144,12 @@ pub enum PeerRequestKind {
     CacheMemoryLimit = 63,
     /// Tells a shard's leader which keys a follower has read.
     KeyUses = 64,
+    /// The sender's blocked clients, so that those of all nodes take turns.
+    Waiters = 65,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 47] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -194,6 +196,7 @@ impl PeerRequestKind {
         Self::FreeDiskSpace,
         Self::CacheMemoryLimit,
         Self::KeyUses,
+        Self::Waiters,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

@@ -9,12 +9,13 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Value};
+use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::library::{FunctionLibrary, LibraryFunction};
 use steadfast_state::entry::request::BatchExecutionContext;
-use steadfast_state::failure::Failure;
+use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::keyspace::Keyspace;
 
 /// Lua code that goes before a library's code, and collects the functions that the library registers.
@@ -24,6 +25,28 @@ const REGISTER_PRELUDE: &str = "local _registered = {} rawset(_G, 'server', redi
         if type(it.callback) ~= 'function' then error('redis.register_function wants a callback', 2) end \
         _registered[#_registered + 1] = it \
     end); (function()";
+/// Lua code that refuses a malformed registration in Redis's words. Only the load that lists the functions needs it.
+const CHECK_REGISTRATIONS: &str = " do local register = redis.register_function \
+    rawset(redis, 'register_function', function(it, callback) \
+    local function need(holds, why) if not holds then error(why, 3) end end \
+    local to = ' to redis.register_function must be a ' \
+    need(it ~= nil or callback ~= nil, 'wrong number of arguments to redis.register_function') \
+    if type(it) ~= 'table' then \
+    need(callback ~= nil, 'calling redis.register_function with a single argument is only applicable to Lua table') \
+    need(type(it) == 'string', 'first argument' .. to .. 'string') \
+    need(type(callback) == 'function', 'second argument' .. to .. 'function') \
+    else \
+    need(it.function_name, 'redis.register_function must get a function name argument') \
+    need(type(it.function_name) == 'string', 'function_name argument given' .. to .. 'string') \
+    need(it.callback, 'redis.register_function must get a callback argument') \
+    need(type(it.callback) == 'function', 'callback argument given' .. to .. 'function') \
+    need(type(it.description or '') == 'string', 'description argument given' .. to .. 'string') \
+    need(type(it.flags or {}) == 'table', 'flags argument' .. to .. 'table representing function flags') \
+    for _, flag in ipairs(it.flags or {}) do need(type(flag) == 'string', 'unknown flag given') end \
+    end register(it, callback) end) end";
+
+const LOAD_TIMEOUT: &str = "FUNCTION LOAD timeout: the code outside the library's functions must end at once";
+
 const LIST_FUNCTIONS: &str = "local all = {} for at, it in ipairs(_registered) do \
     all[at] = { it.function_name or '', it.description or '', unpack(it.flags or {}) } end return all";
 /// What follows a library's code.
@@ -38,19 +61,11 @@ const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster",
 pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> {
     let (first_line, body) = split_first_line(code);
     let first_line = String::from_utf8_lossy(first_line);
-    let name = match first_line.split_whitespace().collect::<Vec<_>>()[..] {
-        [engine, ref rest @ ..] if engine.eq_ignore_ascii_case("#!lua") => match rest {
-            [] => Err("Library name was not given"),
-            [name] => name.strip_prefix("name=").ok_or("Invalid metadata value given"),
-            _ => Err("Invalid metadata value given"),
-        },
-        [engine, ..] if engine.starts_with("#!") => Err("Engine not found"),
-        _ => Err("Missing library metadata"),
-    }?;
-    let name = ['"', '\''].into_iter().find_map(|quote| name.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(name);
-    check_name("Library", name)?;
-    super::check_syntax(body)?;
-    let text = &wrap_library_code(code, LIST_FUNCTIONS);
+    let name = parse_library_name(&first_line)?;
+    redis_rules::check_syntax(body)?;
+
+    let text = &[REGISTER_PRELUDE, CHECK_REGISTRATIONS].concat();
+    let text = &Bytes::from([text.as_bytes(), body, LOAD_END.as_bytes(), LIST_FUNCTIONS.as_bytes()].concat());
     let script = ScriptInvocation {
         text,
         is_hash: false,
@@ -61,9 +76,16 @@ pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> 
         operation: None,
     };
     let (listed, _) = super::run_script(&script, stage_for_load());
-    let RedisReply::List(listed) = listed? else { return Err("No functions registered".into()) };
-    if listed.is_empty() || limits::LIBRARY_FUNCTIONS_MAX < listed.len() {
-        return Err(if listed.is_empty() { "No functions registered" } else { "Too many functions registered" }.into());
+    let is_timeout = |why: &Failure| why.kind() == FailureKind::ScriptTimeout;
+    let listed = listed.map_err(|why| if is_timeout(&why) { LOAD_TIMEOUT.into() } else { why })?;
+    let listed = if let RedisReply::List(listed) = listed { listed } else { Vec::new() };
+    if listed.is_empty() {
+        // The code may have been meant as a function's, in which case Redis's error says more.
+        check_loads_in_redis(code)?;
+        return Err("No functions registered".into());
+    }
+    if limits::LIBRARY_FUNCTIONS_MAX < listed.len() {
+        return Err("Too many functions registered".into());
     }
     let functions: Vec<_> = listed.iter().map(parse_function_metadata).collect::<Result<_, _>>()?;
     let is_repeated = |at: usize| functions[..at].iter().any(|it| it.name.eq_ignore_ascii_case(&functions[at].name));
@@ -72,6 +94,30 @@ pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> 
     }
     let code = Value::try_from(Bytes::copy_from_slice(code)).or(Err("the library is too long"))?;
     Ok((name.to_owned(), FunctionLibrary { code, functions }))
+}
+
+/// Checks that Redis, whose rules are stricter, would load a library that [`load_library`] has accepted.
+pub fn check_loads_in_redis(code: &[u8]) -> Result<(), Failure> {
+    redis_rules::load(split_first_line(code).1)
+}
+
+/// Returns the name in a library's first line, `#!lua name=NAME`.
+fn parse_library_name(first_line: &str) -> Result<&str, Failure> {
+    let mut words = first_line.split_whitespace();
+    let engine = words.next().and_then(|it| it.strip_prefix("#!")).ok_or("Missing library metadata")?;
+    if !engine.eq_ignore_ascii_case("lua") {
+        return Err(format!("Engine '{}' not found", truncate_for_error(engine.as_bytes())).into());
+    }
+    let mut name = None;
+    for word in words {
+        let unknown = || format!("Invalid metadata value given: {}", truncate_for_error(word.as_bytes()));
+        if name.replace(word.strip_prefix("name=").ok_or_else(unknown)?).is_some() {
+            return Err("Invalid metadata value, name argument was given multiple times".into());
+        }
+    }
+    let name = name.ok_or("Library name was not given")?;
+    let name = ['"', '\''].into_iter().find_map(|quote| name.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(name);
+    check_name(name).map(|()| name)
 }
 
 /// Returns the script that calls a function of a library.
@@ -123,7 +169,7 @@ fn parse_function_metadata(listed: &RedisReply) -> Result<LibraryFunction, Failu
     let Some([name, description, flags @ ..]) = texts.as_deref() else {
         return Err("name, description and flags of a function are texts of up to 1 KiB".into());
     };
-    check_name("Function", name)?;
+    check_name(name)?;
     if FLAGS.len() < flags.len() || !flags.iter().all(|flag| FLAGS.contains(&flag.as_str())) {
         return Err("unknown flag given".into());
     }
@@ -131,16 +177,16 @@ fn parse_function_metadata(listed: &RedisReply) -> Result<LibraryFunction, Failu
 }
 
 /// Names are interpolated into scripts, so they must contain nothing that Lua reads as code.
-fn check_name(of: &str, name: &str) -> Result<(), Failure> {
+fn check_name(name: &str) -> Result<(), Failure> {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if is_plain && (1..=limits::TEXT_BYTES_MAX).contains(&name.len()) {
         return Ok(());
     }
-    Err(format!(
-        "{of} names can only contain letters, numbers, or underscores(_) and must be at least one character long"
-    )
-    .into())
+    Err("Function and Library names can only contain letters, numbers, or underscores(_) and must be at least one \
+         character long"
+        .into())
 }
 
+mod redis_rules;
 #[cfg(test)]
 mod tests;

@@ -179,6 +179,10 @@ impl<'a> CommandsHandle<'a> {
         })
     }
 
+    pub fn cached_script_count(self) -> usize {
+        self.inner.scripts.0.lock().scripts.len()
+    }
+
     /// Whether this node has the script with this hash.
     pub fn has_script(self, hash: &[u8]) -> bool {
         hash.len() == SHA1_HEX_BYTES && self.inner.scripts.0.lock().get(hash).is_some()

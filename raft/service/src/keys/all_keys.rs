@@ -13,6 +13,7 @@ use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::read::paged::PagedQuery;
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
+use steadfast_raft::routing::sessions::check_not_refused;
 use steadfast_raft::routing::write::ShardWriteRequest;
 use steadfast_state::commands;
 use steadfast_state::commands::key::delete::DELPREFIX;
@@ -24,6 +25,7 @@ use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 use steadfast_sys::runtime;
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::KeysHandle;
 use super::views::{PagedReadError, PagedShardQuery};
@@ -178,7 +180,7 @@ impl<'a> KeysHandle<'a> {
             calls.iter_mut().for_each(|call| drop(call.args.splice(2.., ["SLOTS".into(), slots.to_bytes()])));
         }
         let (mut sum, mut has_more) = (0, false);
-        for output in self.run_at(destination, calls, deadline).await? {
+        for output in self.delete_once(destination, calls, deadline).await? {
             let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
             for of_shard in list.chunks(2) {
                 let [RedisReply::Integer(deleted), RedisReply::Integer(more)] = *of_shard else {
@@ -327,13 +329,41 @@ impl<'a> KeysHandle<'a> {
         calls: Vec<RedisCall>,
         deadline: Instant,
     ) -> Result<Vec<RedisReply>, RequestError> {
-        let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
+        self.send_to(destination, WriteRequest::batch(Vec::new(), calls, self.new_batch_context()), deadline).await
+    }
+
+    /// Runs the calls of a deletion, under the handle's idempotency key if it has one.
+    async fn delete_once(
+        self,
+        destination: &Destination,
+        calls: Vec<RedisCall>,
+        deadline: Instant,
+    ) -> Result<Vec<RedisReply>, RequestError> {
+        let has_key = self.node.modifiers.as_ref().is_some_and(|it| it.idempotency_key.is_some());
+        if !has_key || !self.node.cluster_has(Feature::WriteModifiers) {
+            return self.run_at(destination, calls, deadline).await;
+        }
+        // Programs send one key with all requests of a job, so each prefix gets a record of its own.
+        let item = xxh3_64(&(calls[0].db.number(), &calls[0].args[0]).to_bytes()) >> 32 | 1 << 31;
+        let node = self.node.for_batch_item(usize::try_from(item).expect("it has 32 bits"));
+        let mut request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
+        Box::pin(node.add_modifiers(&mut request, deadline)).await?;
+        self.send_to(destination, request, deadline).await
+    }
+
+    async fn send_to(
+        self,
+        destination: &Destination,
+        request: WriteRequest,
+        deadline: Instant,
+    ) -> Result<Vec<RedisReply>, RequestError> {
         let response = match destination {
             Destination::AllShards => Box::pin(self.write_across_shards(&request, deadline)).await?,
             &Destination::Shard(CoveredShard { shard, .. }) => {
                 self.inner.router.send(&ShardWriteRequest { shard, request }, ForwardingMode::Proxy, deadline).await?
             }
         };
+        check_not_refused(&response.body)?;
         Ok(response.body.into_call_replies().expect("it has no conditions"))
     }
 }

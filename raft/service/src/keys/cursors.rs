@@ -7,8 +7,9 @@
 //! 2. else in a peer's cache;
 //! 3. else, as after a restart, by hashing the keys of the shard.
 //!
-//! If the key is gone as well, the cursor is refused. The hash also covers the list of shards, so the key tells which
-//! list a scan began with, and the scan keeps that list when shards are split or merged.
+//! The hash also covers the list of shards, so the key tells which list a scan began with, and the scan keeps that list
+//! when shards are split or merged. If the key is gone, the scan begins its shard again, or all shards if they have
+//! ever changed. It then repeats keys, and misses none.
 //!
 //! ```text
 //!   request   version u8 = 1 | cursor u64
@@ -58,7 +59,7 @@ impl CursorReading {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScanCursorError {
     /// The cursor stands for no position that can be found.
-    #[error("it is not from this cluster or this group of nodes, or has expired and its key is gone")]
+    #[error("no scan of this cluster or this group of nodes has returned it")]
     BadCursor,
     /// A shard was not read. The cursor stays valid.
     #[error(transparent)]
@@ -122,11 +123,20 @@ impl<'a> KeysHandle<'a> {
         if key.is_none() {
             key = self.search_key_of_cursor(walk.clone(), cursor, &readings).await?;
         }
-        let Some(key) = key else { return Ok(None) };
+        let Some(key) = key else { return Ok(self.begin_again(walk, &readings)) };
         let Some(reading) = readings.into_iter().find(|it| it.cursor_for(&key) == cursor) else { return Ok(None) };
         walk.shards = reading.shards;
         walk.seek(reading.index, key);
         Ok(Some(reading.numbering))
+    }
+
+    /// Moves an iteration back to where it misses no key of a scan whose cursor has one of these `readings`.
+    fn begin_again(self, walk: &mut KeyWalk, readings: &[CursorReading]) -> Option<ScanCursorCodec> {
+        let mut numberings = self.numberings(walk.slots.clone());
+        let ((numbering, shards), reading) = (numberings.next()?, readings.first()?);
+        walk.shards = shards;
+        walk.seek(if numberings.next().is_none() { reading.index } else { 0 }, Bytes::new());
+        Some(numbering)
     }
 
     /// Finds the key that a cursor stands for by any of `readings`. No key is read twice.

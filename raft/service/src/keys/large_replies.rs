@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, ShardId, Slot};
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::replica::read::paged::PagedQuery;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
@@ -108,13 +108,22 @@ impl<'a> KeysHandle<'a> {
         });
         let overloaded = RequestRefusal::Overloaded { bound: InflightLimitKind::LargeReplies };
         let turn = turn.await.or(Err(RequestError::NotApplied(overloaded)))?;
+        let recorded_bytes_max = self.recorded_reply_bytes_max(batch);
         if let Some(options) = batch.batch_options_mut() {
             // Whatever could be pushed can be popped.
             let bytes_max = limits::LARGE_REPLY_BYTES_MAX
                 .max(self.node.commands().request_limits().value_bytes_max + limits::REPLY_BYTES_MAX);
-            options.output_bytes_max = u32::try_from(bytes_max).expect("some MiB");
+            options.output_bytes_max = u32::try_from(recorded_bytes_max.unwrap_or(bytes_max)).expect("some MiB");
         }
         Ok(turn)
+    }
+
+    /// Returns the limit on the replies of a request with an idempotency key, if the records have less room than a
+    /// large reply may take.
+    pub(super) fn recorded_reply_bytes_max(self, request: &WriteRequest) -> Option<usize> {
+        let key = request.modifiers().idempotency.filter(|_| self.node.cluster_has(Feature::WholeRecords))?;
+        let bytes_max = usize::try_from(key.table_bytes_max).ok()?.max(limits::REPLY_BYTES_MAX);
+        (bytes_max < limits::LARGE_REPLY_BYTES_MAX).then_some(bytes_max)
     }
 
     /// Runs a read whose reply [was too large](RedisReply::is_too_large).

@@ -16,7 +16,7 @@ use steadfast_state::commands::cross_shard::sessions::sequential_key;
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
 use steadfast_state::entry::codec::untyped;
-use steadfast_state::entry::modifiers::RequestModifiers;
+use steadfast_state::entry::modifiers::{IdempotencyError, RequestModifiers};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -43,6 +43,7 @@ mod marks;
 mod quota_loans;
 pub mod rounds;
 mod scan;
+pub mod script_calls;
 pub(super) mod script_reads;
 pub mod sequences;
 mod upload;
@@ -152,6 +153,7 @@ impl<'a> KeysHandle<'a> {
                 after = RequestError::NotApplied(_)
             )?;
             if request.has_scripts() {
+                self.report_script_calls(&mut response.body);
                 self.report_script_reads(request, &mut response.body);
                 Box::pin(self.publish_script_messages(&mut response.body)).await;
             }
@@ -173,7 +175,7 @@ impl<'a> KeysHandle<'a> {
         let may_cross_shards = request.has_scripts()
             && self.node.cluster_has(Feature::CrossShardRequests)
             && self.node.commands().may_use_all_shards();
-        let reports_reads = self.asks_for_script_reads(request);
+        let (reports_reads, reported_calls) = (self.asks_for_script_reads(request), self.wanted_script_calls(request));
         let Atomicity::Batch(options) = &mut request.mode else { return };
         *options = BatchExecutionContext {
             is_transaction: options.is_transaction,
@@ -181,6 +183,7 @@ impl<'a> KeysHandle<'a> {
             script_rights,
             may_cross_shards,
             reports_reads,
+            reported_calls,
             ..self.new_batch_context()
         };
         // The log would not have these, and a leader must not run scripts by other rules than it logs.
@@ -245,6 +248,11 @@ impl<'a> KeysHandle<'a> {
             {
                 deadline = deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN);
                 large_reply_turn = Some(Box::pin(self.allow_large_reply(request, deadline)).await?);
+            } else if response.body.was_undone_by(FailureKind::ReplyTooLarge)
+                && large_reply_turn.is_some()
+                && self.recorded_reply_bytes_max(request).is_some()
+            {
+                return Err(RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::TableFull)));
             } else {
                 bulk_turn.into_iter().for_each(bulk_writes::BulkWriteTurn::finish);
                 return Ok((response, is_placed_across_shards));
@@ -282,7 +290,8 @@ impl<'a> KeysHandle<'a> {
             release,
             value_bytes_max: u32::try_from(value_bytes_max).expect("the setting is bounded"),
             output_bytes_max: u32::try_from(limits::REPLY_BYTES_MAX).expect("a few MiB"),
-            visits_max: u32::try_from(limits::VISITS_MAX).expect("a few million"),
+            // Long entries are applied in the background, so only memory refuses a write.
+            visits_max: u32::MAX,
             seed: runtime::task_rng().random(),
             ..BatchExecutionContext::default()
         }

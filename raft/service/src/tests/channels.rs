@@ -108,7 +108,7 @@ fn notifications_reach_every_node_once_and_outlive_a_restart() {
         let mut listeners: Vec<_> = hosts.iter().map(subscribe_to_news).collect();
         listeners.iter_mut().for_each(|it| it.subscribe(SubscriptionKind::Channel, b"__keyevent@0__:set"));
         let flags = NotifyFlags::parse(b"E$").unwrap();
-        hosts[0].node.events().set_notify_flags(flags).await;
+        hosts[0].node.events().set_notify_flags(flags, Instant::now() + PATIENCE).await.unwrap();
         for (number, host) in hosts.iter().enumerate() {
             host.node.keys().write(put_command(&number.to_string(), 1), Instant::now() + PATIENCE).await.unwrap();
         }
@@ -122,7 +122,7 @@ fn notifications_reach_every_node_once_and_outlive_a_restart() {
             }
         };
         timeout(PATIENCE, learned).await.expect("its peers send the setting");
-        restarted.node.events().set_notify_flags(NotifyFlags::default()).await;
+        restarted.node.events().set_notify_flags(NotifyFlags::default(), Instant::now() + PATIENCE).await.unwrap();
         assert!(hosts.iter().all(|host| host.node.events().notify_flags() == NotifyFlags::default()));
     });
 }

@@ -14,13 +14,16 @@ use steadfast_raft::node::leaders::transfer::{LeaderTransferRequest, LeaderTrans
 use steadfast_raft::node::replicas::memory::MEMORY_BUDGET;
 use steadfast_raft::replica::history::{WatchEventCursor, WatchEventPage};
 use steadfast_raft::replica::scrub::STATE_HASH;
+use steadfast_state::entry::call::RedisCall;
 
+use crate::census::CensusUpdate;
 use crate::events::pubsub::SubscriptionKind;
-use crate::events::pubsub::census::{CensusUpdate, SUBSCRIBER_COUNTS, SubscriberCount};
+use crate::events::pubsub::census::{SUBSCRIBER_COUNTS, SubscriberCount};
 use crate::events::pubsub::notifications::{NOTIFY_FLAGS, NotifyFlags, NotifySetting};
 use crate::events::pubsub::pieces::PUBLISH;
 use crate::events::pubsub::query::{PUBSUB_QUERY, PubSubQuery};
 use crate::events::watch::remote::{HistoryRequest, SHARD_EVENTS};
+use crate::keys::blocking::waiters::{AgedWaiter, WAITERS, WaiterRow};
 use crate::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use crate::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS};
 use crate::status::key_counts::{KEY_COUNTS, KeyCounts};
@@ -80,8 +83,13 @@ fn calls_for_clients_have_stable_bytes() {
     assert_bytes(PUBLISH, &raw("a"), &Repeated(vec![1, 2]), "26 | 61 | 00000001 00000002");
 
     let count = SubscriberCount { kind: SubscriptionKind::Pattern, name: "*".into(), subscribers: 2 };
-    let update = CensusUpdate { number: 3, counts: Repeated(vec![count]) };
+    let update = CensusUpdate { number: 3, rows: Repeated(vec![count]) };
     assert_bytes(SUBSCRIBER_COUNTS, &update, &true, "37 | 0000000000000003 01 00000001 2a 00000002 | 01");
+    let waiters = vec![AgedWaiter { age_us: 5, destination: Some(7) }];
+    let row = WaiterRow { probe: RedisCall::new(100, vec!["k".into()]), is_passed_over: true, waiters };
+    let update = CensusUpdate { number: 0, rows: Repeated(vec![row]) };
+    let bytes = "41 | 0000000000000000 0064 0001 00000001 6b 01 0001 0000000000000005 01 0000000000000007 | 01";
+    assert_bytes(WAITERS, &update, &true, bytes);
     let counts = Repeated(vec![KeyCounts { keys: 2, expiring_keys: 1 }]);
     assert_bytes(KEY_COUNTS, &(), &counts, "38 | | 0000000000000002 0000000000000001");
 

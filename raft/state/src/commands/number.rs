@@ -3,11 +3,14 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use steadfast_codec::types::ReleaseVersion;
+
 use crate::failure::Failure;
 
-/// Adds decimal numbers. If neither has an exponent, the sum is exact: 0.1 + 0.2 is 0.3.
-pub(crate) fn add_decimals(a: &[u8], b: &[u8]) -> Result<String, Failure> {
-    if let (Some(a), Some(b)) = (FixedDecimal::parse(a), FixedDecimal::parse(b)) {
+/// Adds decimal numbers. Unless one has very many digits, the sum is exact: 0.1 + 0.2 is 0.3.
+pub(crate) fn add_decimals(a: &[u8], b: &[u8], release: ReleaseVersion) -> Result<String, Failure> {
+    let parse = if release < ReleaseVersion::V0_6 { FixedDecimal::parse } else { FixedDecimal::parse_with_exponent };
+    if let (Some(a), Some(b)) = (parse(a), parse(b)) {
         return Ok(a.plus(b).to_string());
     }
     let sum = parse_long_double(a)? + parse_long_double(b)?;
@@ -18,7 +21,7 @@ pub(crate) fn add_decimals(a: &[u8], b: &[u8]) -> Result<String, Failure> {
 const PLACES_MAX: usize = 17;
 const DIGITS_MAX: usize = 20;
 
-/// A decimal without an exponent, as a count of units of its last place.
+/// A decimal, as a count of units of its last place.
 #[derive(Clone, Copy)]
 struct FixedDecimal {
     units: i128,
@@ -34,6 +37,19 @@ impl FixedDecimal {
         let fits = fraction.len() <= PLACES_MAX && digits.len() <= DIGITS_MAX;
         (is_plain && fits).then_some(())?;
         Some(Self { units: digits.parse().ok()?, places: fraction.len() })
+    }
+
+    /// Also reads a number such as `1e-05`, as which Python and Java write small ones.
+    fn parse_with_exponent(text: &[u8]) -> Option<Self> {
+        let Some((digits, exponent)) = str::from_utf8(text).ok()?.split_once(['e', 'E']) else {
+            return Self::parse(text);
+        };
+        let Self { units, places } = Self::parse(digits.as_bytes())?;
+        let places = i64::try_from(places).ok()? - i64::from(exponent.parse::<i32>().ok()?);
+        let units = units.checked_mul(10_i128.checked_pow(u32::try_from(-places).unwrap_or(0))?)?;
+        let places = usize::try_from(places).unwrap_or(0);
+        let digits = units.unsigned_abs().checked_ilog10().unwrap_or(0) as usize + 1;
+        (places <= PLACES_MAX && digits <= DIGITS_MAX).then_some(Self { units, places })
     }
 
     fn plus(self, other: Self) -> Self {

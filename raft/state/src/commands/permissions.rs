@@ -1,5 +1,6 @@
 //! The permission that each command and request needs.
 
+use bytes::Bytes;
 use steadfast_codec::types::Key;
 
 use super::key::rename::destination_key;
@@ -24,12 +25,21 @@ impl CommandPermission {
         };
         Self::new(operation.name, operation.category, need)
     }
+
+    /// Like [`Self::for_command`], with the subcommand that precedes the key among `args`, if the operation has one.
+    pub fn for_call(number: u16, args: &[Bytes]) -> Self {
+        let permission = Self::for_command(number);
+        match (CommandSpec::by_number(number), args.first()) {
+            (Some(it), Some(word)) if it.has_subcommands() => permission.for_subcommand(it.synopsis, word),
+            _ => permission,
+        }
+    }
 }
 
 impl UserRights {
     /// Checks a call. A pattern of `SORT` is checked as a key is, which holds since no prefix has a star.
     pub fn check_call(&self, call: &RedisCall) -> Result<(), AccessDenied> {
-        let permission = CommandPermission::for_command(call.operation);
+        let permission = CommandPermission::for_call(call.operation, &call.args);
         self.in_db(call.db).check_access(&permission, call.keys())?;
         destination_key(call).map_or(Ok(()), |key| self.check_key(&permission, &key))
     }

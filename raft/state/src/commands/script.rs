@@ -29,6 +29,7 @@ use super::key::cursors::ShardScanCursors;
 use super::key::delete::DELPREFIX;
 use super::key::keyspace::{self, AllKeys, KeyspaceCommand, KeyspaceRequest};
 use super::key::rename;
+use super::script_calls::ScriptCallLog;
 use super::script_host::{FORBIDDEN_COMMANDS, NON_DATA_COMMANDS, ScriptHost};
 use super::subscriptions::SubscriptionKind;
 use super::{CommandHandler, CommandSpec, KeySpec, check_reply_size, run_call, run_read_call};
@@ -177,6 +178,7 @@ pub struct ScriptScratchKeyspace {
     /// Events that the running script has caused, while its reads are asked for.
     changes: Vec<ScriptKeyChange>,
     read_bytes: usize,
+    calls: ScriptCallLog,
     bytes: usize,
     /// The accounted size of the largest key that the last script grew.
     largest_grown_key_size: u64,
@@ -319,7 +321,10 @@ impl ScriptScratchKeyspace {
     }
 
     pub fn redis_call(&mut self, name: &[u8], args: Vec<Bytes>) -> RedisReply {
-        self.validate_and_execute(name, args).unwrap_or_else(RedisReply::from)
+        let reported = self.calls.select(self.db, name, &args);
+        let reply = self.validate_and_execute(name, args).unwrap_or_else(RedisReply::from);
+        reported.into_iter().filter(|_| reply.failure().is_none()).for_each(|call| self.calls.note(call));
+        reply
     }
 
     /// Whether the caller's rights allow a command.
@@ -353,7 +358,6 @@ impl ScriptScratchKeyspace {
             b"SPUBLISH" => rights.check_access(&on_channels("SPUBLISH"), channel),
             b"PUBSUB" => rights.check_access(&on_channels("PUBSUB"), []),
             b"COMMAND" => rights.check_access(&on_connection("COMMAND"), []),
-            b"WAIT" => rights.check_access(&on_connection("WAIT"), []),
             _ => Ok(()),
         }
     }
@@ -494,7 +498,7 @@ impl ScriptScratchKeyspace {
         let rights = self.rights.as_ref().map(|rights| rights.in_db(self.db).into_owned());
         let has_all_keys = self.key_scope == ScriptKeyScope::Everywhere;
         let may_cross = matches!(self.key_scope, ScriptKeyScope::Shard(_));
-        if !has_all_keys && (command != KeyspaceCommand::Info || may_cross && keyspace::is_info_about_data(args)) {
+        if !has_all_keys && (command != KeyspaceCommand::Info || may_cross && self.host().info_needs_keys(args)) {
             return Err(self.out_of_scope(SEVERAL_SHARDS));
         }
         if has_all_keys && self.keyspace.has_locks() {
@@ -502,7 +506,7 @@ impl ScriptScratchKeyspace {
         }
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
         let context = self.unlogged_context.expect("a stage begins with what calls are given");
-        let (release, cursors) = (self.release(), self.cursors.clone().unwrap_or_default());
+        let (release, host, cursors) = (self.release(), self.host(), self.cursors.clone().unwrap_or_default());
         let keys = self.shards.as_deref_mut().map_or(AllKeys::OneShard(&self.keyspace), AllKeys::Shards);
         let mut request =
             KeyspaceRequest { keys, cursors: &cursors, context, db: self.db, rights: rights.as_ref(), args };
@@ -511,7 +515,7 @@ impl ScriptScratchKeyspace {
             KeyspaceCommand::RandomKey => request.random_key(),
             KeyspaceCommand::Keys => request.keys(),
             KeyspaceCommand::Scan => request.scan(),
-            KeyspaceCommand::Info => request.info(release, has_all_keys),
+            KeyspaceCommand::Info => request.info(release, has_all_keys, host.info(args)),
             KeyspaceCommand::FlushDb => self.flush(args, [self.db]),
             KeyspaceCommand::FlushAll => self.flush(args, Database::all()),
             KeyspaceCommand::SwapDb => {
@@ -619,6 +623,7 @@ impl ScriptScratchKeyspace {
                 reply.ok_or_else(|| "Unknown PUBSUB subcommand, or wrong number of args, from script".into())
             }
             (b"WAIT", [_, _]) => self.host().wait(args),
+            (b"WAITAOF", [_, _, _]) => self.host().wait_for_disks(args),
             (b"COMMAND", _) => self.host().command(args),
             (b"TIME", []) => {
                 let now = self.now();
@@ -696,6 +701,7 @@ impl ScriptScratchKeyspace {
         run: &mut ScriptRunnerFn<'_>,
     ) -> Result<Vec<RedisReply>, Failure> {
         let mut outputs = Vec::with_capacity(batch.commands.len());
+        self.calls.wanted = options.reported_calls;
         let whole = self.run_atomically(|stage| {
             let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
             for (at, call) in batch.calls().enumerate() {
@@ -716,7 +722,8 @@ impl ScriptScratchKeyspace {
                     return Err(why.clone());
                 }
                 room = room.saturating_sub(output.approx_bytes());
-                outputs.push(stage.attach_reads(output));
+                let output = stage.attach_reads(output);
+                outputs.push(stage.calls.attach_to(output));
             }
             Ok(RedisReply::Done)
         });

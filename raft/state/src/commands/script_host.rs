@@ -1,4 +1,4 @@
-//! What a script learns from the node that runs it: `PUBSUB`, `WAIT`, `COMMAND`, and the count of `PUBLISH`. Only a
+//! What a script learns from the node that runs it: `PUBSUB`, `WAIT`, `COMMAND`, `INFO`, and the count of `PUBLISH`. Only a
 //! script's effects are logged, so the answers may differ between nodes.
 
 use std::fmt;
@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use super::args::{NOT_AN_INTEGER, parse_integer};
+use super::key::keyspace::is_info_section_asked;
 use super::subscriptions::SubscriberCensus;
 use super::subscriptions::SubscriptionKind::{Channel, Pattern, ShardChannel};
 use crate::entry::access::UserRights;
@@ -15,7 +16,7 @@ use crate::failure::Failure;
 
 /// Connection commands that scripts can use.
 pub(super) const NON_DATA_COMMANDS: &[&[u8]] =
-    &[b"COMMAND", b"ECHO", b"PING", b"PUBLISH", b"PUBSUB", b"SELECT", b"SPUBLISH", b"TIME", b"WAIT"];
+    &[b"COMMAND", b"ECHO", b"PING", b"PUBLISH", b"PUBSUB", b"SELECT", b"SPUBLISH", b"TIME", b"WAIT", b"WAITAOF"];
 
 /// Connection and node commands, which scripts cannot use.
 pub(super) const FORBIDDEN_COMMANDS: &[&[u8]] = &[
@@ -46,10 +47,15 @@ pub(super) const FORBIDDEN_COMMANDS: &[&[u8]] = &[
 /// Answers `COMMAND` with these arguments.
 pub type DescribeCommandsFn = fn(&[Bytes]) -> Result<RedisReply, Failure>;
 
+/// Returns the sections of `INFO` that these arguments ask for, except the one about keys.
+pub type DescribeNodeFn = Box<dyn Fn(&[Bytes]) -> String + Send + Sync>;
+
 pub struct ScriptHost {
     pub subscribers: SubscriberCensus,
     /// Set by the Redis port, which has the table of commands.
     pub describe_commands: OnceLock<DescribeCommandsFn>,
+    /// Set by the Redis port, if the node has one.
+    pub describe_node: OnceLock<DescribeNodeFn>,
     acknowledging_replicas: Box<dyn Fn() -> usize + Send + Sync>,
     /// Says whether so many bytes more fit within the process's memory limit.
     pub has_room_for: Box<dyn Fn(u64) -> bool + Send + Sync>,
@@ -58,10 +64,11 @@ pub struct ScriptHost {
 impl ScriptHost {
     /// `acknowledging_replicas` returns how many replicas besides the leader have each acknowledged write.
     pub fn new(acknowledging_replicas: impl Fn() -> usize + Send + Sync + 'static) -> Self {
-        let (subscribers, describe_commands) = Default::default();
+        let (subscribers, describe_commands, describe_node) = Default::default();
         Self {
             subscribers,
             describe_commands,
+            describe_node,
             acknowledging_replicas: Box::new(acknowledging_replicas),
             has_room_for: Box::new(|_| true),
         }
@@ -75,6 +82,21 @@ impl ScriptHost {
             return Err("timeout is negative".into());
         }
         Ok(RedisReply::from_count((self.acknowledging_replicas)()))
+    }
+
+    /// Answers `WAITAOF`: the leader has each acknowledged write on disk, and so have the replicas that `WAIT` counts.
+    pub fn wait_for_disks(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {
+        Ok(RedisReply::List(vec![RedisReply::Integer(1), self.wait(args)?]))
+    }
+
+    pub(super) fn info(&self, args: &[Bytes]) -> Option<String> {
+        self.describe_node.get().map(|describe| describe(args))
+    }
+
+    /// Whether `INFO` with these arguments needs all shards.
+    pub(super) fn info_needs_keys(&self, args: &[Bytes]) -> bool {
+        is_info_section_asked(args, "keyspace")
+            || self.describe_node.get().is_none() && is_info_section_asked(args, "memory")
     }
 
     pub(super) fn command(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {

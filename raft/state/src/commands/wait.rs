@@ -37,6 +37,11 @@ impl AwaitedKey {
             && CommandSpec::by_number(self.probe.operation).is_some_and(|it| it.name == "XUNREAD")
     }
 
+    /// Whether a client takes away what it gets, unlike one that reads a stream without a group.
+    pub fn is_consumed(&self) -> bool {
+        self.probe.name() != "XREAD"
+    }
+
     fn new(db: Database, key: &Bytes, count: &str, args: &[&[u8]]) -> Self {
         let (operation, _) = CommandSpec::by_name(count.as_bytes()).expect("it is listed");
         // A slice would pin the whole read buffer.

@@ -104,6 +104,28 @@ pub enum RedisReply {
     WithMessages(Box<Self>, Vec<ScriptPublishedMessage>),
     /// A script's reply, with the keys that the script used. Only the node that asked for them sees it.
     WithReads(Box<Self>, Box<ScriptKeyUse>),
+    /// A script's reply, with commands that the script has run. Only the node that asked for them sees it.
+    WithCalls(Box<Self>, Vec<ScriptCall>),
+}
+
+/// A command that a script has run, as the script sent it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScriptCall {
+    /// The number of the database.
+    pub db: u8,
+    pub words: Vec<Bytes>,
+}
+
+layout!(struct ScriptCall { db, words: LIST32 });
+
+/// Which of their commands a batch's scripts [report](RedisReply::WithCalls). Since 0.6.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReportedCalls {
+    #[default]
+    None = 0,
+    /// Those that the audit log records: flushes and swaps.
+    Audited = 1,
+    All = 2,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -160,6 +182,7 @@ const BIG_NUMBER: u8 = 15;
 const VERBATIM: u8 = 16;
 const RAISED: u8 = 17;
 const WITH_READS: u8 = 18;
+const WITH_CALLS: u8 = 19;
 
 /// The bytes before the text of a [`RedisReply::Verbatim`].
 pub const VERBATIM_PREFIX_BYTES: usize = 4;
@@ -264,6 +287,9 @@ impl RedisReply {
             Self::Failed(failure) => 5 + failure.text_len(),
             Self::Error(text) | Self::Number(text) | Self::BigNumber(text) => 5 + text.len(),
             Self::Status(text) => 5 + text.len(),
+            Self::WithCalls(reply, calls) => {
+                5 + reply.approx_bytes() + calls.iter().map(Encode::encoded_len).sum::<usize>()
+            }
             Self::WithReads(reply, keys) => 1 + reply.approx_bytes() + keys.encoded_len(),
             Self::WithMessages(reply, messages) => {
                 5 + reply.approx_bytes() + messages.iter().map(ScriptPublishedMessage::encoded_size).sum::<usize>()
@@ -337,6 +363,10 @@ impl Encode for RedisReply {
             Self::Failed(failure) => put_text(out, FAILED, &failure.to_string()),
             Self::Error(text) => put_text(out, ERROR, text),
             Self::Status(text) => put_text(out, STATUS, text),
+            Self::WithCalls(reply, calls) => {
+                (WITH_CALLS, reply).put(out);
+                out.put_list32(calls.iter());
+            }
             Self::WithReads(reply, keys) => {
                 (WITH_READS, reply, keys).put(out);
             }
@@ -350,6 +380,16 @@ impl Encode for RedisReply {
 
 impl Decode for RedisReply {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        if input.remaining_bytes().first() != Some(&WITH_CALLS) {
+            return Self::decode_with_any_reads(input);
+        }
+        input.skip(1)?;
+        Ok(Self::WithCalls(Box::new(Self::decode_with_any_reads(input)?), LIST32.get(input)?))
+    }
+}
+
+impl RedisReply {
+    fn decode_with_any_reads(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         if input.remaining_bytes().first() != Some(&WITH_READS) {
             return Self::decode_nested(input, DEPTH_MAX);
         }

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use steadfast_codec::layout;
 use steadfast_codec::types::{
     ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, Revision, ShardId, Slot,
     SlotMapEpoch,
@@ -109,7 +110,19 @@ pub enum MetaCommand {
     QuotaShares(Arc<NamespaceTable>),
     /// Replaces the groups that Redis Cluster clients see. Ignored unless they are the next version. Since 0.6.
     SetNodeGroups(Arc<NodeGroups>),
+    /// Records `notify-keyspace-events`. Ignored unless it has a higher version. Since 0.6.
+    SetNotifyFlags(RecordedNotifyFlags),
 }
+
+/// A value of `notify-keyspace-events`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecordedNotifyFlags {
+    /// At least the wall clock's milliseconds at which the setting was made. 0: it was never made.
+    pub version: u64,
+    pub letters: String,
+}
+
+layout!(struct RecordedNotifyFlags { version, letters });
 
 impl MetaCommand {
     pub fn as_seal(&self) -> Option<Seal> {

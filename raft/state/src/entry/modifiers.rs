@@ -60,7 +60,7 @@ pub struct IdempotencyRecord {
     /// The shard's revision and time after the request.
     pub(crate) revision: Revision,
     pub(crate) log_time: LogTime,
-    /// The request's encoded result. Empty: the result was too large.
+    /// The request's encoded result. Empty: a release before 0.6 found it too large.
     pub(crate) result: Bytes,
     /// The slot in whose shard a repeat looks for the record. `None`: it may look in any.
     pub(crate) slot: Option<Slot>,

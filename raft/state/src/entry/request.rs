@@ -13,7 +13,7 @@ use smallvec::{SmallVec, smallvec};
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot, TtlMs, Value};
 
 use super::access::UserRights;
-use super::call::{RedisCall, ScriptTimeLimit};
+use super::call::{RedisCall, ReportedCalls, ScriptTimeLimit};
 use super::increment::IncrementCommand;
 use super::modifiers::RequestModifiers;
 use super::session::{self, SessionCommand};
@@ -80,6 +80,7 @@ pub struct BatchExecutionContext {
     pub may_cross_shards: bool,
     /// Whether scripts' replies come [with the keys that they read](super::call::RedisReply::WithReads). Since 0.4.
     pub reports_reads: bool,
+    pub reported_calls: ReportedCalls,
     /// How long scripts may run. The leader sets this limit for itself; it is never encoded.
     pub script_time: ScriptTimeLimit,
     /// Whether a script has met a locked slot, so that the batch waits until no slot is locked. Never encoded.

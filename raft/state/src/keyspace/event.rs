@@ -9,9 +9,9 @@
 
 use std::borrow::Cow;
 
-use steadfast_codec::types::{Key, Revision};
+use steadfast_codec::types::{Key, ReleaseVersion, Revision};
 
-use super::AppliedKeyChanges;
+use super::{AppliedKeyChanges, KeyspaceWriteView};
 use crate::keyspace::stored::StoredKeyValue;
 
 /// Begins a key's notification channel, `__keyspace@0__:key`, whose messages are event names.
@@ -30,7 +30,8 @@ pub const SESSION_END: &str = "SESSIONEND";
 pub struct KeyEvent {
     pub key: Key,
     pub effect: KeyEffect,
-    /// The operation that caused the event, in capitals. Empty for the expiry or eviction of a key.
+    /// The operation that caused the event, in capitals. Empty for the expiry or eviction of a key. A colon and
+    /// [notifications](Self::notifications) may follow.
     pub operation: Cow<'static, str>,
     /// The shard's revision after the change. The expiry of a key does not increment it.
     pub revision: Revision,
@@ -50,6 +51,30 @@ pub enum KeyEffect {
     Emptied,
     Expired,
     Evicted,
+}
+
+impl KeyEvent {
+    /// Returns the name of the operation alone.
+    pub fn operation_name(&self) -> &str {
+        self.operation.split_once(':').map_or(&self.operation, |(name, _)| name)
+    }
+
+    /// Returns Redis's names for what the operation did, if they do not follow from the operation's own name.
+    pub fn notifications(&self) -> Option<impl Iterator<Item = &str>> {
+        Some(self.operation.split_once(':')?.1.split(','))
+    }
+}
+
+impl KeyspaceWriteView<'_> {
+    /// Sets the [notifications](KeyEvent::notifications) of the change that this command has just made, if any.
+    pub(crate) fn announce_as(&mut self, notifications: &str) {
+        if self.changed
+            && ReleaseVersion::V0_6 <= self.release()
+            && let Some(event) = self.changes.events.last_mut()
+        {
+            event.operation = format!("{}:{notifications}", self.operation).into();
+        }
+    }
 }
 
 impl KeyEffect {

@@ -68,7 +68,7 @@ impl Keyspace {
             locked_slots: _,
             is_replaying: _,
             trial: _,
-            is_writing_for_session: _,
+            session_write: _,
         } = self;
         *now = shift(*now);
         sessions.shift_times(shift);
@@ -106,7 +106,7 @@ impl Keyspace {
                 locked_slots: _,
                 is_replaying: _,
                 trial: _,
-                is_writing_for_session: _,
+                session_write: _,
             } = parent.keyspace;
             self.now = self.now.max(*now);
             self.applied = self.applied.max(*applied);
@@ -126,7 +126,8 @@ impl Keyspace {
         let all = || parents.iter().map(|parent| parent.keyspace);
         let largest = all().max_by_key(|it| it.len()).expect("a child has a parent");
         self.access_stats = Arc::clone(&largest.access_stats);
-        self.idempotency = IdempotencyTable::inherited_from(all().map(|it| &it.idempotency), slots);
+        self.idempotency =
+            IdempotencyTable::inherited_from(all().map(|it| &it.idempotency), slots, (self.now, self.release));
         self.inherit_namespaces(parents, slots);
     }
 

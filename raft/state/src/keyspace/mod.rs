@@ -150,8 +150,8 @@ pub struct Keyspace {
     is_replaying: bool,
     /// Set only in a copy on which writes are tried. See [`trial`].
     trial: Option<trial::TrialLimit>,
-    /// Whether the keys being written are a session's ephemeral keys. See [`owners`].
-    is_writing_for_session: bool,
+    /// Is set while the keys being written are a session's ephemeral keys.
+    session_write: Option<owners::SessionWrite>,
     /// Empty except in the one shard that keeps all sessions.
     pub(crate) sessions: SessionTable,
     pub(crate) idempotency: IdempotencyTable,

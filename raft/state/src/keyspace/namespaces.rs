@@ -234,7 +234,7 @@ impl KeyspaceWriteView<'_> {
     /// its session decides how long it lives.
     pub(crate) fn default_deadline(&self, key: &Key) -> Option<LogTime> {
         let ttl = self.keyspace.namespaces.for_key(key.sort_key())?.default_ttl;
-        ttl.filter(|_| !self.keyspace.is_writing_for_session && !self.keyspace.is_following())
+        ttl.filter(|_| self.keyspace.session_write.is_none() && !self.keyspace.is_following())
             .map(|ttl| self.deadline_after(ttl))
     }
 

@@ -3,27 +3,63 @@
 //! A write on behalf of a session makes that session the owner of what it stores. Any other write that gives a key a new
 //! revision leaves it without one. The expiry of a hash field is no write, and keeps the owner.
 
-use steadfast_codec::types::Key;
+use std::collections::BTreeSet;
+
+use steadfast_codec::types::{Key, ReleaseVersion};
 
 use super::{AppliedKeyChanges, Keyspace};
+use crate::entry::call::RedisCall;
 use crate::entry::session::SessionId;
+use crate::keyspace::stored::StoredKeyValue;
+
+/// A write that is running on behalf of a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct SessionWrite {
+    /// The keys that the session does not own, and from which the write has at most taken items so far.
+    foreign_sources: BTreeSet<Key>,
+}
+
+/// Returns the keys from which a call can only remove or consume items.
+fn sources_of_items(call: &RedisCall) -> impl Iterator<Item = Key> {
+    let count = match call.name() {
+        "LMOVE" | "BLMOVE" | "RPOPLPUSH" | "BRPOPLPUSH" | "SMOVE" => 1,
+        "LPOP" | "RPOP" | "LMPOP" | "BLPOP" | "BRPOP" | "BLMPOP" | "LREM" | "LTRIM" | "SPOP" | "SREM" | "HDEL"
+        | "HGETDEL" | "ZPOPMIN" | "ZPOPMAX" | "ZMPOP" | "BZPOPMIN" | "BZPOPMAX" | "BZMPOP" | "ZREM"
+        | "ZREMRANGEBYRANK" | "ZREMRANGEBYSCORE" | "ZREMRANGEBYLEX" | "XREADGROUP" | "XACK" | "XNACK" | "XCLAIM"
+        | "XAUTOCLAIM" | "XDEL" | "XDELEX" | "XACKDEL" | "XTRIM" => usize::MAX,
+        _ => 0,
+    };
+    call.stored_keys().take(count)
+}
 
 impl Keyspace {
-    /// Runs a write on behalf of a session, which then owns the keys that the write has changed.
-    pub(crate) fn write_for<T>(
+    /// Runs a write on behalf of a session, which then owns the keys that the write has changed. Of the keys from which
+    /// its `calls` only take items, the session merely keeps its own.
+    pub(crate) fn write_for<'a, T>(
         &mut self,
         session: SessionId,
+        calls: impl Iterator<Item = &'a RedisCall>,
         changes: &mut AppliedKeyChanges,
         write: impl FnOnce(&mut Self, &mut AppliedKeyChanges) -> T,
     ) -> T {
         let first = changes.keys.len();
-        self.is_writing_for_session = true;
+        let is_foreign = |key: &Key| self.get(key).and_then(StoredKeyValue::owner) != Some(session);
+        let sources = calls.flat_map(sources_of_items).filter(|_| ReleaseVersion::V0_6 <= self.release);
+        self.session_write = Some(SessionWrite { foreign_sources: sources.filter(is_foreign).collect() });
         let result = write(self, changes);
-        self.is_writing_for_session = false;
-        for key in &changes.keys[first..] {
+        let SessionWrite { foreign_sources } = self.session_write.take().unwrap_or_default();
+        for key in changes.keys[first..].iter().filter(|key| !foreign_sources.contains(*key)) {
             self.set_owner(key, session);
         }
         result
+    }
+
+    /// Notes which keys a call has changed, since a transaction can also store in a key from which it takes.
+    pub(crate) fn note_changed_by(&mut self, call: &RedisCall, changed: &[Key]) {
+        let Some(write) = self.session_write.as_mut().filter(|it| !it.foreign_sources.is_empty()) else { return };
+        for key in changed.iter().filter(|key| sources_of_items(call).all(|source| source != **key)) {
+            write.foreign_sources.remove(key);
+        }
     }
 
     /// Gives a key to a session. The key keeps its revision, but the shard counts a mutation so that a commit logs it.

@@ -10,7 +10,6 @@ use steadfast_codec::types::{LogTime, ReleaseVersion, Revision, Slot, SlotMapEpo
 
 use super::{ShardStateMachine, StoredKeyValue};
 use crate::commands::following::patch::calls_that_change;
-use crate::commands::following::staging::is_staging_key;
 use crate::commands::run_call;
 use crate::context::CommandContext;
 use crate::entry::call::RedisCall;
@@ -24,7 +23,7 @@ use crate::keyspace::{AppliedKeyChanges, Keyspace};
 
 /// Whether a backup or a change stream holds a key as of `now`.
 pub fn is_lasting(stored: &StoredKeyValue, now: LogTime) -> bool {
-    stored.exists_at(now) && stored.owner().is_none() && !is_staging_key(stored.key())
+    stored.is_listed_at(now) && stored.owner().is_none()
 }
 
 impl ShardStateMachine {

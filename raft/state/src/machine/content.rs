@@ -34,7 +34,7 @@
 //! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
 //! while an upload is staged, or after a commit across shards; version 9 once there has been a session, a probe, a backup, a restore or a
 //! change of the replica count, and while there are idempotency records; version 10 once the shard follows release 0.4;
-//! version 11 for a map with node groups. Earlier versions are still read: version 1 had no
+//! version 11 for a map with node groups or notifications. Earlier versions are still read: version 1 had no
 //! map, and the map of version 2 had a fixed set of nodes.
 //!
 //! Everything else is derived: the deadline index and the byte count follow from the keys. Expired keys stay in the
@@ -191,7 +191,7 @@ impl ShardStateMachine {
         let has_tables = !keyspace.sessions.is_unused()
             || 0 < keyspace.idempotency.encoded_records().len()
             || 0 < keyspace.probe_counter;
-        if meta.node_groups().is_some() && ReleaseVersion::V0_6 <= reader {
+        if (meta.node_groups().is_some() || 0 < meta.notify_flags().version) && ReleaseVersion::V0_6 <= reader {
             CONTENT_VERSION
         } else if 0 < meta.restore_fence().number || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release()) {
             CONTENT_VERSION_RESHARDS

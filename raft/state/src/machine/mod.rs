@@ -272,7 +272,7 @@ impl ShardStateMachine {
         from: &[u8],
     ) -> impl Iterator<Item = (&[u8], Option<&StoredKeyValue>)> {
         self.keyspace.iter_prefix(db, prefix, from).map(|stored| {
-            let is_here = stored.exists_at(self.now()) && self.owns_slot(Slot::for_key_bytes(stored.key()));
+            let is_here = stored.is_listed_at(self.now()) && self.owns_slot(Slot::for_key_bytes(stored.key()));
             (stored.key(), is_here.then_some(stored))
         })
     }
@@ -484,7 +484,8 @@ impl ShardStateMachine {
         before: Revision,
     ) -> Option<IdempotencyRecord> {
         let key = self.keyspace.idempotency.key_of(request, self.now())?;
-        IdempotencyRecord::of(key, request, result, before < self.revision(), (self.revision(), self.now()))
+        let after = (self.revision(), self.now(), self.keyspace.release());
+        IdempotencyRecord::of(key, request, result, before < self.revision(), after)
     }
 
     fn apply_upload_step(

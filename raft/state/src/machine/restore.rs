@@ -49,6 +49,7 @@ impl ShardStateMachine {
                 | MetaCommand::Libraries(_)
                 | MetaCommand::Namespaces(_)
                 | MetaCommand::SetEvictionPolicy(_)
+                | MetaCommand::SetNotifyFlags(_)
         );
         let is_fenced = is_setting && self.restore_fence().is_restoring()
             || matches!(command, MetaCommand::ScheduleFlush(_) | MetaCommand::Restore(_));

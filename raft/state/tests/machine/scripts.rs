@@ -452,7 +452,9 @@ fn format_call_reply(output: &RedisReply) -> String {
         }
         RedisReply::Failed(text) => format!("failed: {text}"),
         RedisReply::Error(text) => format!("error: {text}"),
-        RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) => format_call_reply(reply),
+        RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) | RedisReply::WithCalls(reply, _) => {
+            format_call_reply(reply)
+        }
     }
 }
 

@@ -324,7 +324,8 @@ mod tests {
             text
         }
         run_test_on_in_memory_http(1, async |connection| {
-            connection.app.node.events().set_notify_flags(NotifyFlags::parse(b"KEA").unwrap()).await;
+            let deadline = Instant::now() + std::time::Duration::from_secs(5);
+            connection.app.node.events().set_notify_flags(NotifyFlags::parse(b"KEA").unwrap(), deadline).await.unwrap();
             let mut watch = connection.send_request(Some("writer"), "GET /v1/watch", "").await;
             let mut messages = connection.send_request(Some("writer"), "GET /v1/subscribe?pattern=__key*", "").await;
             for key in ["secret", "app:first"] {

@@ -10,9 +10,11 @@ use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PAT
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_service::keys::all_keys::{DeletePrefixError, DeletePrefixResult};
+use steadfast_service::modifiers::WriteModifiers;
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
+use super::modifiers::parse_idempotency_key;
 use super::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use super::query::{QueryParam, QueryParams};
 use super::response::{HttpHandlerResult, json_response, write_outcome_label};
@@ -38,6 +40,8 @@ pub(super) async fn handle_delete_prefix(
     let db = query.db()?.unwrap_or_default();
     let deadline = started + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
+    let idempotency_key = parse_idempotency_key(&head.headers, None)?;
+    let node = app.node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
     let prefix = parse_prefix_body(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
     // Checked first, so that a denial is logged only as one: those lines are rate-limited.
     app.node
@@ -49,7 +53,7 @@ pub(super) async fn handle_delete_prefix(
     let login = app.login.clone().unwrap_or_else(default);
     // The prefix is not logged: it may be a whole key.
     let mut change = app.authenticator.audit.begin_change(&login.actor, format!("POST {PATH}"));
-    match app.node.keys().delete_prefix(Some(db), &prefix, deadline).await {
+    match node.keys().delete_prefix(Some(db), &prefix, deadline).await {
         Ok(DeletePrefixResult { deleted, complete }) => {
             change.outcome = "applied";
             change.detail = Some(format!("deleted {deleted} keys"));

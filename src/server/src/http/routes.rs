@@ -298,7 +298,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("POST", "/v1/delete-prefix", "delete_prefix", call!(prefix::handle_delete_prefix))
         .summary("Deletes the keys that begin with a prefix, atomically.")
         .with_metric_label_and_access("delete_prefix", RequiredAccess::Write)
-        .parameters(&["db", "timeout"])
+        .parameters(&["db", "idempotency_key", "timeout"])
         .body(json_body::<DeletePrefixRequest>())
         .responses(&[PREFIX_DELETED])
         .error_statuses(&[400, 403, 408, 413, 415, 503, 504, 507]),

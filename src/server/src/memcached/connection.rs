@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::parser::MemcachedParser;
+use super::quiet_writes::{QuietBatch, QuietWrites, wait_for_all};
 use super::request::{Expiry, Format, MemcachedCommand, MemcachedRequest, OperationCall, StoreMode};
 use super::response::{MemcachedError, MemcachedResponse};
 use super::{binary, meta, stats, text};
@@ -47,13 +48,20 @@ struct MemcachedSession {
     unanswered: VecDeque<(Box<MemcachedRequest>, Option<MemcachedResponse>)>,
     /// The keys of unanswered requests that may recache in a second step. A later request for one waits for both.
     recaching_keys: Vec<Bytes>,
+    quiet_writes: Arc<QuietWrites>,
+    /// This connection's writes without a reply, from when they are queued until they have run.
+    quiet_batch: Option<QuietBatch>,
     /// Whether an error has taken the place of the rest of a `get`.
     is_get_failed: bool,
     must_close: bool,
 }
 
-pub(super) async fn serve_connection<S>(stream: S, port: Arc<RedisPortState>, client: Arc<RedisClientInfo>)
-where
+pub(super) async fn serve_connection<S>(
+    stream: S,
+    port: Arc<RedisPortState>,
+    client: Arc<RedisClientInfo>,
+    quiet_writes: Arc<QuietWrites>,
+) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut session = MemcachedSession {
@@ -64,6 +72,8 @@ where
         pipeline: CommandPipeline::default(),
         unanswered: VecDeque::new(),
         recaching_keys: Vec::new(),
+        quiet_writes,
+        quiet_batch: None,
         is_get_failed: false,
         must_close: false,
     };
@@ -144,7 +154,14 @@ impl MemcachedSession {
         } else if self.login_deadline.is_none()
             && let Some(call) = request.take_call(|feature| self.port.node.cluster_has(feature))
         {
-            self.check_call(call).map(|call| self.pipeline.push_call(call)).err().map(MemcachedResponse::from)
+            match self.check_call(call) {
+                Ok(call) => {
+                    self.order_behind_quiet_writes(&request, call.summary.is_write).await;
+                    self.pipeline.push_call(call);
+                    None
+                }
+                Err(why) => Some(why.into()),
+            }
         } else {
             self.execute(wire).await?;
             if self.must_close {
@@ -160,6 +177,18 @@ impl MemcachedSession {
         }
         self.unanswered.push_back((request, response));
         Ok(())
+    }
+
+    /// Has a request wait for other connections' quiet writes of its key or, if it is such a write, be waited for.
+    async fn order_behind_quiet_writes(&mut self, request: &MemcachedRequest, is_write: bool) {
+        if is_write && request.is_quiet {
+            self.quiet_batch.get_or_insert_with(|| self.quiet_writes.begin_batch()).add(&request.key);
+        } else {
+            let earlier = self.quiet_writes.earlier(&request.key, self.quiet_batch.as_ref());
+            if !earlier.is_empty() {
+                Box::pin(wait_for_all(earlier, self.port.deadline())).await;
+            }
+        }
     }
 
     fn exceeds_namespace_limit(&self, request: &MemcachedRequest) -> bool {
@@ -199,6 +228,7 @@ impl MemcachedSession {
             self.pipeline.make_room_after_round(round, wire).await?;
         }
         recycle_list(&mut self.recaching_keys);
+        self.quiet_batch = None;
         Ok(())
     }
 

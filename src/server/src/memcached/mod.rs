@@ -9,11 +9,13 @@
 //!     text, meta, binary   each protocol's requests and responses
 //!     request      what they all parse into, and its call
 //!     response     what they all render
+//!     quiet_writes   requests wait for other connections' `noreply` writes
 //!     stats        the statistics of `stats`
 //! ```
 
 use std::sync::Arc;
 
+use self::quiet_writes::QuietWrites;
 use crate::listener::{AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable};
 use crate::resp::RedisPortState;
 
@@ -21,6 +23,7 @@ mod binary;
 mod connection;
 mod meta;
 mod parser;
+mod quiet_writes;
 mod request;
 mod response;
 mod stats;
@@ -31,7 +34,13 @@ mod text;
 const TLS_REQUIRED_ERROR: &[u8] = b"SERVER_ERROR this node speaks TLS alone: connect with it\r\n";
 
 #[derive(Debug)]
-pub(crate) struct MemcachedPort(pub(crate) Arc<RedisPortState>);
+pub(crate) struct MemcachedPort(pub(crate) Arc<RedisPortState>, Arc<QuietWrites>);
+
+impl MemcachedPort {
+    pub(crate) fn new(port: Arc<RedisPortState>) -> Self {
+        Self(port, Arc::default())
+    }
+}
 
 impl ClientProtocolServer for MemcachedPort {
     const NAME: &str = "memcached";
@@ -45,7 +54,9 @@ impl ClientProtocolServer for MemcachedPort {
         socket: AcceptedSocket,
         slot: ConnectionSlot,
     ) -> impl Future<Output = ()> + Send + 'static {
-        Arc::clone(&self.0).handshake_and_serve(socket, slot, TLS_REQUIRED_ERROR, connection::serve_connection)
+        let quiet_writes = Arc::clone(&self.1);
+        let serve = move |stream, port, client| connection::serve_connection(stream, port, client, quiet_writes);
+        Arc::clone(&self.0).handshake_and_serve(socket, slot, TLS_REQUIRED_ERROR, serve)
     }
 
     fn begin_draining(&self) {

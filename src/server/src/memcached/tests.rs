@@ -45,7 +45,7 @@ impl MemcachedTestClient {
     fn connect(port: &Arc<RedisPortState>) -> Self {
         let (near, far) = duplex(64 << 10);
         let client = port.clients.register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 7701).into());
-        drop(spawn(serve_connection(far, Arc::clone(port), client)));
+        drop(spawn(serve_connection(far, Arc::clone(port), client, Arc::default())));
         Self(near)
     }
 
@@ -452,7 +452,7 @@ fn fuzzed_input_never_ends_a_connection_with_a_panic() {
             near.write_all(&random_stream(&mut random)).await.unwrap();
             near.shutdown().await.unwrap();
             let client = port.clients.register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 7701).into());
-            Box::pin(serve_connection(far, Arc::clone(&port), client)).await;
+            Box::pin(serve_connection(far, Arc::clone(&port), client, Arc::default())).await;
         }
         assert_eq!(port.held_bytes(), 0);
         assert!(0 < port.node.hits().get().hits, "some requests reach items");

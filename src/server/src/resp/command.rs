@@ -172,11 +172,6 @@ impl ConnectionCommandSpec {
         self.arity.contains(&(args.len() - 1))
     }
 
-    /// Returns the alternatives that the command's synopsis begins with.
-    pub(super) fn subcommand_names(&self) -> impl Iterator<Item = &'static str> {
-        self.synopsis.trim_start_matches('[').split(' ').next().unwrap_or_default().split('|')
-    }
-
     fn subcommand(&self, name: &[u8]) -> Option<&'static RedisSubcommandSpec> {
         self.subcommands.iter().find(|it| is_keyword(name, it.0))
     }
@@ -204,7 +199,8 @@ impl ConnectionCommandSpec {
         let is_for_admins = !first.is_empty() && self.is_unknown_admin_subcommand(first)
             || self.subcommand(first).is_some_and(RedisSubcommandSpec::is_for_admins);
         let (category, need) = if is_for_admins { (AclCategory::Admin, RequiredAccess::Admin) } else { self.access };
-        CommandPermission::new(self.name, category, need)
+        let permission = CommandPermission::new(self.name, category, need);
+        if self.subcommands.is_empty() { permission } else { permission.for_subcommand(self.synopsis, first) }
     }
 
     fn check_rights(&self, rights: &UserRights, args: &[Bytes]) -> Result<(), AccessDenied> {
@@ -270,7 +266,7 @@ impl ConnectionCommandTable {
         let (name, args) = (&words[0], &words[1..]);
         match CommandSpec::by_name(name).filter(|(_, it)| it.keys != KeySpec::NONE) {
             Some((number, operation)) => rights
-                .check_access(&CommandPermission::for_command(number), operation.key_args(args).map(|key| &key[..])),
+                .check_access(&CommandPermission::for_call(number, args), operation.key_args(args).map(|key| &key[..])),
             None => self.find_by_name(name).map_or(Ok(()), |command| command.check_rights(rights, args)),
         }
     }
@@ -359,8 +355,22 @@ impl ConnectionCommandTable {
             }
             args.extend(["'", &*truncate_for_error(&word[..word.len().min(room)]), "' "]);
         }
-        format!("unknown command '{}', with args beginning with: {args}", truncate_for_error(&words[0])).into()
+        let hint = missing_module(&words[0]).map(|it| format!("(it belongs to {it}, and steadfast has no modules)"));
+        let name = truncate_for_error(&words[0]);
+        format!("unknown command '{name}', with args beginning with: {args}{}", hint.unwrap_or_default()).into()
     }
+}
+
+/// Returns the module of Redis that a command belongs to.
+fn missing_module(command: &[u8]) -> Option<&'static str> {
+    let (prefix, _) = command.split_at(command.iter().position(|byte| *byte == b'.')?);
+    Some(match prefix.to_ascii_uppercase().as_slice() {
+        b"JSON" => "the module RedisJSON",
+        b"FT" => "the module RediSearch",
+        b"TS" => "the module RedisTimeSeries",
+        b"CF" | b"CMS" | b"TOPK" | b"TDIGEST" => "the module RedisBloom",
+        _ => return None,
+    })
 }
 
 /// Returns a command's arguments for the audit log, without passwords.

@@ -146,7 +146,10 @@ impl CommandCounters {
     }
 
     fn count_if_failed(&mut self, call: &RedisCall, mut output: &RedisReply) {
-        while let RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) = output {
+        while let RedisReply::WithMessages(reply, _)
+        | RedisReply::WithReads(reply, _)
+        | RedisReply::WithCalls(reply, _) = output
+        {
             output = reply;
         }
         if let RedisReply::Failed(failure) = output {

@@ -17,7 +17,7 @@ use super::dispatch::{ClassifiedRedisCommand, names_code};
 use super::parser::RespRequest;
 use super::pipeline::CommandPipeline;
 use super::recycle::recycle_calls;
-use super::session::RedisSession;
+use super::session::{RedisSession, ReplyMode};
 use super::wire::BufferedRedisConnection;
 use crate::listener::SMALL_BYTES;
 
@@ -31,6 +31,7 @@ impl RedisSession {
     ) -> Option<ClassifiedRedisCommand> {
         if self.tracking.on.is_some()
             || self.allows_stale_reads
+            || self.reply_mode == ReplyMode::SkipsNext
             || pipeline.is_in_doubt()
             || self.port.pause.is_possible()
         {
@@ -44,7 +45,7 @@ impl RedisSession {
         {
             let classified = self.authorize_and_classify(args);
             let ClassifiedRedisCommand::Batched(prepared) = classified else { return Some(classified) };
-            if !prepared.summary.is_ordinary {
+            if !prepared.summary.is_ordinary || self.contested_keys(&prepared.call).is_some() {
                 return Some(ClassifiedRedisCommand::Batched(prepared));
             }
             calls.push(prepared.call);

@@ -11,6 +11,7 @@ use steadfast_codec::types::Value;
 use steadfast_lua::declares_no_writes;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::Node;
+use steadfast_service::keys::blocking::ContestedKeys;
 use steadfast_state::commands::args::CommandArity;
 use steadfast_state::commands::eval::is_evalsha;
 use steadfast_state::commands::key::sort::to_sort_ro_unless_store;
@@ -28,14 +29,14 @@ use super::attended::run_attended;
 use super::batch::RespShardBatchExecutor;
 use super::clients::RedisClientDisconnected;
 use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, is_keyword};
-use super::commands::{COMMANDS, add_modifier, is_memory_stats, memory_stats};
+use super::commands::{COMMANDS, add_modifier, answer_keyless_subcommand, is_keyless_subcommand};
 use super::parser::RespRequest;
 use super::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline};
 use super::publish::{PendingPublish, is_publish};
 use super::rdb::send_rdb_file;
 use super::reply::is_definitely_not_applied;
 use super::sentinel::check_sentinel_command;
-use super::session::RedisSession;
+use super::session::{RedisSession, ReplyMode};
 use super::split::{CrossSlotSplitCommand, split_by_slot};
 use super::stream::{open_large_read, send_streamed};
 use super::tracking::connection::push_while;
@@ -61,6 +62,9 @@ pub(super) enum ClassifiedRedisCommand {
     Connection(Vec<Bytes>),
 }
 
+/// How often a pipeline lets blocked clients go first. Each time costs a commit, and they soon have all been served.
+const YIELDS_PER_PIPELINE_MAX: usize = 4;
+
 /// What has been fetched for a pipeline. Once is enough: all its requests arrived before.
 #[derive(Default)]
 struct FetchedCode {
@@ -83,7 +87,7 @@ impl RedisSession {
         wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
         let mut fetched = FetchedCode::default();
-        let mut requests = requests.peekable();
+        let (mut requests, mut yields_left) = (requests.peekable(), YIELDS_PER_PIPELINE_MAX);
         loop {
             let dispatch = if let Some(first) = classified.take() {
                 first
@@ -100,6 +104,16 @@ impl RedisSession {
                     RespRequest::TooLarge { name, why } => self.reject_too_large(&name, &why),
                 }
             };
+            if self.reply_mode == ReplyMode::SkipsNext {
+                self.reply_mode = ReplyMode::SkipsThis;
+            }
+            if let ClassifiedRedisCommand::Batched(prepared) = &dispatch
+                && let Some(keys) = self.contested_keys(&prepared.call).filter(|_| 0 < yields_left)
+            {
+                yields_left -= 1;
+                self.execute_queued_calls(pipeline, wire).await?;
+                self.port.wait_queues.let_waiters_go_first(keys).await;
+            }
             self.track(&dispatch);
             match dispatch {
                 ClassifiedRedisCommand::Batched(prepared) => {
@@ -128,6 +142,10 @@ impl RedisSession {
                     }
                 }
             }
+            if self.reply_mode == ReplyMode::SkipsThis {
+                self.execute_queued_calls(pipeline, wire).await?;
+                (self.reply_mode, wire.replies.is_muted) = (ReplyMode::On, false);
+            }
         }
         self.execute_queued_calls(pipeline, wire).await?;
         if self.tracking.on.is_some() {
@@ -139,6 +157,12 @@ impl RedisSession {
         Ok(())
     }
 
+    /// Returns the keys of a call whose blocked clients go first, if there are any.
+    #[inline]
+    pub(super) fn contested_keys(&self, call: &RedisCall) -> Option<ContestedKeys> {
+        self.port.wait_queues.contested_keys(std::slice::from_ref(call), &mut std::iter::empty())
+    }
+
     /// Waits while `CLIENT PAUSE` holds a request back.
     async fn wait_while_paused(
         &mut self,
@@ -148,7 +172,11 @@ impl RedisSession {
     ) -> Result<(), RedisClientDisconnected> {
         let RespRequest::Command(args) = request else { return Ok(()) };
         let command = COMMANDS.find_by_name(&args[0]);
-        let is_exempt = command.is_some_and(|it| is_never_paused(it, args));
+        let is_malformed = |it: &CommandSpec| !CommandArity::from_synopsis(it.synopsis).accepts(args.len() - 1);
+        let is_exempt = match command {
+            Some(command) => is_never_paused(command, args),
+            None => CommandSpec::by_name(&args[0]).is_none_or(|(_, it)| is_malformed(it)),
+        };
         let is_change =
             |args: &[Bytes]| is_write_command(COMMANDS.find_by_name(&args[0]), args) && !self.runs_read_only_code(args);
         let is_write = match command {
@@ -160,6 +188,7 @@ impl RedisSession {
         }
         self.execute_queued_calls(pipeline, wire).await?;
         wire.send_replies(0).await?;
+        let _counted = self.port.pause.count_held_client();
         loop {
             if !wire.memory.try_move_input_to_parked_pool(0) && wire.memory.holds_memory_others_wait_for() {
                 self.write_reply(&NO_MEMORY_FOR_PAUSED.into(), wire);
@@ -317,7 +346,11 @@ impl RedisSession {
         if pipeline.is_in_doubt() && self.refuse_behind_unknown_write(&first, wire) {
             return Ok(());
         }
-        if !is_publish(&first) || !self.is_logged_in_and_not_in_multi() || self.is_subscribe_only() {
+        if !is_publish(&first)
+            || !self.is_logged_in_and_not_in_multi()
+            || self.is_subscribe_only()
+            || self.reply_mode == ReplyMode::SkipsThis
+        {
             let reply = self.execute_connection_command(&first, wire).await?;
             pipeline.note_failure(reply.failure(), &self.port);
             return Ok(());
@@ -400,6 +433,7 @@ impl RedisSession {
                 push_while(receiver, reply, &mut wire.replies, &mut wire.stream).await
             };
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
+            wire.replies.is_muted = self.reply_mode != ReplyMode::On;
             if runs_now.is_some_and(|it| it.name == "KEYS") && reply.is_too_large() {
                 let deadline = Instant::now() + limits::TIMEOUT_MAX;
                 let open = self.login.node.keys().stream_keys(self.db, args[1].clone(), deadline);
@@ -416,6 +450,11 @@ impl RedisSession {
         drop(in_flight);
         if let Some(name) = command.map(|it| it.name).or_else(|| Some(CommandSpec::by_name(&args[0])?.1.name)) {
             self.port.counters.of_this_thread().count_connection_command(name, started.elapsed(), &reply);
+            // An attended command waits on purpose, and the words that monitors do not see may be secrets.
+            if runs_now.is_some_and(|it| !matches!(it.handler, ConnectionCommandHandler::Attended(_))) {
+                let shown = shown_arg_count(args, false).unwrap_or(2).min(args.len());
+                self.port.record_slow_command(name, &args[1..shown], &self.client, started.elapsed());
+            }
         }
         Ok(reply)
     }
@@ -444,7 +483,7 @@ impl RedisSession {
         let Some((number, operation)) = CommandSpec::by_name(&args[0]) else {
             return ClassifiedRedisCommand::Connection(args);
         };
-        if operation.keys == KeySpec::NONE || operation.keys.first == 2 && is_memory_stats(&args) {
+        if operation.keys == KeySpec::NONE || operation.keys.first == 2 && is_keyless_subcommand(&args) {
             return ClassifiedRedisCommand::Connection(args);
         }
         args.remove(0);
@@ -536,8 +575,8 @@ impl RedisSession {
             let queued = queued.inspect_err(|_| self.transaction.mark_failed_if_open());
             return queued.map_or_else(RedisReply::from, |()| RedisReply::Status("QUEUED".into()));
         }
-        if is_memory_stats(args) {
-            return memory_stats(&self.port);
+        if is_keyless_subcommand(args) {
+            return answer_keyless_subcommand(&self.port, args);
         }
         COMMANDS.run(self, args).await
     }
@@ -562,7 +601,7 @@ impl RedisSession {
         command: Option<&ConnectionCommandSpec>,
         args: &[Bytes],
     ) -> Result<Option<RedisCall>, Failure> {
-        if is_memory_stats(args) {
+        if is_keyless_subcommand(args) {
             return Ok(None);
         }
         if let Some(command) = command {
@@ -582,7 +621,7 @@ impl RedisSession {
             }
             if CommandArity::from_synopsis(command.synopsis).accepts(args.len() - 1) {
                 let name = command.name.to_ascii_lowercase();
-                let why = format!("'{name}' cannot be part of a transaction here; send it without MULTI");
+                let why = format!("Command not allowed inside a transaction: send '{name}' without MULTI");
                 return Err(why.into());
             }
         }

@@ -50,7 +50,9 @@ pub(crate) use self::batch::RespShardBatchExecutor;
 pub(crate) use self::clients::{RedisClientDisconnected, RedisClientInfo};
 #[cfg(feature = "simulation")]
 pub(crate) use self::commands::connection_command_synopses;
-pub(crate) use self::commands::{cpu_seconds, describe_commands, flush_keys, normalize_acl_command_rule};
+pub(crate) use self::commands::{
+    cpu_seconds, describe_commands, describe_node_to_scripts, flush_keys, normalize_acl_command_rule,
+};
 pub(crate) use self::connection::{open_wire, with_deadline, yield_if_batch_is_full};
 pub(crate) use self::majority::MajorityWatch;
 pub(crate) use self::metrics::{RedisPorts, RedisTotals};
@@ -96,6 +98,7 @@ mod recycle;
 mod redirection;
 mod reply;
 mod round;
+pub(crate) mod script_calls;
 mod sentinel;
 mod session;
 mod slow_commands;

@@ -4,8 +4,7 @@
 //! falls behind.
 
 use std::collections::VecDeque;
-use std::fmt::Write;
-use std::net::SocketAddr;
+use std::fmt::{Display, Write};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -114,7 +113,7 @@ impl Drop for Monitor {
 }
 
 /// Formats a command as Redis does. Words after the first `shown` are redacted.
-pub(super) fn format_line(at_ms: u64, database: u8, client: SocketAddr, args: &[Bytes], shown: usize) -> String {
+pub(super) fn format_line(at_ms: u64, database: u8, client: impl Display, args: &[Bytes], shown: usize) -> String {
     let mut line = format!("{}.{:03}000 [{database} {client}]", at_ms / 1_000, at_ms % 1_000);
     for (at, arg) in args.iter().enumerate() {
         if LINE_BYTES < line.len() {

@@ -1,5 +1,6 @@
 //! `CLIENT PAUSE`: a port holds back its clients' writes, or all their commands, for a while.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -21,6 +22,8 @@ pub(super) struct ClientPause {
     is_possible: AtomicBool,
     current: Mutex<Option<Pause>>,
     changed: Notify,
+    /// Each client that is held has a clone.
+    held_clients: Arc<()>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +49,15 @@ impl ClientPause {
 
     pub(super) fn is_possible(&self) -> bool {
         self.is_possible.load(Relaxed)
+    }
+
+    /// Counts a client as held while the result lives.
+    pub(super) fn count_held_client(&self) -> Arc<()> {
+        Arc::clone(&self.held_clients)
+    }
+
+    pub(super) fn held_client_count(&self) -> usize {
+        Arc::strong_count(&self.held_clients) - 1
     }
 
     /// Returns until when a command must wait, if it must.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use steadfast_client::api::activity::ClientProtocol;
 use steadfast_codec::Feature;
@@ -28,12 +29,13 @@ use super::monitor::MonitorRegistry;
 use super::pause::ClientPause;
 use super::rates::RecentRates;
 use super::reply::read_error_reply;
+use super::script_calls::ScriptCallReporter;
 use super::sentinel::Sentinel;
 use super::slow_commands::{SlowCommands, SlowlogSettings};
 use super::tracking::redirect::RemoteRedirects;
 use super::tracking::table::TrackingTable;
 use super::traffic::TrafficCounters;
-use crate::access::Authenticator;
+use crate::access::{Authenticator, ClientLogin};
 use crate::listener::{ConnectionLimitPolicy, ConnectionTable};
 use crate::memory::ClientMemoryPools;
 use crate::slow_request::RequestTiming;
@@ -232,6 +234,25 @@ impl RedisPortState {
             let timing = RequestTiming { at_ms: self.node.wall_ms(), took, stages };
             self.slow_commands().record_latency(calls, client, timing, |call| self.crosses_shards(call));
         }
+    }
+
+    /// Adds a connection command to the slow log, if it was slow.
+    pub(super) fn record_slow_command(
+        &self,
+        name: &'static str,
+        args: &[Bytes],
+        client: &RedisClientInfo,
+        took: Duration,
+    ) {
+        if Duration::from_micros(self.slow_from_us.load(Relaxed)) <= took {
+            let timing = RequestTiming { at_ms: self.node.wall_ms(), took, stages: None };
+            self.slow_commands().record_connection_command(name, args, client, timing);
+        }
+    }
+
+    /// Returns a login whose scripts' commands reach this port's monitors and the audit log.
+    pub(super) fn reporting_script_calls(&self, login: ClientLogin) -> ClientLogin {
+        ScriptCallReporter::attach(login, &self.authenticator, Some(Arc::clone(&self.monitors)))
     }
 
     /// Whether a call needs several shards, or is a script that has needed them.

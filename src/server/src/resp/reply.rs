@@ -42,6 +42,8 @@ pub(crate) struct ReplyBuffer {
     retry_codes: Vec<(usize, &'static str)>,
     /// Whether a reply has ever said that a shard is unavailable, or that an outcome is unknown.
     pub(super) has_timed_out: bool,
+    /// Whether replies are dropped, by `CLIENT REPLY`. Pushes are not.
+    pub(super) is_muted: bool,
 }
 
 impl ReplyBuffer {
@@ -58,7 +60,14 @@ impl ReplyBuffer {
         self.last.reserve(bytes);
     }
 
+    #[inline]
     pub(super) fn put(&mut self, output: &RedisReply, protocol: RespVersion) {
+        if !self.is_muted {
+            self.encode(output, protocol);
+        }
+    }
+
+    fn encode(&mut self, output: &RedisReply, protocol: RespVersion) {
         match output {
             RedisReply::Nil | RedisReply::NilList if protocol == RespVersion::Resp3 => self.last.put_slice(b"_\r\n"),
             RedisReply::NilList => self.last.put_slice(b"*-1\r\n"),
@@ -101,7 +110,9 @@ impl ReplyBuffer {
             }
             RedisReply::Failed(failure) => self.put_error_masking_retryable(failure),
             RedisReply::Error(text) => self.put_text(b'-', text),
-            RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) => self.put(reply, protocol),
+            RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) | RedisReply::WithCalls(reply, _) => {
+                self.encode(reply, protocol)
+            }
         }
     }
 
@@ -143,7 +154,7 @@ impl ReplyBuffer {
 
     fn put_list(&mut self, kind: u8, list: &[RedisReply], protocol: RespVersion) {
         self.put_length_line(kind, list.len());
-        list.iter().for_each(|output| self.put(output, protocol));
+        list.iter().for_each(|output| self.encode(output, protocol));
     }
 
     fn put_pairs(&mut self, pairs: &[(RedisReply, RedisReply)], protocol: RespVersion, are_apart: bool) {
@@ -151,8 +162,8 @@ impl ReplyBuffer {
             if are_apart {
                 self.put_length_line(b'*', 2);
             }
-            self.put(name, protocol);
-            self.put(output, protocol);
+            self.encode(name, protocol);
+            self.encode(output, protocol);
         }
     }
 

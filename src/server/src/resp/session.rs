@@ -38,6 +38,7 @@ pub(super) struct RedisSession {
     pub(super) allows_stale_reads: bool,
     /// Set by `CLIENT NO-TOUCH ON`.
     pub(super) is_no_touch: bool,
+    pub(super) reply_mode: ReplyMode,
     pub(super) transaction: MultiState,
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) tracking: ConnectionTracking,
@@ -51,9 +52,19 @@ pub(super) struct RedisSession {
     pub(super) kept_sessions: KeptSessions,
 }
 
+/// What `CLIENT REPLY` has set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReplyMode {
+    On,
+    Off,
+    SkipsNext,
+    /// The command whose reply is skipped is running.
+    SkipsThis,
+}
+
 impl RedisSession {
     pub(super) fn new(port: Arc<RedisPortState>, client: Arc<RedisClientInfo>) -> Self {
-        let login = ClientLogin::as_default_user(&port.node, client.address().ip());
+        let login = port.reporting_script_calls(ClientLogin::as_default_user(&port.node, client.address().ip()));
         let login_deadline = port.node.token().is_set().then(|| Instant::now() + LOGIN_TIMEOUT);
         *client.lock_details() = RedisClientDetails { protocol: 2, ..RedisClientDetails::default() };
         let subscriptions = RedisSubscriptions::new(&port, &client);
@@ -70,6 +81,7 @@ impl RedisSession {
             login_deadline,
             allows_stale_reads: false,
             is_no_touch: false,
+            reply_mode: ReplyMode::On,
             transaction,
             subscriptions,
             tracking: ConnectionTracking::default(),

@@ -135,6 +135,18 @@ impl SlowCommands {
         }
     }
 
+    pub(super) fn record_connection_command(
+        &mut self,
+        name: &'static str,
+        args: &[Bytes],
+        client: &RedisClientInfo,
+        timing: RequestTiming,
+    ) {
+        if self.is_slow(timing.took) {
+            self.record_slowlog(slowlog_args(name, args, false), client, timing);
+        }
+    }
+
     fn record_slowlog(&mut self, args: Vec<Bytes>, client: &RedisClientInfo, timing: RequestTiming) {
         let (id, address) = (self.slow_count, client.address().to_string());
         let name = client.lock_details().name.clone();

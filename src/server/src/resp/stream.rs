@@ -38,6 +38,9 @@ pub(super) async fn send_streamed(
     kept: usize,
     wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
 ) -> Result<(), RedisClientDisconnected> {
+    if wire.replies.is_muted {
+        return Ok(());
+    }
     wire.send_replies(kept).await?;
     let mut stream = match open.await {
         Ok(stream) => stream,

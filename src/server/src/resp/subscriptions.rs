@@ -139,6 +139,19 @@ impl RedisSubscriptions {
         Ok(())
     }
 
+    /// Unsubscribes as a part of `EXEC`, whose reply has one place for each command. Returns the last confirmation.
+    pub(super) fn unsubscribe_in_transaction(&mut self, command: SubscriptionCommand, names: &[Bytes]) -> RedisReply {
+        let mut last = names.last().cloned();
+        if let Some(subscriber) = &mut self.subscriber {
+            let names = if names.is_empty() { subscriber.subscribed_names(command.interest) } else { names.to_vec() };
+            names.iter().for_each(|name| subscriber.unsubscribe(command.interest, name));
+            (last, self.has_changed) = (names.last().cloned(), true);
+        }
+        let left = count_reply(self.count_for_subscribe_reply(command.interest));
+        self.note_counts();
+        RedisReply::List(vec![static_bulk(command.name), last.map_or(RedisReply::Nil, RedisReply::Bytes), left])
+    }
+
     fn note_counts(&mut self) {
         let counts = SubscriptionKind::ALL.map(|interest| self.count(interest));
         if counts == [0; 3] {

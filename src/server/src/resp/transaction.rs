@@ -10,6 +10,7 @@ use steadfast_codec::{Feature, limits};
 use steadfast_lua::declares_no_writes;
 use steadfast_service::Node;
 use steadfast_service::commands::CROSSSLOT;
+use steadfast_service::keys::blocking::ContestedKeys;
 use steadfast_service::modifiers::WriteModifiers;
 use steadfast_state::commands::args::parse_db;
 use steadfast_state::commands::key::keyspace::{KeyspaceCommand, is_info_section_asked};
@@ -144,6 +145,11 @@ impl MultiState {
                 || queue.calls.iter().any(|call| writes(call) && !declares_none(call))
                 || queue.deferred.iter().any(|(_, args)| has_effects(args))
         })
+    }
+
+    /// Returns the keys of the open transaction whose blocked clients go first, if there are any.
+    pub(super) fn contested_keys(&self, port: &RedisPortState) -> Option<ContestedKeys> {
+        port.wait_queues.contested_keys(&self.queue.as_ref()?.calls, &mut self.watched.keys())
     }
 
     pub(super) fn is_watching(&self) -> bool {

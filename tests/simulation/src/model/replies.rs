@@ -141,7 +141,9 @@ pub(super) fn to_value(reply: &RedisReply, dialect: Dialect) -> Value {
         RedisReply::Named(all) => pairs(all, dialect != Dialect::Resp3),
         RedisReply::Failed(failure) => Value::Error(failure.to_string().replace(['\r', '\n'], " ")),
         RedisReply::Error(text) => Value::error(text),
-        RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) => convert(reply),
+        RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) | RedisReply::WithCalls(reply, _) => {
+            convert(reply)
+        }
     }
 }
 

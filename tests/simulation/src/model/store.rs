@@ -1,6 +1,6 @@
 //! One store, with one shard and no faults. A clone is cheap, so a search can try an action and go back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -51,6 +51,21 @@ pub(crate) const DUMP_SCRIPT: &str = "local function plain(it) \
 
 /// The commands that can give a key the TTL which it was given before, and change nothing else.
 const RENEWING_COMMANDS: [&str; 3] = ["GETEX", "EXPIRE", "PEXPIRE"];
+/// The commands that take items from their keys, besides those that pop, move or remove by name.
+const TAKING_COMMANDS: [&str; 12] = [
+    "LTRIM",
+    "HDEL",
+    "HGETDEL",
+    "XREADGROUP",
+    "XACK",
+    "XNACK",
+    "XCLAIM",
+    "XAUTOCLAIM",
+    "XDEL",
+    "XDELEX",
+    "XACKDEL",
+    "XTRIM",
+];
 /// The model's revisions begin here, so that 1 is older than any.
 const FIRST_REVISION: u64 = 1_000;
 /// So many seeds give each result that `SPOP` can have, of one member or of all.
@@ -590,7 +605,7 @@ impl<'a> Store<'a> {
         self.machine.apply(&entry(command))
     }
 
-    /// Runs a request. The keys that it changes become those of `owner`.
+    /// Runs a request. The keys that it changes become those of `owner`, unless it only takes items from them.
     fn run(&mut self, mut request: WriteRequest, owner: Option<u64>) -> WriteResult {
         if let (Some(options), Some(bytes_max)) = (request.batch_options_mut(), self.rules.value_bytes_max) {
             options.value_bytes_max = bytes_max;
@@ -604,12 +619,14 @@ impl<'a> Store<'a> {
             command = resolved.entry.commands.remove(0);
         }
         self.note_renewals(&command);
+        let mut foreign_sources = if owner.is_some() { self.keys_only_taken_from(&command) } else { BTreeSet::new() };
+        foreign_sources.retain(|key| self.keys.get(key).and_then(|facts| facts.owner) != owner);
         let (before, mut outcome) = (self.machine.revision(), self.apply(command));
         if before != self.machine.revision() || !outcome.changes.keys.is_empty() {
             self.update_facts();
         }
-        for key in
-            outcome.changes.keys.iter().filter(|key| owner.is_some() && self.machine.keyspace().get(key).is_some())
+        let is_owned = |key: &&Key| owner.is_some() && !foreign_sources.contains(key);
+        for key in outcome.changes.keys.iter().filter(is_owned).filter(|key| self.machine.keyspace().get(key).is_some())
         {
             self.keys.entry(key.clone()).or_default().owner = owner;
         }
@@ -617,6 +634,27 @@ impl<'a> Store<'a> {
             unreachable!("it has no limits")
         };
         of_script.unwrap_or(result)
+    }
+
+    /// Returns the keys from which a command's calls take items, and which they change in no other way.
+    fn keys_only_taken_from(&self, command: &LogCommand) -> BTreeSet<Key> {
+        let (mut trial, mut taken, mut stored) = (self.machine.clone(), BTreeSet::new(), BTreeSet::new());
+        let Some(request) = command.as_write_request() else { return taken };
+        for call in request.calls() {
+            let mut alone = request.clone();
+            alone.commands = vec![KeyCommand::Call(call.clone())].into();
+            let changed = trial.apply(&entry(LogCommand::Write(alone))).changes.keys;
+            let is_source = |key: &Key| match call.name() {
+                name if name.ends_with("MOVE") && name != "MOVE" || name.ends_with("RPOPLPUSH") => {
+                    call.stored_keys().next().as_ref() == Some(key)
+                }
+                name => name.contains("POP") || name.contains("REM") || TAKING_COMMANDS.contains(&name),
+            };
+            for key in changed {
+                if is_source(&key) { &mut taken } else { &mut stored }.insert(key);
+            }
+        }
+        &taken - &stored
     }
 
     fn note_renewals(&mut self, command: &LogCommand) {

@@ -24,12 +24,12 @@ use steadfast_codec::limits;
 use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::replicas::LocalReplicas;
 
-use self::census::CensusExchange;
 use self::notifications::KeyspaceNotifications;
 use self::registry::SubscriptionRegistry;
 use self::relay::PubSubRelay;
 use super::EventsHandle;
 use super::watch::ChangeFeed;
+use crate::census::{CensusExchange, run_census};
 
 pub(crate) mod census;
 pub mod notifications;
@@ -135,7 +135,7 @@ impl PubSubBroker {
 
     /// Relays messages and counts of subscribers, and publishes keyspace notifications, until the node stops.
     pub(crate) async fn run(&self) {
-        join3(relay::run_relay(self), census::run_census(self), notifications::run_keyspace_notifier(self)).await;
+        join3(relay::run_relay(self), run_census(self, &self.ctx), notifications::run_keyspace_notifier(self)).await;
     }
 
     async fn publish(

@@ -16,8 +16,8 @@ use steadfast_state::entry::access::UserRights;
 use steadfast_state::permissions::AccessDenied;
 use tokio::sync::Notify;
 
-use super::census::SubscriptionChanges;
 use super::{ChannelNameTooLong, QueuedBytesCounter};
+use crate::census::CensusChanges;
 
 /// Bytes that a subscription takes besides its name.
 const SUBSCRIPTION_BYTES: usize = 256;
@@ -59,7 +59,7 @@ pub(super) struct SubscriptionRegistry {
     pub(super) budget: OnceLock<PubSubMemoryBudget>,
     /// Has the census in which this node's scripts count subscribers.
     pub(super) host: Arc<ScriptHost>,
-    pub(super) changes: SubscriptionChanges,
+    pub(super) changes: CensusChanges<(SubscriptionKind, Bytes)>,
 }
 
 /// The backlogs of some subscribers, by the subscribers' numbers.
@@ -100,7 +100,7 @@ impl SubscriptionRegistry {
     fn recount(&self, table: &SubscriptionTable, kind: SubscriptionKind, name: &Bytes) {
         let count = table.names[kind as usize].get(name).map_or(0, BTreeMap::len);
         self.host.subscribers.set(SubscriberNode::Local, kind, name.clone(), count.try_into().unwrap_or(u32::MAX));
-        self.changes.note(kind, name.clone());
+        self.changes.note((kind, name.clone()));
     }
 
     pub(super) fn has_subscriptions(&self) -> bool {

@@ -28,8 +28,9 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::probes::run_probes;
+use super::probes::{HINT, run_probes};
 use super::queues::{BlockedClientQueues, QueuePlace};
+use super::waiters::hash_key;
 use crate::Node;
 use crate::waiter::is_transient;
 
@@ -38,9 +39,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A woken client waits for the shards of its other keys for 1/N of a command's timeout.
 const OTHER_SHARDS_TIMEOUT_DIVISOR: u32 = 8;
-
-/// The local replica's state is a free hint.
-const HINT: ReadConsistency = ReadConsistency::Stale { max_staleness: None, min_applied: None };
 
 /// A call such as `BLPOP`, which waits for an item. The protocol drives the call, and watches the client meanwhile.
 #[derive(Debug)]
@@ -109,7 +107,9 @@ impl BlockingCall {
 
     /// Joins the queue of each of the call's keys.
     pub fn join_queues(&self) -> BoxFuture<'_, Result<QueuePlace, Failure>> {
-        Box::pin(async move { QueuePlace::join(&self.queues, &self.wait).await })
+        let is_move = matches!(self.call.name(), "BLMOVE" | "BRPOPLPUSH");
+        let destination = self.call.keys().nth(1).filter(|_| is_move).map(|key| hash_key(self.call.db, key));
+        Box::pin(async move { QueuePlace::join(&self.queues, &self.wait, destination).await })
     }
 
     /// Waits for a turn to pop. Waiting takes no item, and so may be cancelled.
@@ -155,7 +155,11 @@ impl BlockingCall {
 
     /// Runs the call after `key` has got an item. Its other keys may have got some at the same instant.
     async fn try_pop_woken_by(&mut self, key: &Bytes) -> Result<Option<RedisReply>, RequestError> {
-        let is_decisive = self.wait.keys.len() == 1 || (self.takes_from_one_key() && self.wait.keys[0].key == *key);
+        // Within one shard the whole call costs no more, and keeps the client's turn if earlier ones empty this key.
+        let spares_shards = || {
+            self.takes_from_one_key() && self.wait.keys[0].key == *key && !self.probes_of_other_shards(key).is_empty()
+        };
+        let is_decisive = self.wait.keys.len() == 1 || spares_shards();
         if !is_decisive && self.other_shards_answer(key).await {
             let taken = self.try_pop(self.call.clone()).await;
             // Another key may have changed its type, or be unavailable. That must not keep the client from this one.
@@ -223,8 +227,8 @@ impl BlockingCall {
         if found.is_none() {
             found = self.find_ready_key(ReadConsistency::Linearizable).await?;
         }
-        let Some((awaited, is_right)) = found else { return Ok(None) };
-        if is_right && self.queues.is_awaited(&awaited) {
+        let Some((awaited, items)) = found else { return Ok(None) };
+        if items.is_some_and(|items| self.queues.is_awaited(&awaited, items)) {
             return Ok(None);
         }
         // If the first key has an item, the others and their shards do not matter.
@@ -240,17 +244,21 @@ impl BlockingCall {
         Ok(taken)
     }
 
-    /// Returns the first of the call's keys that exists, and whether it has the type that the call needs.
+    /// Returns the first of the call's keys that exists, and its number of items if it has the type that the call needs.
     async fn find_ready_key(
         &mut self,
         consistency: ReadConsistency,
-    ) -> Result<Option<(AwaitedKey, bool)>, RequestError> {
+    ) -> Result<Option<(AwaitedKey, Option<usize>)>, RequestError> {
         let probes = self.wait.keys.iter().map(|it| it.probe.clone()).collect();
         let is_ready = |reply: &RedisReply| !matches!(reply, RedisReply::Integer(0) | RedisReply::Nil);
         let (found, reads) = self.find_reply(probes, consistency, is_ready).await?;
         // Several reads see no single instant.
         self.saw_nothing = found.is_none() && reads == 1 && consistency == ReadConsistency::Linearizable;
-        Ok(found.map(|(at, reply)| (self.wait.keys[at].clone(), !matches!(reply, RedisReply::Failed(_)))))
+        let items = |reply: &RedisReply| {
+            let count = if let RedisReply::Integer(count) = reply { usize::try_from(*count).ok() } else { None };
+            reply.failure().is_none().then_some(count.unwrap_or(usize::MAX))
+        };
+        Ok(found.map(|(at, reply)| (self.wait.keys[at].clone(), items(&reply))))
     }
 
     /// Runs probes until one has a wanted reply. Returns that reply with its index, and the number of reads.

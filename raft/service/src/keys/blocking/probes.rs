@@ -7,6 +7,9 @@ use tokio::time::Instant;
 
 use crate::Node;
 
+/// The local replica's state is a free hint.
+pub(super) const HINT: ReadConsistency = ReadConsistency::Stale { max_staleness: None, min_applied: None };
+
 /// Returns the replies to the first probes. No client has asked for them, so they are no hits, misses or uses.
 pub(super) async fn run_probes(
     node: &Node,

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! So a push costs one check and one pop per item, however many clients wait, and the first client gets the first item.
-//! A client that finds nothing, because one on another node was faster, keeps its position. A client blocked on several
-//! keys is in each of their queues, and has one turn at a time.
+//! Items are left to the [clients of other nodes](super::waiters) that have waited longer. A client that finds nothing
+//! keeps its position. A client blocked on several keys is in each of their queues, and has one turn at a time.
 //!
 //! # Invariants
 //!
@@ -42,12 +42,15 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-use super::probes::run_probes;
+use super::probes::{HINT, run_probes};
+use super::waiters::{KeyHash, Member, REPORTED_WAITERS_MAX, Report, Waiter};
 use crate::Node;
 use crate::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
 
 /// How often a key that clients are blocked on is checked when no local replica sees changes, or after a failed check.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// For how long an item is left to a client that has waited longer. Its node may hang.
+pub(super) const PATIENCE: Duration = Duration::from_millis(500);
 /// Time after which a key that clients are blocked on is checked anyway: the replica may have moved to another node.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How often a key that clients are blocked on is checked, if its items may become available by time alone.
@@ -62,6 +65,7 @@ const STEP_KEYS_MAX: usize = 64;
 pub struct BlockedClientQueues {
     /// Acts with full rights, because one check of a key serves all clients.
     pub(super) node: Node,
+    member: Member,
     entries_max: usize,
     /// The timeout of each of a client's reads and pops.
     pub(super) timeout: Duration,
@@ -92,8 +96,10 @@ struct BlockedClientTable {
 /// The blocked clients of one key, in order of arrival, and the task that gives them turns.
 #[derive(Debug)]
 struct KeyQueue {
-    /// What wakes each client, by the client's number.
-    waiting: BTreeMap<u64, Arc<Notify>>,
+    /// The clients, by their numbers.
+    waiting: BTreeMap<u64, QueuedClient>,
+    /// Whether the key has items that are left to the clients of other nodes.
+    is_passed_over: bool,
     /// How many clients have a turn on this key.
     trying: usize,
     /// The clients with a turn whose pops are not yet submitted. They submit in order, whichever threads they are on.
@@ -101,6 +107,14 @@ struct KeyQueue {
     /// Makes the queue's watcher check the key again.
     recheck: Arc<Notify>,
     watch: Task<()>,
+}
+
+#[derive(Debug)]
+struct QueuedClient {
+    wakeup: Arc<Notify>,
+    waiter: Waiter,
+    /// Whether other nodes hear of the client: not if it waits for very many keys.
+    is_reported: bool,
 }
 
 /// A blocked client's place in the queues of all its keys. Dropping the place leaves those queues.
@@ -113,6 +127,7 @@ pub struct QueuePlace {
     /// The queues that the client has joined.
     awaited: Vec<AwaitedKey>,
     wakeup: Arc<Notify>,
+    waiter: Waiter,
 }
 
 impl BlockedClientQueues {
@@ -120,15 +135,40 @@ impl BlockedClientQueues {
     pub fn new(node: Node, entries_max: usize, timeout: Duration) -> Arc<Self> {
         let [urgent_checks, routine_checks, step] =
             [CONCURRENT_CHECKS_MAX, CONCURRENT_CHECKS_MAX, 1].map(Semaphore::new);
-        Arc::new(Self { node, entries_max, timeout, state: Mutex::default(), urgent_checks, routine_checks, step })
+        Arc::new(Self {
+            member: node.inner.waiters.add_port(),
+            node,
+            entries_max,
+            timeout,
+            state: Mutex::default(),
+            urgent_checks,
+            routine_checks,
+            step,
+        })
     }
 
     pub fn blocked_count(&self) -> usize {
         self.state.lock().clients
     }
 
-    pub(super) fn is_awaited(&self, awaited: &AwaitedKey) -> bool {
-        self.state.lock().key_queues.contains_key(awaited)
+    /// Whether a new client must queue for a key that has so many items.
+    pub(super) fn is_awaited(&self, awaited: &AwaitedKey, items: usize) -> bool {
+        // A peer's client may have been served meanwhile. With a backlog, all would then queue behind each other.
+        self.state.lock().key_queues.contains_key(awaited) || items <= self.arrivals_elsewhere(awaited).len()
+    }
+
+    fn arrivals_elsewhere(&self, awaited: &AwaitedKey) -> Vec<Instant> {
+        self.node.inner.waiters.arrivals_besides(self.member, &awaited.probe)
+    }
+
+    /// Tells other nodes of a key's first clients, if those consume its items.
+    fn report(&self, awaited: &AwaitedKey, line: &KeyQueue) {
+        if awaited.is_consumed() {
+            let first = line.waiting.values().take(REPORTED_WAITERS_MAX);
+            let waiters = first.filter(|it| it.is_reported).map(|it| it.waiter).collect();
+            let (is_passed_over, recheck) = (line.is_passed_over, Some(Arc::clone(&line.recheck)));
+            self.node.inner.waiters.report(self.member, &awaited.probe, Report { waiters, is_passed_over, recheck });
+        }
     }
 
     pub fn queue_count(&self) -> usize {
@@ -149,13 +189,16 @@ impl BlockedClientQueues {
         })
     }
 
-    /// Gives turns to pop to the clients that have been blocked the longest, one per item.
-    fn wake_one_waiter_per_item(&self, awaited: &AwaitedKey, items: usize) {
+    /// Gives turns to pop to the clients that have been blocked the longest, one per item. Those of other nodes came at
+    /// `elsewhere`. Returns whether a client was passed over for them.
+    fn wake_one_waiter_per_item(&self, awaited: &AwaitedKey, items: usize, elsewhere: &[Instant]) -> bool {
         let mut all = self.state.lock();
         let BlockedClientTable { key_queues, turns, turns_given, busy, .. } = &mut *all;
-        let Some(line) = key_queues.get_mut(awaited) else { return };
-        for (number, wakeup) in &line.waiting {
-            if items <= line.trying {
+        let Some(line) = key_queues.get_mut(awaited) else { return false };
+        let mut is_passed_over = false;
+        for (number, QueuedClient { wakeup, waiter, .. }) in &line.waiting {
+            if items <= line.trying + elsewhere.partition_point(|since| *since < waiter.since) {
+                is_passed_over = line.trying < items && line.trying < line.waiting.len();
                 break;
             }
             if let Entry::Vacant(turn) = turns.entry(*number) {
@@ -166,6 +209,26 @@ impl BlockedClientQueues {
                 }
                 wakeup.notify_one();
                 *turns_given += 1;
+            }
+        }
+        if std::mem::replace(&mut line.is_passed_over, is_passed_over) != is_passed_over {
+            self.report(awaited, line);
+        }
+        is_passed_over
+    }
+
+    /// Removes the client `number` from `queues`, and ends its turn.
+    fn leave(&self, all: &mut BlockedClientTable, number: u64, queues: &[AwaitedKey]) {
+        all.end_turn(number);
+        for awaited in queues {
+            let Some(line) = all.key_queues.get_mut(awaited) else { continue };
+            line.waiting.remove(&number);
+            self.report(awaited, line);
+            // It may have been skipped while it had a turn elsewhere.
+            line.recheck.notify_one();
+            if line.waiting.is_empty() {
+                line.watch.abort();
+                all.key_queues.remove(awaited);
             }
         }
     }
@@ -186,22 +249,7 @@ impl BlockedClientTable {
             && line.starting.remove(&number)
             && let Some(next) = line.starting.first()
         {
-            line.waiting[next].notify_one();
-        }
-    }
-
-    /// Removes the client `number` from `queues`, and ends its turn.
-    fn leave(&mut self, number: u64, queues: &[AwaitedKey]) {
-        self.end_turn(number);
-        for awaited in queues {
-            let Some(line) = self.key_queues.get_mut(awaited) else { continue };
-            line.waiting.remove(&number);
-            // It may have been passed over while it had a turn elsewhere.
-            line.recheck.notify_one();
-            if line.waiting.is_empty() {
-                line.watch.abort();
-                self.key_queues.remove(awaited);
-            }
+            line.waiting[next].wakeup.notify_one();
         }
     }
 
@@ -216,8 +264,12 @@ impl BlockedClientTable {
 }
 
 impl QueuePlace {
-    pub(super) async fn join(queues: &Arc<BlockedClientQueues>, wait: &BlockingSpec) -> Result<Self, Failure> {
-        let mut place = Self::reserve(queues, wait.keys.len())?;
+    pub(super) async fn join(
+        queues: &Arc<BlockedClientQueues>,
+        wait: &BlockingSpec,
+        destination: Option<KeyHash>,
+    ) -> Result<Self, Failure> {
+        let mut place = Self::reserve(queues, wait.keys.len(), destination)?;
         for step in wait.keys.chunks(STEP_KEYS_MAX) {
             queues.yield_if_many_keys(wait.keys.len()).await;
             place.join_key_queues(step);
@@ -226,7 +278,7 @@ impl QueuePlace {
         Ok(place)
     }
 
-    fn reserve(queues: &Arc<BlockedClientQueues>, keys: usize) -> Result<Self, Failure> {
+    fn reserve(queues: &Arc<BlockedClientQueues>, keys: usize, destination: Option<KeyHash>) -> Result<Self, Failure> {
         let mut all = queues.state.lock();
         if queues.entries_max < all.entries + keys {
             return Err("clients of this node wait for too many keys already".into());
@@ -238,7 +290,8 @@ impl QueuePlace {
         if STEP_KEYS_MAX < keys {
             all.busy.insert(number);
         }
-        Ok(Self { queues: Arc::clone(queues), number, keys, awaited, wakeup: Arc::default() })
+        let waiter = Waiter { since: Instant::now(), destination };
+        Ok(Self { queues: Arc::clone(queues), number, keys, awaited, wakeup: Arc::default(), waiter })
     }
 
     fn join_key_queues(&mut self, step: &[AwaitedKey]) {
@@ -252,13 +305,22 @@ impl QueuePlace {
                     awaited.clone(),
                     Arc::clone(&recheck),
                 ));
-                KeyQueue { waiting: BTreeMap::new(), trying: 0, starting: BTreeSet::new(), recheck, watch }
+                KeyQueue {
+                    waiting: BTreeMap::new(),
+                    is_passed_over: false,
+                    trying: 0,
+                    starting: BTreeSet::new(),
+                    recheck,
+                    watch,
+                }
             });
             // A new watch checks by itself.
             if !line.waiting.is_empty() {
                 line.recheck.notify_one();
             }
-            line.waiting.insert(self.number, Arc::clone(&self.wakeup));
+            let (wakeup, is_reported) = (Arc::clone(&self.wakeup), self.keys <= STEP_KEYS_MAX);
+            line.waiting.insert(self.number, QueuedClient { wakeup, waiter: self.waiter, is_reported });
+            self.queues.report(awaited, line);
         }
     }
 
@@ -268,7 +330,7 @@ impl QueuePlace {
             while STEP_KEYS_MAX < self.awaited.len() {
                 self.run_without_blocking_others(self.queues.yield_if_many_keys(self.keys)).await;
                 let step = self.awaited.split_off(self.awaited.len() - STEP_KEYS_MAX);
-                self.queues.state.lock().leave(self.number, &step);
+                self.queues.leave(&mut self.queues.state.lock(), self.number, &step);
             }
         })
     }
@@ -316,7 +378,7 @@ impl QueuePlace {
 impl Drop for QueuePlace {
     fn drop(&mut self) {
         let mut all = self.queues.state.lock();
-        all.leave(self.number, &self.awaited);
+        self.queues.leave(&mut all, self.number, &self.awaited);
         all.busy.remove(&self.number);
         all.clients -= 1;
         all.entries -= self.keys;
@@ -329,7 +391,15 @@ async fn wake_waiters_as_items_arrive(
     awaited: AwaitedKey,
     check_requested: Arc<Notify>,
 ) {
-    let watch = QueueWatcher { queues: &queues, awaited, check_requested, permit: None, last_check_succeeded: None };
+    let watch = QueueWatcher {
+        queues: &queues,
+        awaited,
+        check_requested,
+        permit: None,
+        last_count: None,
+        has_checked: false,
+        passed_over_since: None,
+    };
     let mut registration = None;
     watch.renew_registration(&mut registration);
     let Err(error) = wait_for_key(&queues.node, watch, registration).await;
@@ -343,8 +413,11 @@ struct QueueWatcher<'a> {
     check_requested: Arc<Notify>,
     /// The permit for a routine check, which nothing has asked for.
     permit: Option<SemaphorePermit<'a>>,
-    /// Whether the last check succeeded, once there has been one.
-    last_check_succeeded: Option<bool>,
+    has_checked: bool,
+    /// What the last check has counted. `None`: it has failed.
+    last_count: Option<usize>,
+    /// Since when items have been left to the clients of other nodes.
+    passed_over_since: Option<Instant>,
 }
 
 impl KeyWaiter for QueueWatcher<'_> {
@@ -360,11 +433,12 @@ impl KeyWaiter for QueueWatcher<'_> {
     }
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {
-        let (queues, has_counted) = (self.queues, self.last_check_succeeded);
+        let (queues, has_checked) = (self.queues, self.has_checked);
+        let is_woken_in_time = is_registered && self.last_count.is_some() && self.passed_over_since.is_none();
         let longest = if self.awaited.ripens() { RIPENING_POLL_INTERVAL } else { POLL_INTERVAL_MAX };
         let routine = async {
-            if let Some(has_counted) = has_counted {
-                sleep(if has_counted && is_registered { longest } else { POLL_INTERVAL }).await;
+            if has_checked {
+                sleep(if is_woken_in_time { longest } else { POLL_INTERVAL }).await;
             }
             queues.routine_checks.acquire().await.ok()
         };
@@ -375,25 +449,31 @@ impl KeyWaiter for QueueWatcher<'_> {
         };
     }
 
-    async fn check(&mut self, _is_woken: bool) -> Result<Option<Infallible>, RequestError> {
+    async fn check(&mut self, is_woken: bool) -> Result<Option<Infallible>, RequestError> {
         let permit = match self.permit.take() {
             None => self.queues.urgent_checks.acquire().await.ok(),
             routine => routine,
         };
-        let items = count_available(&self.queues.node, &self.awaited).await;
+        let count = |consistency| count_available(&self.queues.node, &self.awaited, consistency);
+        // The replica that has just applied a push to an empty key can count it, which spares a quorum check.
+        let hint = if is_woken && self.last_count == Some(0) { count(HINT).await } else { None };
+        let items = if hint.is_some_and(|items| 0 < items) { hint } else { count(ReadConsistency::Linearizable).await };
         // Yield to other tasks, even if the check did not wait.
         yield_now().await;
         drop(permit);
-        self.queues.wake_one_waiter_per_item(&self.awaited, items.unwrap_or(0));
-        self.last_check_succeeded = Some(items.is_some());
+        let is_patient = self.passed_over_since.is_none_or(|since| since.elapsed() < PATIENCE);
+        let elsewhere = if is_patient { self.queues.arrivals_elsewhere(&self.awaited) } else { Vec::new() };
+        let is_passed_over = self.queues.wake_one_waiter_per_item(&self.awaited, items.unwrap_or(0), &elsewhere);
+        self.passed_over_since = is_passed_over.then(|| self.passed_over_since.unwrap_or_else(Instant::now));
+        (self.has_checked, self.last_count) = (true, items);
         Ok(None)
     }
 }
 
 /// Counts the items that an awaited key has for blocked clients. `None`: the number is unknown.
-async fn count_available(node: &Node, awaited: &AwaitedKey) -> Option<usize> {
+async fn count_available(node: &Node, awaited: &AwaitedKey, consistency: ReadConsistency) -> Option<usize> {
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-    match run_probes(node, vec![awaited.probe.clone()], ReadConsistency::Linearizable, deadline).await {
+    match run_probes(node, vec![awaited.probe.clone()], consistency, deadline).await {
         Ok(replies) => match replies.first() {
             Some(RedisReply::Integer(count)) => usize::try_from(*count).ok(),
             // The stream or the group is gone: all its clients get the error.

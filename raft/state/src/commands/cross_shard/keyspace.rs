@@ -37,6 +37,9 @@ use crate::values::collection::KeyContent;
 /// The failure of a call that could not reach its shard. Its kind is `Limit`, so that no script catches it.
 const INTERRUPTED: Failure = Failure::from_static(FailureKind::Limit, "a shard could not be reached");
 
+/// Most bytes that a request copies between shards. The length of a part has 32 bits.
+const COPIED_BYTES_MAX: u64 = 1 << 30;
+
 /// By how much the times of two shards may differ and still count as the same, so that with right clocks a key keeps
 /// its exact deadline.
 const CLOCK_TOLERANCE_MS: u64 = 50;
@@ -223,6 +226,12 @@ impl CrossShardKeyspace {
     #[must_use]
     pub fn with_growth_max(self, growth_max: u64) -> Self {
         Self { room_bytes: growth_max.try_into().unwrap_or(i64::MAX), ..self }
+    }
+
+    /// Returns how much a request may copy between shards: what memory has room for, and always two values.
+    pub(super) fn copied_bytes_max(&self, value_bytes_max: usize) -> u64 {
+        let room_bytes = u64::try_from(self.room_bytes).unwrap_or(0).min(COPIED_BYTES_MAX);
+        room_bytes.max(2 * value_bytes_max as u64)
     }
 
     /// Moves the keyspace out for scripts, which must own theirs. The caller puts it back.
@@ -580,8 +589,8 @@ impl CrossShardKeyspace {
 
 pub(super) fn too_large_to_copy() -> Failure {
     Failure::limit_exceeded(
-        "it would copy more than twice value_bytes_max between shards; nothing was changed, \
-         so give the keys a common {tag}, or raise that setting",
+        "it would copy more between shards than memory has room for; nothing was changed, \
+         so give the keys a common {tag}",
     )
 }
 

@@ -30,7 +30,7 @@ impl CrossShardKeyspace {
             request.has_scripts() && request.batch_options().is_some_and(|it| it.script_time == ScriptTimeLimit::Brief);
         self.budget = TrafficBudget {
             round_trips: if is_brief { limits::SCRIPT_BRIEF_ROUND_TRIPS_MAX } else { usize::MAX },
-            copied_bytes: 2 * CommandContext::for_atomicity_mode(&request.mode).value_bytes_max as u64,
+            copied_bytes: self.copied_bytes_max(CommandContext::for_atomicity_mode(&request.mode).value_bytes_max),
         };
         let savepoint = self.savepoint();
         self.is_replay = request.modifiers().restore_attempt.is_some();
@@ -58,9 +58,9 @@ impl CrossShardKeyspace {
         }
         let (shard, written_before) = (self.owner_of_slot(slot), self.written_bytes());
         let result = self.run_or_abort(request, run)?;
-        let has_written = written_before < self.written_bytes();
+        let (has_written, (revision, time)) = (written_before < self.written_bytes(), self.revision_and_time(shard));
         if let Some(record) =
-            IdempotencyRecord::of(idempotency, request, &result, has_written, self.revision_and_time(shard))
+            IdempotencyRecord::of(idempotency, request, &result, has_written, (revision, time, self.release()))
         {
             self.run_writes(shard, vec![PartWrite::Record(record)], usize::MAX)?;
         }

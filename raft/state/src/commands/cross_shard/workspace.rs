@@ -401,7 +401,9 @@ impl PartWrite {
         keyspace: &mut Keyspace,
         changes: &mut AppliedKeyChanges,
     ) -> Result<WriteResult, NamespaceViolation> {
-        let result = keyspace.write_for(session, changes, |keyspace, changes| self.apply(keyspace, changes))?;
+        let request = if let Self::Request(request) = self { Some(request) } else { None };
+        let calls = request.into_iter().flat_map(|request| request.calls());
+        let result = keyspace.write_for(session, calls, changes, |keyspace, changes| self.apply(keyspace, changes))?;
         if let Self::Request(request) = self {
             keys_stored_again(request, &result).for_each(|key| keyspace.hand_over(&key, session, changes));
         }
@@ -493,7 +495,8 @@ impl KeyRange {
     pub(crate) fn list(&self, keyspace: &Keyspace) -> KeyPage {
         let mut stored = keyspace.iter_prefix(Database::new(self.db).unwrap_or_default(), &self.prefix, &self.from);
         let keys = stored.by_ref().take(self.count_max as usize);
-        let keys = keys.map(|it| (Bytes::copy_from_slice(it.key()), it.exists_at(keyspace.now()).then(|| it.kind())));
+        let keys =
+            keys.map(|it| (Bytes::copy_from_slice(it.key()), it.is_listed_at(keyspace.now()).then(|| it.kind())));
         KeyPage { keys: keys.collect(), next: stored.next().map(|it| Bytes::copy_from_slice(it.key())) }
     }
 }

@@ -1,17 +1,26 @@
 //! A collection that takes several patches is built under a *staging key* in its own slot, and gets its name only once it
-//! is whole. Backups and change streams leave staging keys out.
+//! is whole. Listings, backups and change streams leave staging keys out.
 
 use std::sync::LazyLock;
 
-use steadfast_codec::types::{Key, Slot, TtlMs};
+use steadfast_codec::types::{Key, LogTime, Slot, TtlMs};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::keyspace::stored::StoredKeyValue;
+
 /// How long a staging key outlives its last patch.
-pub(super) const STAGING_TTL: TtlMs = TtlMs(600_000);
+pub const STAGING_TTL: TtlMs = TtlMs(600_000);
 const PREFIX: &str = "\0steadfast:staging:";
 
 pub fn is_staging_key(name: &[u8]) -> bool {
     name.starts_with(PREFIX.as_bytes())
+}
+
+impl StoredKeyValue {
+    /// Whether listings show the key: it exists, and is no staging key.
+    pub fn is_listed_at(&self, now: LogTime) -> bool {
+        self.exists_at(now) && !is_staging_key(self.key())
+    }
 }
 
 /// Returns where `key` is built under a checkpoint. Two tools that load one key at once thus keep apart.

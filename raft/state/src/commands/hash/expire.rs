@@ -122,8 +122,13 @@ pub(crate) const HGETEX: CommandSpec = CommandSpec {
                     }
                 }
                 Ok(values)
-            });
-            Ok(RedisReply::List(values?))
+            })?;
+            match asked.expiry {
+                Some(FieldExpiry::Persist) => edit.announce_as("hpersist"),
+                Some(FieldExpiry::At(moment)) if moment.to_deadline(now) <= now => edit.announce_as("hdel"),
+                Some(FieldExpiry::At(_) | FieldExpiry::Keep) | None => {}
+            }
+            Ok(RedisReply::List(values))
         })
     }),
 };
@@ -184,8 +189,11 @@ pub(crate) const HSETEX: CommandSpec = CommandSpec {
                     asked.expiry.unwrap_or(FieldExpiry::Persist).apply_to_field(hash, field.as_bytes(), now);
                 }
                 Ok(true)
-            });
-            Ok(RedisReply::Integer(may?.into()))
+            })?;
+            if let Some(FieldExpiry::At(moment)) = asked.expiry {
+                edit.announce_as(if moment.to_deadline(now) <= now { "hset,hdel" } else { "hset,hexpire" });
+            }
+            Ok(RedisReply::Integer(may.into()))
         })
     }),
 };
@@ -252,8 +260,11 @@ fn parse_hexpire(args: &mut RedisArgParser<'_>, unit_ms: i64, of: fn(i64) -> Exp
                 field => set_deadline_or_delete_field(hash, field, end, now),
             };
             Ok(fields.iter().map(expire).map(RedisReply::Integer).collect())
-        });
-        Ok(RedisReply::List(set?))
+        })?;
+        if end <= now {
+            edit.announce_as("hdel");
+        }
+        Ok(RedisReply::List(set))
     })
 }
 

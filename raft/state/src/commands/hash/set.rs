@@ -103,11 +103,11 @@ pub(crate) const HINCRBYFLOAT: CommandSpec = CommandSpec {
             return Err("value is NaN or Infinity".into());
         }
         args.write(|edit| {
-            let now = edit.now();
+            let (now, release) = (edit.now(), edit.release());
             let sum = edit.update_collection(&key, |hash: &mut Hash| {
                 let before = hash.get(field.as_bytes(), now).map_or(&b"0"[..], SequenceItemRef::bytes);
                 parse_long_double(before).map_err(|_no_number| "hash value is not a float")?;
-                let sum = add_decimals(before, by.as_bytes())?;
+                let sum = add_decimals(before, by.as_bytes(), release)?;
                 hash.set_keep_ttl(field.as_bytes(), sum.as_bytes(), now);
                 Ok(sum)
             });

@@ -315,14 +315,21 @@ impl KeyspaceRequest<'_> {
         Ok(None)
     }
 
-    /// Returns the fields of `INFO` that a shard knows. Those about the data are left out unless it `has_all_keys`.
-    pub(crate) fn info(&mut self, release: ReleaseVersion, has_all_keys: bool) -> Result<RedisReply, Failure> {
+    /// Returns `INFO`: the node's sections, or else the fields that a shard knows. Those about the data are left out
+    /// unless the shard `has_all_keys`.
+    pub(crate) fn info(
+        &mut self,
+        release: ReleaseVersion,
+        has_all_keys: bool,
+        of_node: Option<String>,
+    ) -> Result<RedisReply, Failure> {
         let mut sections = vec![
             ("Server", format!("redis_version:{}\r\n", redis_version(release))),
             ("Persistence", "loading:0\r\n".to_owned()),
             ("Replication", "role:master\r\n".to_owned()),
         ];
-        if has_all_keys && is_info_about_data(self.args) {
+        let is_asked = |name: &str| (of_node.is_none() || name == "Keyspace") && is_info_section_asked(self.args, name);
+        if has_all_keys && (is_asked("Memory") || is_asked("Keyspace")) {
             let (totals, mut dbs) = (self.keys.totals(self.cursors.shards())?, String::new());
             for db in Database::all() {
                 let counts = totals.iter().map(|shard| shard.dbs[usize::from(db.number())]);
@@ -334,15 +341,11 @@ impl KeyspaceRequest<'_> {
             let bytes: u64 = totals.iter().map(|shard| shard.bytes).sum();
             sections.extend([("Memory", format!("used_memory:{bytes}\r\n")), ("Keyspace", dbs)]);
         }
-        sections.retain(|(name, _)| is_info_section_asked(self.args, name));
-        let sections: Vec<_> = sections.iter().map(|(name, fields)| format!("# {name}\r\n{fields}")).collect();
+        sections.retain(|(name, _)| is_asked(name));
+        let sections = sections.iter().map(|(name, fields)| format!("# {name}\r\n{fields}"));
+        let sections: Vec<_> = of_node.into_iter().filter(|text| !text.is_empty()).chain(sections).collect();
         Ok(RedisReply::Bytes(sections.join("\r\n").into()))
     }
-}
-
-/// Whether `INFO` with these arguments needs all shards.
-pub(crate) fn is_info_about_data(args: &[Bytes]) -> bool {
-    is_info_section_asked(args, "memory") || is_info_section_asked(args, "keyspace")
 }
 
 fn keys_reply(keys: Vec<Bytes>) -> RedisReply {

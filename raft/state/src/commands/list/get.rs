@@ -81,7 +81,8 @@ pub(crate) const LPOS: CommandSpec = CommandSpec {
                 number.ok_or_else(|| negative.into())
             };
             match option.as_str() {
-                "RANK" => rank = number.filter(|it| *it != i64::MIN).ok_or(NOT_AN_INTEGER)?,
+                "RANK" if number == Some(i64::MIN) => return Err("value is out of range: RANK is too low".into()),
+                "RANK" => rank = number.ok_or(NOT_AN_INTEGER)?,
                 "COUNT" => count = Some(positive("COUNT can't be negative")?),
                 "MAXLEN" => looked_max = positive("MAXLEN can't be negative")?,
                 _ => return Err(SYNTAX_ERROR),

@@ -2,7 +2,7 @@
 
 use std::ops::{Bound, Range, RangeBounds};
 
-use steadfast_codec::types::LogTime;
+use steadfast_codec::types::{LogTime, ReleaseVersion};
 
 use super::delete::ReferencePolicy;
 use super::idempotent::IdempotencyOption;
@@ -104,7 +104,11 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
             return Err("The ID specified in XSETID is smaller than the provided max_deleted_entry_id".into());
         }
         args.write(|edit| {
-            edit.get_typed::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
+            let max_deleted_id = edit.get_typed::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?.metadata().max_deleted_id;
+            // An ID would be given twice. A source that has allowed it is followed all the same.
+            if last < max_deleted_id && ReleaseVersion::V0_6 <= edit.release() && !edit.is_replaying_source() {
+                return Err("The ID specified in XSETID is smaller than current max_deleted_entry_id".into());
+            }
             edit.update_collection(&key, |stream: &mut Stream| {
                 let (head, all) = (stream.metadata(), stream.all_entry_positions());
                 let top = stream.entries(all.end.saturating_sub(1).max(all.start)..all.end).next();
@@ -312,8 +316,8 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
         if !makes && edit.get_typed::<Stream>(&key)?.is_none() {
             return Ok(RedisReply::Nil);
         }
-        let (now, visits) = (edit.now(), edit.visit_budget());
-        edit.update_collection(&key, |stream: &mut Stream| {
+        let (now, visits, mut trimmed) = (edit.now(), edit.visit_budget(), 0);
+        let id = edit.update_collection(&key, |stream: &mut Stream| {
             let message = once.map(|once| once.message_id(&fields));
             if let Some(id) = message.and_then(|message| stream.entry_of_message(message, now)) {
                 return Ok(id.to_reply());
@@ -324,10 +328,14 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
                 stream.note_message(message, id, now);
             }
             if let Some(trim) = trim {
-                trim.apply(stream, policy.unwrap_or_default(), visits);
+                trimmed = trim.apply(stream, policy.unwrap_or_default(), visits);
             }
             Ok(id.to_reply())
-        })
+        })?;
+        if 0 < trimmed {
+            edit.announce_as("xadd,xtrim");
+        }
+        Ok(id)
     })
 }
 

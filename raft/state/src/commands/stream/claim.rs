@@ -274,8 +274,7 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
         let release = edit.release();
         // Redis 7.0 sends a delivery as a claim alone, and leaves its replicas' count of read entries behind.
         let is_delivery = edit.is_replaying_source() && ReleaseVersion::V0_5 <= release;
-        require_group(edit.read_typed::<Stream>(&key)?, &key, &name)?;
-        edit.update_collection(&key, |stream: &mut Stream| {
+        update_for_consumer(edit, &key, (&name, &consumer), |stream| {
             let (_, mut group) = require_group(Some(stream), &key, &name)?;
             let (mut claimed, mut outputs, mut gone) = (Vec::new(), Vec::new(), Vec::new());
             for id in &ids {
@@ -307,6 +306,22 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     })
 }
 
+/// Runs a claim, which is announced if it creates its consumer.
+fn update_for_consumer(
+    edit: &mut KeyspaceWriteView<'_>,
+    key: &Key,
+    (group_name, consumer): (&Bytes, &Bytes),
+    claim: impl FnOnce(&mut Stream) -> Result<RedisReply, Failure>,
+) -> Result<RedisReply, Failure> {
+    let (stream, group) = require_group(edit.read_typed::<Stream>(key)?, key, group_name)?;
+    let was_missing = stream.consumer(group, consumer).is_none();
+    let reply = edit.update_collection(key, claim)?;
+    if was_missing && edit.get_typed::<Stream>(key)?.is_some_and(|it| it.consumer(group, consumer).is_some()) {
+        edit.announce_as("xgroup-createconsumer");
+    }
+    Ok(reply)
+}
+
 fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let (key, name, consumer) =
         (args.next_key()?, parse_group_or_consumer_name(args)?, parse_group_or_consumer_name(args)?);
@@ -328,8 +343,7 @@ fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     args.write(|edit| {
         let (now, mut room) = (edit.now(), edit.reply_budget());
         let mut visits = edit.visit_budget();
-        require_group(edit.read_typed::<Stream>(&key)?, &key, &name)?;
-        edit.update_collection(&key, |stream: &mut Stream| {
+        update_for_consumer(edit, &key, (&name, &consumer), |stream| {
             let (_, group) = require_group(Some(stream), &key, &name)?;
             let places = stream.pending_range(group, &ids);
             let (mut claimed, mut outputs, mut gone) = (Vec::new(), Vec::new(), Vec::new());

@@ -6,6 +6,7 @@
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
+use steadfast_codec::limits;
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
 use super::claim::{idle_ms, integer_reply};
@@ -33,7 +34,9 @@ pub(crate) const XREAD: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(|args| {
         let XreadArgs { count, streams, .. } = XreadArgs::parse(args, false)?;
         args.read(|view| {
-            let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(view.reply_budget()));
+            let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(view.reply_budget(), view.release()));
+            // A short page would pass for the stream's end. Only a read of all is paged, if no reply could hold it.
+            page.may_end_early &= view.release() < ReleaseVersion::V0_6 || count == usize::MAX;
             for (key, after) in &streams {
                 let Some(stream) = view.get_typed::<Stream>(key)? else { continue };
                 let places = match after {
@@ -66,8 +69,10 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
         let asked = XreadArgs::parse(args, true)?;
         let none = "Missing GROUP option for XREADGROUP";
         let (group, consumer) = asked.group.ok_or(none)?;
-        let count = asked.count.min(DELIVERED_MAX);
         args.write(|edit| {
+            let reads_pending = asked.streams.iter().all(|(_, after)| matches!(after, XreadStart::Id(_)));
+            let is_unbounded = reads_pending && ReleaseVersion::V0_6 <= edit.release();
+            let count = if is_unbounded { asked.count } else { asked.count.min(DELIVERED_MAX) };
             let reader = ConsumerGroupReader {
                 release: edit.release(),
                 group,
@@ -76,11 +81,16 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
                 count,
                 min_idle_ms: asked.min_idle_ms,
             };
-            for (key, _) in &asked.streams {
-                reader.find_group(edit.read_typed::<Stream>(key)?, key)?;
+            let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(edit.reply_budget(), edit.release()));
+            let mut room = edit.reply_budget();
+            for (key, after) in &asked.streams {
+                let stream = edit.read_typed::<Stream>(key)?;
+                let group = reader.find_group(stream, key)?;
+                if let Some(stream) = stream.filter(|_| !page.may_end_early) {
+                    reader.check_reply_fits((stream, group), *after, edit.now(), &mut room)?;
+                }
             }
             // Nothing fails once a stream has changed.
-            let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(edit.reply_budget()));
             for (key, after) in &asked.streams {
                 let entries = reader.read_stream(edit, key, *after, &mut page)?;
                 read.extend(entries.map(|entries| (key.into(), RedisReply::List(entries))));
@@ -131,7 +141,7 @@ pub(crate) const XHASCONSUMER: CommandSpec = CommandSpec {
     ..XUNREAD
 };
 
-/// Most entries per stream that one `XREADGROUP` delivers: their records as pending entries stay below the value size
+/// Most new entries per stream that one `XREADGROUP` delivers: their records as pending entries stay below the value size
 /// limit.
 const DELIVERED_MAX: usize = 10_000;
 /// Most pending entries, from the lowest id, among which `XREADGROUP CLAIM` looks for idle ones on every read.
@@ -174,6 +184,12 @@ impl XreadArgPositions {
         }
         places
     }
+}
+
+/// Returns the reply for a pending entry, which may have been deleted meanwhile.
+fn pending_reply(stream: &Stream, id: StreamEntryId) -> RedisReply {
+    let gone = || RedisReply::List(vec![id.to_reply(), RedisReply::Nil]);
+    stream.entry(id).map_or_else(gone, StreamEntry::to_reply)
 }
 
 /// Builds the reply of `XREAD` or `XREADGROUP`: nil if nothing was read.
@@ -276,25 +292,29 @@ pub(crate) fn parse_block_ms(text: &[u8]) -> Result<u64, Failure> {
     u64::try_from(ms).or(Err(Failure::invalid_argument("timeout is negative")))
 }
 
-/// The size budget of a reply that lists stream entries. Long entries shorten the page; the client continues after the
-/// last.
+/// The size budget of a reply that lists stream entries.
 #[derive(Debug)]
 struct XreadPageBudget {
     budget: ReplyBudget,
-    /// Bytes left before the page takes no more entries.
+    /// Bytes left before a page that may end early takes no more entries.
     left: usize,
     is_empty: bool,
+    /// Whether long entries shorten the page, after whose last entry the client continues. Otherwise they fail the
+    /// command, which then runs again with the budget of a large reply.
+    may_end_early: bool,
 }
 
 impl XreadPageBudget {
-    fn new(budget: ReplyBudget) -> Self {
-        Self { budget, left: budget.remaining_bytes() / 2, is_empty: true }
+    fn new(budget: ReplyBudget, release: ReleaseVersion) -> Self {
+        let (bytes, is_old) = (budget.remaining_bytes(), release < ReleaseVersion::V0_6);
+        let left = if is_old { bytes / 2 } else { bytes - bytes / 8 };
+        Self { budget, left, is_empty: true, may_end_early: is_old || limits::REPLY_BYTES_MAX < bytes }
     }
 
-    /// Adds an entry. `None`: the page is full. Only adding the first entry can fail.
+    /// Adds an entry. `None`: the page is full.
     fn try_add(&mut self, entry: RedisReply) -> Result<Option<RedisReply>, Failure> {
         let bytes = entry.approx_bytes();
-        if !self.is_empty && (self.left == 0 || self.budget.remaining_bytes() < bytes) {
+        if self.may_end_early && !self.is_empty && (self.left == 0 || self.budget.remaining_bytes() < bytes) {
             return Ok(None);
         }
         self.left = self.left.saturating_sub(bytes);
@@ -324,6 +344,47 @@ impl ConsumerGroupReader {
     fn find_group(&self, stream: Option<&Stream>, key: &Key) -> Result<ConsumerGroup, Failure> {
         let group = stream.and_then(|stream| stream.group(&self.group));
         group.ok_or_else(|| no_group_error(key, &self.group).with_suffix(" in XREADGROUP with GROUP option"))
+    }
+
+    /// Charges `room` with the entries that a read of `stream` would return.
+    fn check_reply_fits(
+        &self,
+        (stream, group): (&Stream, ConsumerGroup),
+        after: XreadStart,
+        now: LogTime,
+        room: &mut ReplyBudget,
+    ) -> Result<(), Failure> {
+        let charge = |reply| room.charge_reply(reply, TOO_LARGE_HINT).map(drop);
+        if let XreadStart::Id(id) = after {
+            return self.pending_ids(stream, group, id).map(|id| pending_reply(stream, id)).try_for_each(charge);
+        }
+        let idle = self.longest_idle(stream, group, now).into_iter().map(|(entry, _)| entry);
+        let entries = idle.chain(stream.entries(stream.range_after(group.last_delivered)));
+        entries.take(self.count).map(|entry| self.entry_reply(entry, 0, 0)).try_for_each(charge)
+    }
+
+    fn pending_ids(
+        &self,
+        stream: &Stream,
+        group: ConsumerGroup,
+        after: StreamEntryId,
+    ) -> impl Iterator<Item = StreamEntryId> {
+        let behind = after.successor().map(|next| next..=StreamEntryId::MAX);
+        let places = stream.consumer(group, &self.consumer).zip(behind);
+        let places = places.map(|(it, ids)| stream.consumer_pending_range(it, &ids));
+        stream.consumer_pending_ids(places.unwrap_or_default()).take(self.count)
+    }
+
+    /// Returns the entries that `CLAIM` may take over, those first that have been idle longest.
+    fn longest_idle<'a>(
+        &self,
+        stream: &'a Stream,
+        group: ConsumerGroup,
+        now: LogTime,
+    ) -> Vec<(StreamEntry<'a>, PendingEntry)> {
+        let mut idle: Vec<_> = self.min_idle_ms.iter().flat_map(|ms| stream.idle_entries(group, *ms, now)).collect();
+        idle.sort_by_key(|(_, pending)| pending.delivered_at);
+        idle
     }
 
     /// Reads a stream. `None`: there is nothing new.
@@ -365,15 +426,8 @@ impl ConsumerGroupReader {
         id: StreamEntryId,
         page: &mut XreadPageBudget,
     ) -> Result<(Vec<RedisReply>, Vec<StreamEntryId>), Failure> {
-        let consumer = stream.consumer(group, &self.consumer);
-        let behind = id.successor().map(|next| next..=StreamEntryId::MAX);
-        let places = consumer.zip(behind).map(|(it, ids)| stream.consumer_pending_range(it, &ids));
-        let mut ids: Vec<_> = stream.consumer_pending_ids(places.unwrap_or_default()).take(self.count).collect();
-        let entries = page.add_while_fits(ids.iter().map(|id| {
-            // It may have been deleted meanwhile.
-            let gone = || RedisReply::List(vec![id.to_reply(), RedisReply::Nil]);
-            stream.entry(*id).map_or_else(gone, StreamEntry::to_reply)
-        }))?;
+        let mut ids: Vec<_> = self.pending_ids(stream, group, id).collect();
+        let entries = page.add_while_fits(ids.iter().map(|id| pending_reply(stream, *id)))?;
         ids.truncate(entries.len());
         Ok((entries, ids))
     }
@@ -398,9 +452,7 @@ impl ConsumerGroupReader {
         page: &mut XreadPageBudget,
         now: LogTime,
     ) -> Result<Vec<RedisReply>, Failure> {
-        let Some(min_idle_ms) = self.min_idle_ms else { return Ok(Vec::new()) };
-        let mut idle: Vec<_> = stream.idle_entries(group, min_idle_ms, now).collect();
-        idle.sort_by_key(|(_, pending)| pending.delivered_at);
+        let idle = self.longest_idle(stream, group, now);
         let replies = idle.iter().take(self.count).map(|(entry, pending)| {
             self.entry_reply(*entry, idle_ms(now, pending.delivered_at), pending.delivery_count)
         });

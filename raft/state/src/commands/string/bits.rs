@@ -100,8 +100,9 @@ pub(crate) const BITPOS: CommandSpec = CommandSpec {
         };
         args.expect_at_most(3)?;
         let start = if 0 < args.remaining() { args.next_integer()? } else { 0 };
-        let end = if 0 < args.remaining() { Some(args.next_integer()?) } else { None };
-        let unit = parse_range_unit(args)?;
+        let end = (0 < args.remaining()).then(|| args.next_integer());
+        // Redis reports a bad unit before a bad end.
+        let (unit, end) = (parse_range_unit(args)?, end.transpose()?);
         args.read(|view| {
             let Some(value) = string_bytes(view, &key)? else {
                 return Ok(RedisReply::Integer(if wanted { -1 } else { 0 }));

@@ -78,7 +78,7 @@ pub(crate) const INCRBYFLOAT: CommandSpec = CommandSpec {
         parse_long_double(&by)?;
         args.write(|edit| {
             let before = edit.get_string(&key)?.map_or(&b"0"[..], StoredString::value_bytes);
-            let text = add_decimals(before, &by)?.into_bytes();
+            let text = add_decimals(before, &by, edit.release())?.into_bytes();
             replace_keep_ttl(edit, &key, text.clone())?;
             Ok(RedisReply::Bytes(text.into()))
         })

@@ -1,7 +1,7 @@
 //! `INCREX`: an increment with bounds and an expiry, as a rate limiter needs.
 
 use bytes::Bytes;
-use steadfast_codec::types::Value;
+use steadfast_codec::types::{ReleaseVersion, Value};
 
 use crate::commands::args::{ExpiryTime, NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
@@ -24,7 +24,8 @@ pub(crate) const INCREX: CommandSpec = CommandSpec {
         let increment = options.to_increment()?;
         args.write(|edit| {
             let stored = edit.get_string(&key)?;
-            let (sum, reply) = increment.add_to(stored.map_or(b"0", StoredString::value_bytes), options.saturates)?;
+            let (sum, reply) =
+                increment.add_to(stored.map_or(b"0", StoredString::value_bytes), options.saturates, edit.release())?;
             let Some(sum) = sum else { return Ok(RedisReply::List(reply.into())) };
             let before = stored.and_then(StoredString::deadline);
             let deadline = match options.expiry {
@@ -121,7 +122,12 @@ enum BoundedIncrement {
 
 impl BoundedIncrement {
     /// Returns what to store, unless a bound forbids it; and the number afterwards with how much it changed.
-    fn add_to(&self, before: &[u8], saturates: bool) -> Result<(Option<String>, [RedisReply; 2]), Failure> {
+    fn add_to(
+        &self,
+        before: &[u8],
+        saturates: bool,
+        release: ReleaseVersion,
+    ) -> Result<(Option<String>, [RedisReply; 2]), Failure> {
         match self {
             Self::Integer { by, min, max } => {
                 let before = parse_integer(before).ok_or(NOT_AN_INTEGER)?;
@@ -137,16 +143,16 @@ impl BoundedIncrement {
                 if number.is_infinite() {
                     return Err("value cannot be Infinity".into());
                 }
-                let sum = add_decimals(before, by)?;
+                let sum = add_decimals(before, by, release)?;
                 let unbounded = parse_long_double(sum.as_bytes())?;
                 let (after, change) = if (*min..=*max).contains(&unbounded) {
-                    (sum, add_decimals(by, b"0")?)
+                    (sum, add_decimals(by, b"0", release)?)
                 } else if saturates {
                     let after = unbounded.clamp(*min, *max).to_string();
-                    let change = add_decimals(after.as_bytes(), (-number).to_string().as_bytes())?;
+                    let change = add_decimals(after.as_bytes(), (-number).to_string().as_bytes(), release)?;
                     (after, change)
                 } else {
-                    return Ok((None, [add_decimals(before, b"0")?, "0".to_owned()].map(RedisReply::Number)));
+                    return Ok((None, [add_decimals(before, b"0", release)?, "0".to_owned()].map(RedisReply::Number)));
                 };
                 Ok((Some(after.clone()), [after, change].map(RedisReply::Number)))
             }

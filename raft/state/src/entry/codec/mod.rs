@@ -193,6 +193,7 @@ layout!(enum MetaCommand, "meta command" {
     26 => AlignedSeal { seal, clock_lag_ms },
     27 => QuotaShares(namespaces),
     28 => SetNodeGroups(groups),
+    29 => SetNotifyFlags(flags),
 });
 layout!(struct Mark { id, previous });
 layout!(struct FollowProgress { source, as_of });

@@ -27,6 +27,7 @@ use steadfast_codec::{
     RESERVED_ITEMS_MAX, layout, limits,
 };
 
+use crate::entry::call::ReportedCalls;
 use crate::entry::increment::{IncrementCommand, IncrementTtlPolicy};
 use crate::entry::modifiers::RequestModifiers;
 use crate::entry::request::{
@@ -260,7 +261,7 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
     request.calls().for_each(|call| call.put(out));
     if has_release != 0 {
         let since = || watches().filter_map(|(_, since)| since);
-        (options.release, options.is_transaction).put(out);
+        (options.release, u8::from(options.is_transaction) | (options.reported_calls as u8) << 1).put(out);
         out.put_len16(since().count());
         since().for_each(|since| since.put(out));
     }
@@ -287,7 +288,15 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
     }
     let mut since = Vec::<Revision>::new();
     if count & HAS_RELEASE != 0 {
-        (options.release, options.is_transaction, since) = input.read()?;
+        let flags: u8;
+        (options.release, flags, since) = input.read()?;
+        options.is_transaction = flags & 1 != 0;
+        options.reported_calls = match flags >> 1 {
+            0 => ReportedCalls::None,
+            1 => ReportedCalls::Audited,
+            2 => ReportedCalls::All,
+            _ => return Err(DecodeError::OutOfBounds { what: "flags of a batch" }),
+        };
         if options.release < ReleaseVersion::V0_3 {
             return Err(DecodeError::OutOfBounds { what: "release of a batch" });
         }

@@ -23,7 +23,7 @@
 //!   | has auto shards u8 | last shard u32
 //!   | reshards u16                   operation u64 | phase u8 | since u64 | parents u16 | record ... | children, likewise
 //!   in version 11:
-//!   option node groups
+//!   option node groups | notify-keyspace-events: version u64 | letters text
 //!
 //!   addresses, records, change, request, users, libraries, namespaces, node groups: as in entries
 //! ```
@@ -74,7 +74,7 @@ impl ClusterMap {
             out.put_list16(self.reshards.values());
         }
         if 11 <= content {
-            self.node_groups.put(out);
+            (&self.node_groups, &self.notify_flags).put(out);
         }
     }
 
@@ -120,7 +120,7 @@ impl ClusterMap {
             meta.reshards = Arc::new(reshards.into_iter().map(|it| (it.operation, it)).collect_map());
         }
         if 11 <= content {
-            meta.node_groups = input.read()?;
+            (meta.node_groups, meta.notify_flags) = input.read()?;
         }
         Ok(meta)
     }

@@ -38,8 +38,8 @@ use crate::entry::eviction::EvictionPolicy;
 use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingShardReplicaChange};
 use crate::entry::meta::{
-    FollowProgress, GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, SentinelMaster,
-    ShardRecord,
+    FollowProgress, GroupCreationPhase, InitialClusterMap, MetaCommand, RecordedNotifyFlags, RestoreFence,
+    RestoreRecord, SentinelMaster, ShardRecord,
 };
 use crate::entry::namespace::NamespaceTable;
 use crate::entry::node_groups::NodeGroups;
@@ -70,6 +70,7 @@ pub struct ClusterMap {
     replica_count: Option<u16>,
     sentinel_master: Option<SentinelMaster>,
     node_groups: Option<Arc<NodeGroups>>,
+    notify_flags: RecordedNotifyFlags,
     scheduled_flush: Option<LogTime>,
     last_backup_at: Option<LogTime>,
     restore: Option<RestoreRecord>,
@@ -140,6 +141,10 @@ impl ClusterMap {
 
     pub fn eviction_policy(&self) -> EvictionPolicy {
         self.eviction
+    }
+
+    pub fn notify_flags(&self) -> &RecordedNotifyFlags {
+        &self.notify_flags
     }
 
     pub fn users(&self) -> &Arc<UserDirectory> {
@@ -309,6 +314,7 @@ impl ClusterMap {
             MetaCommand::EndFlush(time) => self.scheduled_flush == Some(*time),
             MetaCommand::SetSentinelMaster(master) => master.epoch == self.sentinel_master.map_or(0, |it| it.epoch) + 1,
             MetaCommand::SetNodeGroups(new) => new.version == self.node_groups.as_ref().map_or(0, |it| it.version) + 1,
+            MetaCommand::SetNotifyFlags(flags) => self.notify_flags.version < flags.version,
             MetaCommand::Users(users) => users.version == self.users.version + 1,
             MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
             MetaCommand::Namespaces(namespaces) => self.namespaces.version < namespaces.version,
@@ -362,6 +368,7 @@ impl ClusterMap {
             MetaCommand::EndFlush(_) => self.scheduled_flush = None,
             MetaCommand::SetSentinelMaster(master) => self.sentinel_master = Some(*master),
             MetaCommand::SetNodeGroups(groups) => self.node_groups = Some(Arc::clone(groups)),
+            MetaCommand::SetNotifyFlags(flags) => self.notify_flags.clone_from(flags),
             MetaCommand::Users(users) => self.users = Arc::clone(users),
             MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
             MetaCommand::Namespaces(namespaces) | MetaCommand::QuotaShares(namespaces) => {

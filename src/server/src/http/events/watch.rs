@@ -80,7 +80,9 @@ impl WatchEventProducer {
         self.encode(match item {
             None => WatchEvent { kind: WatchEventKind::Progress, ..blank },
             Some(WatchItem::Gap(shard)) => WatchEvent { kind: WatchEventKind::Gap, shard: Some(shard.0), ..blank },
-            Some(WatchItem::Event(shard, KeyEvent { key, effect, operation, revision })) => {
+            Some(WatchItem::Event(shard, event)) => {
+                let operation = Some(event.operation_name()).filter(|it| !it.is_empty()).map(str::to_owned);
+                let KeyEvent { key, effect, revision, .. } = event;
                 let kind = match effect {
                     KeyEffect::Put { .. } => WatchEventKind::Put,
                     KeyEffect::Deleted | KeyEffect::Emptied => WatchEventKind::Delete,
@@ -88,7 +90,6 @@ impl WatchEventProducer {
                     KeyEffect::Evicted => WatchEventKind::Evicted,
                 };
                 let (key, key64) = text_or_base64(key.as_bytes());
-                let operation = (!operation.is_empty()).then(|| operation.into_owned());
                 let (shard, revision) = (Some(shard.0), Some(Exact(revision.0)));
                 WatchEvent { kind, key, key64, operation, shard, revision, ..blank }
             }

@@ -82,7 +82,7 @@ pub(super) async fn authorize_and_parse_call(
     let rest = words.split_off(1);
     // Check the name as sent: parsing rewrites some commands into others.
     if let Some((number, _)) = CommandSpec::by_name(&words[0]) {
-        node.authorize(|rights| rights.check_access(&CommandPermission::for_command(number), []))
+        node.authorize(|rights| rights.check_access(&CommandPermission::for_call(number, &rest), []))
             .map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
     }
     // Parsing copies the function's code from this node, which may have missed a replacement.
@@ -111,7 +111,9 @@ pub(super) fn reply_to_json(output: &RedisReply) -> Result<Word, Box<Problem>> {
         // As without `redis.setresp(3)`: released clients cannot parse a boolean.
         RedisReply::Boolean(true) => Word::of_integer(1),
         RedisReply::Verbatim(text) => Word::of(&text.slice(VERBATIM_PREFIX_BYTES..)),
-        RedisReply::WithMessages(response, _) | RedisReply::WithReads(response, _) => reply_to_json(response)?,
+        RedisReply::WithMessages(response, _)
+        | RedisReply::WithReads(response, _)
+        | RedisReply::WithCalls(response, _) => reply_to_json(response)?,
         RedisReply::Done => Word::Text("OK".to_owned()),
         RedisReply::Status(text) => Word::Text(text.clone().into_owned()),
         RedisReply::Integer(number) => Word::of_integer(*number),

@@ -18,7 +18,9 @@ use super::app::{HttpConnectionContext, HttpSharedState};
 use super::body;
 use super::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use super::response::HttpHandlerResult;
+use crate::access::ClientLogin;
 use crate::listener::DrainSignal;
+use crate::resp::script_calls::ScriptCallReporter;
 
 mod command;
 mod condition;
@@ -153,7 +155,7 @@ pub(super) async fn handle_txn(
 
 pub(super) async fn handle_command(
     app: &HttpSharedState,
-    _: &HttpConnectionContext,
+    caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
     let started = Instant::now();
@@ -163,6 +165,13 @@ pub(super) async fn handle_command(
     let deadline = started + asked.timeout;
     let words = command::parse_body_args(&body::read_body(body, command::BODY_BYTES_MAX, deadline).await?)?;
     let call = command::authorize_and_parse_call(&node, asked.db, words, deadline).await?;
+    let node = if call.is_lua() {
+        let default = || ClientLogin::as_default_user(&node, caller.client.address).actor;
+        let actor = app.login.as_ref().map_or_else(default, |login| login.actor.clone());
+        ScriptCallReporter::attach_for_audit(ClientLogin { node, actor }, &app.authenticator).node
+    } else {
+        node
+    };
     let wanted = if call.is_write() { RequestKind::Write } else { RequestKind::Read };
     let (node, uri) = (&node, &head.uri);
     let run = |call| async move {

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, parse_integer, truncate_for_error};
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::commands::key::keyspace::KeyspaceCommand;
@@ -312,6 +313,9 @@ fn parse_command_rule_edit(table: ConnectionCommandTable, rule: &str) -> Result<
     if rule.eq_ignore_ascii_case("+@admin") {
         return Ok(grant_change(|grant| grant.is_admin = true));
     }
+    if is_missing_command(table, &rule[1..]) {
+        return Ok(grant_change(|_| {}));
+    }
     let rule = normalize_command_rule(table, rule)?;
     Ok(grant_change(move |grant| {
         // Rules do not restrict administrators, so removing a command revokes that status.
@@ -337,10 +341,11 @@ pub(super) fn normalize_command_rule(table: ConnectionCommandTable, rule: &str) 
     let sign = if rule.starts_with('-') { '-' } else { '+' };
     let name = rule.strip_prefix(sign).unwrap_or(rule).to_ascii_lowercase();
     let needs: BTreeSet<RequiredAccess> = match name.split_once('|') {
-        Some((command, subcommand)) => access_if_login_or_admin_only(table, command, subcommand).into_iter().collect(),
+        Some((command, subcommand)) => access_of_subcommand(table, command, subcommand).into_iter().collect(),
         None => table.permissions().filter(|it| it.matches_rule(&name)).map(|it| it.access).collect(),
     };
     let why = match (sign, needs.first(), needs.last()) {
+        (_, None, _) if is_missing_command(table, &name) => return Ok(format!("{sign}{name}")),
         (_, None, _) => {
             let groups: Vec<_> = acl_category_names(table).into_iter().collect();
             format!("Unknown command or category name in ACL; there are @all, @{}", groups.join(", @"))
@@ -360,16 +365,32 @@ pub(super) fn normalize_command_rule(table: ConnectionCommandTable, rule: &str) 
     Err(AclChangeError::Invalid(why))
 }
 
-/// Returns the access that a subcommand requires, if no ACL rule can change it: any login, or an administrator's.
-fn access_if_login_or_admin_only(
-    table: ConnectionCommandTable,
-    command: &str,
-    subcommand: &str,
-) -> Option<RequiredAccess> {
-    let command = table.find_by_name(command.as_bytes())?;
-    command.subcommand_names().find(|it| it.eq_ignore_ascii_case(subcommand))?;
-    let need = command.permission(subcommand.as_bytes()).access;
-    matches!(need, RequiredAccess::Login | RequiredAccess::Admin).then_some(need)
+/// Returns the access that a subcommand requires, if there is such a subcommand.
+fn access_of_subcommand(table: ConnectionCommandTable, command: &str, subcommand: &str) -> Option<RequiredAccess> {
+    let permission = match CommandSpec::by_name(command.as_bytes()).filter(|(_, it)| it.has_subcommands()) {
+        Some((number, _)) => CommandPermission::for_call(number, &[Bytes::copy_from_slice(subcommand.as_bytes())]),
+        None => {
+            let command = table.find_by_name(command.as_bytes())?;
+            let permission = command.permission(subcommand.as_bytes());
+            // Nobody is refused such a subcommand, so that the table need not list it.
+            let is_open = permission.access == RequiredAccess::Login;
+            if is_open { permission.for_subcommand(command.synopsis, subcommand.as_bytes()) } else { permission }
+        }
+    };
+    (!permission.subcommand.is_empty()).then_some(permission.access)
+}
+
+/// Whether Redis has this command or subcommand, and steadfast does not. A rule about it changes nothing.
+fn is_missing_command(table: ConnectionCommandTable, name: &str) -> bool {
+    const MISSING: &str = "bgrewriteaof bgsave debug failover lolwut migrate pfdebug pfselftest psync replicaof \
+        restore-asking shutdown slaveof acl|load memory|doctor memory|malloc-stats memory|purge module|load \
+        module|loadex module|unload object|freq script|debug";
+    let is_listed = |name: &str| MISSING.split(' ').any(|it| it.eq_ignore_ascii_case(name));
+    is_listed(name)
+        || name.split_once('|').is_some_and(|(command, subcommand)| {
+            is_listed(command)
+                || command.eq_ignore_ascii_case("cluster") && access_of_subcommand(table, command, subcommand).is_none()
+        })
 }
 
 /// Returns the keys, channels and commands that a role grants, as ACL rules.

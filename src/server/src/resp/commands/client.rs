@@ -10,6 +10,7 @@ use steadfast_state::failure::{Failure, FailureKind};
 
 use super::tracking;
 use crate::access::{self, LoginError};
+use crate::resp::clients::RedisClientDetails;
 use crate::resp::cluster::RedisRole;
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
@@ -18,7 +19,7 @@ use crate::resp::command::{
 };
 use crate::resp::question::ClientQuestion;
 use crate::resp::reply::{RespVersion, count_reply, report_reply, text_reply, unknown_or_wrong_arity};
-use crate::resp::session::RedisSession;
+use crate::resp::session::{RedisSession, ReplyMode};
 
 const NAME_BYTES_MAX: usize = 1 << 10;
 
@@ -35,7 +36,7 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("NO-EVICT", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON", "OFF"]).ok_or(SYNTAX_ERROR))),
     RedisSubcommandSpec("NO-TOUCH", 1..=1, &[], Immediate(client_no_touch)),
     RedisSubcommandSpec("PAUSE", 1..=2, &[Admin, Audit("CLIENT PAUSE")], Async(|it| Box::pin(client_pause(it)))),
-    RedisSubcommandSpec("REPLY", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON"]).ok_or(SYNTAX_ERROR))),
+    RedisSubcommandSpec("REPLY", 1..=1, &[], Immediate(client_reply)),
     RedisSubcommandSpec("SETINFO", 2..=2, &[], Immediate(client_setinfo)),
     RedisSubcommandSpec("SETNAME", 1..=1, &[], Immediate(client_setname)),
     RedisSubcommandSpec("TRACKING", 1..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(tracking::client_tracking(it)))),
@@ -60,7 +61,12 @@ pub(super) fn quit(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 pub(super) fn reset_connection(
     ConnectionCommandContext { session, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
+    let named = |it: &RedisClientDetails| (it.library.clone(), it.library_version.clone());
+    let library = named(&session.client.lock_details());
     let new = RedisSession::new(Arc::clone(&session.port), Arc::clone(&session.client));
+    let mut details = new.client.lock_details();
+    (details.library, details.library_version) = library;
+    drop(details);
     let login_deadline = new.login_deadline.map(|it| session.login_deadline.unwrap_or(it));
     *session = RedisSession { login_deadline, ..new };
     Ok(RedisReply::Status("RESET".into()))
@@ -120,7 +126,7 @@ async fn authenticate(session: &mut RedisSession, user: Option<&[u8]>, secret: &
         return Err("AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into());
     }
     let login = port.authenticator.log_in(&port.node, source, user, secret).await;
-    session.login = login.map_err(|error| match error {
+    session.login = login.map(|login| port.reporting_script_calls(login)).map_err(|error| match error {
         LoginError::WrongCredentials => {
             Failure::custom("WRONGPASS invalid username-password pair or user is disabled.")
         }
@@ -191,7 +197,8 @@ pub(super) async fn hello(
         ),
         ("modules", RedisReply::List(Vec::new())),
     ];
-    let fields = fields.into_iter().filter(|(name, _)| !session.is_sentinel || *name != "role");
+    let zone = session.port.node.zone().map(|zone| ("availability_zone", text_reply(&zone)));
+    let fields = fields.into_iter().filter(|(name, _)| !session.is_sentinel || *name != "role").chain(zone);
     Ok(RedisReply::Map(fields.map(|(name, value)| (text_reply(name), value)).collect()))
 }
 
@@ -267,6 +274,16 @@ async fn client_pause(
     let why =
         format!("it took effect here, but perhaps not at node {peer}, which gave no answer: {why}; send it again");
     Err(Failure::new(FailureKind::OutcomeUnknown, why))
+}
+
+fn client_reply(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    session.reply_mode = match args[0].to_ascii_uppercase().as_slice() {
+        b"ON" => ReplyMode::On,
+        b"SKIP" if session.reply_mode != ReplyMode::Off => ReplyMode::SkipsNext,
+        b"OFF" | b"SKIP" => ReplyMode::Off,
+        _ => return Err(SYNTAX_ERROR),
+    };
+    Ok(RedisReply::Done)
 }
 
 fn client_no_touch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

@@ -18,8 +18,22 @@ use crate::resp::reply::{request_error_reply, text_reply};
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("GET", 1..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(config_get(&it.session.port, it.args)))),
     RedisSubcommandSpec("RESETSTAT", 0..=0, &[Admin], Immediate(reset_stats)),
+    // What `CONFIG SET` changes for the cluster is on disk before it is answered.
+    RedisSubcommandSpec("REWRITE", 0..=0, &[Admin], Immediate(|_| Ok(RedisReply::Done))),
     RedisSubcommandSpec("SET", 2..=UNLIMITED_ARGS, &[Admin, Audit("CONFIG SET")], Async(|it| Box::pin(config_set(it)))),
 ];
+
+/// Patterns of the settings that only tune Redis's internals, or its own ways to persist. No client can tell their
+/// effect from its data, so a set-up script may set them in vain.
+const TUNINGS: &str = "*-max-listpack-* *-max-ziplist-* set-max-intset-entries list-compress-depth stream-node-max-* \
+    hll-sparse-max-bytes hz dynamic-hz activerehashing activedefrag active-defrag-* active-expire-effort lazyfree-* \
+    jemalloc-bg-thread maxmemory-samples maxmemory-eviction-tenacity lfu-* io-threads* tcp-backlog tcp-keepalive \
+    latency-tracking* loglevel repl-backlog-* repl-diskless-* save rdbcompression rdbchecksum rdb-save-* \
+    stop-writes-on-bgsave-error appendonly appendfsync no-appendfsync-on-rewrite auto-aof-rewrite-* aof-*";
+
+fn is_tuning(name: &[u8]) -> bool {
+    TUNINGS.split(' ').any(|pattern| glob_matches(pattern.as_bytes(), &name.to_ascii_lowercase()))
+}
 
 fn reset_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.port.counters.reset();
@@ -44,7 +58,11 @@ async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
             notify = Some(parsed.map_err(|error| config_set_error(name, &error.to_string()))?);
             continue;
         }
+        let as_asked = || RedisReply::Map(vec![(RedisReply::Bytes(name.clone()), RedisReply::Bytes(value.clone()))]);
         let set = parse_integer(value).and_then(|_| tried.set(name, value));
+        if set.is_none() && (is_tuning(name) || config_get(port, std::slice::from_ref(name)) == as_asked()) {
+            continue;
+        }
         set.ok_or_else(|| unsettable_config_error(port, name, value))?;
         own.push((name, value));
     }
@@ -55,7 +73,11 @@ async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
         }
     }
     if let Some(flags) = notify {
-        port.node.events().set_notify_flags(flags).await;
+        port.node
+            .events()
+            .set_notify_flags(flags, port.deadline())
+            .await
+            .map_err(|error| request_error_reply(&error))?;
     }
     port.change_slowlog_settings(|settings| {
         own.iter().for_each(|(name, value)| settings.set(name, value).expect("it has just fitted"));

@@ -14,7 +14,7 @@ use crate::resp::command::{
     ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
 };
 use crate::resp::port::RedisPortState;
-use crate::resp::reply::{count_reply, map_reply, request_error_reply, text_reply};
+use crate::resp::reply::{count_reply, map_reply, request_error_reply, text_reply, too_many_args_error};
 
 #[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
@@ -24,7 +24,7 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("KILL", 0..=0, &[Admin], Async(|it| Box::pin(super::script::script_kill(it)))),
     RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(function_list(it)))),
     RedisSubcommandSpec("LOAD", 1..=UNLIMITED_ARGS, &[Admin, Audit("FUNCTION LOAD")], Async(|it| Box::pin(function_load(it)))),
-    RedisSubcommandSpec("RESTORE", 1..=2, &[Admin, Audit("FUNCTION RESTORE")], Async(|it| Box::pin(function_restore(it)))),
+    RedisSubcommandSpec("RESTORE", 1..=UNLIMITED_ARGS, &[Admin, Audit("FUNCTION RESTORE")], Async(|it| Box::pin(function_restore(it)))),
     RedisSubcommandSpec("STATS", 0..=0, &[], Async(|it| Box::pin(function_stats(it)))),
 ];
 
@@ -35,6 +35,9 @@ async fn function_dump(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 
 /// Restores all libraries of a payload, or none.
 async fn function_restore(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    if 2 < it.args.len() {
+        return Err(too_many_args_error(it.command.name, &it.argv[1]));
+    }
     let policy = it.args.get(1).map_or(&b"APPEND"[..], |policy| policy);
     let [flushes, appends, replaces] = ["FLUSH", "APPEND", "REPLACE"].map(|name| is_keyword(policy, name));
     if !(flushes || appends || replaces) {

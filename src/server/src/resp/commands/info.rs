@@ -1,6 +1,7 @@
 //! `INFO`: what clients, exporters and monitors read, as of this node.
 
 use std::fmt::Write;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -13,11 +14,18 @@ use crate::resp::cluster::{RedisRole, redis_node_id};
 use crate::resp::command::{ConnectionCommandContext, RespHandlerResult, is_keyword};
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::{count_reply, report_reply, text_reply};
-use crate::resp::session::RedisSession;
 use crate::sys;
 
 /// Writes a section: lines of names and values.
-type InfoSectionFn = fn(&RedisSession, &mut InfoSectionText);
+type InfoSectionFn = fn(&Asker<'_>, &mut InfoSectionText);
+
+/// Who asks for `INFO`: a client, or a script.
+struct Asker<'a> {
+    port: &'a RedisPortState,
+    /// The number of the Sentinel port, if the client has connected there.
+    sentinel_port: Option<u16>,
+    redis_mode: &'static str,
+}
 
 /// The sections about this node, and whether each is shown by default.
 const SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
@@ -72,22 +80,41 @@ impl InfoSectionText {
     }
 }
 
+fn is_asked(asked: &[Bytes], section: &str, by_default: bool) -> bool {
+    let names = |names: &[&str]| asked.iter().any(|arg| names.iter().any(|name| is_keyword(arg, name)));
+    names(&[section, "all", "everything"]) || by_default && (asked.is_empty() || names(&["default"]))
+}
+
+/// Returns the sections that are asked for, except the one about keys.
+fn node_sections(asker: &Asker<'_>, asked: &[Bytes]) -> InfoSectionText {
+    let mut lines = InfoSectionText::default();
+    for (name, by_default, write) in if asker.sentinel_port.is_some() { SENTINEL_SECTIONS } else { SECTIONS } {
+        if is_asked(asked, name, *by_default) {
+            lines.begin_section(name);
+            write(asker, &mut lines);
+        }
+    }
+    lines
+}
+
+/// Has the scripts that this node runs see the `INFO` of `port`, unless they see another port's already.
+pub(crate) fn describe_node_to_scripts(port: &Arc<RedisPortState>) {
+    let weak = Arc::downgrade(port);
+    let describe = move |asked: &[Bytes]| {
+        let Some(port) = weak.upgrade() else { return String::new() };
+        let redis_mode = if port.is_for_cluster_clients { "cluster" } else { "standalone" };
+        node_sections(&Asker { port: &port, sentinel_port: None, redis_mode }, asked).0
+    };
+    port.node.commands().script_host().describe_node.get_or_init(|| Box::new(describe));
+}
+
 pub(super) async fn handle_info(
     ConnectionCommandContext { session, args: asked, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
-    let is_asked = |name: &str, by_default: bool| {
-        let names =
-            |names: &[&str]| asked.iter().any(|arg| names.iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes())));
-        names(&[name, "all", "everything"]) || by_default && (asked.is_empty() || names(&["default"]))
-    };
-    let mut lines = InfoSectionText::default();
-    for (name, by_default, write) in if session.is_sentinel { SENTINEL_SECTIONS } else { SECTIONS } {
-        if is_asked(name, *by_default) {
-            lines.begin_section(name);
-            write(session, &mut lines);
-        }
-    }
-    if !session.is_sentinel && is_asked("Keyspace", true) {
+    let sentinel_port = session.is_sentinel.then(|| session.client.local_port());
+    let mut lines =
+        node_sections(&Asker { port: &session.port, sentinel_port, redis_mode: session.redis_mode() }, asked);
+    if !session.is_sentinel && is_asked(asked, "Keyspace", true) {
         lines.begin_section("Keyspace");
         let counts = Database::all().zip(session.port.node.status().key_counts().await);
         for (db, KeyCounts { keys, expiring_keys }) in counts.filter(|(_, it)| 0 < it.keys) {
@@ -97,49 +124,52 @@ pub(super) async fn handle_info(
     Ok(report_reply(&lines.0))
 }
 
-fn write_server_section(session: &RedisSession, lines: &mut InfoSectionText) {
-    let port = &session.port;
+fn write_server_section(Asker { port, sentinel_port, redis_mode }: &Asker<'_>, lines: &mut InfoSectionText) {
+    // The plain ports are one server, which a load balancer may spread a client's connections over.
+    let is_one_of_many = sentinel_port.is_some() || port.is_for_cluster_clients;
+    let server = if is_one_of_many { port.node.id() } else { NodeId::default() };
     let uptime = port.began.elapsed().as_secs();
     lines.add("redis_version", port.node.commands().redis_version());
-    lines.add("redis_mode", session.redis_mode());
+    lines.add("redis_mode", redis_mode);
     lines.add("steadfast_version", env!("CARGO_PKG_VERSION"));
     lines.add("os", std::env::consts::OS);
     lines.add("arch_bits", usize::BITS);
     lines.add("process_id", std::process::id());
-    lines.add("run_id", redis_node_id(port.node.cluster_id(), port.node.id()));
-    lines.add("tcp_port", if session.is_sentinel { session.client.local_port() } else { port.number });
+    lines.add("run_id", redis_node_id(port.node.cluster_id(), server));
+    lines.add("steadfast_node", port.node.id());
+    lines.add("tcp_port", sentinel_port.unwrap_or(port.number));
     lines.add("server_time_usec", port.node.wall_ms() * 1_000);
     lines.add("uptime_in_seconds", uptime);
     lines.add("uptime_in_days", uptime / (24 * 3600));
+    lines.add("availability_zone", port.node.zone().unwrap_or_default().escape_debug());
 }
 
-fn write_clients_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
+fn write_clients_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionText) {
     lines.add("connected_clients", port.clients.connected_count());
     lines.add("maxclients", port.connections.connections_max);
-    lines.add("blocked_clients", port.wait_queues.blocked_count());
+    lines.add("blocked_clients", port.wait_queues.blocked_count() + port.pause.held_client_count());
     lines.add("pubsub_clients", port.clients.subscribed_count());
     let names = ["tracking_clients", "tracking_total_keys", "tracking_total_prefixes"];
     names.into_iter().zip(port.tracking.counts()).for_each(|(name, count)| lines.add(name, count));
 }
 
-fn write_memory_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
+fn write_memory_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionText) {
     let bytes = port.node.status().cluster().shards.iter().map(|shard| shard.bytes).sum();
     lines.add_size_raw_and_human("used_memory", bytes);
     lines.add_size_raw_and_human("used_memory_dataset", bytes);
     // An interpreter holds no data between scripts.
     lines.add_size_raw_and_human("used_memory_lua", 0);
+    lines.add("number_of_cached_scripts", port.node.commands().cached_script_count());
+    let libraries = port.node.settings().libraries();
+    lines.add("number_of_functions", libraries.by_name.values().map(|it| it.functions.len()).sum::<usize>());
+    lines.add("number_of_libraries", libraries.by_name.len());
     write_process_memory(lines);
     lines.add_size_raw_and_human("maxmemory", port.node.data_bytes_max().unwrap_or(0));
     lines.add("maxmemory_policy", port.node.settings().eviction_policy());
     lines.add("mem_allocator", "mimalloc");
 }
 
-/// Whether these words are `MEMORY STATS`. The other `MEMORY` is an operation on a key.
-pub(in crate::resp) fn is_memory_stats(args: &[Bytes]) -> bool {
-    matches!(args, [name, subcommand] if is_keyword(name, "MEMORY") && is_keyword(subcommand, "STATS"))
-}
-
-pub(in crate::resp) fn memory_stats(port: &RedisPortState) -> RedisReply {
+pub(super) fn memory_stats(port: &RedisPortState) -> RedisReply {
     let shards = port.node.status().cluster().shards;
     let (keys, bytes) = shards.iter().fold((0, 0), |(keys, bytes), shard| (keys + shard.keys, bytes + shard.bytes));
     let fields =
@@ -165,9 +195,10 @@ fn write_process_memory(lines: &mut InfoSectionText) {
     }
 }
 
-fn write_persistence_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
+fn write_persistence_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionText) {
     // Clients that see it wait and ask again.
     lines.add("loading", u8::from(port.node.status().cluster().map_version == SlotMapEpoch(0)));
+    lines.add("async_loading", 0);
     // Each acknowledged write is on disk, as with appendfsync always.
     lines.add("rdb_changes_since_last_save", 0);
     lines.add("rdb_bgsave_in_progress", 0);
@@ -182,7 +213,7 @@ fn write_persistence_section(RedisSession { port, .. }: &RedisSession, lines: &m
     lines.add("aof_last_write_status", status(port.node.status().is_disk_full()));
 }
 
-fn write_stats_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
+fn write_stats_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionText) {
     lines.add("total_connections_received", port.clients.connections_ever_accepted());
     lines.add("rejected_connections", port.connections.rejected_count());
     let removed = port.node.status().removed_key_counts();
@@ -198,10 +229,12 @@ fn write_stats_section(RedisSession { port, .. }: &RedisSession, lines: &mut Inf
     lines.add("pubsub_channels", port.node.events().local_subscription_count(SubscriptionKind::Channel));
     lines.add("pubsub_patterns", port.node.events().local_subscription_count(SubscriptionKind::Pattern));
     lines.add("pubsubshard_channels", port.node.events().local_subscription_count(SubscriptionKind::ShardChannel));
+    // A node neither forks nor migrates keys.
+    ["total_forks", "latest_fork_usec", "migrate_cached_sockets"].into_iter().for_each(|name| lines.add(name, 0));
     port.counters.sum().write_stats(port.node.hits().get(), &mut lines.0);
 }
 
-fn write_replication_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
+fn write_replication_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionText) {
     let status = port.node.status().cluster();
     let me = status.member.map(|it| it.1);
     let led = status.shards.iter().filter(|shard| me.is_some() && shard.leader == me).count();
@@ -236,9 +269,11 @@ pub(super) fn replication_offset(port: &RedisPortState) -> u64 {
     port.node.status().cluster().shards.iter().filter_map(|shard| shard.applied).map(|it| it.index).sum()
 }
 
-fn write_cpu_section(_: &RedisSession, lines: &mut InfoSectionText) {
+fn write_cpu_section(_: &Asker<'_>, lines: &mut InfoSectionText) {
     let names = ["used_cpu_sys", "used_cpu_user"];
     names.into_iter().zip(cpu_seconds().into_iter().flatten()).for_each(|(name, seconds)| lines.add(name, seconds));
+    // A node has no child processes.
+    ["used_cpu_sys_children", "used_cpu_user_children"].into_iter().for_each(|name| lines.add(name, "0.000000"));
 }
 
 /// Returns the CPU time of this process in the kernel and outside, with six decimal places.
@@ -247,7 +282,7 @@ pub(crate) fn cpu_seconds() -> Option<[String; 2]> {
     Some([usage.system_cpu, usage.user_cpu].map(|time| format!("{}.{:06}", time.as_secs(), time.subsec_micros())))
 }
 
-fn write_sentinel_section(RedisSession { port, .. }: &RedisSession, lines: &mut InfoSectionText) {
+fn write_sentinel_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionText) {
     let Some(sentinel) = &port.sentinel else { return };
     let view = sentinel.view().unwrap_or_default();
     lines.add("sentinel_masters", u8::from(view.master.is_some()));

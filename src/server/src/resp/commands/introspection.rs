@@ -6,7 +6,7 @@ use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
-use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
+use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess, subcommand_names};
 
 use crate::resp::command::ConnectionCommandHandler::{Stateless, Subscription};
 use crate::resp::command::{
@@ -217,9 +217,13 @@ pub(super) fn help_or_unknown_subcommand(
     if !is_keyword(&args[0], "HELP") {
         return Err(unknown_subcommand(command.name, &args[0]));
     }
-    let first = format!("{} <subcommand> [<arg> ...]. Subcommands are:", command.name);
-    let lines = [first.into()].into_iter().chain(command.subcommand_names().map(Into::into));
-    Ok(RedisReply::List(lines.map(RedisReply::Status).collect()))
+    Ok(help_reply(command.name, command.synopsis))
+}
+
+pub(super) fn help_reply(name: &str, synopsis: &'static str) -> RedisReply {
+    let first = format!("{name} <subcommand> [<arg> ...]. Subcommands are:");
+    let lines = [first.into()].into_iter().chain(subcommand_names(synopsis).map(Into::into));
+    RedisReply::List(lines.map(RedisReply::Status).collect())
 }
 
 pub(super) fn bare_command_info_or_help(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -260,22 +264,26 @@ fn command_docs(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerRes
 }
 
 fn command_list(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerResult {
-    let mut commands: Vec<_> = KnownCommand::all(table).collect();
+    let subcommands = table.0.iter().flat_map(|it| it.subcommands.iter().map(|sub| it.permission(sub.0.as_bytes())));
+    let name = |it: &CommandPermission| {
+        [it.name, it.subcommand].join(if it.subcommand.is_empty() { "" } else { "|" }).to_ascii_lowercase()
+    };
+    let mut commands: Vec<_> = KnownCommand::all(table).map(|it| it.permission("")).chain(subcommands).collect();
     match args {
         [] => {}
         [filter, by, value] if is_keyword(filter, "FILTERBY") => {
             let value = value.to_ascii_lowercase();
             let category = format!("@{}", String::from_utf8_lossy(&value));
             match by.to_ascii_uppercase().as_slice() {
-                b"ACLCAT" => commands.retain(|it| it.permission("").matches_rule(&category)),
+                b"ACLCAT" => commands.retain(|it| it.matches_rule(&category)),
                 b"MODULE" => commands.clear(),
-                b"PATTERN" => commands.retain(|it| glob_matches(&value, it.name().to_ascii_lowercase().as_bytes())),
+                b"PATTERN" => commands.retain(|it| glob_matches(&value, name(it).as_bytes())),
                 _ => return Err(SYNTAX_ERROR),
             }
         }
         _ => return Err(SYNTAX_ERROR),
     }
-    Ok(RedisReply::List(commands.into_iter().map(KnownCommand::lowercase_name).collect()))
+    Ok(RedisReply::List(commands.iter().map(|it| text_reply(&name(it))).collect()))
 }
 
 /// Returns the command that these words call, and its keys.

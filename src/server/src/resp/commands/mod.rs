@@ -12,8 +12,8 @@ use steadfast_state::commands::KeySpec;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::permissions::{AclCategory, RequiredAccess};
 
-pub(crate) use self::info::cpu_seconds;
-pub(super) use self::info::{is_memory_stats, memory_stats};
+pub(crate) use self::info::{cpu_seconds, describe_node_to_scripts};
+pub(super) use self::keyless::{answer_keyless_subcommand, is_keyless_subcommand};
 pub(crate) use self::keyspace::flush_keys;
 pub(super) use self::sessions::add_modifier;
 use super::command::ConnectionCommandFlag::{
@@ -32,6 +32,7 @@ mod config;
 mod function;
 mod info;
 mod introspection;
+mod keyless;
 mod keyspace;
 mod pubsub;
 mod script;
@@ -72,8 +73,8 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[COUNT|DOCS|GETKEYS|GETKEYSANDFLAGS|INFO|LIST [...]]", "Describes the supported commands."),
     declare_command("CONFIG", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(config::SUBCOMMANDS)
-        .doc("GET|RESETSTAT|SET [...]",
-             "Returns the settings that clients use. SET changes maxmemory-policy and notify-keyspace-events cluster-wide, and slow-command thresholds until the node restarts."),
+        .doc("GET|RESETSTAT|REWRITE|SET [...]",
+             "Returns the settings that clients use. SET changes maxmemory-policy and notify-keyspace-events cluster-wide, and slow-command thresholds until the node restarts; it accepts mere tunings without effect."),
     declare_command("DBSIZE", 0..=0, READ, &[DeferredInMulti], Async(|it| Box::pin(keyspace::count_keys(it))))
         .doc("", "Returns the number of keys."),
     declare_command("DISCARD", 0..=0, TRANSACTION, &[ImmediateInMulti], Immediate(|it| it.session.transaction.discard()))
@@ -136,7 +137,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("PUBSUB", 1..=UNLIMITED_ARGS, PUBSUB, &[DeferredInMulti, FiltersByRights], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(pubsub::SUBCOMMANDS)
         .doc("CHANNELS|NUMPAT|NUMSUB|SHARDCHANNELS|SHARDNUMSUB [...]", "Inspects subscriptions."),
-    declare_command("PUNSUBSCRIBE", 0..=UNLIMITED_ARGS, CONNECTION, &[], unsubscribe_handler("punsubscribe", Pattern))
+    declare_command("PUNSUBSCRIBE", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], unsubscribe_handler("punsubscribe", Pattern))
         .doc("[pattern ...]", "Unsubscribes from these patterns, or all."),
     declare_command("QUIT", 0..=UNLIMITED_ARGS, NO_AUTH, &[ImmediateInMulti, AllowedWhileSubscribed], Immediate(client::quit))
         .doc("", "Closes the connection."),
@@ -182,7 +183,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("shardchannel [shardchannel ...]", "Subscribes to shard channels, which patterns do not match."),
     declare_command("SUBSCRIBE", 1..=UNLIMITED_ARGS, PUBSUB, &[], subscribe_handler("subscribe", Channel))
         .doc("channel [channel ...]", "Subscribes to channels."),
-    declare_command("SUNSUBSCRIBE", 0..=UNLIMITED_ARGS, CONNECTION, &[], unsubscribe_handler("sunsubscribe", ShardChannel))
+    declare_command("SUNSUBSCRIBE", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], unsubscribe_handler("sunsubscribe", ShardChannel))
         .key_spec(KeySpec::ALL)
         .doc("[shardchannel ...]", "Unsubscribes from these shard channels, or all."),
     declare_command("SWAPDB", 2..=2, WRITE, &[Audit("SWAPDB"), FiltersByRights], Async(|it| Box::pin(keyspace::swap_databases(it))))
@@ -193,7 +194,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("", "Returns the node's time."),
     declare_command("UNLOCK", 2..=UNLIMITED_ARGS, WRITE, &[Changes, FiltersByRights], Attended(|it| Box::pin(sessions::unlock(it))))
         .doc("lock session [FENCE token] [IDEMPOTENT idempotency-key]", "Releases a lock, or leaves its queue. With FENCE it releases only that grant."),
-    declare_command("UNSUBSCRIBE", 0..=UNLIMITED_ARGS, CONNECTION, &[], unsubscribe_handler("unsubscribe", Channel))
+    declare_command("UNSUBSCRIBE", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], unsubscribe_handler("unsubscribe", Channel))
         .doc("[channel ...]", "Unsubscribes from these channels, or all."),
     declare_command("UNWATCH", 0..=0, TRANSACTION, &[DeferredInMulti], Immediate(transaction::unwatch))
         .doc("", "Unwatches all keys."),
@@ -261,7 +262,8 @@ mod tests {
             let required = CommandArity::from_synopsis(command.synopsis).required;
             assert_eq!(required, *command.arity.start(), "{}", command.name);
             let declared: Vec<_> = command.subcommands.iter().map(|it| it.0).collect();
-            let is_listed = declared.iter().copied().eq(command.subcommand_names());
+            let is_listed =
+                declared.iter().copied().eq(steadfast_state::permissions::subcommand_names(command.synopsis));
             assert!(declared.is_empty() || is_listed, "{}", command.name);
         }
     }

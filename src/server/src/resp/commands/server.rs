@@ -85,7 +85,7 @@ pub(super) fn wait_reply_from_quorum_size(it: ConnectionCommandContext<'_>) -> R
 }
 
 pub(super) fn waitaof_reply_from_quorum_size(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    Ok(RedisReply::List(vec![RedisReply::Integer(1), wait_reply_from_quorum_size(it)?]))
+    it.session.port.node.commands().script_host().wait_for_disks(it.args)
 }
 
 pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

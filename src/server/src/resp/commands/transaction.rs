@@ -6,7 +6,8 @@ use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::FailureKind;
 use tokio::time::Instant;
 
-use super::info::{is_memory_stats, memory_stats};
+use super::keyless::{answer_keyless_subcommand, is_keyless_subcommand};
+use crate::resp::command::ConnectionCommandHandler::Subscription;
 use crate::resp::command::{ConnectionCommandContext, ConnectionCommandFlag, RespHandlerResult};
 use crate::resp::publish::{PendingPublish, is_publish};
 use crate::resp::reply::report_reply;
@@ -35,6 +36,9 @@ pub(super) async fn handle_exec(
     let mut changes: Vec<_> =
         audited.map(|(index, name, args)| (index, audit.begin_change(&actor, name.to_owned()), args)).collect();
     let reports = session.transaction.take_reports();
+    if let Some(keys) = session.transaction.contested_keys(&session.port) {
+        session.port.wait_queues.let_waiters_go_first(keys).await;
+    }
     let (started, port) = (Instant::now(), &session.port);
     let crosses_shards = session.transaction.crosses_shards(port);
     let node = session.node_for_calls().clone();
@@ -72,7 +76,10 @@ pub(super) async fn handle_exec(
         }
         // Rights may have changed since it was queued.
         let reply = match table.check_acl_for_command(session, &args) {
-            Ok(()) if is_memory_stats(&args) => memory_stats(&session.port),
+            Ok(()) if is_keyless_subcommand(&args) => answer_keyless_subcommand(&session.port, &args),
+            Ok(()) if let Some(Subscription(command)) = table.find_by_name(&args[0]).map(|it| it.handler) => {
+                session.subscriptions.unsubscribe_in_transaction(command, &args[1..])
+            }
             Ok(()) => table.run(session, &args).await,
             Err(why) => why.into(),
         };

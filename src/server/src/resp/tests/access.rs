@@ -54,7 +54,7 @@ fn command_variants(permission: CommandPermission) -> Vec<(String, &'static str,
     };
     if own.permission(b"nosuch") != permission {
         let form = |it: &str| (format!("{name} {it}"), "", own.permission(it.as_bytes()));
-        return own.subcommand_names().map(form).collect();
+        return steadfast_state::permissions::subcommand_names(own.synopsis).map(form).collect();
     }
     let args = match name {
         "HELLO" => "2 AUTH reader reader",

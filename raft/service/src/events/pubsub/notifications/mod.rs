@@ -2,33 +2,40 @@
 //! own subscribers, so no message is relayed and a change of leader loses none.
 //!
 //! ```text
-//!   CONFIG SET --> setting ==== version u64 | flags as text ====> each other node: at once, then each second
+//!   CONFIG SET --> cluster map --> setting == version u64 | flags as text ==> each other node, which confirms it
 //!   watch of each shard --> Redis's names of the event --> subscribers here
 //! ```
 //!
 //! # Invariants
 //!
-//! 1. Connected nodes agree on the setting: the highest version wins. It is in memory only, as in Redis.
+//! 1. Connected nodes agree on the setting: the highest version wins. Until the cluster map can record it, nodes send it
+//!    to each other every second.
 //! 2. A node confirms the setting once its watches are open, so the next write is notified.
 //! 3. A shard without a leader delays only its own notifications.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
+use std::sync::Arc;
 
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join, join_all};
 use parking_lot::Mutex;
 use steadfast_codec::types::ShardId;
 use steadfast_codec::{ByteSink, ByteSource, CollectMap, Decode, DecodeError, Encode, Feature, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody};
 use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_raft::node::api::RequestError;
 use steadfast_raft::replica::history::WatchEventCursor;
+use steadfast_state::entry::meta::{MetaCommand, RecordedNotifyFlags};
 use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
+use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::runtime::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{PubSubBroker, SubscriptionKind};
 use crate::events::EventsHandle;
 use crate::events::watch::{PrefixWatch, WatchItem};
+use crate::{Node, NodeInner};
 
 mod names;
 
@@ -102,39 +109,88 @@ impl<'a> EventsHandle<'a> {
         self.inner.channels.notifications.setting().flags
     }
 
-    /// Sets `notify-keyspace-events` at all nodes. A node that cannot be reached gets the setting later.
-    pub fn set_notify_flags(self, flags: NotifyFlags) -> BoxFuture<'a, ()> {
+    /// Sets `notify-keyspace-events` for the cluster. A node that cannot be reached gets the setting later.
+    pub fn set_notify_flags(self, flags: NotifyFlags, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
             let notifications = &self.inner.channels.notifications;
-            let version = self.node.wall_ms().max(notifications.setting().version.saturating_add(1));
-            let setting = NotifySetting { version, flags };
+            let mut setting = NotifySetting { version: self.node.wall_ms(), flags };
+            loop {
+                let latest = notifications.setting().max(self.inner.recorded_notify_setting());
+                setting.version = setting.version.max(latest.version.saturating_add(1));
+                // Another node's setting may have come first, with a later time.
+                if !self.node.cluster_has(Feature::RecordedNotifyFlags) || self.record(setting, deadline).await? {
+                    break;
+                }
+            }
             join(notifications.adopt_setting(setting), self.inner.channels.broadcast_notify_flags(setting)).await;
+            Ok(())
         })
+    }
+
+    /// Returns whether the cluster map has taken the setting.
+    async fn record(
+        self,
+        NotifySetting { version, flags }: NotifySetting,
+        deadline: Instant,
+    ) -> Result<bool, RequestError> {
+        let command = MetaCommand::SetNotifyFlags(RecordedNotifyFlags { version, letters: flags.to_string() });
+        self.node.settings().commit_meta_command_and_wait(command, deadline).await
     }
 }
 
-/// Spreads the `notify-keyspace-events` setting and publishes keyspace notifications, until the node stops.
-pub(super) async fn run_keyspace_notifier(channels: &PubSubBroker) {
-    let notifications = &channels.notifications;
-    let spread = async {
-        notifications.wait_for_setting(|setting| setting.version != 0).await;
-        loop {
-            sleep(limits::EXCHANGE_INTERVAL).await;
-            channels.broadcast_notify_flags(notifications.setting()).await;
-        }
-    };
-    let publish = async {
-        loop {
-            notifications.wait_for_setting(|setting| setting.flags.is_enabled()).await;
+impl NodeInner {
+    fn recorded_notify_setting(&self) -> NotifySetting {
+        self.ctx.with_cluster_map(NotifySetting::recorded_in)
+    }
+}
+
+impl NotifySetting {
+    pub(crate) fn recorded_in(map: &ClusterMap) -> Self {
+        let RecordedNotifyFlags { version, letters } = map.notify_flags();
+        Self { version: *version, flags: NotifyFlags::parse(letters.as_bytes()).expect("a node has printed them") }
+    }
+}
+
+/// Keeps this node's `notify-keyspace-events` and that of the cluster map alike, until the node stops.
+pub(crate) async fn run_setting_upkeep(inner: Arc<NodeInner>) {
+    let (node, notifications) = (Node::new(Arc::clone(&inner)), &inner.channels.notifications);
+    let mut tables = inner.ctx.watch_routing_table();
+    loop {
+        let (own, recorded) = (notifications.setting(), inner.recorded_notify_setting());
+        if own < recorded {
+            notifications.adopt_setting(recorded).await;
+        } else if own.version == recorded.version {
             tokio::select! {
                 biased;
-                () = notifications.wait_until_disabled() => {}
-                () = channels.publish_events_of_all_shards() => {}
+                () = notifications.wait_for_setting(|it| *it != own) => {}
+                () = tables.wait_for(|it| own.version < it.cluster_map().notify_flags().version).map(drop) => {}
             }
-            notifications.is_watching.send_replace(false);
+        } else {
+            // It was set before the upgrade, or this node's map lags.
+            sleep(limits::EXCHANGE_INTERVAL).await;
+            if !node.cluster_has(Feature::RecordedNotifyFlags) {
+                inner.channels.broadcast_notify_flags(notifications.setting()).await;
+            } else if inner.recorded_notify_setting().version < own.version
+                && let Err(error) = node.events().record(own, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await
+            {
+                tracing::debug!(%error, "notify-keyspace-events will be recorded later");
+            }
         }
-    };
-    join(spread, publish).await;
+    }
+}
+
+/// Publishes keyspace notifications, until the node stops.
+pub(super) async fn run_keyspace_notifier(channels: &PubSubBroker) {
+    let notifications = &channels.notifications;
+    loop {
+        notifications.wait_for_setting(|setting| setting.flags.is_enabled()).await;
+        tokio::select! {
+            biased;
+            () = notifications.wait_until_disabled() => {}
+            () = channels.publish_events_of_all_shards() => {}
+        }
+        notifications.is_watching.send_replace(false);
+    }
 }
 
 impl PubSubBroker {

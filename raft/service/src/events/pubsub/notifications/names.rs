@@ -9,15 +9,19 @@ type EventName = (u8, Cow<'static, str>);
 
 /// Returns the keyspace notifications for a change of a key, in order.
 pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = EventName> {
-    let operation = &*event.operation;
+    let operation = event.operation_name();
+    let of_command = |new_deadline| -> [Option<EventName>; 2] {
+        let Some(mut names) = event.notifications() else {
+            return [notification_for_command(operation, new_deadline), None];
+        };
+        [(); 2].map(|()| Some((event_class_of_command(operation), names.next()?.to_owned().into())))
+    };
     let names = match event.effect {
         KeyEffect::Put { created, new_deadline } => {
             let takes_ttl = matches!(operation, "SET" | "SETEX" | "PSETEX" | "MSETEX" | "INCRBY" | "INCRBYFLOAT");
-            [
-                created.then(|| (b'n', "new".into())),
-                notification_for_command(operation, new_deadline),
-                (takes_ttl && new_deadline).then(|| (b'g', "expire".into())),
-            ]
+            let [first, second] = of_command(new_deadline);
+            let expiry = (takes_ttl && new_deadline).then(|| (b'g', "expire".into()));
+            [created.then(|| (b'n', "new".into())), first, second.or(expiry)]
         }
         KeyEffect::Deleted if operation.starts_with("RENAME") => single_notification(b'g', "rename_from"),
         KeyEffect::Deleted if operation == "MOVE" => single_notification(b'g', "move_from"),
@@ -25,7 +29,8 @@ pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = EventN
         KeyEffect::Evicted => single_notification(b'e', "evicted"),
         KeyEffect::Expired if operation != FIELD_EXPIRY => single_notification(b'x', "expired"),
         KeyEffect::Emptied | KeyEffect::Expired => {
-            [notification_for_command(operation, false), Some((b'g', "del".into())), None]
+            let [first, second] = of_command(false);
+            [first, second, Some((b'g', "del".into()))]
         }
     };
     names.into_iter().flatten()

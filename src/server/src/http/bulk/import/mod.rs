@@ -3,6 +3,9 @@
 //! Lines are processed in windows. A window's keys are written concurrently, so they share Raft
 //! entries; of several lines for one key only the one that wins is written. A window completes
 //! before the next is read, so an error can name the line up to which everything is imported.
+//!
+//! A collection at the end of a window may go on, so it stays [staged](store) until a line ends it. Until then none of
+//! its lines counts as imported.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +18,18 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use steadfast_backup::lines::import::{ImportContent, ImportExpiry, ImportLine, ImportRecord};
 use steadfast_backup::lines::items::ImportItems;
-use steadfast_client::api::bulk::{End, ImportAnswer, NDJSON};
+use steadfast_client::api::bulk::{End, ImportAnswer, ImportPart, NDJSON};
+use steadfast_client::api::header;
 use steadfast_client::api::problem::{Outcome, Problem, Retry};
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, KeyError, NodeId, Slot};
-use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_codec::{Feature, limits};
+use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
 use steadfast_service::Node;
 use tokio::time::{Instant, timeout_at};
 
 use self::lines::{ImportLineReader, bad_line_error};
-use self::store::{ImportLineOutcome, ImportStoreError, ImportWriter, StoreResult};
+use self::store::{CollectionPart, EarlierItems, ImportLineOutcome, ImportStoreError, ImportWriter, StoreResult};
+use crate::access::secret;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::json_response;
@@ -34,11 +39,16 @@ use crate::memory::ClientMemoryBudget;
 
 mod lines;
 mod store;
+#[cfg(test)]
+mod tests;
 
 const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjson";
 
 /// How long an import waits for more lines to fill a batch: a slow sender must not keep other imports waiting.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
+/// The field that marks a line as a continuation.
+const MORE: &[u8] = b"\"more\"";
+
 const GROUP_KEYS_MAX: usize = 256;
 /// Most bytes of a key and its value that share a request with other keys, so that the request fits into a log entry.
 const GROUPED_KEY_BYTES_MAX: usize = 2 << 10;
@@ -67,6 +77,8 @@ struct ImportParams {
     /// Whether existing keys are left unchanged.
     if_absent: bool,
     restore_attempt: Option<u64>,
+    /// What a client has said that divides a collection among its requests.
+    part: Option<ImportPart>,
     /// Timeout for a stalled body, and for each window.
     timeout: Duration,
 }
@@ -82,6 +94,9 @@ struct ImportJob<'a> {
     done: ImportAnswer,
     /// The collection that the next line may continue.
     last: Option<OpenImportCollection>,
+    /// A line that has ended a staged collection, with its length. It begins the next window.
+    held_line: Option<(ImportLine, usize)>,
+    staging_id: Option<u16>,
 }
 
 /// The collection that the previous line of an import was about, to which the next line may add items.
@@ -91,6 +106,11 @@ struct OpenImportCollection {
     expiry: ImportExpiry,
     /// The result of its items so far, once written.
     result: Option<ImportLineOutcome>,
+    /// Its first line in this request.
+    first_line: u64,
+    is_staged: bool,
+    /// Whether it may have no items so far, because they were fields that have expired.
+    may_be_empty: bool,
 }
 
 /// Lines that are executed together.
@@ -101,6 +121,8 @@ struct ImportLineBatch {
     count: usize,
     bytes: usize,
     last_line: u64,
+    /// Whether no further line can continue the last collection.
+    ends_collection: bool,
 }
 
 /// Of the lines for one key in an import's batch, the one that would win if they ran in order. Only it is written.
@@ -115,6 +137,8 @@ struct ImportWinningLineForKey {
     more: bool,
     /// Whether the next line may continue the collection: not if the collection's own line was skipped.
     open: bool,
+    /// Whether some of its fields may have expired.
+    may_be_empty: bool,
 }
 
 pub(super) async fn run_import(
@@ -129,7 +153,10 @@ pub(super) async fn run_import(
     let node = &handle_for(node, &params).map_err(|problem| ImportFailure { problem, lines: 0 })?;
     let before = params.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
-    let mut import = ImportJob { node, params, lines_read: before, keys_read: 0, done, last: None };
+    let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
+    let staging_id = node.cluster_has(Feature::StagedImports).then_some(staging_id);
+    let mut import =
+        ImportJob { node, params, lines_read: before, keys_read: 0, done, last: None, held_line: None, staging_id };
     match Box::pin(import.run(ImportLineReader::new(body, &budget).within(node.tuning().request_limits), draining))
         .await
     {
@@ -178,7 +205,13 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
             }
         },
     };
-    Ok(ImportParams { db: query.db()?.unwrap_or_default(), first_line, if_absent, restore_attempt, timeout })
+    let part = headers.get(header::IMPORT_PART).map(|value| {
+        let refusal =
+            || ErrorCode::BadParameter.with_detail(format!("the header {} is malformed", header::IMPORT_PART));
+        value.to_str().ok().and_then(ImportPart::parse).ok_or_else(refusal)
+    });
+    let (db, part) = (query.db()?.unwrap_or_default(), part.transpose()?);
+    Ok(ImportParams { db, first_line, if_absent, restore_attempt, part, timeout })
 }
 
 /// More lines than any file has, as the OpenAPI document states; sums with it cannot overflow.
@@ -197,7 +230,7 @@ impl ImportJob<'_> {
             // Lines before an invalid one are still imported.
             self.write_window(window).await?;
             lines.release_memory_if_buffer_small();
-            if !filled.map_err(|problem| self.error_with_progress(*problem))? {
+            if !filled.map_err(|problem| add_import_progress(*problem, &self.done, self.lines_read + 1))? {
                 break;
             }
         }
@@ -217,19 +250,34 @@ impl ImportJob<'_> {
         while window.count < limits::IMPORT_WINDOW_KEYS_MAX && window.bytes < limits::IMPORT_WINDOW_BYTES_MAX {
             // Yield, so that buffered lines do not starve other tasks.
             tokio::task::consume_budget().await;
-            let deadline = Instant::now() + self.params.timeout;
-            let next = match closes {
-                None => lines.next_line(deadline).await,
-                Some(closes) => match timeout_at(closes, lines.next_line(deadline)).await {
-                    Ok(next) => next,
-                    Err(_elapsed) => break,
-                },
+            let (line, bytes) = if let Some(held) = self.held_line.take() {
+                held
+            } else {
+                let deadline = Instant::now() + self.params.timeout;
+                let next = match closes {
+                    None => lines.next_line(deadline).await,
+                    Some(closes) => match timeout_at(closes, lines.next_line(deadline)).await {
+                        Ok(next) => next,
+                        Err(_elapsed) => break,
+                    },
+                };
+                let Some(text) = next? else {
+                    window.ends_collection = self.params.part.is_none_or(|part| !part.is_continued);
+                    return Ok(false);
+                };
+                let line = self.parse_line(&text, deadline).await;
+                // The collection before a bad line is whole, unless that line was meant to continue it.
+                window.ends_collection = line.is_err() && !text.windows(MORE.len()).any(|it| it == MORE);
+                (line?, text.len())
             };
-            let Some(text) = next? else { return Ok(false) };
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
-            let line = lines::parse_line(&text, self.params.db)?;
-            lines::check_size(&line, self.node, self.node.commands().request_limits_for(text.len(), deadline).await)?;
+            window.ends_collection = matches!(line, ImportLine::Put(_) | ImportLine::End(_) | ImportLine::Manifest(_));
+            if window.ends_collection && self.staged().is_some() {
+                self.held_line = Some((line, bytes));
+                break;
+            }
             let taken = self.validate_line_into_action(line)?;
+            window.ends_collection = false;
             self.lines_read += 1;
             match taken {
                 ImportAction::Put(put) => {
@@ -240,10 +288,21 @@ impl ImportJob<'_> {
                 ImportAction::Nothing => {}
             }
             window.count += 1;
-            window.bytes += text.len();
+            window.bytes += bytes;
             window.last_line = self.lines_read;
         }
         Ok(true)
+    }
+
+    async fn parse_line(&self, text: &[u8], deadline: Instant) -> Result<ImportLine, Box<Problem>> {
+        let line = lines::parse_line(text, self.params.db)?;
+        lines::check_size(&line, self.node, self.node.commands().request_limits_for(text.len(), deadline).await)?;
+        Ok(line)
+    }
+
+    /// Returns the collection that has yet to get its name.
+    fn staged(&self) -> Option<&OpenImportCollection> {
+        self.last.as_ref().filter(|last| last.is_staged)
     }
 
     fn validate_line_into_action(&mut self, line: ImportLine) -> Result<ImportAction, Box<Problem>> {
@@ -271,16 +330,27 @@ impl ImportJob<'_> {
                 Ok(ImportAction::Nothing)
             }
             ImportLine::Put(put) => {
-                let (key, expiry, result) = (put.key.clone(), put.expiry, None);
-                let collects = matches!(put.content, ImportContent::Items(_));
-                self.last = collects.then_some(OpenImportCollection { key, expiry, result });
+                self.last = matches!(put.content, ImportContent::Items(_)).then(|| OpenImportCollection {
+                    key: put.key.clone(),
+                    expiry: put.expiry,
+                    result: None,
+                    first_line: self.lines_read + 1,
+                    is_staged: false,
+                    may_be_empty: has_field_deadlines(&put),
+                });
                 Ok(ImportAction::Put(put))
             }
             ImportLine::MoreItems(key, items, expiry) => {
                 if self.last.is_none() && self.lines_read + 1 == self.params.first_line {
                     // The lines before it came with another request.
-                    let (key, result) = (key.clone(), Some(ImportLineOutcome::Stored));
-                    self.last = Some(OpenImportCollection { key, expiry, result });
+                    self.last = Some(OpenImportCollection {
+                        key: key.clone(),
+                        expiry,
+                        result: Some(ImportLineOutcome::Stored),
+                        first_line: self.params.first_line,
+                        is_staged: self.staging_id.is_some() && self.params.part.is_some_and(|part| part.continues),
+                        may_be_empty: items.kind() == ValueType::Hash,
+                    });
                 }
                 let last = self.last.clone().filter(|last| last.key == key);
                 let last = last.ok_or_else(|| bad_line_error("the previous line has a different key".into()))?;
@@ -290,27 +360,45 @@ impl ImportJob<'_> {
         }
     }
 
-    async fn write_window(&mut self, window: ImportLineBatch) -> Result<(), Box<Problem>> {
+    async fn write_window(&mut self, mut window: ImportLineBatch) -> Result<(), Box<Problem>> {
+        let (staged, may_go_on) = (self.staged().cloned(), !window.ends_collection && !self.done.ended);
+        if let Some(staged) = staged.clone().filter(|it| !may_go_on && !window.puts.contains_key(&it.key)) {
+            window.continue_collection(staged, Vec::new(), window.last_line);
+        }
+        let open_key = self.last.as_ref().filter(|_| may_go_on).map(|last| last.key.clone());
+        let part_of = |line: &ImportWinningLineForKey| CollectionPart {
+            earlier: match (line.more, &staged) {
+                (false, _) => EarlierItems::None,
+                (true, Some(_)) => EarlierItems::Staged,
+                (true, None) => EarlierItems::Stored,
+            },
+            is_last: !line.open || open_key.as_ref() != Some(&line.put.key),
+            may_be_empty: line.may_be_empty || has_field_deadlines(&line.put),
+        };
         let deadline = Instant::now() + self.params.timeout;
         let (node, if_absent) = (self.node, self.params.if_absent);
         let groups = group_by_shard(node, window.puts.into_values(), if_absent);
-        let writer = ImportWriter { node, if_absent, deadline };
-        let writes: FuturesUnordered<_> = groups.into_iter().map(|it| store_group(writer, it)).collect();
+        let writer = ImportWriter { node, if_absent, staging_id: self.staging_id, deadline };
+        let writes: FuturesUnordered<_> = groups.into_iter().map(|it| store_group(writer, it, &part_of)).collect();
         let mut writes = writes.flat_map(stream::iter);
         let mut failed: BTreeMap<u64, ImportStoreError> = BTreeMap::new();
         let mut last_done = 0;
         while let Some((latest, result)) = writes.next().await {
+            let CollectionPart { earlier, is_last, may_be_empty } = part_of(&latest);
+            let is_staged = !is_last && earlier != EarlierItems::Stored && self.staging_id.is_some();
             let ImportWinningLineForKey { put, first_line, last_line, others, more, .. } = latest;
+            let first_line = staged.as_ref().map_or(first_line, |it| it.first_line);
             match result {
                 Ok(result) => {
                     if let Some(last) = self.last.as_mut().filter(|last| last.key == put.key) {
-                        last.result = Some(result);
+                        (last.result, last.may_be_empty) = (Some(result), may_be_empty);
+                        last.is_staged = is_staged && result == ImportLineOutcome::Stored;
                     }
                     // A continued key was counted with its first line.
                     let own = (!more).then_some(result);
                     others.into_iter().chain(own).for_each(|result| self.count_outcome(result));
                     // The others changed nothing.
-                    if result == ImportLineOutcome::Stored {
+                    if result == ImportLineOutcome::Stored && !is_staged {
                         last_done = last_done.max(last_line);
                     }
                 }
@@ -318,7 +406,7 @@ impl ImportJob<'_> {
             }
         }
         if failed.is_empty() {
-            self.done.lines = window.last_line;
+            self.done.lines = self.staged().map_or(window.last_line, |it| it.first_line - 1);
             return Ok(());
         }
         Err(self.batch_failures_to_problem(&failed, last_done, window.last_line))
@@ -363,7 +451,7 @@ impl ImportJob<'_> {
     }
 
     fn error_with_progress(&self, problem: Problem) -> Box<Problem> {
-        add_import_progress(problem, &self.done)
+        add_import_progress(problem, &self.done, self.done.lines + 1)
     }
 
     fn shutdown_error(&self) -> Box<Problem> {
@@ -377,10 +465,11 @@ impl ImportJob<'_> {
 ///
 /// After a partial import the status must not invite an automatic retry, which would overwrite
 /// concurrent writes to these keys.
-fn add_import_progress(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
+fn add_import_progress(problem: Problem, done: &ImportAnswer, failed_line: u64) -> Box<Problem> {
     let line = done.lines + 1;
     let detail = problem.detail.trim_start_matches(": ");
-    let detail = format!("line {line}: {detail}; all lines before it are imported, and none from it on");
+    let first = if line == failed_line { "it".to_owned() } else { format!("line {line}") };
+    let detail = format!("line {failed_line}: {detail}; all lines before {first} are imported, and none from it on");
     let is_for_good = problem.retry == Retry::Never && (400..500).contains(&problem.status);
     if done.stored == 0 || (is_for_good && problem.status != 408) {
         return Box::new(Problem { detail, ..problem });
@@ -404,7 +493,7 @@ impl ImportLineBatch {
             (_, false) => ImportLineOutcome::Expired,
             (true, true) if if_absent => ImportLineOutcome::Kept,
             (lived, true) => {
-                (latest.put, latest.open) = (put, true);
+                (latest.put, latest.open, latest.may_be_empty) = (put, true, false);
                 if std::mem::take(&mut latest.more) {
                     // The collection that it replaces was counted with its first line.
                     return;
@@ -431,21 +520,31 @@ impl ImportLineBatch {
             }
             // The earlier items were written with the previous window, or skipped.
             Some(_) | None if last.result == Some(ImportLineOutcome::Stored) => {
-                let OpenImportCollection { key, expiry, result: _ } = last;
-                let put = ImportRecord { key: key.clone(), content: ImportContent::Items(vec![items]), expiry };
-                self.puts
-                    .insert(key, ImportWinningLineForKey { more: true, ..ImportWinningLineForKey::new(put, line) });
+                self.continue_collection(last, vec![items], line)
             }
             Some(_) | None => {}
         }
+    }
+
+    fn continue_collection(&mut self, last: OpenImportCollection, items: Vec<ImportItems>, line: u64) {
+        let OpenImportCollection { key, expiry, may_be_empty, .. } = last;
+        let put = ImportRecord { key: key.clone(), content: ImportContent::Items(items), expiry };
+        self.puts.insert(
+            key,
+            ImportWinningLineForKey { more: true, may_be_empty, ..ImportWinningLineForKey::new(put, line) },
+        );
     }
 }
 
 impl ImportWinningLineForKey {
     fn new(put: ImportRecord, line: u64) -> Self {
         let others = Vec::new();
-        Self { put, first_line: line, last_line: line, others, more: false, open: true }
+        Self { put, first_line: line, last_line: line, others, more: false, open: true, may_be_empty: false }
     }
+}
+
+fn has_field_deadlines(record: &ImportRecord) -> bool {
+    matches!(&record.content, ImportContent::Items(all) if all.iter().any(ImportItems::has_field_deadlines))
 }
 
 /// Groups the small strings of each shard, since one request costs far less than many. Other keys are alone.
@@ -475,321 +574,15 @@ fn group_by_shard(
 async fn store_group(
     writer: ImportWriter<'_>,
     group: Vec<ImportWinningLineForKey>,
+    part_of: &(dyn Fn(&ImportWinningLineForKey) -> CollectionPart + Sync),
 ) -> Vec<(ImportWinningLineForKey, StoreResult)> {
     let records: Vec<_> = group.iter().map(|line| &line.put).collect();
     if let Some(results) = writer.store_strings(&records).await {
         return group.into_iter().zip(results).collect();
     }
     let store = async |line: ImportWinningLineForKey| {
-        let result = Box::pin(writer.store_key(&line.put, line.more)).await;
+        let result = Box::pin(writer.store_key(&line.put, part_of(&line))).await;
         (line, result)
     };
     group.into_iter().map(store).collect::<FuturesUnordered<_>>().collect().await
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::body::Body;
-    use bytes::Bytes;
-    use steadfast_backup::lines::import::{AlreadyExpired, ImportExpiry};
-    use steadfast_codec::types::{TtlMs, Value};
-    use tokio::time::sleep;
-
-    use super::*;
-    use crate::listener::MemoryReservation;
-
-    #[test]
-    fn import_stops_at_items_that_do_not_fit_the_existing_key() {
-        crate::resp::tests::with_node(1, async |node| {
-            let phase = tokio::sync::watch::Sender::default();
-            let send = async |target: &str, line: &'static str| {
-                let request = Request::post(target).header("content-type", NDJSON).body(line.into());
-                let draining = DrainSignal::new(phase.subscribe(), None);
-                Box::pin(run_import(&node, draining, ClientMemoryBudget::new(0), request.unwrap())).await
-            };
-            send("/v1/import", r#"{"key": "a", "value": "text"}"#).await.unwrap();
-            let more = r#"{"key": "a", "type": "set", "items": ["2"], "more": true}"#;
-            let ImportFailure { problem, lines } = send("/v1/import?first_line=2", more).await.unwrap_err();
-            assert!(lines == 1 && problem.detail.contains("WRONGTYPE"), "{problem:?}");
-            let more = r#"{"key": "gone", "type": "set", "items": ["2"], "more": true}"#;
-            send("/v1/import?first_line=2", more).await.unwrap();
-            let keys = node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await.unwrap();
-            assert_eq!(keys, 1, "nothing is left of a collection whose first items are gone");
-        });
-    }
-
-    #[test]
-    fn continued_hash_expires_although_its_first_lines_have_left_no_key() {
-        crate::resp::tests::with_node(1, async |node| {
-            let (phase, now_ms) = (tokio::sync::watch::Sender::default(), node.wall_ms());
-            for (expires_at_ms, keys) in [(now_ms - 1, [0, 0]), (now_ms + 9_000, [1, 0])] {
-                let line = format!(
-                    r#"{{"key": "a", "type": "hash", "items": ["f", "v"], "expires_at_ms": {expires_at_ms}, "more": true}}"#
-                );
-                let request = Request::post("/v1/import?first_line=9").header("content-type", NDJSON).body(line.into());
-                let draining = DrainSignal::new(phase.subscribe(), None);
-                Box::pin(run_import(&node, draining, ClientMemoryBudget::new(0), request.unwrap())).await.unwrap();
-                for keys in keys {
-                    assert_eq!(
-                        node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await,
-                        Ok(keys)
-                    );
-                    sleep(keys.try_into().map(|it: u32| it * Duration::from_secs(10)).unwrap()).await;
-                }
-            }
-        });
-    }
-
-    fn parse_line(text: &[u8]) -> Result<ImportLine, Box<Problem>> {
-        lines::parse_line(text, Database::ZERO)
-    }
-
-    fn parse_record(text: &str) -> ImportRecord {
-        let typed = parse_line(text.as_bytes()).expect("a good line");
-        let ImportLine::Put(put) = typed else { panic!("{typed:?} is no key") };
-        put
-    }
-
-    fn record_value(put: &ImportRecord) -> &[u8] {
-        let ImportContent::Value(value) = &put.content else { panic!("{put:?} is no value") };
-        value.as_bytes()
-    }
-
-    #[track_caller]
-    fn assert_line_refused(text: &str, code: &str, words: &str) {
-        let problem = parse_line(text.as_bytes()).expect_err("a broken line");
-        assert_eq!(problem.code, code, "{text}: {}", problem.detail);
-        assert!(problem.detail.contains(words), "{text}: {}", problem.detail);
-    }
-
-    #[test]
-    fn import_line_parses_as_one_key_or_one_control_record() {
-        let text = parse_record(r#"{"key": "a", "value": "1"}"#);
-        assert_eq!((text.key.as_bytes(), record_value(&text)), (&b"a"[..], &b"1"[..]));
-        assert_eq!(text.expiry, ImportExpiry::Never);
-        let bytes = parse_record(r#"{"key64": "_w", "value64": "AAE", "ttl_ms": 5, "expires_at_ms": 900}"#);
-        assert_eq!((bytes.key.as_bytes(), record_value(&bytes)), (&b"\xff"[..], &b"\0\x01"[..]));
-        assert_eq!(bytes.expiry, ImportExpiry::At(900), "the deadline counts");
-        let left = parse_record(r#"{"key": "a", "value": "", "ttl_ms": 5}"#);
-        assert_eq!(left.expiry, ImportExpiry::After(TtlMs(5)));
-        assert!(matches!(parse_line(br#"{"cursor": "1.A"}"#), Ok(ImportLine::Cursor)));
-        assert!(matches!(parse_line(br#"{"end": {"keys": 3}}"#), Ok(ImportLine::End(End { keys: 3 }))));
-        assert!(matches!(parse_line(b" \r"), Ok(ImportLine::Blank)));
-        let marked = parse_record("\u{feff}{\"key\": \"a\", \"value\": \"1\"}\r");
-        assert_eq!(marked, text, "it was saved with a byte order mark");
-        let manifest = br#"{"export": {"format": 1, "of": "a later version"}}"#;
-        assert!(matches!(parse_line(manifest), Ok(ImportLine::Manifest(_))));
-
-        let hash = parse_record(r#"{"key": "a", "type": "hash", "items": ["f", 1]}"#);
-        assert!(matches!(hash.content, ImportContent::Items(items) if items.len() == 1));
-        let more = parse_line(br#"{"key": "a", "type": "zset", "items": ["f", "1.5"], "more": true}"#);
-        assert!(matches!(more, Ok(ImportLine::MoreItems(..))));
-
-        assert_line_refused(r#"{"key": "a", "type": "heap", "items": ["a"]}"#, "bad-line", "must be hash");
-        assert_line_refused(r#"{"key": "a", "type": "hash", "items": ["a"]}"#, "bad-line", "incomplete");
-        assert_line_refused(r#"{"key": "a", "type": "list", "items": []}"#, "bad-line", "empty");
-        assert_line_refused(r#"{"key": "a", "type": "zset", "items": ["a", "b"]}"#, "bad-line", "not a valid score");
-        assert_line_refused(r#"{"key": "a", "type": "set", "value": "a"}"#, "bad-line", "either a value");
-        assert_line_refused(r#"{"key": "a", "type": "stream", "items": ["a"]}"#, "bad-line", "not part");
-        assert_line_refused("[]", "bad-line", "not a JSON object");
-        assert_line_refused(r#"{"key": "a", "valu"#, "bad-line", "EOF");
-        assert_line_refused(r#"{"key": "a", "value": "1", "ttl": "5s"}"#, "bad-line", "ttl");
-        assert_line_refused(r#"{"key": "a", "value": "1", "ttl_ms": 0}"#, "bad-line", "ttl_ms");
-        assert_line_refused(r#"{"key": "a", "value": "1", "end": {"keys": 1}}"#, "bad-line", "conflicting fields");
-        assert_line_refused(r#"{"key": "a"}"#, "bad-value", "value is missing");
-        assert_line_refused(r#"{"value": "a"}"#, "bad-key", "key is missing");
-        assert_line_refused(r#"{"key": "a", "db": 16, "value": "a"}"#, "bad-line", "db must be");
-        assert_line_refused(r#"{"key64": "+", "value": "a"}"#, "bad-key", "base64url");
-        let long = format!(r#"{{"key": "{}", "value": ""}}"#, "k".repeat(300_000));
-        assert_line_refused(&long, "bad-key", "300000 bytes");
-    }
-
-    #[test]
-    fn import_refuses_large_values_and_items_by_their_setting() {
-        crate::resp::tests::with_node(1, async |node| {
-            let most = "v".repeat(1 << 20);
-            for (content, setting) in [
-                (format!(r#""value": "{most}v""#), "value_bytes_max"),
-                (format!(r#""type": "hash", "items": ["{most}", "{most}"]"#), "request_bytes_max"),
-            ] {
-                let line = parse_line(format!(r#"{{"key": "a", {content}}}"#).as_bytes()).unwrap();
-                let problem = lines::check_size(&line, &node, limits::RequestLimits::V0_2).unwrap_err();
-                assert!(problem.status == 413 && problem.detail.contains(setting), "{problem:?}");
-                assert!(lines::check_size(&line, &node, limits::RequestLimits::DEFAULT).is_ok());
-            }
-        });
-    }
-
-    #[test]
-    fn import_converts_expiry_to_a_ttl_and_flags_a_past_one() {
-        assert_eq!(ImportExpiry::At(900).remaining_ttl(899), Ok(Some(TtlMs(1))));
-        assert_eq!(ImportExpiry::At(900).remaining_ttl(900), Err(AlreadyExpired));
-        assert_eq!(ImportExpiry::After(TtlMs(7)).remaining_ttl(900), Ok(Some(TtlMs(7))));
-        assert_eq!(ImportExpiry::Never.remaining_ttl(900), Ok(None));
-        assert_eq!(ImportExpiry::At(u64::MAX).remaining_ttl(0), Ok(Some(TtlMs(limits::TTL_MS_MAX))));
-    }
-
-    #[test]
-    fn import_parameters_are_parsed_or_refused() {
-        let read = |target: &str, media: &'static str| {
-            let mut headers = HeaderMap::new();
-            headers.insert("content-type", media.parse().expect("a header"));
-            parse_import_request(&target.parse().expect("a target"), &headers)
-        };
-        let code = |read: Result<ImportParams, Box<Problem>>| read.expect_err("bad input").code;
-        let good = read("/v1/import?first_line=7&if_absent=true&timeout=5s", NDJSON);
-        let expected = ImportParams {
-            db: Database::ZERO,
-            first_line: 7,
-            if_absent: true,
-            restore_attempt: None,
-            timeout: Duration::from_secs(5),
-        };
-        assert_eq!(good, Ok(expected));
-        assert!(read("/v1/import", "Application/X-NDJSON; charset=utf-8").is_ok());
-        assert_eq!(code(read("/v1/import", "application/json")), "not-ndjson");
-        for bad in ["first_line=0", "first_line=x", "if_absent=yes", "first_line=140737488355329"] {
-            let target = format!("/v1/import?{bad}");
-            assert_eq!(code(read(&target, NDJSON)), "bad-parameter", "{bad}");
-        }
-        assert_eq!(code(read("/v1/import?ttl=5s", NDJSON)), "unknown-parameter");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn import_lines_are_reassembled_from_any_chunks() {
-        let chunks = ["a", "b\n\nc", "d\ne"].map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk)));
-        let mut lines = ImportLineReader::new(Body::from_stream(stream::iter(chunks)), &ClientMemoryBudget::new(0));
-        let deadline = Instant::now() + Duration::from_secs(1);
-        for expected in ["ab", "", "cd", "e"] {
-            let line = lines.next_line(deadline).await.expect("no error").expect("a line");
-            assert_eq!(line, expected);
-        }
-        assert_eq!(lines.next_line(deadline).await.expect("no error"), None);
-
-        let broken = [Ok(Bytes::from("a\nb")), Err(std::io::Error::other("gone"))];
-        let mut lines = ImportLineReader::new(Body::from_stream(stream::iter(broken)), &ClientMemoryBudget::new(0));
-        assert_eq!(lines.next_line(deadline).await.expect("it came whole"), Some(Bytes::from("a")));
-        assert_eq!(lines.next_line(deadline).await.expect_err("its end is missing").code, "body-incomplete");
-
-        let silent = stream::pending::<Result<Bytes, std::io::Error>>();
-        let late =
-            ImportLineReader::new(Body::from_stream(silent), &ClientMemoryBudget::new(0)).next_line(deadline).await;
-        assert_eq!(late.expect_err("nothing comes").status, 408);
-
-        let endless = stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from(vec![b'x'; 1 << 20])));
-        let mut lines = ImportLineReader::new(Body::from_stream(endless), &ClientMemoryBudget::new(0));
-        assert_eq!(lines.next_line(deadline).await.expect_err("it never ends").code, "too-large");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn imports_take_turns_without_timing_out() {
-        let budget = ClientMemoryBudget::new(0);
-        let mut others = MemoryReservation::empty(&budget);
-        assert!(others.try_resize(budget.bytes / 2), "that leaves room for one window");
-        let [mut first, mut second] = [(); 2].map(|()| ImportLineReader::new("line\n".repeat(1_000).into(), &budget));
-        let (began, second_s) = (Instant::now(), Duration::from_secs(1));
-        assert!(first.next_line(began + second_s).await.expect("it is free").is_some());
-        let waiting = async { (second.next_line(began + second_s).await, began.elapsed().as_secs()) };
-        let (waited, ()) = tokio::join!(waiting, async {
-            sleep(9 * second_s).await;
-            first.release_memory_if_buffer_small();
-        });
-        assert_eq!(waited, (Ok(Some("line".into())), 9));
-    }
-
-    #[test]
-    fn import_writes_one_line_per_key_and_counts_all() {
-        let put = |value: &str, expiry: ImportExpiry| {
-            let value = Value::try_from(Bytes::from(value.to_owned())).expect("short");
-            let (key, content) = (Key::try_from(Bytes::from("a")), ImportContent::Value(value));
-            ImportRecord { key: key.expect("short"), content, expiry }
-        };
-        let gone = ImportExpiry::At(900);
-        let take = |if_absent, puts: Vec<ImportRecord>| {
-            let mut window = ImportLineBatch::default();
-            for (put, line) in puts.into_iter().zip(5..) {
-                window.add_record(put, line, if_absent, 1_000);
-            }
-            let latest = window.puts.into_values().next().expect("one key");
-            let value = String::from_utf8(record_value(&latest.put).to_vec()).expect("text");
-            (value, latest.first_line, latest.last_line, latest.others)
-        };
-        let one = || vec![put("1", ImportExpiry::Never), put("2", ImportExpiry::Never), put("3", gone)];
-        let last = take(false, one());
-        assert_eq!(
-            last,
-            ("2".into(), 5, 7, vec![ImportLineOutcome::Stored, ImportLineOutcome::Expired]),
-            "the last that lives"
-        );
-        let first = take(true, one());
-        assert_eq!(
-            first,
-            ("1".into(), 5, 7, vec![ImportLineOutcome::Kept, ImportLineOutcome::Expired]),
-            "the first that lives"
-        );
-        let late = take(true, vec![put("1", gone), put("2", ImportExpiry::Never)]);
-        assert_eq!(late, ("2".into(), 5, 6, vec![ImportLineOutcome::Expired]));
-    }
-
-    #[test]
-    fn later_key_replaces_a_continued_collection_of_its_name() {
-        let line = br#"{"key": "a", "type": "list", "items": ["1"], "more": true}"#;
-        let Ok(ImportLine::MoreItems(key, items, expiry)) = parse_line(line) else { panic!("it is more") };
-        let later = parse_record(r#"{"key": "a", "type": "list", "items": ["2"]}"#);
-        let mut window = ImportLineBatch::default();
-        window.add_more_items(OpenImportCollection { key, expiry, result: Some(ImportLineOutcome::Stored) }, items, 5);
-        window.add_record(later.clone(), 6, false, 1_000);
-        let latest = window.puts.into_values().next().expect("one key");
-        assert_eq!((latest.put, latest.more, latest.others.len()), (later, false, 0));
-    }
-
-    #[test]
-    fn a_partial_import_is_not_marked_retryable() {
-        let done = |stored| ImportAnswer { lines: 9, stored, ..ImportAnswer::default() };
-        let busy = || *ErrorCode::NoLeader.with_detail("shard 2 has none");
-        let stopped = |stored| add_import_progress(busy(), &done(stored));
-        let (none, some) = (stopped(0), stopped(1));
-        assert_eq!((none.status, &*none.code, none.retry), (503, "no-leader", Retry::Safe));
-        assert_eq!((some.status, &*some.code, some.retry), (409, "import-stopped", Retry::Never));
-        assert!(some.detail.starts_with("line 10: shard 2 has none; all lines before"), "{some:?}");
-        let late = *ErrorCode::BodyTimeout.with_detail("it did not come");
-        assert_eq!(add_import_progress(late, &done(1)).status, 409, "programs try again after a 408, too");
-        let broken = add_import_progress(*bad_line_error("it is no JSON".to_owned()), &done(1));
-        assert_eq!((broken.status, &*broken.code), (400, "bad-line"));
-    }
-
-    /// A collection of several lines is one key, also where a window ends among them.
-    #[test]
-    fn import_joins_items_of_several_lines_into_one_collection() {
-        let ImportLine::Put(first) = parse_line(br#"{"key": "a", "type": "set", "items": ["1"]}"#).expect("it is read")
-        else {
-            panic!("it is a key")
-        };
-        let more = || {
-            let line = br#"{"key": "a", "type": "set", "items": ["2"], "more": true}"#;
-            let Ok(ImportLine::MoreItems(key, items, _)) = parse_line(line) else { panic!("it is more") };
-            (key, items)
-        };
-        let last = |result| OpenImportCollection { key: more().0, expiry: ImportExpiry::Never, result };
-        let items = |window: &ImportLineBatch| {
-            let latest = window.puts.values().next()?;
-            let ImportContent::Items(items) = &latest.put.content else { panic!("these are items") };
-            Some((items.len(), latest.more, latest.last_line))
-        };
-        let mut window = ImportLineBatch::default();
-        window.add_record(first.clone(), 5, false, 1_000);
-        window.add_more_items(last(None), more().1, 6);
-        assert_eq!(items(&window), Some((2, false, 6)));
-        // Of a key that was there, and is to stay, nothing is added to the first.
-        window.add_record(first, 7, true, 1_000);
-        window.add_more_items(last(None), more().1, 8);
-        assert_eq!(items(&window), Some((2, false, 8)));
-
-        let mut next = ImportLineBatch::default();
-        next.add_more_items(last(Some(ImportLineOutcome::Kept)), more().1, 6);
-        assert_eq!(items(&next), None, "it stays as it was");
-        next.add_more_items(last(Some(ImportLineOutcome::Stored)), more().1, 7);
-        next.add_more_items(last(Some(ImportLineOutcome::Stored)), more().1, 8);
-        assert_eq!(items(&next), Some((2, true, 8)));
-    }
 }

@@ -1,4 +1,7 @@
 //! Writes the keys of an import.
+//!
+//! A collection that takes several writes is built under a [staging key](steadfast_state::commands::following::staging),
+//! as in a restore, so that it appears whole or not at all.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,19 +11,25 @@ use steadfast_backup::lines::import::{AlreadyExpired, ImportContent, ImportExpir
 use steadfast_backup::lines::items::{COMMAND_ARGS_MAX, COMMAND_BYTES_MAX, ImportItems, call_on};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::Feature;
-use steadfast_codec::types::{Key, Revision, TtlMs, Value};
-use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse, ValueType};
+use steadfast_codec::types::{Key, LogTime, Revision, TtlMs, Value};
+use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse};
 use steadfast_service::Node;
+use steadfast_state::commands::following::staging::{STAGING_TTL, staging_key};
+use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::Failure;
+use steadfast_state::permissions::AccessDenied;
 use tokio::time::{Instant, sleep};
 
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 
 /// Back-off when a node is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
+const STAGED_ITEMS_ARE_GONE: Failure =
+    Failure::custom("ERR its first items were evicted, or have waited too long for the rest");
+
 /// Most commands that add items in one request. Each field with a deadline of its own takes one.
 const ADD_CALLS_MAX: usize = 512;
 
@@ -29,7 +38,27 @@ pub(super) struct ImportWriter<'a> {
     pub(super) node: &'a Node,
     /// Whether existing keys are left unchanged.
     pub(super) if_absent: bool,
+    /// Keeps this import's staging keys apart from others. `None`: the cluster's release builds collections in place.
+    pub(super) staging_id: Option<u16>,
     pub(super) deadline: Instant,
+}
+
+/// Where a record's items stand within their collection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CollectionPart {
+    pub(super) earlier: EarlierItems,
+    /// Whether the collection is whole with these items.
+    pub(super) is_last: bool,
+    /// Whether all earlier items may have been fields that have expired.
+    pub(super) may_be_empty: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EarlierItems {
+    None,
+    Staged,
+    /// They are under the key itself, because they came with a request that did not say that more would follow.
+    Stored,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,8 +119,7 @@ impl ImportWriter<'_> {
         )
     }
 
-    /// With `appends`, the record's items are added to the items that the key already has.
-    pub(super) async fn store_key(self, record: &ImportRecord, appends: bool) -> StoreResult {
+    pub(super) async fn store_key(self, record: &ImportRecord, part: CollectionPart) -> StoreResult {
         let ImportRecord { key, content, expiry } = record;
         if key.is_extended() {
             self.node
@@ -107,7 +135,7 @@ impl ImportWriter<'_> {
         }
         let value = match content {
             ImportContent::Value(value) => value.clone(),
-            ImportContent::Items(items) => return self.store_collection(record, items, appends).await,
+            ImportContent::Items(items) => return self.store_collection(record, items, part).await,
         };
         let Ok(ttl) = expiry.remaining_ttl(self.node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
         let put = KeyCommand::Put { key: key.clone(), value, ttl };
@@ -117,11 +145,79 @@ impl ImportWriter<'_> {
         Ok(if is_kept { ImportLineOutcome::Kept } else { ImportLineOutcome::Stored })
     }
 
-    /// Stores a collection, a request at a time.
-    async fn store_collection(self, record: &ImportRecord, items: &[ImportItems], appends: bool) -> StoreResult {
-        let (ImportRecord { key, expiry, .. }, mut in_part) = (record, appends);
-        // All earlier fields of a hash may have expired, while later ones live.
-        let may_be_empty = items.iter().any(|it| it.kind() == ValueType::Hash && (appends || it.has_field_deadlines()));
+    async fn store_collection(self, record: &ImportRecord, items: &[ImportItems], part: CollectionPart) -> StoreResult {
+        let is_whole = part.earlier == EarlierItems::None && part.is_last;
+        let now_ms = self.node.wall_ms();
+        if record.expiry.remaining_ttl(now_ms).is_err()
+            || is_whole && items.iter().all(|it| it.has_only_expired_fields(now_ms))
+        {
+            return Ok(ImportLineOutcome::Expired);
+        }
+        let takes_one_write = || {
+            let [line] = items else { return false };
+            let calls: VecDeque<_> = line.add_calls(&record.key, 0).take(ADD_CALLS_MAX + 1).collect();
+            count_for_one_request(&calls) == calls.len()
+        };
+        let staging_id = self.staging_id.filter(|_| part.earlier != EarlierItems::Stored);
+        let Some(staging_id) = staging_id.filter(|_| !(is_whole && takes_one_write())) else {
+            return self.add_items(record, &record.key, items, part).await;
+        };
+        self.authorize_items(&record.key, items).map_err(|denied| self.to_store_error(&denied.into(), false))?;
+        let staging = ImportRecord {
+            key: staging_key(&record.key, staging_id),
+            content: ImportContent::Items(Vec::new()),
+            expiry: ImportExpiry::After(STAGING_TTL),
+        };
+        let loader = ImportWriter { node: &self.node.with_full_rights(), ..self };
+        let result = match loader.add_items(&staging, &record.key, items, part).await {
+            Ok(ImportLineOutcome::Stored) if part.is_last => loader.name_staged(record, &staging.key, part).await,
+            Ok(ImportLineOutcome::Expired) => Err(items_refused(&STAGED_ITEMS_ARE_GONE, false)),
+            Err(error) => Err(ImportStoreError { is_partial: false, ..error }),
+            added => return added,
+        };
+        if !matches!(result, Ok(ImportLineOutcome::Stored))
+            && let Err(error) = loader.write(batch(&staging.key, None, vec![call_on(&staging.key, "DEL", [])])).await
+        {
+            tracing::debug!(%error, "a staging key is left to expire");
+        }
+        result
+    }
+
+    /// Checks the caller's rights for the commands that would store these items in place.
+    fn authorize_items(self, key: &Key, items: &[ImportItems]) -> Result<(), AccessDenied> {
+        let check = |rights: &UserRights| {
+            let mut calls = items.iter().flat_map(|line| line.add_calls(key, 0)).chain([call_on(key, "DEL", [])]);
+            calls.try_for_each(|call| rights.check_call(&call))
+        };
+        self.node.authorize(check).map(drop)
+    }
+
+    async fn name_staged(self, record: &ImportRecord, staging: &Key, part: CollectionPart) -> StoreResult {
+        let (key, now_ms) = (&record.key, self.node.wall_ms());
+        let Ok(ttl) = record.expiry.remaining_ttl(now_ms) else { return Ok(ImportLineOutcome::Expired) };
+        let lead_ms = self.node.keys().log_time_lead_ms(key.as_bytes());
+        let deadline = ttl.map(|TtlMs(ms)| LogTime((now_ms + ms).saturating_add_signed(lead_ms)));
+        let calls = vec![call_on(staging, "EXISTS", []), RedisCall::name_staged(staging, key, deadline, false)];
+        let done = self.write(batch(key, self.if_absent.then_some(Revision(0)), calls)).await;
+        match replies_of(done.map_err(|error| self.to_store_error(&error, false))?.body, false)?.as_deref() {
+            None => Ok(ImportLineOutcome::Kept),
+            Some([RedisReply::Integer(0), _]) if part.may_be_empty => Ok(ImportLineOutcome::Expired),
+            Some([RedisReply::Integer(0), _]) => Err(items_refused(&STAGED_ITEMS_ARE_GONE, false)),
+            Some([_, RedisReply::Failed(why)]) => Err(items_refused(why, false)),
+            Some(_) => Ok(ImportLineOutcome::Stored),
+        }
+    }
+
+    /// Adds items to the key of `record`, a request at a time. They are those of the key `named`, or of its staging key.
+    async fn add_items(
+        self,
+        record: &ImportRecord,
+        named: &Key,
+        items: &[ImportItems],
+        part: CollectionPart,
+    ) -> StoreResult {
+        let (ImportRecord { key, expiry, .. }, mut in_part) = (record, part.earlier != EarlierItems::None);
+        let is_in_place = key == named;
         let lead_ms = self.node.keys().log_time_lead_ms(key.as_bytes());
         let (mut lines, mut adds) = (items.iter(), VecDeque::new());
         loop {
@@ -133,20 +229,22 @@ impl ImportWriter<'_> {
             let mut calls = vec![call_on(key, if in_part { "EXISTS" } else { "DEL" }, [])];
             for call in adds.drain(..count_for_one_request(&adds)) {
                 let call = self.node.commands().validate_call(call.db, call.operation, call.args);
-                calls.push(call.map_err(|why| items_refused(&why, in_part))?);
+                calls.push(call.map_err(|why| items_refused(&why, in_part && is_in_place))?);
             }
             // Set each time: if the key expires midway, the rest must not live forever.
             calls.extend(ttl.map(|ttl| self.expiry_call(record, ttl)));
-            let done = self.write(batch(key, (self.if_absent && !in_part).then_some(Revision(0)), calls)).await;
+            let done = self.write(batch(named, (self.if_absent && !in_part).then_some(Revision(0)), calls)).await;
             let done = done.map_err(|error| self.to_store_error(&error, in_part))?;
-            let Some(replies) = done.body.into_call_replies() else { return Ok(ImportLineOutcome::Kept) };
-            if in_part && !may_be_empty && replies[0] == RedisReply::Integer(0) {
+            let Some(replies) = replies_of(done.body, in_part && is_in_place)? else {
+                return Ok(ImportLineOutcome::Kept);
+            };
+            if in_part && !part.may_be_empty && replies[0] == RedisReply::Integer(0) {
                 // It expired, or was evicted or deleted: the later items must not look like the whole collection.
                 let removed = self.write(batch(key, Some(done.header.applied), vec![call_on(key, "DEL", [])])).await;
                 return removed.map(|_| ImportLineOutcome::Expired).map_err(|error| self.to_store_error(&error, true));
             }
             if let Some(why) = replies.iter().find_map(RedisReply::failure) {
-                return Err(items_refused(why, true));
+                return Err(items_refused(why, is_in_place));
             }
             in_part = true;
         }
@@ -203,7 +301,18 @@ fn set_until(key: &Key, value: &Value, deadline: Bytes) -> Vec<RedisCall> {
 fn batch(key: &Key, revision: Option<Revision>, calls: Vec<RedisCall>) -> WriteRequest {
     let predicate = revision.map(|revision| Predicate::Unchanged { revision, since: None });
     let condition = predicate.map(|predicate| Condition { key: key.clone(), predicate });
-    WriteRequest::batch(Vec::from_iter(condition), calls, BatchExecutionContext::default())
+    // A limit then undoes the deletion of the old key too.
+    let options = BatchExecutionContext { is_transaction: true, ..BatchExecutionContext::default() };
+    WriteRequest::batch(Vec::from_iter(condition), calls, options)
+}
+
+/// Returns the replies of a batch. `None`: its condition has failed.
+fn replies_of(result: WriteResult, is_partial: bool) -> Result<Option<Vec<RedisReply>>, ImportStoreError> {
+    if let WriteResult::Undone(why) = &result {
+        Err(items_refused(why, is_partial))
+    } else {
+        Ok(result.into_call_replies())
+    }
 }
 
 /// Returns how many of the first calls are together no larger than a single command may be: at least one.

@@ -1,0 +1,98 @@
+//! Lets blocked clients take a pushed item before a later command can see or remove it.
+//!
+//! Redis serves its waiters in the same step as the push. Here a waiter's pop is a write of its own, which its node
+//! sends only while the client is connected. So a later command on the key waits until those who were there before it
+//! have had their turn. Pushes and scripts never wait, which keeps a producer's latency at one commit.
+
+use std::pin::pin;
+
+use futures_util::future::BoxFuture;
+use steadfast_codec::types::Key;
+use steadfast_raft::node::api::ReadConsistency;
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::permissions::AclCategory;
+use tokio::time::{Instant, timeout_at};
+
+use super::probes::run_probes;
+use super::queues::{BlockedClientQueues, PATIENCE, POLL_INTERVAL};
+use super::waiters::{KeyHash, hash_key};
+
+/// The keys whose waiters go before a command.
+#[derive(Debug)]
+pub struct ContestedKeys(Vec<KeyHash>);
+
+/// Whether a call can show or remove an item that a blocked client waits for.
+fn competes_with_waiters(call: &RedisCall) -> bool {
+    let Some(operation) = CommandSpec::by_number(call.operation) else { return false };
+    let is_about_items = matches!(
+        operation.category,
+        AclCategory::List | AclCategory::SortedSet | AclCategory::Stream | AclCategory::Keyspace
+    );
+    let takes = || {
+        matches!(
+            operation.name,
+            "DEL"
+                | "UNLINK"
+                | "RENAME"
+                | "RENAMENX"
+                | "MOVE"
+                | "LPOP"
+                | "RPOP"
+                | "LMPOP"
+                | "LMOVE"
+                | "RPOPLPUSH"
+                | "LREM"
+                | "LTRIM"
+                | "ZPOPMIN"
+                | "ZPOPMAX"
+                | "ZMPOP"
+                | "XREADGROUP"
+                | "XTRIM"
+        ) || operation.name.starts_with("ZREM")
+    };
+    is_about_items && (!operation.is_write() || takes())
+}
+
+impl BlockedClientQueues {
+    /// Returns the keys among those of `calls` and `watched` whose waiters go first, if there are any.
+    pub fn contested_keys(
+        &self,
+        calls: &[RedisCall],
+        watched: &mut dyn Iterator<Item = &Key>,
+    ) -> Option<ContestedKeys> {
+        let census = &self.node.inner.waiters;
+        if census.is_empty() {
+            return None;
+        }
+        // A worker's removal from the list to which it has moved its job must not wait for other workers' moves.
+        let named = calls.iter().filter(|call| competes_with_waiters(call));
+        let named = named.flat_map(|call| call.keys().map(|key| (hash_key(call.db, key), !call.is_write())));
+        let keys = named.chain(watched.map(|key| (hash_key(key.db(), key.as_bytes()), true)));
+        let contested = keys.filter(|(key, with_moves)| census.concerns(*key, *with_moves));
+        Some(ContestedKeys(contested.map(|(key, _)| key).collect())).filter(|keys| !keys.0.is_empty())
+    }
+
+    /// Waits until the keys have no items for the clients that are waiting now, or those take too long.
+    pub fn let_waiters_go_first(&self, ContestedKeys(keys): ContestedKeys) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (census, arrived) = (&self.node.inner.waiters, Instant::now());
+            let deadline = arrived + PATIENCE;
+            let has_items = |reply: &RedisReply| matches!(reply, RedisReply::Integer(1..));
+            while Instant::now() < deadline {
+                let changed = pin!(census.changed.notified());
+                // Before the read, or a waiter that has moved its item and gone would hide the rest of a chain.
+                let probes = census.probes_awaited_at(keys.clone(), arrived);
+                if probes.is_empty() {
+                    return;
+                }
+                // The command reports an outage itself.
+                let counts = run_probes(&self.node, probes, ReadConsistency::Linearizable, deadline).await;
+                if !counts.is_ok_and(|counts| counts.iter().any(has_items)) {
+                    return;
+                }
+                let _changed_or_due = timeout_at(deadline.min(Instant::now() + POLL_INTERVAL), changed).await;
+            }
+        })
+    }
+}

@@ -1,0 +1,61 @@
+//! Collects the commands that a script runs, for `MONITOR` and the audit log. Only the leader that runs it sees them.
+
+use bytes::Bytes;
+use steadfast_codec::types::Database;
+
+use super::key::keyspace::KeyspaceCommand;
+use crate::entry::call::{RedisReply, ReportedCalls, ScriptCall};
+
+/// Most bytes that the scripts of a batch report. Beyond them, each script reports only its first audited command.
+const BYTES_MAX: usize = 1 << 20;
+/// A word is cut to this length, which is one more than `MONITOR` shows.
+const WORD_BYTES_MAX: usize = (1 << 10) + 1;
+
+#[derive(Debug, Default)]
+pub(super) struct ScriptCallLog {
+    pub(super) wanted: ReportedCalls,
+    calls: Vec<ScriptCall>,
+    bytes: usize,
+}
+
+impl ScriptCall {
+    /// Returns the name under which the audit log records the command, if it does.
+    pub fn audit_action(&self) -> Option<&'static str> {
+        audit_action(self.words.first()?)
+    }
+}
+
+fn audit_action(name: &[u8]) -> Option<&'static str> {
+    use KeyspaceCommand::{FlushAll, FlushDb, SwapDb};
+    KeyspaceCommand::by_name(name).filter(|it| matches!(it, FlushAll | FlushDb | SwapDb)).map(KeyspaceCommand::name)
+}
+
+impl ScriptCallLog {
+    /// Returns a command as it is to be noted once it has succeeded, if it is wanted.
+    pub(super) fn select(&self, db: Database, name: &[u8], args: &[Bytes]) -> Option<ScriptCall> {
+        let has_room = self.bytes < BYTES_MAX;
+        let is_wanted = match self.wanted {
+            ReportedCalls::None => false,
+            ReportedCalls::All if has_room => true,
+            ReportedCalls::All | ReportedCalls::Audited => {
+                audit_action(name).is_some() && (has_room || self.calls.iter().all(|it| it.audit_action().is_none()))
+            }
+        };
+        is_wanted.then(|| {
+            let words = [name].into_iter().chain(args.iter().map(|arg| &arg[..])).take(BYTES_MAX / WORD_BYTES_MAX);
+            let words = words.map(|word| Bytes::copy_from_slice(&word[..word.len().min(WORD_BYTES_MAX)]));
+            ScriptCall { db: db.number(), words: words.collect() }
+        })
+    }
+
+    pub(super) fn note(&mut self, call: ScriptCall) {
+        self.bytes += call.words.iter().map(|word| size_of::<Bytes>() + word.len()).sum::<usize>();
+        self.calls.push(call);
+    }
+
+    /// Attaches the commands noted since the last script to a reply. Those of a failed script were undone.
+    pub(super) fn attach_to(&mut self, reply: RedisReply) -> RedisReply {
+        let calls = std::mem::take(&mut self.calls);
+        if calls.is_empty() || reply.failure().is_some() { reply } else { RedisReply::WithCalls(reply.into(), calls) }
+    }
+}
