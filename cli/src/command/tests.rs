@@ -150,18 +150,14 @@ fn cli_parser_rejects_invalid_arguments() {
 }
 
 #[test]
-fn namespaces_and_roles_refuse_a_database_that_they_would_ignore() {
+fn namespaces_refuse_a_database_that_they_would_ignore() {
     for (words, is_taken) in [
         ("namespace set n --prefix p --db 3", false),
         ("namespace set n --prefix p --db 0", true),
         ("namespace set n --prefix * --db 3", true),
         ("namespace list --db 3", true),
-        ("role set r --write p --db 3", false),
+        ("role set r --write p --db 3", true),
         ("role set r --write p", true),
-        ("role set r --read p --db 3", false),
-        ("role set r --watch p --db 3", false),
-        ("role set r --admin --db 3", false),
-        ("role set r --channel c --db 3", true),
     ] {
         let Typed { globals, command } = parse_command_line(words).expect(words);
         assert_eq!(command.check_database(globals.db).is_ok(), is_taken, "{words}");

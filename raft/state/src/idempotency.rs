@@ -297,3 +297,34 @@ fn keep_reply_alone(result: &mut KeyCommandResult) {
         *result = KeyCommandResult::Output(std::mem::replace(reply, RedisReply::Nil));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_split_and_a_merge_make_no_room_for_more_records() {
+        let (mut parent, now) = (IdempotencyTable::default(), LogTime(1));
+        for id in 0..100_u16 {
+            let (deadline, slot) = (LogTime(1_000), Some(Slot::for_key_bytes(&id.to_be_bytes())));
+            let (revision, log_time, result) = (Revision(1), now, Bytes::from(vec![0; 1_000]));
+            parent.put(&IdempotencyRecord {
+                id: id.into(),
+                deadline,
+                sequence: 0,
+                fingerprint: 0,
+                revision,
+                log_time,
+                result,
+                slot,
+            });
+        }
+        let inherit = |parents: &[&IdempotencyTable], first, last| {
+            let slots = Slot::new(first).unwrap()..=Slot::new(last).unwrap();
+            IdempotencyTable::inherited_from(parents.iter().copied(), &slots, (now, ReleaseVersion::LATEST))
+        };
+        let [low, high] = [inherit(&[&parent], 0, 4_095), inherit(&[&parent], 4_096, 16_383)];
+        assert_eq!([low.own_bytes(now), high.own_bytes(now)], [low.bytes(), parent.bytes() / 2]);
+        assert_eq!(inherit(&[&low, &high], 0, 16_383).own_bytes(now), parent.bytes());
+    }
+}

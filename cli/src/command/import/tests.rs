@@ -119,8 +119,8 @@ fn csv_is_read_in_common_dialects() {
     assert_rejected("a;1,5\nb;2,5\n", &["line 1", "key,value"]);
     assert_rejected("a,1\nb,2,3\n", &["line 2", "3 columns"]);
     assert_rejected("a, 1\nb, 2\n", &["line 1", "a space"]);
-    assert_rejected("My keys,\n\nkey,value\na,1\n", &["line 3", "above"]);
-    assert_rejected("key,value,owner\na,1,me\n", &["line 1", "\"owner\""]);
+    assert_rejected("b,2\n\nkey,value\na,1\n", &["line 3", "above"]);
+    assert_rejected("key,value,Key\na,1,b\n", &["line 1", "twice"]);
     assert_rejected("Key;TTL\na;1h\n", &["line 1", "lacks a key or value"]);
     assert_rejected("key,value\na,1\nb,2,3\n", &["line 3", "quote values"]);
     assert_rejected("key,value\n\n\nb\n", &["line 4", "it has no value"]);
@@ -257,5 +257,18 @@ fn csv_keeps_all_that_is_between_quotes() {
 fn import_says_how_to_make_lines_of_a_reformatted_export() {
     for text in ["[{\"export\":{\"format\":1}}]", "{\n  \"export\": {\"format\": 1}\n}\n"] {
         assert_rejected(text, &["'arrays[], objects | .'"]);
+    }
+}
+
+#[test]
+fn csv_says_which_title_and_columns_it_leaves_out_and_which_key_may_be_a_sum() {
+    let text = "My prices,,\n\nkey,value,Remarks\na,1,cheap\nTotal,1,\n";
+    let (mut source, mut lines) = (source_from_bytes(text.as_bytes()).unwrap(), Vec::new());
+    while source.append_next_line(&mut lines).unwrap() {}
+    let lines = String::from_utf8(lines).unwrap();
+    assert!(lines.contains(KEY) && !lines.contains("cheap"), "{lines}");
+    let remarks = source.remarks_on_table().join("\n");
+    for part in ["a title on line 1", "the column \"Remarks\"", "the key \"Total\" on line 5"] {
+        assert!(remarks.contains(part), "{remarks}");
     }
 }

@@ -179,3 +179,11 @@ fn scripts_of_other_releases_keep_nothing() {
     assert_eq!([call_with(&of_0_5, "a"), call_with(&of_0_5, "b")], [1, 1].map(|it| Ok(RedisReply::Integer(it))));
     assert_eq!(text, of_0_4);
 }
+
+#[test]
+fn a_library_that_uses_a_global_outside_its_functions_would_not_load_in_redis() {
+    let library = |top| format!("#!lua name=l\n{top}\nredis.register_function('f', function() return math.pi end)");
+    assert_eq!(check_loads_in_redis(library("local one = 1").as_bytes()), Ok(()));
+    let refused = check_loads_in_redis(library("local floor = math.floor").as_bytes()).unwrap_err();
+    assert!(refused.to_string().contains("nonexistent global variable 'math'"), "{refused}");
+}

@@ -12,7 +12,9 @@ use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses};
-use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, SentinelMaster, ShardRecord};
+use steadfast_state::entry::meta::{
+    GroupCreationPhase, InitialClusterMap, MetaCommand, RecordedNotifyFlags, SentinelMaster, ShardRecord,
+};
 use steadfast_state::entry::node_groups::{NodeGroup, NodeGroups};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
@@ -407,4 +409,18 @@ fn node_groups_change_only_by_version_and_are_in_snapshots_but_not_in_backups() 
         chunks.iter().for_each(|chunk| loader.feed(chunk).expect("it is valid"));
         assert_eq!((chunks[0][0], loader.finish().unwrap().cluster_map().node_groups()), (version, expected.as_ref()));
     }
+}
+
+/// These bytes are on users' disks.
+#[test]
+fn the_latest_notification_setting_is_in_snapshots() {
+    let flags = |version, letters: &str| RecordedNotifyFlags { version, letters: letters.to_owned() };
+    assert_eq!(MetaCommand::SetNotifyFlags(flags(2, "xE")).to_bytes(), unhex("1d 0000000000000002 0002 7845"));
+    let changes = [flags(2, "xE"), flags(1, "AK")].map(MetaCommand::SetNotifyFlags);
+    let commands =
+        [MetaCommand::Release(ReleaseVersion::V0_6)].into_iter().chain(changes).map(LogCommand::Meta).collect();
+    let (mut state, mut loader) = (ShardStateMachine::default(), SnapshotStateLoader::default());
+    state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
+    assert_eq!(loader.finish().unwrap().cluster_map().notify_flags(), &flags(2, "xE"));
 }

@@ -141,6 +141,18 @@ mod tests {
     }
 
     #[test]
+    fn a_repeated_deletion_spares_what_was_stored_in_between() {
+        run_test_on_in_memory_http(3, async |connection| {
+            for _ in 0..2 {
+                connection.request_text("admin", "PUT /v1/kv/app:1", "v").await;
+                let response = post_delete_prefix(connection, "writer", " clear-7", r#"{"prefix": "app:"}"#).await;
+                assert_eq!(response, json!({ "deleted": 1, "complete": true }));
+            }
+            assert_eq!(stored_keys(connection).await, ["app:1"]);
+        });
+    }
+
+    #[test]
     fn delete_prefix_completes_when_time_is_short() {
         run_test_on_in_memory_http(1, async |connection| {
             fill_keys(connection, &[]).await;

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::serve_connection;
 use super::parser::MemcachedParser;
+use super::quiet_writes::QuietWrites;
 use super::request::MemcachedRequest;
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
@@ -43,9 +44,13 @@ struct MemcachedTestClient(DuplexStream);
 
 impl MemcachedTestClient {
     fn connect(port: &Arc<RedisPortState>) -> Self {
+        Self::connect_sharing(port, Arc::default())
+    }
+
+    fn connect_sharing(port: &Arc<RedisPortState>, quiet_writes: Arc<QuietWrites>) -> Self {
         let (near, far) = duplex(64 << 10);
         let client = port.clients.register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 7701).into());
-        drop(spawn(serve_connection(far, Arc::clone(port), client, Arc::default())));
+        drop(spawn(serve_connection(far, Arc::clone(port), client, quiet_writes)));
         Self(near)
     }
 
@@ -495,5 +500,20 @@ fn stats_count_the_outcomes_that_exporters_read() {
             assert!(stats.contains(&format!("|STAT {line}|")), "{line} in {stats}");
         }
         assert!(client.run("stats reset|stats|").await.contains("|STAT cas_hits 0|"));
+    });
+}
+
+#[test]
+fn a_read_waits_for_the_unanswered_write_of_another_connection() {
+    with_node(1, async |node| {
+        let (port, quiet_writes) = (open_port(&node, None), Arc::default());
+        let [mut writer, mut reader] =
+            [(); 2].map(|()| MemcachedTestClient::connect_sharing(&port, Arc::clone(&quiet_writes)));
+        writer.check("set price 0 0 1|0|", "STORED|").await;
+        for price in 1..10 {
+            writer.0.write_all(format!("set price 0 0 1 noreply\r\n{price}\r\n").as_bytes()).await.unwrap();
+            tokio::task::yield_now().await;
+            reader.check("get price|", &format!("VALUE price 0 1|{price}|END|")).await;
+        }
     });
 }

@@ -422,3 +422,19 @@ fn prefixes_apply_in_every_database_unless_the_role_lacks_select() {
         assert_eq!(writer.run_inline("KEYS *").await, "*1 $5 app:k");
     });
 }
+
+#[test]
+fn acl_rules_may_name_subcommands_and_commands_that_are_missing() {
+    with_auth_port(1, async |port| {
+        let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        let users = "ACL SETUSER limiter on >a-test-password ~rate:* +evalsha +script|load\r\n\
+                     ACL SETUSER web on >b-test-password ~* +@all -flushall -debug -shutdown";
+        assert_eq!(admin.run_inline(users).await, "+OK +OK");
+        let limiter = RespTestClient::connect(&port);
+        let replies = limiter.run_and_quit("AUTH limiter a-test-password\r\nSCRIPT LOAD return\r\nSCRIPT FLUSH").await;
+        assert!(replies.starts_with("+OK\\r\\n$40") && replies.contains("-NOPERM"), "{replies}");
+        let web = RespTestClient::connect(&port);
+        let replies = web.run_and_quit("AUTH web b-test-password\r\nSET k 1\r\nFLUSHALL").await;
+        assert!(replies.starts_with("+OK\\r\\n+OK\\r\\n-NOPERM"), "{replies}");
+    });
+}

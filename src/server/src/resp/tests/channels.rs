@@ -144,3 +144,16 @@ fn keyspace_notification_names_match_redis() {
         }
     });
 }
+
+#[test]
+fn a_field_that_gets_a_past_deadline_is_announced_as_deleted() {
+    with_port(1, async |port| {
+        let (mut client, mut subscriber) = (RespTestClient::connect(&port), RespTestClient::connect(&port));
+        assert_eq!(client.run_inline("CONFIG SET notify-keyspace-events Kh").await, "+OK");
+        subscriber.send("SUBSCRIBE __keyspace@0__:h\r\n").await;
+        subscriber.read_until(":1").await;
+        client.run_inline("HSET h a 1 b 1\r\nHEXPIREAT h 1 FIELDS 1 a\r\nHINCRBY h b 1").await;
+        let heard = subscriber.read_until("hincrby").await;
+        assert_eq!(Vec::from_iter(heard.split(' ').filter(|it| it.starts_with('h'))), ["hset", "hdel", "hincrby"]);
+    });
+}

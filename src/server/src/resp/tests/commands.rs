@@ -146,3 +146,31 @@ fn a_malformed_subcommand_aborts_its_transaction() {
         }
     });
 }
+
+#[test]
+fn client_reply_withholds_replies_but_runs_the_commands() {
+    check_replies(&[
+        ("CLIENT REPLY OFF\r\nINCR n\r\nNOSUCH\r\nPING\r\nCLIENT REPLY ON\r\nGET n", "+OK $1 1"),
+        ("CLIENT REPLY SKIP\r\nINCR n\r\nINCR n", ":3"),
+        ("CLIENT REPLY OFF\r\nMULTI\r\nINCR n\r\nEXEC\r\nRESET\r\nGET n", "+RESET $1 4"),
+        ("CLIENT REPLY MAYBE", "-ERR syntax error"),
+    ]);
+}
+
+#[test]
+fn a_set_up_script_may_tune_what_has_no_effect_here() {
+    check_replies(&[
+        ("CONFIG SET hash-max-listpack-entries 64 list-compress-depth 1", "+OK"),
+        ("CONFIG REWRITE", "+OK"),
+    ]);
+}
+
+#[test]
+fn commands_of_modules_say_that_the_module_is_missing() {
+    with_port(1, async |port| {
+        for command in ["JSON.GET k", "ft.search index *"] {
+            let reply = RespTestClient::connect(&port).run_inline(command).await;
+            assert!(reply.starts_with("-ERR unknown command") && reply.contains("module"), "{reply}");
+        }
+    });
+}

@@ -174,3 +174,15 @@ fn a_script_that_draws_too_many_repeats_is_told_so() {
         assert!(client.run_inline("SRANDMEMBER s -70000").await.starts_with("*70000 "));
     });
 }
+
+#[test]
+fn xread_returns_as_many_entries_as_it_was_asked_for() {
+    with_port(1, async |port| {
+        let (mut client, body) = (RespTestClient::connect(&port), "x".repeat(30_000));
+        client.run_encoded(&encode_command(&["XADD", "s", "*", "f", &body]).repeat(120)).await;
+        assert_eq!(client.run_inline("XGROUP CREATE s g 0").await, "+OK");
+        for read in ["XREAD COUNT 100 STREAMS s 0\r\n", "XREADGROUP GROUP g c COUNT 100 STREAMS s >\r\n"] {
+            assert_eq!(client.run_encoded(read).await.matches("$30000\r\n").count(), 100, "{read}");
+        }
+    });
+}

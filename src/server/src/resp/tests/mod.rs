@@ -51,6 +51,7 @@ mod sessions;
 mod time;
 mod tracking;
 mod transactions;
+mod turns;
 mod values;
 
 /// The buffer size of a client's connection.
@@ -261,7 +262,7 @@ fn bad_arguments_get_the_errors_of_redis() {
         ] {
             assert_eq!(client.run_inline(command).await, format!("-ERR {error}"));
         }
-        assert!(client.run_inline("CONFIG HELP").await.ends_with("+GET +RESETSTAT +SET"));
+        assert!(client.run_inline("CONFIG HELP").await.ends_with("+GET +RESETSTAT +REWRITE +SET"));
     });
 }
 
@@ -449,6 +450,8 @@ fn info_has_the_fields_that_exporters_read() {
             "redis_version:8.4.0",
             "arch_bits:64",
             "loading:0",
+            "used_cpu_sys_children:0.000000",
+            "used_cpu_user_children:0.000000",
             "connected_clients:1",
             "keyspace_hits:1",
             "keyspace_misses:1",

@@ -73,3 +73,16 @@ fn info_counts_traffic_and_every_kind_of_command() {
         assert!(probes.starts_with("*0 +OK :18") && probes.contains(" *6 $10 keys.count :1 "), "{probes}");
     });
 }
+
+#[test]
+fn monitor_shows_the_commands_of_a_script() {
+    with_port(6, async |port| {
+        let (mut monitor, mut client) = (start_monitor(&port).await, RespTestClient::connect(&port));
+        for keys in ["a a", "a b"] {
+            let script = "redis.call('LPUSH', KEYS[1], 'job') return redis.call('LLEN', KEYS[2])";
+            client.send(format!("EVAL \"{script}\" 2 {keys}\r\n")).await;
+            let seen = monitor.read_until(&format!("[0 lua] \"LLEN\" \"{}\"", &keys[2..])).await;
+            assert_eq!(seen.matches(r#"[0 lua] "LPUSH" "a" "job""#).count(), 1, "{seen}");
+        }
+    });
+}

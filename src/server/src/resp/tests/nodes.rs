@@ -1,5 +1,7 @@
 //! What clients learn of other nodes: the counts of subscribers and keys.
 
+use std::collections::BTreeSet;
+
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::events::pubsub::SubscriptionKind::Channel;
@@ -276,5 +278,51 @@ fn the_audit_log_names_the_databases_of_each_swap() {
             .await;
         let detail = |line: String| serde_json::from_str::<serde_json::Value>(&line).unwrap()["detail"].take();
         assert_eq!(lines.try_iter().map(detail).collect::<Vec<_>>(), ["1 2", "3 4", "5 6"]);
+    });
+}
+
+#[test]
+fn the_audit_log_has_the_flush_of_a_script() {
+    with_nodes(3, 2, async |nodes| {
+        let (queue, lines) = std::sync::mpsc::sync_channel(9);
+        let mut port = open_port(&nodes.ports[0].node, false);
+        port.authenticator = Authenticator::new(AuditLog::to_queue(queue)).into();
+        let script = "SET k 1\r\nEVAL \"return redis.call('FLUSHDB')\" 0";
+        assert_eq!(RespTestClient::connect(&Arc::new(port)).run_inline(script).await, "+OK +OK");
+        let detail = |line: String| serde_json::from_str::<serde_json::Value>(&line).unwrap()["detail"].take();
+        assert_eq!(lines.try_iter().map(detail).collect::<Vec<_>>(), ["by a script, in database 0"]);
+    });
+}
+
+#[test]
+fn the_plain_ports_have_one_run_id_and_each_cluster_port_its_own() {
+    with_nodes(3, 1, async |nodes| {
+        let run_id = |info: String| info.split(' ').find(|it| it.starts_with("run_id:")).unwrap().to_owned();
+        let (mut plain, mut cluster) = (BTreeSet::new(), BTreeSet::new());
+        for at in 0..3 {
+            plain.insert(run_id(nodes.ask(at, "INFO server").await));
+            cluster.insert(run_id(nodes.ask_cluster_port(at, "INFO server").await));
+        }
+        assert_eq!((plain.len(), cluster.len()), (1, 3));
+    });
+}
+
+#[test]
+fn a_scan_goes_on_at_another_node_although_its_node_and_its_key_are_gone() {
+    with_nodes(3, 2, async |nodes| {
+        let names = |kept: bool| (0..60).filter(move |n| (n % 20 == 7) == kept).map(|n| format!("page:{n:02}"));
+        let pairs: String = names(true).chain(names(false)).map(|name| format!(" {name} 1")).collect();
+        assert_eq!(nodes.ask(0, &format!("MSET{pairs}")).await, "+OK");
+        let mut page = nodes.ask(0, "SCAN 0 COUNT 9").await;
+        assert_eq!(nodes.ask(0, &format!("DEL {}", Vec::from_iter(names(false)).join(" "))).await, ":57");
+        nodes.cut_off(0);
+        sleep(Duration::from_secs(5)).await;
+        let mut seen = page.clone();
+        while let Some(cursor) = page.split(' ').nth(2).filter(|it| *it != "0") {
+            page = nodes.ask(1, &format!("SCAN {cursor} COUNT 9")).await;
+            assert!(page.starts_with("*2 "), "{page}");
+            seen += &page;
+        }
+        assert!(names(true).all(|name| seen.contains(&name)), "{seen}");
     });
 }

@@ -164,3 +164,28 @@ fn exec_heeds_the_revocation_of_a_command_that_runs_as_another() {
         }
     });
 }
+
+#[test]
+fn scripts_treat_numbers_as_redis_does() {
+    super::check_replies(&[
+        ("EVAL \"return redis.call('HINCRBY', KEYS[1], 'f', -tonumber(ARGV[1]))\" 1 h 0", ":0"),
+        ("EVAL \"return math.random(ARGV[1], ARGV[2])\" 0 5 5", ":5"),
+        ("EVAL \"return math.random(ARGV[1])\" 0 1", ":1"),
+        ("EVAL \"return type(os.clock())\" 0", "$6 number"),
+    ]);
+}
+
+#[test]
+fn info_in_a_script_has_the_fields_of_info() {
+    with_port(1, async |port| {
+        crate::resp::describe_node_to_scripts(&port);
+        let mut client = RespTestClient::connect(&port);
+        let mut field_names = async |command| {
+            let info = client.run_inline(command).await;
+            info.split(' ').filter_map(|it| Some(it.split_once(':')?.0.to_owned())).collect::<Vec<_>>()
+        };
+        let outside = field_names("INFO memory").await;
+        assert!(outside.contains(&"maxmemory".to_owned()), "{outside:?}");
+        assert_eq!(field_names("EVAL \"return redis.call('INFO', 'memory')\" 0").await, outside);
+    });
+}

@@ -200,3 +200,40 @@ fn idempotent_transaction_counts_once_whatever_its_repeat_watches_or_the_script_
         }
     });
 }
+
+#[test]
+fn a_session_does_not_own_the_keys_from_which_it_only_takes() {
+    for shards in [1, 6] {
+        with_port(shards, async |port| {
+            let mut client = RespTestClient::connect(&port);
+            for (commands, left) in [
+                ("LMOVE jobs mine LEFT RIGHT", ":1 :0"),
+                ("LPOP jobs\r\nRPUSH mine 1", ":1 :0"),
+                ("SET jobs 1 NX\r\nLPOP jobs", ":1 :0"),
+                ("LPOP jobs\r\nRPUSH jobs 1\r\nRPUSH mine 1", ":0 :0"),
+                ("RPUSH mine 1 2\r\nLPOP mine", ":1 :0"),
+            ] {
+                let session = number(&mut client, "SESSION OPEN 60000").await;
+                let work =
+                    format!("DEL jobs\r\nRPUSH jobs 1 2 3\r\nMULTI\r\nEPHEMERAL {session}\r\n{commands}\r\nEXEC");
+                let replies = client.run_inline(&work).await;
+                assert!(!replies.contains(" -"), "{replies}");
+                let end = format!("SESSION CLOSE {session}\r\nEXISTS jobs\r\nEXISTS mine");
+                assert_eq!(client.run_inline(&end).await, format!("+OK {left}"), "{commands} on {shards} shards");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_repeated_pop_returns_its_items_however_large_they_are() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let pushes: String = (0..200).map(|n| encode_command(&["RPUSH", "jobs", &format!("{n:01000}")])).collect();
+        client.run_encoded(&pushes).await;
+        let pop = "MULTI\r\nIDEMPOTENT batch\r\nLPOP jobs 100\r\nEXEC";
+        let first = client.run_inline(pop).await;
+        assert!(100_000 < first.len() && client.run_inline(pop).await == first);
+        assert_eq!(client.run_inline("LLEN jobs").await, ":100");
+    });
+}

@@ -55,3 +55,18 @@ fn the_settings_of_a_library_hold_in_every_call() {
         assert_eq!(nodes.ask(0, "FCALL f 0\r\nFCALL f 0").await, "$4 1.23 $4 1.23");
     });
 }
+
+#[test]
+fn amounts_with_an_exponent_add_up_as_decimals() {
+    let add = "INCRBYFLOAT spent 1e-05";
+    super::check_replies(&[(add, "$7 0.00001"), (add, "$7 0.00002"), (add, "$7 0.00003")]);
+}
+
+#[test]
+fn the_id_of_a_deleted_stream_entry_is_not_given_again() {
+    super::check_replies(&[
+        ("XADD s 10 f v\r\nXADD s 20 f v\r\nXDEL s 20", "$4 10-0 $4 20-0 :1"),
+        ("XSETID s 10", "-ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"),
+        ("XSETID s 20", "+OK"),
+    ]);
+}

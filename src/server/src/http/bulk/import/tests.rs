@@ -4,6 +4,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use steadfast_backup::lines::import::{AlreadyExpired, ImportExpiry};
 use steadfast_codec::types::{TtlMs, Value};
+use steadfast_raft::node::api::ReadConsistency;
+use steadfast_state::entry::call::RedisReply;
 use tokio::time::sleep;
 
 use super::*;
@@ -26,6 +28,26 @@ fn import_stops_at_items_that_do_not_fit_the_existing_key() {
         send("/v1/import?first_line=2", more).await.unwrap();
         let keys = node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await.unwrap();
         assert_eq!(keys, 1, "nothing is left of a collection whose first items are gone");
+    });
+}
+
+#[test]
+fn a_collection_of_several_requests_replaces_its_key_only_once_it_is_whole() {
+    crate::resp::tests::with_node(2, async |node| {
+        let (phase, deadline) = (tokio::sync::watch::Sender::default(), || Instant::now() + limits::TIMEOUT_MAX);
+        let send = async |first_line: u64, part: &str, rest: &str| {
+            let request = Request::post(format!("/v1/import?first_line={first_line}")).header("content-type", NDJSON);
+            let line = format!(r#"{{"key": "jobs", "type": "list", {rest}}}"#);
+            let request = request.header("steadfast-import-part", part).body(line.into()).unwrap();
+            let draining = DrainSignal::new(phase.subscribe(), None);
+            Box::pin(run_import(&node, draining, ClientMemoryBudget::new(0), request)).await.unwrap();
+            let mut calls = vec![node.commands().parse_call(Database::ZERO, b"LLEN", vec!["jobs".into()]).unwrap()];
+            let length = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline()).await.unwrap();
+            (length.body[0].clone(), node.keys().count_keys(Database::ZERO, deadline()).await.unwrap())
+        };
+        assert_eq!(send(1, "1", r#""items": ["old"]"#).await, (RedisReply::Integer(1), 1));
+        assert_eq!(send(1, "2; continued", r#""items": ["a", "b"]"#).await.0, RedisReply::Integer(1));
+        assert_eq!(send(2, "2; continues", r#""items": ["c"], "more": true"#).await, (RedisReply::Integer(3), 1));
     });
 }
 

@@ -1,0 +1,76 @@
+//! The order in which clients that are blocked at different nodes get their items.
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::time::{sleep, timeout};
+
+use super::nodes::{PATIENCE, RedisTestNodes, with_nodes};
+use super::pops::send_and_wait_until_blocked;
+use super::*;
+
+/// Clients that arrive further apart than this are served in order.
+const APART: Duration = Duration::from_millis(50);
+
+impl RedisTestNodes {
+    async fn block(&self, at: usize, command: &str) -> RespTestClient {
+        let mut client = RespTestClient::connect(&self.ports[at]);
+        send_and_wait_until_blocked(&self.ports[at], &mut client, command).await;
+        sleep(APART).await;
+        client
+    }
+}
+
+async fn expect_item(client: &mut RespTestClient, item: usize) {
+    let item = format!("item{item}");
+    assert!(timeout(PATIENCE, client.read_until(&item)).await.is_ok(), "another client has got {item}");
+}
+
+#[test]
+fn clients_at_any_nodes_get_items_in_the_order_of_their_arrival() {
+    let mut random = StdRng::seed_from_u64(steadfast_sim::test_seed());
+    with_nodes(4, 2, async |nodes| {
+        nodes.network.set_latency(Duration::from_micros(100), Duration::from_millis(5));
+        let (mut waiting, mut pushed) = (std::collections::VecDeque::new(), 0);
+        for _ in 0..120 {
+            let at = random.random_range(0..4);
+            match random.random_range(0..10) {
+                0 if !waiting.is_empty() => drop(waiting.remove(random.random_range(0..waiting.len()))),
+                1..5 if !waiting.is_empty() => {
+                    pushed += 1;
+                    assert_eq!(nodes.ask(at, &format!("RPUSH q item{pushed}")).await, ":1");
+                    expect_item(&mut waiting.pop_front().unwrap(), pushed).await;
+                }
+                _ => {
+                    let commands = ["BLPOP q 0", "BRPOP other q 0", "BLMOVE q taken LEFT LEFT 0"];
+                    waiting.push_back(nodes.block(at, commands[random.random_range(0..3)]).await);
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn a_pop_behind_a_push_leaves_the_item_to_a_client_that_waits_at_another_node() {
+    with_nodes(3, 1, async |nodes| {
+        for (item, (waits_at, pushes_at)) in [(0, 1), (1, 2), (2, 0), (1, 1)].into_iter().enumerate() {
+            let mut waiting = nodes.block(waits_at, "BLPOP q 0").await;
+            assert_eq!(nodes.ask(pushes_at, &format!("RPUSH q item{item}\r\nLPOP q")).await, ":1 $-1");
+            expect_item(&mut waiting, item).await;
+        }
+    });
+}
+
+#[test]
+fn the_first_client_of_a_node_that_is_cut_off_holds_up_nobody() {
+    with_nodes(3, 1, async |nodes| {
+        let lost = nodes.leader(0);
+        let (_first, mut second) =
+            (nodes.block(lost, "BLPOP q 0").await, nodes.block((lost + 1) % 3, "BLPOP q 0").await);
+        nodes.cut_off(lost);
+        sleep(Duration::from_secs(3)).await;
+        let pushed = Instant::now();
+        assert_eq!(nodes.ask((lost + 2) % 3, "RPUSH q item1").await, ":1");
+        expect_item(&mut second, 1).await;
+        assert!(pushed.elapsed() < Duration::from_secs(1), "{:?}", pushed.elapsed());
+    });
+}
