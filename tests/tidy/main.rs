@@ -44,7 +44,7 @@ const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "
 /// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast", "bench cli config data dev jepsen server state sys"),
-    ("steadfast-backup", "client codec rdb state sys"),
+    ("steadfast-backup", "client codec lua rdb state sys"),
     ("steadfast-bench", "cli"),
     ("steadfast-cli", "client rdb"),
     ("steadfast-cluster", "client codec io raft state sys"),

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use steadfast_client::api::backup::StoredBackup;
+use steadfast_client::api::bulk::ImportPart;
 use steadfast_client::api::cache::Rank;
 use steadfast_client::api::cluster::InitRequest;
 use steadfast_client::api::command::Word;
@@ -87,7 +88,8 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     while let Some(piece) = export.next().await? {
         lines.extend_from_slice(&piece);
     }
-    println!("{} keys returned", client.import(lines.into(), 1, false).await?.stored);
+    println!("{} keys returned", client.import(lines.clone().into(), 1, false).await?.stored);
+    println!("{} keys kept", client.import_part(lines.into(), 1, true, ImportPart::default()).await?.kept);
     // One node's local data, for when there is no quorum.
     let stale = Consistency::max_staleness(Duration::from_secs(60));
     let export = client.export_as(b"every/", None, stale).await?;

@@ -173,7 +173,8 @@ fn scripts_share_no_state() {
     assert_eval("return string.a", "Nil");
     assert_eval("string.format = nil", "ERR user_script:1: Attempt to modify a readonly table");
     assert_eval("return {getmetatable(''), getmetatable(_G), getmetatable(string)}", "List([Nil, Nil, Nil])");
-    for name in ["io", "os", "require", "debug", "dofile", "loadfile", "package", "print", "getfenv", "setfenv"] {
+    assert_eval("return {os.execute, os.getenv, os.remove, os.exit}", "List([])");
+    for name in ["io", "require", "debug", "dofile", "loadfile", "package", "print", "getfenv", "setfenv"] {
         assert_eval(&format!("return {name}"), &nonexistent.replace("'a'", &format!("'{name}'")));
     }
     assert_eval("return {loadstring(string.char(27) .. 'Lua')}", "List([])");

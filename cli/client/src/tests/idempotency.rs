@@ -41,8 +41,19 @@ async fn refusal_of_a_repeat_leaves_the_outcome_unknown() {
 }
 
 #[tokio::test]
+async fn a_full_table_costs_only_the_refused_write_its_key() {
+    let (node, seen) =
+        scripted_node(vec![problem_response("507 x", "idempotency-full", "not_applied"), STORED, STORED]).await;
+    let client = test_client(&[&node.endpoint]);
+    for _ in 0..2 {
+        put_test_key(&client).await.expect("it is stored");
+    }
+    assert_eq!(Vec::from_iter(seen.lock().iter().map(String::is_empty)), [false, true, false]);
+}
+
+#[tokio::test]
 async fn cluster_that_refuses_keys_gets_each_write_once_and_without() {
-    for (status, code) in [("400 x", "unknown-parameter"), ("503 x", "old-release"), ("507 x", "idempotency-full")] {
+    for (status, code) in [("400 x", "unknown-parameter"), ("503 x", "old-release")] {
         let (node, seen) = scripted_node(vec![problem_response(status, code, "not_applied"), STORED, SILENCE]).await;
         let client = test_client(&[&node.endpoint]);
         put_test_key(&client).await.expect("it is taken without a key");

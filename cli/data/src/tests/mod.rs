@@ -20,6 +20,7 @@ use steadfast_raft::node::api::{BootstrapRequest, KeyContent};
 use steadfast_server::simulated::HttpTestConnection;
 use steadfast_service::Node;
 use steadfast_service::admin::follow::FollowRequest;
+use steadfast_service::events::pubsub::notifications::NotifyFlags;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::machine::{SimMachine, peer_address};
 use steadfast_sim::net::SimNetwork;
@@ -185,6 +186,21 @@ fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_im
         wait_until(&node, taken_at_ms).await;
         request(connection, "POST /v1/import", str::from_utf8(&export).unwrap()).await;
         assert_has_keys_of(connection, &node, &backup).await;
+    });
+}
+
+#[test]
+#[should_panic = "a known fault"]
+fn a_restore_brings_back_the_notification_setting() {
+    let (mut backup, flags) = (Bytes::new(), NotifyFlags::parse(b"Ex").unwrap());
+    run_test_without_token(1, async |connection, node| {
+        node.require(Feature::RecordedNotifyFlags, deadline()).await.unwrap();
+        node.events().set_notify_flags(flags, deadline()).await.unwrap();
+        backup = request(connection, "GET /v1/backup", "").await;
+    });
+    run_test_without_token(1, async |connection, node| {
+        restore(connection, Some(&node), &backup).await;
+        assert_eq!(node.events().notify_flags(), flags, "a known fault");
     });
 }
 

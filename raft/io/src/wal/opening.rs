@@ -15,7 +15,7 @@ use super::group::{Wal, WalShared};
 use super::group_cache::{GroupLogCache, LogCachesByGroup, lock_or_panic};
 use super::recovery::{LastValidWalBatch, WalRecovery, read_whole_file};
 use super::secret::ChecksumSeed;
-use super::segment::{LiveWalSegment, SegmentFilePool, is_segment_file, map_io_error, open_segment_file};
+use super::segment::{LiveWalSegment, SegmentFilePool, map_io_error, open_if_segment};
 use super::space::{GroupsDueForSnapshot, WalSegmentCountLimits, WalSharedCounters};
 use super::tail::WalSegmentAppender;
 use super::writer::WalWriter;
@@ -84,7 +84,8 @@ fn create_wal_and_writer(
 fn create_empty(place: &WalHome, config: WalConfig, align: usize) -> Result<WalSegmentAppender, WalError> {
     let directory = place.directory.clone();
     for path in place.disk.list(&directory).map_err(map_io_error("list", &directory))? {
-        let bytes = read_whole_file(&open_segment_file(place, path.clone())?)?;
+        let Some((file, _)) = open_if_segment(place, path.clone())? else { continue };
+        let bytes = read_whole_file(&file)?;
         let head = WalBatchHeader::parse_unverified(&bytes).filter(|_| {
             read_segment_checksum_seed(&bytes).is_some_and(|secret| WalBatchHeader::has_valid_checksum(&bytes, secret))
         });
@@ -92,9 +93,7 @@ fn create_empty(place: &WalHome, config: WalConfig, align: usize) -> Result<WalS
         if beyond || head.is_some_and(|head| head.sequence != WalSequence(1)) {
             return Err(WalError::Orphaned { path });
         }
-        if is_segment_file(&path, &bytes) {
-            place.disk.remove_file(&path).map_err(map_io_error("remove", &path))?;
-        }
+        place.disk.remove_file(&path).map_err(map_io_error("remove", &path))?;
     }
     for directory in [Some(directory.as_path()), directory.parent()].into_iter().flatten() {
         place.disk.sync_dir(directory).map_err(map_io_error("sync", directory))?;

@@ -19,7 +19,7 @@ use super::batch::{
 use super::index::{WalIndex, WalPosition, index_after};
 use super::record::{WalRecord, decode_records};
 use super::secret::ChecksumSeed;
-use super::segment::{LiveWalSegment, SegmentFile, SegmentFilePool, is_segment_file, map_io_error, open_segment_file};
+use super::segment::{LiveWalSegment, SegmentFile, SegmentFilePool, map_io_error, open_if_segment};
 use super::{WalConfig, WalError, WalHome};
 
 /// Bytes of the payload of the batch that closes a segment.
@@ -91,18 +91,14 @@ impl<'a> WalRecovery<'a> {
         };
         let paths = location.disk.list(&location.directory);
         for path in paths.map_err(map_io_error("list", &location.directory))? {
-            recovery.read_segment_head(open_segment_file(location, path)?)?;
+            if let Some((file, start)) = open_if_segment(location, path)? {
+                recovery.read_segment_head(file, start)?;
+            }
         }
         Ok(recovery)
     }
 
-    fn read_segment_head(&mut self, file: SegmentFile) -> Result<(), WalError> {
-        let mut bytes = vec![0; BLOCK_BYTES];
-        let len = file.file.read_at(&mut bytes, 0).map_err(map_io_error("read", &file.path))?;
-        bytes.truncate(len);
-        if !is_segment_file(&file.path, &bytes) {
-            return Ok(());
-        }
+    fn read_segment_head(&mut self, file: SegmentFile, mut bytes: Vec<u8>) -> Result<(), WalError> {
         if bytes.starts_with(&MAGIC) && bytes.get(MAGIC.len()).is_some_and(|&v| v != VERSION) {
             return Err(WalError::Version { path: file.path, found: bytes[MAGIC.len()] });
         }

@@ -12,7 +12,7 @@ use steadfast_codec::limits;
 use steadfast_sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full, is_disk_full_or_out_of_fds};
 use tokio::time::Instant;
 
-use super::batch::MAGIC;
+use super::batch::{BLOCK_BYTES, MAGIC};
 use super::secret::ChecksumSeed;
 use super::{WalError, WalHome};
 
@@ -229,14 +229,34 @@ pub(super) fn map_io_error(action: &'static str, path: &Path) -> impl FnOnce(io:
     move |source| WalError::Io { action, path, source }
 }
 
-/// Whether a log has made the file that begins with `start`. A spare or damaged one is known only by its name.
-pub(super) fn is_segment_file(path: &Path, start: &[u8]) -> bool {
+/// Whether a log has made the file that begins with `start`. A damaged one is known only by its name.
+fn is_segment_file(path: &Path, start: &[u8]) -> bool {
     let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log")).unwrap_or_default();
     let has_segment_name = NAME_DIGITS <= number.len() && number.bytes().all(|byte| byte.is_ascii_digit());
-    has_segment_name || start.starts_with(&MAGIC)
+    // The log counts its files from 1, while people name theirs by the date.
+    let may_be_spare = !start.is_empty() && start.iter().all(|byte| *byte == 0);
+    start.starts_with(&MAGIC) || has_segment_name && (number.starts_with('0') || may_be_spare)
 }
 
-pub(super) fn open_segment_file(place: &WalHome, path: PathBuf) -> Result<SegmentFile, WalError> {
+/// Opens a file of the log's directory, and reads its first block. `None`: it is a folder, or somebody else's file.
+pub(super) fn open_if_segment(place: &WalHome, path: PathBuf) -> Result<Option<(SegmentFile, Vec<u8>)>, WalError> {
+    // Only root may look into it.
+    if path.ends_with("lost+found") {
+        return Ok(None);
+    }
+    let opened = open_segment_file(place, path).and_then(|file| {
+        let mut start = vec![0; BLOCK_BYTES];
+        let len = file.file.read_at(&mut start, 0).map_err(map_io_error("read", &file.path))?;
+        start.truncate(len);
+        Ok(is_segment_file(&file.path, &start).then_some((file, start)))
+    });
+    match opened {
+        Err(WalError::Io { source, .. }) if source.kind() == io::ErrorKind::IsADirectory => Ok(None),
+        opened => opened,
+    }
+}
+
+fn open_segment_file(place: &WalHome, path: PathBuf) -> Result<SegmentFile, WalError> {
     let file = place.disk.open(&path).map_err(map_io_error("open", &path))?;
     let bytes = file.len_bytes().map_err(map_io_error("examine", &path))?;
     Ok(SegmentFile { path, file, bytes })

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use steadfast_codec::Feature;
 use steadfast_codec::types::{NodeId, ShardId};
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::meta::{MetaCommand, SentinelMaster};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
@@ -96,11 +96,16 @@ pub(crate) async fn run_master_choice(inner: Arc<NodeInner>) {
     let node = Node::new(inner);
     let mut choices: [(MasterChoice, Option<Instant>); 2] =
         [(choose_sentinel_master, None), (choose_node_groups, None)];
+    let mut judges_from = Instant::now();
     loop {
         sleep(POLL_INTERVAL).await;
+        // Links come back one by one, so a node that was cut off cannot tell at once whether a master is gone.
+        if node.status().is_cut_off() {
+            judges_from = Instant::now() + limits::RECONNECT_BACKOFF_MAX;
+        }
         for (choose, due_since) in &mut choices {
             *due_since = node.status().due_change(*choose).map(|_| due_since.unwrap_or_else(Instant::now));
-            if due_since.take_if(|since| ABSENCE_MAX <= since.elapsed()).is_some()
+            if due_since.take_if(|since| ABSENCE_MAX <= judges_from.max(*since).elapsed()).is_some()
                 && let Err(error) = node.status().record_choice(*choose).await
             {
                 tracing::debug!(%error, "no other master is named to Redis clients yet");

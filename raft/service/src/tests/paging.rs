@@ -88,7 +88,7 @@ fn scan_continues_at_any_node_while_keys_are_deleted() {
 }
 
 #[test]
-fn scan_continues_after_a_restart_or_is_refused() {
+fn scan_continues_after_a_restart_even_without_its_key() {
     with_hosts(3, |mut hosts, fabric| async move {
         bootstrap_with_shards(&hosts, 2).await;
         let all = put_keys(&hosts[0], "k", 40).await;
@@ -100,9 +100,9 @@ fn scan_continues_after_a_restart_or_is_refused() {
         assert_eq!((first.len() + rest.len(), end), (all.len(), 0));
         assert_eq!(first.iter().cloned().chain(rest).collect::<BTreeSet<_>>(), all);
         run_command(&restarted, "DEL", [first[5].clone()]).await;
-        for bad in [doomed, 1, cursor + 2, u64::MAX] {
-            assert_eq!(scan_page(&restarted.node, bad, 10).await, Err(ScanCursorError::BadCursor), "{bad}");
-        }
+        let (again, end) = scan_page(&restarted.node, doomed, 50).await.unwrap();
+        assert_eq!((again.len(), end), (all.len() - 1, 0));
+        assert_eq!(scan_page(&restarted.node, u64::MAX, 10).await, Err(ScanCursorError::BadCursor));
     });
 }
 

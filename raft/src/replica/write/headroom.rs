@@ -230,7 +230,7 @@ mod tests {
         let headroom = MemoryHeadroom(Some(ProcessMemory::new(1_024 << 20, || 826 << 20)));
         let excess_mib = || headroom.excess_bytes(headroom.take_wanted_bytes()) >> 20;
         assert_eq!((excess_mib(), headroom.growth_max(0) >> 20), (-6, 44));
-        headroom.ask_for_growth(32 << 20);
-        assert_eq!([excess_mib(), excess_mib()], [26, -6]);
+        headroom.ask_for_growth(64 << 20);
+        assert_eq!([excess_mib(), excess_mib()], [58, -6]);
     }
 }

@@ -188,12 +188,15 @@ fn first_start_never_erases_a_used_wal() {
 fn starts_leave_other_files_in_the_log_directory_alone() {
     simulate(20, async {
         let (disk, path) = (SimDisk::new(20), Path::new(LOG).join("audit.log"));
-        disk.create_dir_all(Path::new(LOG)).expect("there is room");
-        disk.create(&path).expect("there is room").write_at(b"a record", 0).expect("there is room");
+        let dated = Path::new(LOG).join("20270101.log");
+        disk.create_dir_all(&Path::new(LOG).join("lost+found")).expect("there is room");
+        for path in [&path, &dated] {
+            disk.create(path).expect("there is room").write_at(b"a record", 0).expect("there is room");
+        }
         for boot in 1..=2 {
             start_wal(&disk, boot, SMALL).expect("it opens").stop().await;
             disk.kill_process();
-            assert_eq!(read_file(&disk, &path), b"a record", "boot {boot}");
+            assert_eq!([read_file(&disk, &path), read_file(&disk, &dated)], [b"a record"; 2], "boot {boot}");
         }
     });
 }

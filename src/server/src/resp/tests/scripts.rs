@@ -63,7 +63,7 @@ fn functions_are_loaded_called_and_deleted() {
             ("FUNCTION LOAD \"return 1\"", "-ERR Missing library metadata"),
             (&load("return 1"), "-ERR No functions registered"),
             (&load("redis.register_function('add', type)"), "-ERR Function add already exists"),
-            (&load("redis.register_function([[a'b]], type)"), "-ERR Function names can only"),
+            (&load("redis.register_function([[a'b]], type)"), "-ERR Function and Library names can only"),
             (&load("redis.call('GET', 'n')"), "-NOPERM"),
             ("EVAL \"return redis.acl_check_cmd('nope')\" 0", "-ERR Invalid command passed"),
             (

@@ -32,6 +32,7 @@ fn clients_at_any_nodes_get_items_in_the_order_of_their_arrival() {
         nodes.network.set_latency(Duration::from_micros(100), Duration::from_millis(5));
         let (mut waiting, mut pushed) = (std::collections::VecDeque::new(), 0);
         for _ in 0..120 {
+            sleep(APART).await;
             let at = random.random_range(0..4);
             match random.random_range(0..10) {
                 0 if !waiting.is_empty() => drop(waiting.remove(random.random_range(0..waiting.len()))),

@@ -196,7 +196,9 @@ impl ImportWriter<'_> {
         let (key, now_ms) = (&record.key, self.node.wall_ms());
         let Ok(ttl) = record.expiry.remaining_ttl(now_ms) else { return Ok(ImportLineOutcome::Expired) };
         let lead_ms = self.node.keys().log_time_lead_ms(key.as_bytes());
-        let deadline = ttl.map(|TtlMs(ms)| LogTime((now_ms + ms).saturating_add_signed(lead_ms)));
+        // A TTL has a maximum, which a deadline may exceed.
+        let due_ms = |TtlMs(ms)| if let ImportExpiry::At(due_ms) = record.expiry { due_ms } else { now_ms + ms };
+        let deadline = ttl.map(|ttl| LogTime(due_ms(ttl).saturating_add_signed(lead_ms).min(i64::MAX.unsigned_abs())));
         let calls = vec![call_on(staging, "EXISTS", []), RedisCall::name_staged(staging, key, deadline, false)];
         let done = self.write(batch(key, self.if_absent.then_some(Revision(0)), calls)).await;
         match replies_of(done.map_err(|error| self.to_store_error(&error, false))?.body, false)?.as_deref() {
