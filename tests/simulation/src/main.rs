@@ -32,6 +32,7 @@ mod script;
 mod seeds;
 mod shrink;
 mod tools;
+mod turns;
 mod value;
 
 #[global_allocator]

@@ -104,7 +104,7 @@ impl Site {
     }
 
     /// Restarts a node or all, or begins a split or a merge, or does nothing.
-    pub(super) async fn disturb(&self, choice: usize) {
+    pub(crate) async fn disturb(&self, choice: usize) {
         let cluster = &self.clients.cluster;
         let (kind, which) = (choice % 6, choice / 6);
         let shards: Vec<_> =
