@@ -40,7 +40,13 @@ impl UserRights {
     /// Checks a call. A pattern of `SORT` is checked as a key is, which holds since no prefix has a star.
     pub fn check_call(&self, call: &RedisCall) -> Result<(), AccessDenied> {
         let permission = CommandPermission::for_call(call.operation, &call.args);
-        self.in_db(call.db).check_access(&permission, call.keys())?;
+        let check = |permission| self.in_db(call.db).check_access(&permission, call.keys());
+        // Parsing has replaced a known hash by its script. The ports check the name that was sent.
+        check(permission).or_else(|denied| match permission.name {
+            "EVAL" => check(CommandPermission { name: "EVALSHA", ..permission }).or(Err(denied)),
+            "EVAL_RO" => check(CommandPermission { name: "EVALSHA_RO", ..permission }).or(Err(denied)),
+            _ => Err(denied),
+        })?;
         destination_key(call).map_or(Ok(()), |key| self.check_key(&permission, &key))
     }
 

@@ -433,6 +433,11 @@ fn acl_rules_may_name_subcommands_and_commands_that_are_missing() {
         let limiter = RespTestClient::connect(&port);
         let replies = limiter.run_and_quit("AUTH limiter a-test-password\r\nSCRIPT LOAD return\r\nSCRIPT FLUSH").await;
         assert!(replies.starts_with("+OK\\r\\n$40") && replies.contains("-NOPERM"), "{replies}");
+        let mut limiter = RespTestClient::connect_and_log_in(&port, "limiter a-test-password").await;
+        let hash = limiter.run_inline("SCRIPT LOAD return(7)").await.split_off(4);
+        let replies =
+            limiter.run_inline(&format!("EVALSHA {hash} 1 rate:1\r\nEVALSHA {hash} 1 other\r\nEVAL return(7) 0")).await;
+        assert!(replies.starts_with(":7 -NOPERM") && replies.matches("-NOPERM").count() == 2, "{replies}");
         let web = RespTestClient::connect(&port);
         let replies = web.run_and_quit("AUTH web b-test-password\r\nSET k 1\r\nFLUSHALL").await;
         assert!(replies.starts_with("+OK\\r\\n+OK\\r\\n-NOPERM"), "{replies}");
