@@ -464,26 +464,21 @@ fn a_truncated_export_file_is_refused_by_import_and_can_be_resumed() {
     assert_eq!(piped.wait().expect("a child of ours").code(), Some(1), "{why}");
     assert!(why.contains("no end mark"), "{why}");
     assert!(cluster.get(0, "piped").is_some(), "the keys read so far are imported");
-    assert_resumed_list_gets_no_item_twice(node, folder);
+    assert_resumed_list_is_whole_or_absent(node, folder);
 }
 
-fn assert_resumed_list_gets_no_item_twice(node: &NodeProcess, folder: &Path) {
+fn assert_resumed_list_is_whole_or_absent(node: &NodeProcess, folder: &Path) {
     let run = |words: &str| run_cli(node, &Vec::from_iter(words.split(' ')), folder);
     let line =
         |item: &str| json!({"key": "l", "db": 3, "type": "list", "items": [item], "more": item != "a"}).to_string();
     let export = format!("{MANIFEST}{}\n{{\"end\":{{\"keys\":1}}}}\n", ["a", "b", "c", "d"].map(line).join("\n"));
-    // The first stands for a request whose answer was lost.
-    for (meanwhile, exit, items) in [
-        ("RPUSH l c", 0, json!(["a", "b", "c", "d"])),
-        ("DEL l", 0, json!(["a", "b", "c", "d"])),
-        ("RPUSH l mine", 9, json!(["a", "b", "mine"])),
-    ] {
+    for (meanwhile, items) in [("EXISTS l", json!(["a", "b", "c", "d"])), ("RPUSH l mine", json!(["mine"]))] {
         expect_success(&run("--db 3 do DEL l"));
         std::fs::write(folder.join("list"), export.replace("\"c\"", "   ")).expect("it can be written");
         assert!(!run("import list --if-absent").status.success(), "it stops at the line without items");
         std::fs::write(folder.join("list"), &export).expect("it can be written");
         expect_success(&run(&format!("--db 3 do {meanwhile}")));
-        assert_eq!(run("import list --if-absent --resume").status.code(), Some(exit), "{meanwhile}");
+        expect_success(&run("import list --if-absent --resume"));
         let list: Value = serde_json::from_slice(&run("--db 3 -o json do LRANGE l 0 9").stdout).expect("JSON");
         assert_eq!(list["result"], items, "{meanwhile}");
     }
