@@ -15,7 +15,8 @@
 //! 1. An operation's position in the list is its permanent number: logs store it.
 //! 2. An entry has the same results in every later release: replicas of two releases apply the same entries. So each
 //!    operation is listed under the release that brought it, a later option says so with
-//!    [`RedisArgParser::raise_required_release`], and a changed limit or behaviour depends on [`KeyspaceWriteView::release`].
+//!    [`RedisArgParser::raise_required_release`], and a changed limit or behaviour depends on
+//!    [`KeyspaceWriteView::release`](crate::keyspace::KeyspaceWriteView::release).
 //! 3. An operation that fails has changed nothing.
 
 use std::sync::LazyLock;
