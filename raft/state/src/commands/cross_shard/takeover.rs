@@ -1,6 +1,4 @@
-//! Which keys a session's write takes over, where that differs from which keys it changes.
-//!
-//! A worker that takes a job from a queue has not stored the queue, which must outlast its session.
+//! Which keys a session's write takes over although it does not change them.
 //!
 //! A restarted service stores what its former session has stored, and so changes nothing. Its new session must take the
 //! keys over all the same, unlike one whose write has a condition that fails.
