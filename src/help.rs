@@ -10,7 +10,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Data", &["get", "put", "del", "incr", "mget", "list", "watch", "txn", "batch", "do"]),
     ("Coordination", &["lock", "elect", "register", "session"]),
     ("Cluster", &["cluster", "doctor", "node", "shard", "placement", "namespace", "cache", "keys"]),
-    ("Copies", &["backup", "stream", "restore", "export", "import", "follow"]),
+    ("Copies", &["backup", "stream", "job", "restore", "export", "import", "follow"]),
     ("Access", &["user", "role", "token", "certs"]),
     ("Server", &["start", "dev"]),
     ("Tools", &["bench", "jepsen", "completions", "version", "help"]),

@@ -330,6 +330,7 @@ pub(crate) const CAUGHT_BY_TOOL_DRILLS: &[&str] = &[
     "load-ignores-checkpoint",
     "archive-mixes-clusters",
     "backup-of-half-a-mark",
+    "switch-skips-last-mark",
 ];
 
 /// The mutants that the simulation's seeds of splits and merges find.

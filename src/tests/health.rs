@@ -10,6 +10,7 @@ use steadfast_client::api::health::{
     CHECKS, ClusterReport, EndpointStatusResult, Finding, FollowedSource, HealthFacts, MissingDiagnostics, NodeFacts,
     NodeHealth, PortFacts, Scope, TableUsage,
 };
+use steadfast_client::api::jobs::JobsView;
 
 use crate::build_cli;
 
@@ -282,6 +283,7 @@ const PROVOCATIONS: &[Provocation] = &[
     ("memory-swapped", Warn, "1.0GiB in swap", |it| node_2(it).memory.swapped_bytes = GIB),
     ("certificate-expiring", Warn, "left: 29", |it| it.nodes[1].view.certificate_days = Some(29)),
     ("certificate-expiring", Serious, "left: 6", |it| it.nodes[1].view.certificate_days = Some(6)),
+    ("certificate-refused", Serious, "TLS files of n2", |it| warn_of_node_2(it, Warning::CERTIFICATE_REFUSED)),
     ("tls-optional", Note, "n2", |it| set(it, "tls_optional", "true")),
     ("unauthenticated", Warn, "n2", |it| node_2(it).unauthenticated = true),
     ("versions-differ", Warn, "0.2.0 on n2; 0.3.0 on n1, n3", |it| it.nodes[1].view.version = "0.2.0".into()),
@@ -295,6 +297,12 @@ const PROVOCATIONS: &[Provocation] = &[
     ("zone-missing", Warn, "n2 has no zone", |it| it.members[1].zone = None),
     ("no-backup", Warn, "15000", |it| change_diagnostics(it, |it| it.last_backup_ms = None)),
     ("backup-old", Warn, "26 h ago", |it| change_diagnostics(it, |it| it.now_ms += 2 * HOUR_MS)),
+    ("job-overdue", Warn, "job 7, the stream at /b, has no write since 2027-01-15 08:00:00", |it| {
+        let job = json!({
+            "id": 7, "kind": "stream", "place": "/b", "protects_until_ms": NOW_MS, "lag_ms": 0, "runs_ms": [], "overdue": true,
+        });
+        it.status.warnings.extend(JobsView { jobs: vec![from_value(job).unwrap()] }.warning());
+    }),
     ("shard-skewed", Warn, "s2 has 10001 keys, the others 5000 keys", |it| it.status.shards[2].keys = 10_001),
     ("shard-skewed", Warn, "s3 has 1.0GiB, the others 256MiB", |it| it.status.shards[3].bytes = GIB),
 ];

@@ -49,7 +49,10 @@ async fn run(words: &[&str]) -> Result<()> {
         ["encrypt", key] => key::encrypt(Path::new(key), io::stdin().lock(), io::stdout().lock())?,
         ["list", folder] => {
             let mut out = io::BufWriter::new(io::stdout());
-            Folder::open(folder)?.list().await?.iter().try_for_each(|(bytes, name)| writeln!(out, "{bytes} {name}"))?;
+            let [after, before] =
+                ["STEADFAST_LIST_AFTER", "STEADFAST_LIST_BEFORE"].map(|name| std::env::var(name).ok());
+            let files = Folder::open(folder)?.list(after.as_deref(), before.as_deref()).await?;
+            files.iter().try_for_each(|(bytes, name)| writeln!(out, "{bytes} {name}"))?;
             out.flush()?;
         }
         ["put", address] => {

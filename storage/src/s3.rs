@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path as ObjectPath;
 use object_store::{BackoffConfig, ClientConfigKey, MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
 
@@ -25,6 +26,8 @@ const RETRIES_MAX: usize = 10;
 pub struct Folder {
     store: AmazonS3,
     path: ObjectPath,
+    /// Amazon's directory buckets list in any order, and refuse to begin after a name.
+    has_sorted_listings: bool,
 }
 
 impl Folder {
@@ -50,17 +53,35 @@ impl Folder {
         if ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT"].into_iter().any(is_plain) {
             builder = builder.with_allow_http(true);
         }
-        Ok(Self { store: builder.build()?, path: ObjectPath::parse(path.trim_matches('/'))? })
+        Ok(Self {
+            store: builder.build()?,
+            path: ObjectPath::parse(path.trim_matches('/'))?,
+            has_sorted_listings: !bucket.ends_with("--x-s3"),
+        })
     }
 
     fn path_of(&self, name: &str) -> ObjectPath {
         self.path.clone().join(name)
     }
 
-    /// Returns the size and name of each file, from all pages of the listing.
-    pub async fn list(&self) -> Result<Vec<(u64, String)>> {
-        let listed = self.store.list_with_delimiter(Some(&self.path)).await?;
-        Ok(listed.objects.iter().filter_map(|it| Some((it.size, it.location.filename()?.to_owned()))).collect())
+    /// Returns the size and name of each file between two names, and perhaps of others.
+    pub async fn list(&self, after: Option<&str>, before: Option<&str>) -> Result<Vec<(u64, String)>> {
+        let prefix = Some(format!("{}/", self.path)).filter(|it| it != "/");
+        let offset = after.filter(|_| self.has_sorted_listings).map(|name| self.path_of(name).to_string());
+        let mut options =
+            PaginatedListOptions { offset, delimiter: Some("/".into()), ..PaginatedListOptions::default() };
+        let mut files = Vec::<(u64, String)>::new();
+        loop {
+            let page = self.store.list_paginated(prefix.as_deref(), options.clone()).await?;
+            files.extend(
+                page.result.objects.iter().filter_map(|it| Some((it.size, it.location.filename()?.to_owned()))),
+            );
+            let is_beyond = before.zip(files.last()).is_some_and(|(before, (_, last))| before <= last.as_str());
+            if page.page_token.is_none() || is_beyond && files.is_sorted_by_key(|(_, name)| name) {
+                return Ok(files);
+            }
+            options.page_token = page.page_token;
+        }
     }
 
     /// Stores a file, which appears only once it is whole.

@@ -15,6 +15,8 @@ use crate::api::backup::{
     RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use crate::api::bulk::{IMPORT_PATH, ImportAnswer};
+use crate::api::jobs::{self, JobReportRequest, JobsView};
+use crate::api::moves::{self, CheckMoveRequest, MoveTarget};
 use crate::api::routing::{Node, Routing};
 
 /// The timeout of a request that starts or ends a restore, which changes several shards, or settings.
@@ -61,6 +63,29 @@ impl Client {
     /// Tells the cluster that a backup is safely stored, for its metrics.
     pub async fn record_backup(&self, stored: StoredBackup) -> Result<(), ClientError> {
         self.send(ApiRequest::post_json(STORED_PATH.to_owned(), &stored)).await.map(drop)
+    }
+
+    /// Returns the cluster's backups, streams and standbys.
+    pub async fn jobs(&self) -> Result<JobsView, ClientError> {
+        self.send(ApiRequest::get_node_local(jobs::PATH)).await?.parse_json(false)
+    }
+
+    /// Tells the cluster that a job has stored a backup or a mark, and returns all jobs. Idempotent.
+    pub async fn report_job(&self, report: &JobReportRequest) -> Result<JobsView, ClientError> {
+        self.send(ApiRequest::post_json(jobs::PATH.to_owned(), report)).await?.parse_json(true)
+    }
+
+    /// Makes the cluster forget a job, until that reports again. Returns the others.
+    pub async fn retire_job(&self, id: u64) -> Result<JobsView, ClientError> {
+        self.send(ApiRequest::new(Method::DELETE, format!("{}/{id}", jobs::PATH))).await?.parse_json(true)
+    }
+
+    /// Asks how the clients of a Redis would find the cluster.
+    #[doc(hidden)]
+    pub async fn check_move(&self, request: &CheckMoveRequest) -> Result<MoveTarget, ClientError> {
+        let call = ApiRequest::post_json(moves::CHECK_PATH.to_owned(), request).read_only();
+        let call = ApiRequest { shown_body: Some("LOGINS".into()), ..call.with_default_timeout(RESTORE_STEP_TIMEOUT) };
+        self.send(call).await?.parse_json(false)
     }
 
     /// Starts a restore as release 0.3 did, without an attempt number for its imports to carry. Idempotent.

@@ -121,6 +121,13 @@ impl ClientError {
         }
     }
 
+    /// Whether a node and this client do not accept each other's certificates.
+    #[doc(hidden)]
+    pub fn is_of_certificates(&self) -> bool {
+        let is_refusal = |why: &str| is_certificate_rejected(why) || why.contains(UNTRUSTED_CERT_MESSAGE);
+        matches!(self, Self::Unreachable { tried } if tried.iter().any(|(_, why)| is_refusal(why)))
+    }
+
     /// Whether a membership change was rejected because the cluster has changed since it was planned.
     pub fn is_of_old_plan(&self) -> bool {
         self.has_code(code::PLAN_OUTDATED)

@@ -164,11 +164,12 @@ impl Client {
     }
 
     /// Returns the nodes in the order in which to ask them: `best`, the client's configured endpoints, and those that
-    /// the routing table names besides.
+    /// the client has learnt of besides.
     pub(super) fn endpoints_by_preference(&self, best: Option<String>) -> Vec<String> {
         let mut endpoints: Vec<String> = best.into_iter().collect();
         let known = self.router.iter().flat_map(|router| router.node_endpoints());
-        for endpoint in self.endpoints.iter().cloned().chain(known) {
+        let learnt = self.members.iter().flat_map(|members| members.lock().clone());
+        for endpoint in self.endpoints.iter().cloned().chain(known).chain(learnt) {
             if !endpoints.contains(&endpoint) {
                 endpoints.push(endpoint);
             }

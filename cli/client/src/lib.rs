@@ -62,6 +62,8 @@ pub mod lock;
 pub mod many;
 pub mod membership;
 pub mod near;
+#[doc(hidden)]
+pub mod renewal;
 mod route;
 mod routing_table;
 pub mod session;
@@ -124,6 +126,9 @@ pub struct Client {
     /// `None`: requests go to the endpoints, which forward them.
     router: Option<Arc<routing_table::ClientRouter>>,
     token: Option<token::Token>,
+    /// Takes the place of `http` and `token`, if their files are read again.
+    login: Option<Arc<parking_lot::Mutex<renewal::CurrentLogin>>>,
+    members: Option<Arc<renewal::KnownMembers>>,
     curl: Option<Arc<curl::CurlPrinter>>,
     near_caches: Arc<near::own_writes::NearCacheRegistry>,
     claims: claims::Claims,
@@ -149,22 +154,13 @@ impl Client {
     }
 
     fn from_parts(endpoints: Vec<String>, timeout: Option<Duration>, tls: Tls) -> Self {
-        let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls.config)
-            .connect_timeout(CONNECT_TIMEOUT)
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
-            .tcp_nodelay(true)
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never())
-            .no_proxy()
-            .build()
-            .expect("nothing here depends on the environment");
         let health = Arc::default();
         let (direct, router, token, curl) = (false, None, None, None);
-        let (encrypted, curl_options) = (uses_tls(&endpoints), tls.curl_options);
+        let (encrypted, curl_options) = (uses_tls(&endpoints), tls.curl_options.clone());
         Self {
-            http,
+            http: build_http_client(tls),
+            login: None,
+            members: None,
             endpoints,
             encrypted,
             curl_options,
@@ -229,7 +225,7 @@ impl Client {
     /// Returns the client with this token on every request.
     #[must_use]
     pub fn with_token(self, token: token::Token) -> Self {
-        Self { token: Some(token), ..self }
+        Self { token: Some(token), login: None, ..self }
     }
 
     /// Returns a client that prints each request as a `curl` command, which names the token's file
@@ -338,14 +334,15 @@ impl Client {
         if let Some(key) = &call.idempotency_key {
             append_query_parameter(&mut url, "sequence", &key.sequence.to_string());
         }
-        let mut request = self.http.request(call.method.clone(), &url);
+        let (http, token) = self.current_login();
+        let mut request = http.request(call.method.clone(), &url);
         for (name, value) in &call.headers {
             request = request.header(*name, value);
         }
         if self.direct {
             request = request.header(header::ROUTE, "local");
         }
-        if let Some(token) = &self.token {
+        if let Some(token) = token {
             request = request.header(AUTHORIZATION, token.authorization_header());
         }
         if let Some(key) = &call.idempotency_key {
@@ -353,4 +350,18 @@ impl Client {
         }
         request.body(call.body.clone())
     }
+}
+
+fn build_http_client(tls: Tls) -> reqwest::Client {
+    reqwest::Client::builder()
+        .tls_backend_preconfigured(tls.config)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .pool_idle_timeout(IDLE_TIMEOUT)
+        .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+        .tcp_nodelay(true)
+        .redirect(reqwest::redirect::Policy::none())
+        .retry(reqwest::retry::never())
+        .no_proxy()
+        .build()
+        .expect("nothing here depends on the environment")
 }

@@ -21,6 +21,7 @@ pub const CERT_ENV: &str = "STEADFAST_CERT";
 #[derive(Clone, Debug)]
 pub struct Tls {
     pub(super) config: ClientConfig,
+    roots: Arc<RootCertStore>,
     /// The equivalent curl options.
     pub(super) curl_options: String,
 }
@@ -60,21 +61,22 @@ impl Tls {
             // System trust stores often contain invalid certificates.
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
-        let config = config_with_roots(roots);
+        let roots = Arc::new(roots);
+        let config = config_with_roots(Arc::clone(&roots));
         let option = |name: &str, path: Option<&Path>| {
             path.map(|path| format!(" {name} {}", quoted(&path.display().to_string())))
         };
         let curl_options = [option("--cacert", ca), option("--cert", cert)];
         let curl_options = curl_options.into_iter().flatten().collect();
         let Some(path) = cert else {
-            return Ok(Self { config: config.with_no_client_auth(), curl_options });
+            return Ok(Self { config: config.with_no_client_auth(), roots, curl_options });
         };
         let text = read_pem_file(path)?;
         let key = PrivateKeyDer::from_pem_slice(&text).map_err(|_no_key| {
             malformed_file_error(path, &"it holds no private key; put the certificate and its key in one file")
         })?;
         let shown = config.with_client_auth_cert(parse_certificates(path, &text)?, key);
-        shown.map(|config| Self { config, curl_options }).map_err(|error| malformed_file_error(path, &error))
+        shown.map(|config| Self { config, roots, curl_options }).map_err(|error| malformed_file_error(path, &error))
     }
 
     /// Returns the TLS settings, for connections that another client makes.
@@ -82,10 +84,17 @@ impl Tls {
         self.config
     }
 
+    /// Returns the trusted CAs.
+    #[doc(hidden)]
+    pub fn roots(&self) -> Arc<RootCertStore> {
+        Arc::clone(&self.roots)
+    }
+
     /// Returns settings that trust no CA, which is enough for `http://`.
     pub(super) fn without_roots() -> Self {
-        let config = config_with_roots(RootCertStore::empty()).with_no_client_auth();
-        Self { config, curl_options: String::new() }
+        let roots = Arc::new(RootCertStore::empty());
+        let config = config_with_roots(Arc::clone(&roots)).with_no_client_auth();
+        Self { config, roots, curl_options: String::new() }
     }
 }
 
@@ -97,7 +106,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
 
-fn config_with_roots(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+fn config_with_roots(roots: Arc<RootCertStore>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider has ciphers for all versions")

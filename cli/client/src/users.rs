@@ -5,7 +5,7 @@ use reqwest::Method;
 
 use super::{ApiRequest, Client, ClientError};
 use crate::api::namespace::{NamespaceRequest, NamespacesView};
-use crate::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
+use crate::api::users::{AclRulesRequest, NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
 
 const PATH_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-').remove(b'@');
 
@@ -33,6 +33,12 @@ impl Client {
         let password = user.password.as_ref().map(|_| "PASSWORD".to_owned());
         let shown = UserRequest { password, ..user.clone() };
         self.send(ApiRequest { shown_body: Some(call(&shown).body), ..call(user) }).await?.parse_json(true)
+    }
+
+    /// Creates a user from the rules of Redis's ACL, or replaces one that has neither roles nor tokens.
+    pub async fn import_user(&self, name: &str, rules: &AclRulesRequest) -> Result<UsersView, ClientError> {
+        let call = ApiRequest::post_json(escaped_url_path(&["users", name, "acl"]), rules);
+        self.send(ApiRequest { method: Method::PUT, shown_body: Some("RULES".into()), ..call }).await?.parse_json(true)
     }
 
     /// Deletes a user, with its tokens.

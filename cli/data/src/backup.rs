@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::fstat;
+use steadfast_backup::annex::BackupAnnex;
 use steadfast_backup::checkpoint::shows_partial_copy;
 use steadfast_backup::format::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, compress};
 use steadfast_backup::reader::BackupReader;
@@ -14,18 +15,21 @@ use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::{BackupDescription, BackupOutput};
 use steadfast_cli::output::offline_export::OfflineExportSummary;
 use steadfast_cli::output::style::TerminalStyle;
-use steadfast_client::Client;
-use steadfast_client::api::backup::StoredBackup;
+use steadfast_client::api::jobs::{JobKind, JobView};
+use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_service::admin::backup::BackupError;
+use steadfast_state::entry::jobs::JobRecord;
 use steadfast_state::machine::ShardStateMachine;
 
 use super::archive::name::ArchivedName;
+use super::archive::retention::OtherJob;
 use super::archive::{Archive, IncomingFile, check_place, parse_retention};
 use super::description::describe;
-use super::pending::PendingFile;
+use super::pending::{PendingFile, directory_of};
 use super::stopped::StoppedCluster;
 use crate::environment::{build_client, say, wait_for_signal, wall_ms};
+use crate::jobs::{JobReporter, name_of_place};
 
 pub(crate) const HELP: &str = "\
 Saves keys, users, functions and cluster-wide settings as of one instant, while the cluster serves.
@@ -58,7 +62,7 @@ pub struct BackupFlags {
     #[arg(long, value_name = "FILE", requires = "to", conflicts_with = "file")]
     key: Option<PathBuf>,
 
-    /// Then remove this cluster's files there that no instant of this past needs, such as 30d
+    /// Then remove this cluster's backups there that no instant of this past needs, such as 30d
     #[arg(long, value_name = "DURATION", requires = "to", value_parser = parse_retention)]
     keep: Option<u64>,
 
@@ -101,12 +105,20 @@ impl BackupFlags {
             warn("warning: --keep removes nothing with -f; use --to DIRECTORY");
         }
         let globals = &GlobalCliOptions { show_curl: globals.show_curl && !is_mute, ..globals.clone() };
-        let (backup, sources) = if self.data.is_empty() {
-            (back_up_cluster(&build_client(globals)?, writer, globals.quiet, warn).await?, None)
+        let (backup, sources, jobs) = if self.data.is_empty() {
+            let client = build_client(globals)?;
+            let backup = back_up_cluster(&client, writer, globals.quiet).await?;
+            let jobs = self.report(&client, &backup).await.inspect_err(|error| {
+                let kept = if self.keep.is_some() { ", and --keep removes nothing this time" } else { "" };
+                warn(&format!("warning: the backup is whole, but the cluster may not know of it{kept}: {error}"));
+            });
+            (backup, None, jobs.ok())
         } else {
-            let (backup, sources) = back_up_directories(&StoppedCluster::open(&self.data, self.uncommitted)?, writer)?;
-            (backup, Some(sources))
+            let cluster = StoppedCluster::open(&self.data, self.uncommitted)?;
+            let (backup, sources) = back_up_directories(&cluster, writer)?;
+            (backup, Some(sources), Some(jobs_of_stopped(&cluster)))
         };
+        backup.staleness_warning().inspect(|warning| warn(warning));
         let name = backup.file.as_deref().and_then(|file| ArchivedName::parse(file.file_name()?.to_str()?));
         let is_readable = backup.settings.is_some();
         if !is_readable {
@@ -117,13 +129,19 @@ impl BackupFlags {
             ));
         }
         let keep = self.keep.filter(|_| is_readable && backup.may_displace_others());
-        if let (Some(place), Some(name), Some(keep_ms)) = (&self.to, name, keep) {
-            Archive::new(place, None).trim(name, keep_ms).map_err(|error| CliError::Failed {
+        if let (Some(place), Some(name), Some(keep_ms), Some(jobs)) = (&self.to, name, keep, jobs) {
+            let others = OtherJob::among(jobs, &name_of_place(place), keep_ms);
+            let keepers = Archive::new(place, None).trim(name, keep_ms, &others).map_err(|error| CliError::Failed {
                 what: format!("old backups cannot be removed: {error}"),
                 state: "the new backup is stored, and whole".to_owned(),
                 advice: format!("allow this user to list and delete in {}, or leave out --keep", place.display()),
                 exit: Exit::Unexpected,
             })?;
+            for id in keepers.iter().filter(|_| !globals.quiet) {
+                warn(&format!(
+                    "some older backups stay, since job {id} keeps them; `steadfast job retire {id}` ends that"
+                ));
+            }
         }
         let has_file = backup.file.is_some();
         let output = BackupOutput::Taken { backup, sources };
@@ -135,6 +153,36 @@ impl BackupFlags {
         }
         Ok(CliCommandResult::Streamed)
     }
+
+    /// Tells the cluster of a backup, and returns its jobs.
+    async fn report(&self, client: &Client, backup: &BackupDescription) -> Result<Vec<JobView>, ClientError> {
+        if backup.has_unfinished_restore {
+            // The alert must not count it as a good one.
+            return Ok(Vec::new());
+        }
+        // A script gives each of its files another name.
+        let directory = self.to.as_deref().or_else(|| backup.file.as_deref().map(directory_of));
+        let place = directory.map_or_else(|| "standard output".to_owned(), name_of_place);
+        let keep_ms = self.keep.filter(|_| self.to.is_some());
+        JobReporter::new(client, JobKind::Backup, place, keep_ms).report(backup.taken_at_ms).await
+    }
+}
+
+fn jobs_of_stopped(cluster: &StoppedCluster) -> Vec<JobView> {
+    let jobs = cluster.meta.iter().flat_map(|meta| meta.cluster_map().jobs().by_id());
+    let backups = jobs.filter(|(_, it)| it.job.kind == steadfast_state::entry::jobs::JobKind::Backup);
+    let to_view = |(id, record): (&u64, &JobRecord)| JobView {
+        id: *id,
+        kind: JobKind::Backup,
+        place: record.job.place.clone(),
+        keep_ms: record.job.keep_ms,
+        protects_until_ms: record.protects_until.0,
+        lag_ms: 0,
+        runs_ms: record.runs.iter().map(|at| at.0).collect(),
+        interval_ms: None,
+        overdue: false,
+    };
+    backups.map(to_view).collect()
 }
 
 fn is_stderr_stdout() -> bool {
@@ -146,7 +194,6 @@ async fn back_up_cluster(
     client: &Client,
     mut writer: BackupWriter,
     quiet: bool,
-    warn: impl Fn(&str),
 ) -> Result<BackupDescription, CliError> {
     let failed = writer.failure();
     let bar = progress_bar(PROGRESS_TEMPLATE, quiet);
@@ -168,15 +215,7 @@ async fn back_up_cluster(
     };
     bar.finish_and_clear();
     copied?;
-    let backup = writer.finish().map_err(|error| failed(&error, Exit::Unexpected))?;
-    if backup.has_unfinished_restore {
-        // The alert must not count it as a good one.
-        return Ok(backup);
-    }
-    if let Err(error) = client.record_backup(StoredBackup { taken_at_ms: backup.taken_at_ms }).await {
-        warn(&format!("warning: the backup is whole, but the cluster's metrics may not show it: {error}"));
-    }
-    Ok(backup)
+    writer.finish().map_err(|error| failed(&error, Exit::Unexpected))
 }
 
 fn back_up_directories(
@@ -195,7 +234,7 @@ fn back_up_directories(
     let mut write = |block: BackupBlock| writer.write(&encoder.encode(&block));
     let unwritten = |error: io::Error| failed(&error, Exit::Unexpected);
     write(BackupBlock::Header(header))
-        .and_then(|()| shard_blocks(ShardId::META, meta).try_for_each(&mut write))
+        .and_then(|()| shard_blocks(ShardId::META, &BackupAnnex::attach_to(meta.clone())).try_for_each(&mut write))
         .map_err(unwritten)?;
     let mut is_partial_copy = shows_partial_copy(meta);
     let sources = cluster.visit_shards(|shard, state| {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use steadfast_backup::format::BackupSummary;
 use steadfast_backup::reader::CheckedBackup;
-use steadfast_cli::output::backup::{BackupDescription, SettingsCounts};
+use steadfast_cli::output::backup::{BackupDescription, CopiedStore, SettingsCounts};
 
 pub(crate) fn describe(backup: &CheckedBackup, file: Option<&Path>) -> BackupDescription {
     let BackupSummary { header, shards, file_bytes, .. } = &backup.summary;
@@ -24,5 +24,6 @@ pub(crate) fn describe(backup: &CheckedBackup, file: Option<&Path>) -> BackupDes
             libraries: map.libraries().by_name.len(),
         }),
         has_unfinished_restore: map.has_unfinished_restore(),
+        copy_of: map.followed().map(|it| CopiedStore { source: it.source.clone(), as_of_ms: it.as_of.map(|at| at.0) }),
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn build_client(globals: &GlobalCliOptions) -> Result<Client, CliErro
     let client = globals.build_client()?;
     Ok(match SIMULATED.try_with(Arc::clone) {
         Ok(process) => client.with_transport(process),
-        Err(_) => client,
+        Err(_) => client.learning_members(),
     })
 }
 

@@ -15,6 +15,7 @@ mod description;
 mod environment;
 mod export;
 mod follow;
+mod jobs;
 mod load;
 mod lost_nodes;
 mod namespaces;
@@ -24,6 +25,7 @@ mod rdb;
 mod recover;
 mod restore;
 pub mod simulated;
+mod stop;
 mod stopped;
 mod stream;
 #[cfg(test)]
@@ -53,6 +55,9 @@ impl DataCommand {
     async fn execute(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         match self {
             Self::Backup(flags) => Box::pin(flags.run(globals)).await,
+            Self::Stream(flags) if flags.is_to_standby() && flags.cut_over => {
+                Box::pin(follow::handover::cut_over(&flags, globals)).await
+            }
             Self::Stream(flags) if flags.is_to_standby() => {
                 Box::pin(follow::standby::stream_to_standby(&flags, globals)).await
             }

@@ -1,5 +1,6 @@
 //! What the namespaces of a cluster would do to keys that are copied into it.
 
+use steadfast_cli::exit::Exit;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::format_size;
 use steadfast_client::{Client, ClientError};
@@ -11,7 +12,12 @@ pub(crate) async fn namespace_warnings(
     imported: bool,
 ) -> Result<Vec<String>, ClientError> {
     let mut warnings = Vec::new();
-    for (name, namespace) in client.namespaces().await?.namespaces {
+    let namespaces = match client.namespaces().await {
+        // Only an administrator may see them.
+        Err(error) if error.exit() == Exit::NotAuthorised => return Ok(warnings),
+        listed => listed?.namespaces,
+    };
+    for (name, namespace) in namespaces {
         let (name, own) =
             (escape_line(name.as_bytes()), namespace.prefix.strip_suffix('*').unwrap_or_default().as_bytes());
         if own.starts_with(prefix) || prefix.starts_with(own) {

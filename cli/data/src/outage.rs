@@ -2,11 +2,20 @@
 
 use std::time::Duration;
 
+use steadfast_client::ClientError;
 use tokio::time::{Instant, sleep};
 
 use crate::environment::say;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// For how long a command waits for its certificate files to be replaced, once the nodes' no longer match them.
+const CERTIFICATE_WAIT: Duration = Duration::from_secs(60);
+
+/// Whether a request that has failed for so long will not succeed unless somebody steps in.
+pub(crate) fn is_hopeless(error: &ClientError, failed_for: Duration) -> bool {
+    error.is_of_certificates() && CERTIFICATE_WAIT < failed_for
+}
 
 /// Says once that something fails, and once that it works again.
 #[derive(Debug, Default)]

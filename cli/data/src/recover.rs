@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use rustix::fs::Mode;
 use rustix::process::{geteuid, umask};
+use steadfast_backup::checkpoint::reset_checkpoint;
 use steadfast_cli::command::cluster::RecoverCliArgs;
 use steadfast_cli::command::stderr::print_stderr;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
@@ -70,7 +71,8 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
     if args.confirm.is_none() {
         check_none_answers(&answering().await)?;
     }
-    write_new_cluster(&cluster, meta, data).map_err(unchanged)?;
+    let has_all_shards = matches!(&plan, BackupOutput::RecoveryPlan { sources, .. } if sources.missing.is_empty());
+    write_new_cluster(&cluster, meta, data, has_all_shards).map_err(unchanged)?;
     drop(cluster);
     move_recovered_files(data).map_err(unfinished)?;
     Ok(CliCommandResult::Backup(recovered))
@@ -124,7 +126,12 @@ fn check_none_answers(answering: &[String]) -> Result<(), CliError> {
     })
 }
 
-fn write_new_cluster(old: &StoppedCluster, mut meta: ShardStateMachine, data: &Path) -> io::Result<()> {
+fn write_new_cluster(
+    old: &StoppedCluster,
+    mut meta: ShardStateMachine,
+    data: &Path,
+    has_all_shards: bool,
+) -> io::Result<()> {
     let directory = RecoveredDirectory::create(data)?;
     let map = Arc::clone(meta.cluster_map());
     let (mut ephemeral, now) = (Vec::new(), LogTime(SystemClock.wall_ms()));
@@ -133,6 +140,7 @@ fn write_new_cluster(old: &StoppedCluster, mut meta: ShardStateMachine, data: &P
         state.end_sessions_and_commits(&ephemeral);
         state.skip_lost_revisions(now);
         state.copy_restore_fence(&meta);
+        reset_checkpoint(&mut state, map.followed(), has_all_shards);
         let record = map.shards().get(&shard).ok_or_else(|| {
             io::Error::other(format!(
                 "shard {shard} is newer than any copy of the cluster map in these directories; add the directory of \

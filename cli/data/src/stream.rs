@@ -14,16 +14,20 @@ use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupDescription;
 use steadfast_client::api::backup::NextMarkRequest;
+use steadfast_client::api::jobs::JobKind;
 use steadfast_client::api::units::{format_size, parse_ms};
 use steadfast_client::{Client, ClientError};
+use steadfast_sys::runtime::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::archive::name::{ArchivedName, format_instant};
-use super::archive::upkeep::Upkeep;
-use super::archive::{Archive, chain, check_place, parse_retention};
+use super::archive::upkeep::{Generation, Upkeep};
+use super::archive::{Archive, IncomingFile, chain, check_place, parse_retention};
 use crate::description::describe;
 use crate::environment::{build_client, say, wall_ms};
-use crate::outage::Outage;
+use crate::jobs::{JobReporter, name_of_place};
+use crate::outage::{Outage, is_hopeless};
+use crate::stop::StopRequest;
 
 pub(crate) const HELP: &str = "\
 Copies the cluster, and then every few seconds what has changed, until it is stopped. Each step ends at a
@@ -33,11 +37,15 @@ Examples:
   steadfast stream --to /backups/cache --keep 7d         for `steadfast restore /backups/cache --at TIME`
   steadfast stream --to s3://backups/cache --key backup.key
   steadfast stream --to http://standby1:7301,http://standby2:7301      for `steadfast cluster promote`
+  steadfast stream --to http://standby1:7301 --cut-over                a planned switch, which loses nothing
 
-You must be an administrator. Started again, it goes on from its last mark. The cluster never waits for
-it: after ten minutes, or when memory is short, the nodes forget that mark, and all keys are copied anew.
+You must be an administrator. Told to end, it takes a last mark. Started again, it goes on from there. The
+cluster never waits for it: after ten minutes, or when memory is short, the nodes forget that mark, and all
+keys are copied anew.
 
-A standby must be empty at first. It serves reads meanwhile, and gets the users, functions and settings too.";
+A standby must be empty at first. It serves reads meanwhile, and gets the users, functions and settings too.
+A cut-over closes the cluster to writes, takes a last mark, and opens the standby, whose standby the cluster
+then is. If it is interrupted, repeat it.";
 
 /// A stream begins with a new backup once its increments are as large as the last one, and at least this large.
 const INCREMENT_BYTES_MIN: u64 = 64 << 20;
@@ -67,6 +75,15 @@ pub struct StreamFlags {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "keep"])]
     pub(crate) standby_token_file: Option<PathBuf>,
 
+    /// Trust the CAs in this file at the standby [default: as at the cluster]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "keep"])]
+    pub(crate) standby_ca: Option<PathBuf>,
+    /// Show the standby the client certificate in this file [default: as at the cluster]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "keep"])]
+    pub(crate) standby_cert: Option<PathBuf>,
+    /// Let the cluster and its standby change roles, without losing a write
+    #[arg(long, conflicts_with_all = ["key", "keep", "from_start"])]
+    pub(crate) cut_over: bool,
     /// Make a standby of a cluster that was promoted, and has been emptied; leave it out of a service
     #[arg(long, conflicts_with_all = ["key", "keep"])]
     pub(crate) from_start: bool,
@@ -79,15 +96,6 @@ pub(crate) enum DownloadError {
     Cluster(#[from] ClientError),
     #[error(transparent)]
     File(#[from] io::Error),
-}
-
-/// The files since an archive's last whole backup.
-#[derive(Clone, Copy, Debug)]
-struct Generation {
-    last: ArchivedName,
-    began_at_ms: u64,
-    backup_bytes: u64,
-    increment_bytes: u64,
 }
 
 fn parse_interval(text: &str) -> Result<Duration, &'static str> {
@@ -118,31 +126,41 @@ impl StreamFlags {
         if globals.db.is_some() {
             return Err(CliError::usage("a stream has all databases", "leave out --db"));
         }
-        if self.standby_token_file.is_some() || self.from_start {
+        let has_login = [&self.standby_token_file, &self.standby_ca, &self.standby_cert].iter().any(|it| it.is_some());
+        if has_login || self.from_start || self.cut_over {
             return Err(CliError::usage("--to names no standby", "begin its address with http:// or https://"));
         }
         check_place(&self.to)?;
-        let client = build_client(globals)?;
+        let (client, stop) = (build_client(globals)?, StopRequest::default());
+        stop.run(self.store_marks(&client, &stop, globals.quiet), globals.quiet)
+            .await?
+            .map(|()| CliCommandResult::Streamed)
+    }
+
+    async fn store_marks(&self, client: &Client, stop: &StopRequest, quiet: bool) -> Result<(), CliError> {
         let archive = Archive::new(&self.to, self.key.as_deref());
         let mut generation = self.find_generation(&archive).await?;
+        let mut job = JobReporter::new(client, JobKind::Stream, name_of_place(&self.to), self.keep);
         let mut outage = Outage::default();
         let mut store_outage = Outage::default();
         let mut upkeep = Upkeep::default();
         let mut has_stored = false;
         loop {
-            let started = Instant::now();
+            let (started, is_last) = (Instant::now(), stop.is_made());
             if upkeep.has_found_a_gap() {
                 say("warning: files of the stream have been removed; taking a new backup");
                 generation = None;
             }
-            let (name, file) = match self.store_next(&client, &archive, generation).await {
+            let (name, file) = match self.store_next(client, &archive, generation).await {
                 Ok(Some(stored)) => stored,
                 Ok(None) => {
                     generation = None;
                     continue;
                 }
                 Err(DownloadError::Cluster(error)) if has_stored && error.is_transient() => {
-                    outage.pause(&error).await;
+                    if is_hopeless(&error, outage.pause(&error).await) {
+                        return Err(error.into());
+                    }
                     continue;
                 }
                 Err(DownloadError::Cluster(error)) => return Err(error.into()),
@@ -157,25 +175,30 @@ impl StreamFlags {
             outage.end();
             store_outage.end();
             let bytes = file.file_bytes;
-            if !globals.quiet && (name.base().is_none() || !has_stored) {
+            if !quiet && (name.base().is_none() || !has_stored || is_last) {
                 let what = if name.base().is_none() { "a backup" } else { "the changes since the last mark" };
                 say(&format!("stored {what}, as of {} ({})", format_instant(name.at_ms), format_size(bytes)));
             }
-            (generation, has_stored) = (Some(Generation::after(generation, name, bytes)), true);
-            upkeep.after_file(&client, &archive, name, self.keep.filter(|_| file.may_displace_others())).await;
-            sleep_until(started + self.every).await;
+            let stored = Generation::after(generation, name, bytes);
+            (generation, has_stored) = (Some(stored), true);
+            job.after_mark(name.at_ms, is_last).await;
+            if is_last {
+                return Ok(());
+            }
+            upkeep.after_file(&archive, stored, self.keep.filter(|_| file.may_displace_others()));
+            stop.wait_until(started + self.every).await;
         }
     }
 
     /// Returns the files that the stream goes on from, unless another stream is adding to them.
     async fn find_generation(&self, archive: &Archive) -> Result<Option<Generation>, CliError> {
-        let list = || {
-            let mut files = archive.list().map_err(|error| self.failure(&error, None))?;
+        let list = |from_ms| {
+            let mut files = archive.list(from_ms..=u64::MAX).map_err(|error| self.failure(&error, None))?;
             files.retain(|(name, _)| name.mark.is_some());
             Ok::<_, CliError>(files)
         };
         archive.prepare().and_then(|()| archive.remove_leftovers()).map_err(|error| self.failure(&error, None))?;
-        let files = list()?;
+        let files = list(0)?;
         let Some((last, _)) = files.last().copied() else { return Ok(None) };
         // A stream that runs has stored its next file by then.
         let age = Duration::from_millis(wall_ms().saturating_sub(last.at_ms));
@@ -183,7 +206,7 @@ impl StreamFlags {
         let interval = its_interval.filter(|it| it.as_secs() <= 30).unwrap_or_default().max(self.every);
         if let Some(rest) = (interval + Duration::from_secs(1)).checked_sub(age) {
             sleep(rest).await;
-            if list()?.last().is_some_and(|(name, _)| *name != last) {
+            if list(last.at_ms)?.last().is_some_and(|(name, _)| *name != last) {
                 let what = format!("another stream is writing to {}", self.to.display());
                 return Err(CliError::Refused { what, advice: "stop that one, or choose another place".to_owned() });
             }
@@ -224,7 +247,12 @@ impl StreamFlags {
             ));
             return Ok(None);
         }
-        Ok(Some((archive.store(incoming, &checked.summary)?, describe(&checked, None))))
+        let is_quick = matches!(incoming, IncomingFile::InPlace(_));
+        let (archive, description) = (archive.clone(), describe(&checked, None));
+        let store = move || archive.store(incoming, &checked.summary);
+        // An upload may hang for minutes, during which signals must be heard.
+        let name = if is_quick { store() } else { spawn_blocking(store).await.expect("it has not panicked") };
+        Ok(Some((name?, description)))
     }
 
     fn failure(&self, error: &io::Error, generation: Option<Generation>) -> CliError {
@@ -235,15 +263,6 @@ impl StreamFlags {
             state: generation.map_or_else(|| "nothing was stored".to_owned(), state) + "; the cluster is unchanged",
             advice: "fix the cause, then repeat the command".to_owned(),
             exit: Exit::Unexpected,
-        }
-    }
-}
-
-impl Generation {
-    fn after(before: Option<Self>, last: ArchivedName, bytes: u64) -> Self {
-        match before.filter(|_| last.base().is_some()) {
-            Some(before) => Self { last, increment_bytes: before.increment_bytes + bytes, ..before },
-            None => Self { last, began_at_ms: last.at_ms, backup_bytes: bytes, increment_bytes: 0 },
         }
     }
 }

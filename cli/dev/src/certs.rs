@@ -106,6 +106,7 @@ enum CertificateSubjectKind<'a> {
 }
 
 pub fn run(flags: &CertsFlags) -> anyhow::Result<()> {
+    let had_ca = flags.dir.join("ca.key").exists();
     let made = create_certificates(flags)?;
     let CertsFlags { dir, days, .. } = flags;
     let mut text = format!("in {}:\n", dir.display());
@@ -114,6 +115,10 @@ pub fn run(flags: &CertsFlags) -> anyhow::Result<()> {
         text += &format!("  {name}  {flag}, for {days} days\n");
     }
     text += "  ca.key  signs new certificates: keep it off the nodes\n";
+    if !had_ca {
+        text +=
+            "This is a new CA. To renew the certificates of a running cluster, give --dir with its ca.key instead.\n";
+    }
     let written = std::io::stdout().lock().write_all(text.as_bytes());
     written.context("the files were created, but printing the summary failed")
 }

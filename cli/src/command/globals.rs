@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use steadfast_client::renewal::LoginFiles;
 
 use super::args::parse_timeout;
 use super::error::CliError;
@@ -92,6 +93,7 @@ pub struct GlobalCliOptions {
 
 impl GlobalCliOptions {
     pub fn build_client(&self) -> Result<Client, CliError> {
+        let files = LoginFiles::watch(self.token_file.as_deref(), self.ca.as_deref(), self.cert.as_deref());
         let mut client = self.build_base_client()?;
         if let Some(path) = &self.token_file {
             client = client.with_token(read_or_recall(&PIPED_TOKENS, vec![path.clone()], || Token::read(path))?);
@@ -111,7 +113,7 @@ impl GlobalCliOptions {
         if self.show_curl {
             client = client.showing_curl(self.token_file.clone(), print_stderr);
         }
-        Ok(client)
+        Ok(client.reloading(files))
     }
 
     /// Returns the environment variables with which another `steadfast` connects as this process does.

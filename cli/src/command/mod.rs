@@ -12,6 +12,7 @@ use crate::exit::Exit;
 use crate::output::CliCommandResult;
 use crate::output::style::TerminalStyle;
 
+pub mod acl_lines;
 mod advice;
 mod args;
 mod batch;
@@ -23,6 +24,7 @@ mod error;
 pub mod export;
 mod globals;
 mod import;
+mod job;
 mod lock;
 mod may_stop;
 mod node;
@@ -35,6 +37,7 @@ pub mod stderr;
 mod supervise;
 mod text;
 pub mod tool;
+mod user_import;
 mod users;
 mod write;
 
@@ -72,6 +75,9 @@ pub enum CliCommand {
     /// Inspect, split and merge shards; transfer leadership; take snapshots
     #[command(subcommand, long_about = shard::HELP)]
     Shard(shard::ShardSubcommand),
+    /// List the cluster's backups, streams and standbys, or retire one
+    #[command(subcommand, long_about = job::HELP)]
+    Job(job::JobSubcommand),
     /// Manage roles
     #[command(subcommand, long_about = users::ROLE_HELP)]
     Role(users::RoleSubcommand),
@@ -171,6 +177,8 @@ impl CliCommand {
             self.warn_of_ignored_database(globals.db);
         }
         let client = globals.build_client()?;
+        let runs_long = matches!(&self, Self::Watch(_) | Self::Lock(_) | Self::Elect(_));
+        let client = if runs_long { client.learning_members() } else { client };
         let is_import = matches!(&self, Self::Import(_));
         if is_import && (globals.session.is_some() || globals.idempotency_key.is_some()) {
             return Err(CliError::usage("an import takes neither --session nor --idempotency-key", "leave it out"));
@@ -187,6 +195,7 @@ impl CliCommand {
             Self::Namespace(command) => command.run(&client).await,
             Self::Keys(command) => command.run(&client).await,
             Self::Shard(command) => command.run(&client, globals.quiet).await,
+            Self::Job(command) => command.run(&client).await,
             Self::Role(command) => command.run(&client).await,
             Self::User(command) => command.run(&client).await,
             Self::Token(command) => command.run(&client).await,

@@ -54,7 +54,7 @@ pub struct RegisterCliArgs {
 impl RegisterCliArgs {
     pub(super) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         // An idempotency key stands for one write, and would keep the key from being put back.
-        let client = GlobalCliOptions { idempotency_key: None, ..globals.clone() }.build_client()?;
+        let client = GlobalCliOptions { idempotency_key: None, ..globals.clone() }.build_client()?.learning_members();
         let (key, value) = (parse_key(self.key)?, read_argument_bytes(&self.value, VALUE_BYTES_MAX, "a value")?);
         let session = open_session(&client, self.ttl, None).await?;
         let code = register(&session, &key, value, &self.command, globals).await;

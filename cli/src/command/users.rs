@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::error::CliError;
 use super::stderr::print_stderr;
 use super::text;
+use super::user_import::import_users;
 use crate::api::users::{RoleRequest, TokenRequest, UserRequest};
 use crate::client::Client;
 use crate::output::CliCommandResult;
@@ -31,6 +32,7 @@ Examples:
   steadfast user set web --role shop                    authenticates with a token
   steadfast user set ada --role ops --password-file -   prompts for a password
   steadfast user set ada --disable
+  steadfast user import redis://10.0.0.5:6379           Redis's users, with their passwords and rights
   steadfast user list
   steadfast user delete ada";
 
@@ -103,6 +105,12 @@ pub enum UserSubcommand {
         #[arg(long)]
         enable: bool,
     },
+    /// Take over the users of a Redis, with their passwords and rights
+    #[command(long_about = USER_HELP)]
+    Import {
+        /// redis://HOST:PORT, a file with the lines of ACL LIST, or - for standard input
+        source: String,
+    },
     /// Delete a user and its tokens
     #[command(long_about = USER_HELP)]
     Delete {
@@ -173,6 +181,7 @@ impl UserSubcommand {
                 view.users.retain(|other, _| *other == name);
                 AclCliOutput::Users(view)
             }
+            Self::Import { source } => import_users(client, &source).await?,
             Self::Delete { name } => client.delete_user(&name).await.map(|_| AclCliOutput::Deleted)?,
         }))
     }

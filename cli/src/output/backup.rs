@@ -6,10 +6,15 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
+use super::escape::escape_line;
+use super::move_check::{MoveFinding, describe_move};
 use super::offline_export::{OfflineExportSummary, UnexportedShard};
 use super::skipped::SkippedImportKeys;
 use super::style::TerminalStyle;
 use crate::api::units::{format_size, format_utc};
+
+/// A standby whose stream runs is never further behind.
+const STALE_MS: u64 = 60_000;
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "snake_case", tag = "result")]
@@ -64,6 +69,16 @@ pub enum BackupOutput {
         as_of_ms: Option<u64>,
         paused_ms: Option<u64>,
     },
+    /// Two clusters that have changed roles. `paused_ms`: for how long neither took writes, unless that began earlier.
+    Switched {
+        from: String,
+        to: String,
+        paused_ms: Option<u64>,
+    },
+    MoveChecked {
+        source: String,
+        findings: Vec<MoveFinding>,
+    },
     /// A replicator whose cluster another command has opened.
     Relieved,
     RecoveryPlan {
@@ -109,6 +124,16 @@ pub struct BackupDescription {
     pub settings: Option<SettingsCounts>,
     /// Whether the cluster had restored only a part of another backup when this backup was taken.
     pub has_unfinished_restore: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<CopiedStore>,
+}
+
+/// What a cluster was following when it was backed up.
+#[derive(Clone, Debug, Serialize)]
+pub struct CopiedStore {
+    pub source: String,
+    /// The instant up to which the cluster was known to have the source's writes.
+    pub as_of_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -145,6 +170,13 @@ impl BackupOutput {
                 format!("exported {keys} keys to {}, as of {} UTC", file.display(), format_utc(*taken_at_ms))
             }
             Self::Opened { source, as_of_ms, paused_ms } => describe_opening(source, *as_of_ms, *paused_ms),
+            Self::Switched { from, to, paused_ms } => format!(
+                "cluster {to} takes writes, and cluster {from} is its standby\n  \
+ state  no write was lost{}\n  \
+ next   point all clients and backups at {to:.8}, and start the stream with --endpoint and --to exchanged",
+                paused_ms.map(|ms| format!("; neither took writes for {ms} ms")).unwrap_or_default()
+            ),
+            Self::MoveChecked { source, findings } => describe_move(source, findings),
             Self::Relieved => "the cluster has been opened to writes, so the following has ended".to_owned(),
             Self::Abandoned { had_restore: false } => "the cluster has no unfinished restore".to_owned(),
             Self::Abandoned { had_restore: true } => "the restore is abandoned, and the cluster takes writes\n  \
@@ -195,7 +227,8 @@ impl BackupOutput {
             | Self::PartiallyRestored { stored, .. }
             | Self::Exported { keys: stored, .. } => stored.to_string(),
             Self::PartChecked { added, replaced, .. } => (added + replaced).to_string(),
-            Self::RecoveryPlan { cluster, .. } => cluster.clone(),
+            Self::RecoveryPlan { cluster, .. } | Self::Switched { to: cluster, .. } => cluster.clone(),
+            Self::MoveChecked { findings, .. } => findings.iter().filter(|it| it.is_gap()).count().to_string(),
             Self::Recovered { .. } | Self::Abandoned { .. } | Self::Opened { .. } | Self::Relieved => String::new(),
         }
     }
@@ -239,9 +272,20 @@ fn describe_recovered_memory(before_bytes: u64, bytes: u64, bytes_max: Option<u6
 }
 
 impl BackupDescription {
-    /// Whether `--keep` applies: a backup of an empty or half-restored cluster must not displace good ones.
+    /// Whether `--keep` applies: a backup of an empty, half-restored or stale cluster must not displace good ones.
     pub fn may_displace_others(&self) -> bool {
-        0 < self.keys && !self.has_unfinished_restore
+        0 < self.keys && !self.has_unfinished_restore && self.staleness_warning().is_none()
+    }
+
+    /// Returns a warning if the backup is of a standby that was far behind its source.
+    pub fn staleness_warning(&self) -> Option<String> {
+        let CopiedStore { source, as_of_ms } = self.copy_of.as_ref()?;
+        let as_of_ms = as_of_ms.filter(|at_ms| STALE_MS < self.taken_at_ms.saturating_sub(*at_ms))?;
+        Some(format!(
+            "warning: this standby of {} has had no write since {} UTC, so the backup is older than its date; start its stream again",
+            escape_line(source.as_bytes()),
+            format_utc(as_of_ms)
+        ))
     }
 
     fn name(&self) -> String {
@@ -263,8 +307,13 @@ impl BackupDescription {
         } else {
             ""
         };
+        let copy =
+            self.copy_of.iter().filter_map(|it| Some((escape_line(it.source.as_bytes()), format_utc(it.as_of_ms?))));
+        let copy = String::from_iter(
+            copy.map(|(source, time)| format!("\n  standby  of {source}, last known to be current at {time} UTC")),
+        );
         format!(
-            "  taken    {} UTC, of cluster {cluster}, by release {release}\n  \
+            "  taken    {} UTC, of cluster {cluster}, by release {release}{copy}\n  \
              holds    keys: {keys}, shards: {shards}{settings}\n  \
              size     {} in the file, {} in memory{warning}",
             format_utc(self.taken_at_ms),

@@ -14,6 +14,7 @@ use self::offline_export::OfflineExportSummary;
 use self::style::{OutputFormat, TerminalStyle};
 use crate::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
 use crate::api::health::{ClusterHealthVerdict, ClusterReport, ClusterWaitGoal, ShardSummary};
+use crate::api::jobs::JobsView;
 use crate::api::membership::FinishedUpgrade;
 use crate::api::namespace::NamespacesView;
 use crate::api::units::{duration_to_ms, format_ms};
@@ -26,8 +27,10 @@ mod cluster;
 pub(crate) mod data;
 pub(crate) mod doctor;
 pub mod escape;
+mod jobs;
 mod json;
 pub(crate) mod membership;
+pub mod move_check;
 pub mod offline_export;
 pub(crate) mod sessions;
 pub mod style;
@@ -36,7 +39,6 @@ mod topology;
 pub(crate) mod users;
 
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a command has one result")]
 pub enum CliCommandResult {
     // `meta`: the version is wanted rather than the value.
     Read { key: Vec<u8>, read: Read, meta: bool },
@@ -54,6 +56,7 @@ pub enum CliCommandResult {
     Bootstrapped { answer: InitAnswer, count: usize },
     Eviction(Eviction),
     Namespaces(NamespacesView),
+    Jobs(JobsView),
     Cache(CacheStatsReport),
     TopKeys(TopKeysReport),
     Status(ClusterReport),
@@ -81,6 +84,12 @@ impl CliCommandResult {
             Self::Waited { goal, report, .. } if !report.meets_goal(*goal) => Exit::WaitDeadline,
             Self::Doctor(report) => report.exit_code(),
             Self::Backup(backup::BackupOutput::Exported { left_out, .. }) if !left_out.is_empty() => Exit::Unhealthy,
+            Self::Backup(backup::BackupOutput::MoveChecked { findings, .. })
+                if findings.iter().any(|it| it.is_gap()) =>
+            {
+                Exit::Unhealthy
+            }
+            Self::Access(users::AclCliOutput::Imported { left_out, .. }) if !left_out.is_empty() => Exit::Unhealthy,
             Self::Keys(data) => data.exit_code(),
             Self::OfflineExport(stopped) => stopped.exit_code(),
             Self::Membership(membership) => membership.exit_code(),
@@ -175,6 +184,7 @@ impl CliCommandResult {
             Self::Bootstrapped { answer, .. } => writeln!(out, "cluster {}", answer.cluster),
             Self::Eviction(eviction) => writeln!(out, "{}", eviction.policy),
             Self::Namespaces(view) => writeln!(out, "{}", cache::namespace_table(view, style)),
+            Self::Jobs(view) => writeln!(out, "{}", jobs::job_table(view, style)),
             Self::Cache(report) => writeln!(out, "{}", report.to_table(style)),
             Self::TopKeys(report) => writeln!(out, "{}", report.to_table(style)),
             Self::Status(report) => cluster::write_cluster_status(report, style, out),
@@ -219,6 +229,7 @@ impl CliCommandResult {
             Self::Bootstrapped { answer, .. } => answer.cluster.clone().into_bytes(),
             Self::Eviction(eviction) => eviction.policy.clone().into_bytes(),
             Self::Namespaces(view) => cache::namespace_names_as_lines(view),
+            Self::Jobs(view) => Vec::from_iter(view.jobs.iter().map(|job| job.id.to_string())).join(" ").into_bytes(),
             Self::Cache(report) => report.hit_ratio.map(|ratio| ratio.to_string()).unwrap_or_default().into_bytes(),
             Self::TopKeys(report) => report.to_raw(),
             Self::Status(report) | Self::Topology(report) | Self::Waited { report, .. } => {
@@ -272,6 +283,7 @@ impl CliCommandResult {
             Self::Bootstrapped { answer, .. } => json!(answer),
             Self::Eviction(eviction) => json!(eviction),
             Self::Namespaces(view) => json!(view),
+            Self::Jobs(view) => json!(view),
             Self::Cache(report) => json!(report),
             Self::TopKeys(report) => json!(report),
             Self::Status(report) | Self::Topology(report) => cluster_report_json(report),

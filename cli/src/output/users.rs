@@ -10,6 +10,7 @@ use crate::api::users::{GrantView, NewToken, TokenView, UserView, UsersView};
 #[derive(Clone, Debug)]
 pub enum AclCliOutput {
     Users(UsersView),
+    Imported { view: UsersView, left_out: Vec<String> },
     Roles(UsersView),
     Token(NewToken),
     Deleted,
@@ -18,12 +19,12 @@ pub enum AclCliOutput {
 impl AclCliOutput {
     pub(super) fn stderr_message(&self) -> Option<String> {
         let said = match self {
-            Self::Users(view) | Self::Roles(view) if !view.login_required => {
+            Self::Users(view) | Self::Roles(view) | Self::Imported { view, .. } if !view.login_required => {
                 "warning: the nodes have no --token-file, so unauthenticated clients have full \
                  access"
             }
             Self::Token(_) => "keep this token: it cannot be shown again",
-            Self::Users(_) | Self::Roles(_) | Self::Deleted => return None,
+            Self::Users(_) | Self::Roles(_) | Self::Imported { .. } | Self::Deleted => return None,
         };
         Some(said.to_owned())
     }
@@ -37,6 +38,10 @@ impl AclCliOutput {
                     .map(|(name, it)| vec![name.clone(), format_user_roles(it), format_login_methods(it)]);
                 table_fitted_to_width(&["USER", "ROLES", "LOGS IN BY"], rows.collect(), &[], style)
             }
+            Self::Imported { view, left_out } => {
+                let table = (!view.users.is_empty()).then(|| Self::Users(view.clone()).to_table(style));
+                Vec::from_iter(table.into_iter().chain(left_out.iter().map(|it| format!("left out {it}")))).join("\n")
+            }
             Self::Roles(view) => {
                 let rows = view.roles.iter().map(|(name, it)| vec![name.clone(), it.to_string()]);
                 table_fitted_to_width(&["ROLE", "ALLOWS"], rows.collect(), &[], style)
@@ -48,7 +53,9 @@ impl AclCliOutput {
     /// Returns the names of the users or roles, or a new token, for scripts.
     pub(super) fn to_raw(&self) -> String {
         match self {
-            Self::Users(view) => view.users.keys().map(|name| format!("{name}\n")).collect(),
+            Self::Users(view) | Self::Imported { view, .. } => {
+                view.users.keys().map(|name| format!("{name}\n")).collect()
+            }
             Self::Roles(view) => view.roles.keys().map(|name| format!("{name}\n")).collect(),
             Self::Token(new) => new.token.clone(),
             Self::Deleted => "deleted".to_owned(),
@@ -58,6 +65,7 @@ impl AclCliOutput {
     pub(super) fn to_json(&self) -> Value {
         match self {
             Self::Users(view) => json!({ "users": view.users }),
+            Self::Imported { view, left_out } => json!({ "users": view.users, "left_out": left_out }),
             Self::Roles(view) => json!({ "roles": view.roles }),
             Self::Token(new) => json!(new),
             Self::Deleted => json!({ "deleted": true }),

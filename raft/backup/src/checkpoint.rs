@@ -1,9 +1,11 @@
-//! What a replicator keeps in the cluster that it fills: how far it has come, and who it is. It is stored as JSON.
+//! What replicators and restores keep in the cluster that they fill: how far they have come, and who they are. All but
+//! a restore's position are stored as JSON.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
-use steadfast_codec::types::Slot;
+use steadfast_codec::types::{Key, Slot};
+use steadfast_state::entry::meta::FollowProgress;
 use steadfast_state::entry::session::routing_key;
 use steadfast_state::keyspace::checkpoints::MAIN_CHECKPOINT;
 use steadfast_state::machine::ShardStateMachine;
@@ -82,7 +84,53 @@ pub struct StagedFile {
     pub is_clearing: bool,
 }
 
+/// What a replicator tells a promotion. Earlier releases would refuse these fields in the checkpoint.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicatorNote {
+    /// The holder of the checkpoint who has written this.
+    pub holder: u64,
+    /// The time between two marks of the stream to a standby.
+    pub mark_interval_ms: Option<u64>,
+    /// Whether nothing listens at the port of the followed Redis, and all that came from there has been applied.
+    pub is_source_gone: bool,
+}
+
+/// What a restore has in its checkpoint: a number that it has drawn, the count of its batches, and its staging key.
+pub type RestorePosition = (u64, u64, Option<Key>);
+
+/// What a restore is about, so that its repeat restores the same instant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreIntent {
+    /// The database and the prefix of a partial restore.
+    pub part: Option<(Option<u8>, Vec<u8>)>,
+    /// The first 8 digits of the id of the cluster that was backed up.
+    pub cluster: u32,
+    pub taken_at_ms: u64,
+    /// How long ago the instant was said to be, which is 0 for the latest. `None`: it was named by its date or its file.
+    pub ago_ms: Option<u64>,
+    pub written_at_ms: u64,
+    pub has_ended: bool,
+}
+
 impl Checkpoint {
+    /// Returns the checkpoint of a standby of `cluster` that has none of its marks.
+    pub fn of_standby(cluster: &str, as_of_ms: Option<u64>) -> Self {
+        Self {
+            version: VERSION,
+            holder: 0,
+            sequence: 0,
+            written_at_ms: 0,
+            source: format!("cluster {cluster}"),
+            is_ending: false,
+            as_of_ms,
+            position: Position::Standby(StandbyPosition { cluster: cluster.to_owned(), ..StandbyPosition::default() }),
+        }
+    }
+
+    pub fn is_standby_of(&self, cluster: &str) -> bool {
+        matches!(&self.position, Position::Standby(position) if position.cluster == cluster)
+    }
+
     pub fn encode(&self) -> bytes::Bytes {
         serde_json::to_vec(self).expect("strings and numbers become JSON").into()
     }
@@ -113,6 +161,33 @@ pub fn shows_partial_copy(state: &ShardStateMachine) -> bool {
     let has_checkpoint = state.restore_fence().is_following() && state.owns_slot(Slot::for_key(routing_key()));
     let is_whole = || state.keyspace().checkpoint(MAIN_CHECKPOINT).is_some_and(|it| is_whole_copy(it.bytes()));
     state.restore_fence().is_restoring() || has_checkpoint && !is_whole()
+}
+
+/// Makes the replicator of a recovered cluster copy anew: the shards end at different moments, so no position vouches for
+/// them. The copy counts as whole only if the cluster `has_all_shards`.
+pub fn reset_checkpoint(state: &mut ShardStateMachine, followed: Option<&FollowProgress>, has_all_shards: bool) {
+    if !state.restore_fence().is_following() || !state.owns_slot(Slot::for_key(routing_key())) {
+        return;
+    }
+    let stored = state.keyspace().checkpoint(MAIN_CHECKPOINT).map(|it| it.bytes().to_vec()).unwrap_or_default();
+    // Without any checkpoint, the cluster would seem to hold the keys of its own clients.
+    let rebuilt = followed.map(|it| match it.source.strip_prefix("cluster ") {
+        Some(cluster) => Checkpoint::of_standby(cluster, None),
+        None => Checkpoint {
+            source: it.source.clone(),
+            position: Position::Redis(Vec::new()),
+            ..Checkpoint::of_standby("", None)
+        },
+    });
+    let Some(mut checkpoint) = Checkpoint::decode(&stored).ok().flatten().or(rebuilt) else { return };
+    checkpoint.as_of_ms = checkpoint.as_of_ms.filter(|_| has_all_shards && is_whole_copy(&stored));
+    match &mut checkpoint.position {
+        Position::Standby(position) => (position.mark, position.staged) = (None, None),
+        Position::Redis(masters) => {
+            masters.iter_mut().flat_map(|it| &mut it.stream).for_each(|it| it.replication_id.clear())
+        }
+    }
+    state.replace_checkpoint(MAIN_CHECKPOINT, &checkpoint.encode());
 }
 
 #[cfg(test)]

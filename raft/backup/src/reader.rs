@@ -11,6 +11,7 @@ use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
+use crate::annex::BackupAnnex;
 use crate::format::{BackupBlock, BackupDecoder, BackupFileError, BackupSummary, decompress};
 
 const READ_BYTES: usize = 256 << 10;
@@ -22,6 +23,7 @@ pub struct BackupReader {
     loads_data_shards: bool,
     loading: Option<(ShardId, SnapshotStateLoader)>,
     meta: ShardStateMachine,
+    annex: BackupAnnex,
     /// The revisions, databases and names of the keys that sessions own. Those of release 0.3 do not name their owner.
     ephemeral: BTreeSet<(Revision, Database, Bytes)>,
     session_count: u64,
@@ -53,6 +55,7 @@ pub struct BackedUpKeys {
 pub struct CheckedBackup {
     pub summary: BackupSummary,
     pub meta: ShardStateMachine,
+    pub annex: BackupAnnex,
     /// False for an increment that leaves the settings as they were, and for a later release's file. `meta` is empty then.
     pub has_settings: bool,
 }
@@ -121,6 +124,7 @@ impl BackupReader {
         Ok(CheckedBackup {
             summary: self.decoder.finish().map_err(invalid)?,
             meta: self.meta,
+            annex: self.annex,
             has_settings: self.has_settings,
         })
     }
@@ -162,6 +166,7 @@ impl BackupReader {
                 self.note_ephemeral_keys(&without_keys);
                 self.session_count += without_keys.sessions().session_count();
                 if shard == ShardId::META {
+                    self.annex = BackupAnnex::read_from(&without_keys).map_err(|_malformed| damaged())?;
                     self.meta = without_keys;
                 }
             }

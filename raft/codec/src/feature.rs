@@ -183,6 +183,12 @@ features! {
         WholeRecords,
         /// An import builds a collection under a staging key, also across its requests.
         StagedImports,
+        /// The cluster map records backups, streams and standbys.
+        Jobs,
+        /// A cluster hands over to its standby, and backups carry what the map has gained since release 0.4.
+        Handovers,
+        /// The user `default` has passwords, and a password can be given by Redis's hash of it.
+        RedisLogins,
     ],
 }
 

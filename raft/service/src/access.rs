@@ -38,6 +38,11 @@ impl Node {
         Self { caller: Some(Arc::new(caller)), ..self.clone() }
     }
 
+    /// Whether this handle acts for a user.
+    pub fn has_caller(&self) -> bool {
+        self.caller.is_some()
+    }
+
     /// Returns a handle without the limits of this one's user, for work whose rights have been checked.
     #[must_use]
     pub fn with_full_rights(&self) -> Self {

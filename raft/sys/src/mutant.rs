@@ -105,6 +105,7 @@ mutants! {
     ArchiveMixesClusters "archive-mixes-clusters" "a restore takes the latest file of a place, whichever cluster's it is"
     BackupOfHalfAMark "backup-of-half-a-mark" "a standby is backed up while it applies a mark"
     // Faults that release 0.5 had.
+    SwitchSkipsLastMark "switch-skips-last-mark" "a standby is opened without the last mark of its source"
     OnlyFinishedSyncs "only-finished-syncs" "a disk is judged only by the syncs that it has finished"
     UnfitLeaderStays "unfit-leader-stays" "a node keeps its leaderships although its disk has stalled"
     BlockedReplicaTrusted "blocked-replica-trusted" "a node routes by a replica that waits for a stalled disk"

@@ -148,6 +148,10 @@ impl Warning {
     pub const LINK_SLOW: &str = "link-slow";
     /// The code for a node with a replica that does not apply its committed entries.
     pub const REPLICA_STUCK: &str = "replica-stuck";
+    /// The code for backups, streams and standbys that have stopped.
+    pub const JOB_OVERDUE: &str = "job-overdue";
+    /// The code for a node whose TLS files have been replaced by some that it cannot use.
+    pub const CERTIFICATE_REFUSED: &str = "certificate-refused";
     /// The code for a node that waits to form or join a cluster by itself.
     pub const FORMATION_WAITS: &str = "formation-waits";
     /// What to do about such a node.

@@ -16,12 +16,15 @@ pub mod escape;
 pub mod header;
 pub mod health;
 pub mod incr;
+pub mod jobs;
 pub mod key;
 pub mod library;
 pub mod limits;
 pub mod list;
 pub mod many;
 pub mod membership;
+#[doc(hidden)]
+pub mod moves;
 pub mod namespace;
 pub mod number;
 pub mod ops;

@@ -38,6 +38,14 @@ pub struct UserRequest {
     pub enabled: Option<bool>,
 }
 
+/// The body of `PUT /v1/users/{name}/acl`.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AclRulesRequest {
+    /// The words after the user's name in a line of Redis's `ACL LIST`.
+    pub rules: Vec<String>,
+}
+
 /// The body of `POST /v1/users/{name}/tokens/{token}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -126,6 +134,12 @@ impl fmt::Debug for UserRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("UserRequest");
         fields.field("roles", &self.roles).field("enabled", &self.enabled).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for AclRulesRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AclRulesRequest(secret)")
     }
 }
 

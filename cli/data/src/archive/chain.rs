@@ -7,7 +7,7 @@ use steadfast_codec::CollectMap;
 use super::name::ArchivedName;
 
 /// A stream has a gap where two marks are further apart than this.
-const GAP_MS: u64 = 60_000;
+pub(super) const GAP_MS: u64 = 60_000;
 
 /// Returns the files that make `last`: a whole backup, and the increments from there. `None`: one of them is missing.
 pub(crate) fn chain_to(files: &[ArchivedName], last: ArchivedName) -> Option<Vec<ArchivedName>> {

@@ -6,6 +6,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -16,15 +17,17 @@ use steadfast_cli::command::tool::find_tool_executable;
 use steadfast_client::api::units::parse_ms;
 use tempfile::TempDir;
 
-use self::name::ArchivedName;
+use self::name::{ArchivedName, name_prefix};
 use super::pending::{PendingFile, is_pending};
 
 pub(super) mod chain;
 pub(super) mod name;
+pub(super) mod retention;
 pub(super) mod upkeep;
 
 const PROGRAM: &str = "steadfast-storage";
 const S3_SCHEME: &str = "s3://";
+pub(super) const ALL_TIMES: RangeInclusive<u64> = 0..=u64::MAX;
 
 #[derive(Clone, Debug)]
 pub(super) struct Archive {
@@ -106,29 +109,32 @@ impl Archive {
         self.key.iter().try_for_each(|key| run(&["encrypt".as_ref(), key.as_ref()], Stdio::null(), None).map(drop))
     }
 
-    /// Returns the archive's files with their sizes, ascending by time.
-    pub(super) fn list(&self) -> io::Result<Vec<(ArchivedName, u64)>> {
+    /// Returns the archive's files of these times with their sizes, ascending by time.
+    pub(super) fn list(&self, times_ms: RangeInclusive<u64>) -> io::Result<Vec<(ArchivedName, u64)>> {
         let mut files = Vec::new();
+        let parse = |name: &str| ArchivedName::parse(name).filter(|it| times_ms.contains(&it.at_ms));
         if is_in_s3(&self.place) {
-            for line in run(&["list".as_ref(), self.place.as_ref()], Stdio::null(), None)?.lines() {
-                files.extend(
-                    line.split_once(' ').and_then(|(bytes, name)| ArchivedName::parse(name).zip(bytes.parse().ok())),
-                );
+            let mut command = storage_command(&["list".as_ref(), self.place.as_ref()])?;
+            // As variables, these bounds do not disturb the program of an earlier release.
+            command.envs((0 < *times_ms.start()).then(|| ("STEADFAST_LIST_AFTER", name_prefix(*times_ms.start()))));
+            command.envs(times_ms.end().checked_add(1).map(|end_ms| ("STEADFAST_LIST_BEFORE", name_prefix(end_ms))));
+            for line in output_of(command, Stdio::null(), None)?.lines() {
+                files.extend(line.split_once(' ').and_then(|(bytes, name)| parse(name).zip(bytes.parse().ok())));
             }
         } else {
             for entry in fs::read_dir(&self.place)? {
                 let entry = entry?;
+                let name = entry.file_name().to_str().and_then(parse);
                 // A running stream may have removed it meanwhile.
-                let bytes = entry.metadata().ok().map(|it| it.len());
-                files.extend(entry.file_name().to_str().and_then(ArchivedName::parse).zip(bytes));
+                files.extend(name.and_then(|name| Some((name, entry.metadata().ok()?.len()))));
             }
         }
         files.sort_by_key(|(name, _)| name.at_ms);
         Ok(files)
     }
 
-    pub(super) fn names(&self) -> io::Result<Vec<ArchivedName>> {
-        Ok(self.list()?.into_iter().map(|(name, _)| name).collect())
+    pub(super) fn names(&self, times_ms: RangeInclusive<u64>) -> io::Result<Vec<ArchivedName>> {
+        Ok(self.list(times_ms)?.into_iter().map(|(name, _)| name).collect())
     }
 
     pub(super) fn begin_file(&self) -> io::Result<IncomingFile> {
@@ -199,16 +205,18 @@ impl Archive {
         Ok(())
     }
 
-    /// Removes the files that no instant of the `keep_ms` before the file `last` needs. Those of other clusters stay: a
-    /// new cluster may lack what they hold.
-    pub(super) fn trim(&self, last: ArchivedName, keep_ms: u64) -> io::Result<()> {
-        let own: Vec<_> = self.names()?.into_iter().filter(|it| it.cluster == last.cluster).collect();
-        let names: Vec<_> =
-            chain::unneeded(&own, last.at_ms.saturating_sub(keep_ms)).iter().map(ToString::to_string).collect();
+    fn remove(&self, files: &[ArchivedName]) -> io::Result<()> {
+        let names = Vec::from_iter(files.iter().map(ToString::to_string));
         if is_in_s3(&self.place) && !names.is_empty() {
             return run(&["delete".as_ref(), self.place.as_ref()], lines_as_input(&names)?, None).map(drop);
         }
-        names.iter().try_for_each(|name| fs::remove_file(self.place.join(name)))
+        // Another job may be removing the same files.
+        let remove = |name| fs::remove_file(self.place.join(name));
+        names
+            .iter()
+            .map(remove)
+            .filter(|it| !matches!(it, Err(error) if error.kind() == io::ErrorKind::NotFound))
+            .collect()
     }
 
     /// Removes the partial files that killed processes have left in a directory long ago.
@@ -240,32 +248,26 @@ fn lines_as_input(lines: &[String]) -> io::Result<Stdio> {
 
 /// Runs the program for S3 and encryption. Returns what it prints, unless that goes to `output`.
 fn run(words: &[&OsStr], input: Stdio, output: Option<&mut File>) -> io::Result<String> {
+    output_of(storage_command(words)?, input, output)
+}
+
+fn storage_command(words: &[&OsStr]) -> io::Result<Command> {
     let program = find_tool_executable(PROGRAM).map_err(|_missing| {
         io::Error::other(format!(
             "S3 and encryption take the program {PROGRAM}, which the packages include: `cargo install --locked --path storage`"
         ))
     })?;
+    let mut command = Command::new(program);
+    command.args(words);
+    Ok(command)
+}
+
+fn output_of(mut command: Command, input: Stdio, output: Option<&mut File>) -> io::Result<String> {
     let output = output.map_or(Ok(Stdio::piped()), |file| file.try_clone().map(Stdio::from))?;
-    let ended = Command::new(program).args(words).stdin(input).stdout(output).stderr(Stdio::piped()).output()?;
+    let ended = command.stdin(input).stdout(output).stderr(Stdio::piped()).output()?;
     if ended.status.success() {
         return Ok(String::from_utf8_lossy(&ended.stdout).into_owned());
     }
     let said = String::from_utf8_lossy(&ended.stderr).trim().replace(char::is_control, " ");
     Err(io::Error::other(if said.is_empty() { format!("{PROGRAM} has failed: {}", ended.status) } else { said }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn retention_spares_the_files_of_another_cluster() {
-        let directory = tempfile::tempdir().unwrap();
-        let backup = |cluster, at_ms| ArchivedName { at_ms, mark: None, cluster: Some(cluster), is_encrypted: false };
-        let files = [backup(1, 1_000), backup(2, 2_000), backup(2, 3_000), backup(2, 9_000)];
-        files.iter().for_each(|name| fs::write(directory.path().join(name.to_string()), "").unwrap());
-        let archive = Archive::new(directory.path(), None);
-        archive.trim(files[3], 1_000).unwrap();
-        assert_eq!(archive.names().unwrap(), [files[0], files[2], files[3]]);
-    }
 }

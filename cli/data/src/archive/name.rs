@@ -12,6 +12,7 @@ use std::fmt;
 
 use steadfast_backup::format::{BackupSummary, FileMark};
 use steadfast_client::api::units::format_utc;
+use steadfast_codec::types::ClusterId;
 use time::OffsetDateTime;
 use time::format_description::well_known::{Iso8601, Rfc3339};
 
@@ -26,7 +27,7 @@ pub(crate) struct ArchivedName {
 
 impl ArchivedName {
     pub(crate) fn of(summary: &BackupSummary, is_encrypted: bool) -> Self {
-        let cluster = u32::try_from(summary.header.cluster.0 >> 96).ok();
+        let cluster = Some(short_id(summary.header.cluster));
         Self { at_ms: summary.header.taken_at.0, mark: summary.mark, cluster, is_encrypted }
     }
 
@@ -51,12 +52,22 @@ impl ArchivedName {
 
 impl fmt::Display for ArchivedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format_instant(self.at_ms).replace(['-', ':'], ""))?;
+        f.write_str(&name_prefix(self.at_ms))?;
         self.mark.map(|it| it.id).iter().chain(&self.base()).try_for_each(|mark| write!(f, "-{mark:016x}"))?;
         self.cluster.iter().try_for_each(|cluster| write!(f, "_{cluster:08x}"))?;
         f.write_str(if self.base().is_some() { ".changes" } else { ".backup" })?;
         f.write_str(if self.is_encrypted { ".age" } else { "" })
     }
+}
+
+/// Returns the first 8 digits of a cluster's id.
+pub(crate) fn short_id(cluster: ClusterId) -> u32 {
+    u32::try_from(cluster.0 >> 96).expect("32 bits are left")
+}
+
+/// Returns how the names of an instant's files begin. Names ascend with their instants.
+pub(super) fn name_prefix(unix_ms: u64) -> String {
+    format_instant(unix_ms).replace(['-', ':'], "")
 }
 
 /// Returns an instant as `--at` takes it.

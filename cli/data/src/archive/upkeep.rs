@@ -5,24 +5,33 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use steadfast_client::Client;
-use steadfast_client::api::backup::StoredBackup;
 use steadfast_sys::runtime::spawn_blocking;
 use tokio::time::Instant;
 
 use super::name::ArchivedName;
-use super::{Archive, chain};
+use super::{Archive, chain, is_in_s3};
 use crate::environment::say;
 
-/// How often the cluster is told that its data is stored, for the alert on the age of backups.
-const RECORD_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the files that the last mark needs are looked for. In S3, that is the time for each request.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const FILES_PER_S3_REQUEST: u32 = 1_000;
 
 #[derive(Default)]
 pub(crate) struct Upkeep {
-    recorded_at: Option<Instant>,
+    checked_at: Option<Instant>,
     /// Whether a whole backup has been stored since the last trim: files become unneeded only then.
     is_trim_due: bool,
     running: Option<BoxFuture<'static, UpkeepOutcome>>,
+}
+
+/// The files since an archive's last whole backup.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Generation {
+    pub(crate) last: ArchivedName,
+    pub(crate) began_at_ms: u64,
+    pub(crate) backup_bytes: u64,
+    pub(crate) increment_bytes: u64,
+    file_count: u32,
 }
 
 struct UpkeepOutcome {
@@ -30,30 +39,33 @@ struct UpkeepOutcome {
     has_gap: io::Result<bool>,
 }
 
-impl Upkeep {
-    pub(crate) async fn after_file(
-        &mut self,
-        client: &Client,
-        archive: &Archive,
-        last: ArchivedName,
-        keep_ms: Option<u64>,
-    ) {
-        self.is_trim_due |= last.base().is_none();
-        let is_due = last.base().is_none() || self.recorded_at.is_none_or(|at| RECORD_INTERVAL < at.elapsed());
-        if is_due {
-            self.recorded_at = Some(Instant::now());
-            if let Err(error) = client.record_backup(StoredBackup { taken_at_ms: last.at_ms }).await {
-                say(&format!("warning: the cluster's metrics may not show the last mark: {error}"));
-            }
+impl Generation {
+    pub(crate) fn after(before: Option<Self>, last: ArchivedName, bytes: u64) -> Self {
+        match before.filter(|_| last.base().is_some()) {
+            Some(it) => Self { last, increment_bytes: it.increment_bytes + bytes, file_count: it.file_count + 1, ..it },
+            None => Self { last, began_at_ms: last.at_ms, backup_bytes: bytes, increment_bytes: 0, file_count: 1 },
         }
-        if self.running.is_some() || !is_due && !self.is_trim_due {
+    }
+}
+
+impl Upkeep {
+    pub(crate) fn after_file(&mut self, archive: &Archive, generation: Generation, keep_ms: Option<u64>) {
+        let Generation { last, began_at_ms, file_count, .. } = generation;
+        self.is_trim_due |= last.base().is_none();
+        let requests = if is_in_s3(archive.place()) { file_count.div_ceil(FILES_PER_S3_REQUEST) } else { 1 };
+        let is_check_due = self.checked_at.is_none_or(|at| requests * CHECK_INTERVAL < at.elapsed());
+        if self.running.is_some() || !is_check_due && !self.is_trim_due {
             return;
         }
+        self.checked_at = Some(Instant::now());
         let trims = std::mem::take(&mut self.is_trim_due);
         let archive = archive.clone();
         let work = spawn_blocking(move || UpkeepOutcome {
-            trimmed: keep_ms.filter(|_| trims).map_or(Ok(()), |keep_ms| archive.trim(last, keep_ms)),
-            has_gap: archive.names().map(|names| chain::chain_to(&names, last).is_none()),
+            trimmed: keep_ms.filter(|_| trims).map_or(Ok(()), |keep_ms| archive.trim(last, keep_ms, &[]).map(drop)),
+            // The nodes' clocks differ a little, and with them the order of the marks' instants.
+            has_gap: archive
+                .names(began_at_ms.saturating_sub(chain::GAP_MS)..=u64::MAX)
+                .map(|names| chain::chain_to(&names, last).is_none()),
         });
         self.running = Some(work.map(|ended| ended.expect("it has not panicked")).boxed());
     }

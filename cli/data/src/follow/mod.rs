@@ -10,6 +10,7 @@
 //! condition of the one before. So a change counts once whoever is killed, and a replicator keeps nothing on its own disk.
 
 mod file_batches;
+pub(crate) mod handover;
 pub(crate) mod promote;
 pub(crate) mod redis;
 mod replayer;

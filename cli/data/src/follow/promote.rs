@@ -1,15 +1,26 @@
 //! `steadfast cluster promote`: opens a cluster that follows another store, without asking that store.
 
-use steadfast_backup::checkpoint::{Checkpoint, Position};
+use std::time::Duration;
+use steadfast_cli::command::redis_source::as_argument;
+use steadfast_client::Client;
+use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
+
+use steadfast_backup::checkpoint::{Checkpoint, Position, ReplicatorNote};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 
+use super::handover::successor_in;
 use super::replayer::Replayer;
 use super::standby::apply_staged;
-use crate::environment::{build_client, say};
-use crate::load::cluster::TargetCluster;
+use crate::environment::{build_client, say, wall_ms};
+use crate::load::cluster::{LoadError, TargetCluster};
+
+/// How long a mark may take to arrive. It is also the usual time between two.
+const MARK_TIME: Duration = Duration::from_secs(3);
+/// A source that has given no mark for so long is not waited for.
+const SILENT_SOURCE_MS: u64 = 60_000;
 
 pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Result<CliCommandResult, CliError> {
     let client = build_client(globals)?;
@@ -22,27 +33,90 @@ pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Resu
             advice: "repeat that restore, or run `steadfast restore --abandon`".to_owned(),
         });
     }
-    if cluster.checkpoint().await?.is_none() && !warnings.iter().any(|it| it.code == "following") {
+    let seen = cluster.checkpoint().await?;
+    if seen.is_none() && !warnings.iter().any(|it| it.code == "following") {
         return Err(CliError::Refused {
             what: "the cluster follows nothing, and takes writes already".to_owned(),
             advice: "if an interrupted promotion has opened it, nothing is left to do; otherwise name a node of the standby with --endpoint".to_owned(),
         });
     }
+    let settled = if is_forced { None } else { settle(&client, &cluster, seen, globals.quiet).await? };
     // A refusal must leave the replicator running.
-    let check = |checkpoint: Option<&Checkpoint>| if is_forced { Ok(()) } else { check_nothing_is_lost(checkpoint) };
-    let last = match cluster.take_to_end(true, check).await? {
-        Some(replayer) => Some(finish_mark(replayer, is_forced).await?),
-        None => None,
+    let check = |checkpoint: Option<&Checkpoint>| {
+        let is_settled = checkpoint.zip(settled.as_ref()).is_some_and(|(now, settled)| now.position == *settled);
+        if is_forced || is_settled { Ok(()) } else { check_nothing_is_lost(checkpoint) }
     };
-    let revision = if let Some(Position::Standby(it)) = last.as_ref().map(|it| &it.position) { it.revision } else { 0 };
-    cluster.end(revision).await.map_err(|error| CliError::Failed {
+    let (ended, last) = match cluster.take_to_end(true, check).await? {
+        Some(mut replayer) => {
+            let as_of_ms = finish_mark(&mut replayer, is_forced).await?;
+            (replayer.end().await, Some((replayer.checkpoint.source, as_of_ms)))
+        }
+        None => (cluster.end(0).await, None),
+    };
+    ended.map_err(|error| CliError::Failed {
         what: format!("the promotion was interrupted: {error}"),
         state: "the cluster keeps its copy and gets no more changes; it may take writes already".to_owned(),
         advice: "repeat the command".to_owned(),
         exit: error.exit(),
     })?;
-    let (source, as_of_ms) = last.map_or_else(|| ("another store".to_owned(), None), |it| (it.source, it.as_of_ms));
+    let (source, as_of_ms) = last.unwrap_or_else(|| ("another store".to_owned(), None));
     Ok(CliCommandResult::Backup(BackupOutput::Opened { source, as_of_ms, paused_ms: None }))
+}
+
+/// Gets from the source what can still be had. Returns the position at which a followed Redis is known to have ended.
+async fn settle(
+    client: &Client,
+    cluster: &TargetCluster,
+    seen: Option<Checkpoint>,
+    quiet: bool,
+) -> Result<Option<Position>, CliError> {
+    let marker = cluster.read_checkpoint(PROMOTION_CHECKPOINT).await?.stored;
+    if let Some(successor) = successor_in(&marker).filter(|_| seen.as_ref().is_none_or(|it| it.is_ending))
+        && client.cluster_id().await?.as_deref() != Some(successor)
+    {
+        return Err(CliError::Refused {
+            what: format!("the cluster has begun to hand over to cluster {successor}, which may take writes already"),
+            advice: "repeat the cut-over; if that cluster is gone, add --force".to_owned(),
+        });
+    }
+    let Some(seen) = seen.filter(|it| it.as_of_ms.is_some()) else { return Ok(None) };
+    if seen.is_ending {
+        // An earlier promotion has passed its checks.
+        return Ok(Some(seen.position).filter(|_| !marker.is_empty()));
+    }
+    if !cluster.has_live_replicator(&seen).await? {
+        return Ok(None);
+    }
+    let note = cluster.note_of(&seen).await?;
+    if let Position::Standby(_) = seen.position {
+        wait_for_last_writes(cluster, seen, note, quiet).await?;
+        return Ok(None);
+    }
+    Ok(note.is_source_gone.then_some(seen.position))
+}
+
+/// Waits for a mark that was set after this command began, which only the second from now certainly was.
+async fn wait_for_last_writes(
+    cluster: &TargetCluster,
+    mut seen: Checkpoint,
+    note: ReplicatorNote,
+    quiet: bool,
+) -> Result<(), LoadError> {
+    if seen.as_of_ms.is_some_and(|at_ms| at_ms.saturating_add(SILENT_SOURCE_MS) < wall_ms()) {
+        return Ok(());
+    }
+    if !quiet {
+        say("waiting for the stream to bring the source's last writes; --force does not wait");
+    }
+    let time = note.mark_interval_ms.map_or(MARK_TIME, Duration::from_millis) + MARK_TIME;
+    for _ in 0..2 {
+        let Some(next) = cluster.wait_for_mark(&seen, time).await? else {
+            say("warning: the stream brings no new mark");
+            break;
+        };
+        seen = next;
+    }
+    Ok(())
 }
 
 /// Refuses to lose more than a standby always does, which is the writes after its last mark.
@@ -52,7 +126,8 @@ fn check_nothing_is_lost(checkpoint: Option<&Checkpoint>) -> Result<(), CliError
         Some(Checkpoint { as_of_ms: Some(_), position: Position::Redis(_), source, .. }) => (
             format!("{source} may have writes that the cluster lacks, and may take more; the cluster takes none"),
             format!(
-                "`steadfast follow {source} --cut-over` loses none; if that Redis is gone or its writers have stopped, add --force"
+                "`steadfast follow {} --cut-over` loses none; if that Redis is gone or its writers have stopped, add --force",
+                as_argument(source)
             ),
         ),
         Some(_) | None => (
@@ -64,13 +139,13 @@ fn check_nothing_is_lost(checkpoint: Option<&Checkpoint>) -> Result<(), CliError
     Err(CliError::Refused { what, advice })
 }
 
-/// Applies the rest of a staged mark, and returns the last checkpoint.
-async fn finish_mark(mut replayer: Replayer, is_forced: bool) -> Result<Checkpoint, CliError> {
-    let Err(error) = apply_staged(&mut replayer).await else { return Ok(replayer.checkpoint) };
+/// Applies the rest of a staged mark, and returns the instant of the cluster's data, if it is of one.
+async fn finish_mark(replayer: &mut Replayer, is_forced: bool) -> Result<Option<u64>, CliError> {
+    let Err(error) = apply_staged(replayer).await else { return Ok(replayer.checkpoint.as_of_ms) };
     let what = format!("the standby cannot apply the rest of its last mark: {error}");
     if is_forced && error.is_lasting() {
         say(&format!("warning: {what}"));
-        return Ok(Checkpoint { as_of_ms: None, ..replayer.checkpoint });
+        return Ok(None);
     }
     let advice = if error.is_lasting() {
         "give its nodes the other cluster's memory and limits, and repeat the command; --force opens it with a part of that mark"

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_backup::checkpoint::{Checkpoint, Position, VERSION};
+use steadfast_backup::checkpoint::{Checkpoint, Position, ReplicatorNote, VERSION};
 use steadfast_cli::command::CliError;
 use steadfast_cli::exit::Exit;
 use steadfast_client::api::problem::code;
@@ -13,7 +13,7 @@ use steadfast_service::admin::follow::FollowRequest;
 use steadfast_service::admin::restore::ClusterSettings;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::meta::FollowProgress;
-use steadfast_state::keyspace::checkpoints::{MAIN_CHECKPOINT, PROMOTION_CHECKPOINT};
+use steadfast_state::keyspace::checkpoints::{MAIN_CHECKPOINT, NOTE_CHECKPOINT, PROMOTION_CHECKPOINT};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::environment::{random_number, wall_ms};
@@ -30,6 +30,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Replayer {
     pub(super) cluster: TargetCluster,
     pub(super) checkpoint: Checkpoint,
+    pub(super) note: ReplicatorNote,
     held: HeldCheckpoint,
     reported: Option<(Instant, bool)>,
 }
@@ -43,11 +44,18 @@ impl From<LoadError> for CliError {
                     "the cluster that is to follow cannot begin: {}",
                     said.split_once(": ").map_or(&*said, |it| it.1)
                 );
-                let advice = "that cluster keeps its data and takes writes, and its source may too. Check the direction: \
-                              `stream` fills --to, and `follow` fills --endpoint. If the cluster was promoted or cut over \
-                              to, disable this command's service. Otherwise follow into a new cluster; one that was \
-                              promoted and has no keys takes --from-start once";
-                return Self::Refused { what, advice: advice.to_owned() };
+                let way_out = if said.contains("not empty") {
+                    "If its keys are only from trying it out, `steadfast list` shows them, and `steadfast del KEY` deletes \
+                     one. Otherwise follow into a new cluster"
+                } else {
+                    "Otherwise follow into a new cluster; one that was promoted and has no keys takes --from-start once"
+                };
+                let advice = format!(
+                    "that cluster keeps its data and takes writes, and its source may too. Check the direction: `stream` \
+                     fills --to, and `follow` fills --endpoint. If the cluster was promoted or cut over to, disable this \
+                     command's service. {way_out}"
+                );
+                return Self::Refused { what, advice };
             }
             LoadError::Cluster(error) if error.has_code(code::TOO_LARGE) => (
                 "a transaction or script of the source wrote that much: raise request_bytes_max, and repeat the command",
@@ -131,6 +139,31 @@ impl TargetCluster {
         self.commit(BatchSender::Unfenced, &mut record, Bytes::new(), Vec::new()).await
     }
 
+    /// Returns what the holder of `checkpoint` has to tell. A replicator of an earlier release tells nothing.
+    pub(super) async fn note_of(&self, checkpoint: &Checkpoint) -> Result<ReplicatorNote, LoadError> {
+        let note = serde_json::from_slice(&self.read_checkpoint(NOTE_CHECKPOINT).await?.stored).ok();
+        Ok(note.filter(|it: &ReplicatorNote| it.holder == checkpoint.holder).unwrap_or_default())
+    }
+
+    /// Waits for the stream that has written `seen` to bring the standby to a later mark. `None`: it has not in time.
+    pub(super) async fn wait_for_mark(
+        &self,
+        seen: &Checkpoint,
+        time: Duration,
+    ) -> Result<Option<Checkpoint>, LoadError> {
+        let until = Instant::now() + time;
+        while Instant::now() < until {
+            sleep(BEAT_INTERVAL / 5).await;
+            match self.checkpoint().await? {
+                Some(now) if now.is_ending => break,
+                Some(now) if now.as_of_ms.is_some() && now.as_of_ms != seen.as_of_ms => return Ok(Some(now)),
+                Some(_) => {}
+                None => break,
+            }
+        }
+        Ok(None)
+    }
+
     /// Opens the cluster to clients.
     pub(super) async fn end(&self, source_revision: u64) -> Result<(), LoadError> {
         self.ask(&FollowRequest::End(Revision(source_revision))).await.map(drop)
@@ -183,7 +216,7 @@ impl Replayer {
         Ok(Self::take(cluster.with_patience(None), seen, first, Vec::new()).await?)
     }
 
-    async fn take(
+    pub(super) async fn take(
         cluster: TargetCluster,
         seen: Option<&Checkpoint>,
         first: Checkpoint,
@@ -191,7 +224,7 @@ impl Replayer {
     ) -> Result<Self, LoadError> {
         let checkpoint = Checkpoint { holder: random_number(), ..first };
         let held = HeldCheckpoint { number: MAIN_CHECKPOINT, stored: seen.map(Checkpoint::encode).unwrap_or_default() };
-        let mut replayer = Self { cluster, checkpoint, held, reported: None };
+        let mut replayer = Self { cluster, checkpoint, note: ReplicatorNote::default(), held, reported: None };
         replayer.commit(calls, |_| {}).await.map(|()| replayer)
     }
 
@@ -202,6 +235,27 @@ impl Replayer {
             FollowRequest::Settings(settings)
         };
         self.cluster.ask(&request).await.map(drop)
+    }
+
+    pub(super) async fn leave_note(&mut self, note: ReplicatorNote) -> Result<(), LoadError> {
+        self.note = ReplicatorNote { holder: self.checkpoint.holder, ..note };
+        let note = serde_json::to_vec(&self.note).expect("numbers become JSON");
+        self.commit(vec![RedisCall::set_checkpoint(NOTE_CHECKPOINT, note.into(), None)], |_| {}).await
+    }
+
+    /// Opens the cluster to clients, unless another command has taken the checkpoint since.
+    pub(super) async fn end(&self) -> Result<(), LoadError> {
+        let revision = if let Position::Standby(it) = &self.checkpoint.position { it.revision } else { 0 };
+        if !self.cluster.has_handovers().await? {
+            return self.cluster.end(revision).await;
+        }
+        let request = FollowRequest::EndAt { checkpoint: self.held.stored.clone(), revision: Revision(revision) };
+        match self.cluster.ask(&request).await {
+            // An earlier copy of the request may have opened it meanwhile.
+            Err(LoadError::Ended) if self.cluster.checkpoint().await?.is_some() => Err(LoadError::Superseded),
+            Err(LoadError::Ended) => self.cluster.ask(&request).await.map(drop),
+            answered => answered.map(drop),
+        }
     }
 
     /// Applies `calls` together with the checkpoint that `advance` makes of the last one.

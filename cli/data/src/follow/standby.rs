@@ -4,31 +4,34 @@
 //! this process: a small file is one batch, and a larger one is first *staged* in the standby, where a promotion finds
 //! it. Only the first copy, and a file beyond [`STAGED_BYTES_MAX`], leave the standby without a whole mark for a while.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_backup::checkpoint::{Checkpoint, Position, StagedFile, StandbyPosition};
+use steadfast_backup::checkpoint::{Checkpoint, Position, ReplicatorNote, StagedFile, StandbyPosition};
+use steadfast_backup::format::BackupSummary;
 use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
-use steadfast_client::Client;
 use steadfast_client::api::backup::NextMarkRequest;
 use steadfast_client::api::problem::code;
-use steadfast_client::api::units::{format_size, format_utc};
-use steadfast_service::admin::restore::ClusterSettings;
+use steadfast_client::api::units::{duration_to_ms, format_size, format_utc};
+use steadfast_client::{Client, ClientError};
 use steadfast_state::entry::call::RedisCall;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::file_batches::{FileBatch, FileBatches};
 use super::replayer::Replayer;
 use crate::environment::{build_client, say};
+use crate::jobs::JobReporter;
 use crate::load::BATCH_CALLS;
 use crate::load::cluster::{LoadError, TargetCluster};
-use crate::outage::Outage;
+use crate::outage::{Outage, is_hopeless};
+use crate::stop::StopRequest;
 use crate::stream::{DownloadError, StreamFlags, download};
 
 const PIECE_BYTES: u64 = 512 << 10;
@@ -40,6 +43,8 @@ const STAGED_BYTES_MAX: u64 = PIECE_BYTES * PIECES_MAX as u64;
 pub(super) enum StandbyError {
     #[error(transparent)]
     Replay(#[from] LoadError),
+    #[error(transparent)]
+    Source(ClientError),
     #[error(transparent)]
     File(#[from] io::Error),
     #[error(transparent)]
@@ -55,6 +60,7 @@ impl From<StandbyError> for CliError {
             ),
             StandbyError::File(error) => (format!("a mark's file in TMPDIR has failed: {error}"), "make room there"),
             StandbyError::Replay(error) => return error.into(),
+            StandbyError::Source(error) => return error.into(),
             StandbyError::Command(error) => return error,
         };
         let state = "`steadfast cluster status` of the standby says how old its last whole mark is".to_owned();
@@ -70,57 +76,102 @@ impl StandbyError {
     }
 }
 
+/// The two clusters of a stream to a standby.
+#[derive(Debug)]
+pub(super) struct ClusterPair {
+    pub(super) source: Client,
+    pub(super) source_id: String,
+    pub(super) standby: Client,
+    pub(super) standby_id: String,
+}
+
+impl ClusterPair {
+    pub(super) async fn connect(flags: &StreamFlags, globals: &GlobalCliOptions) -> Result<Self, CliError> {
+        if globals.db.is_some() || flags.key.is_some() || flags.keep.is_some() {
+            return Err(CliError::usage(
+                "a standby has all databases, and no files",
+                "leave out --db, --key and --keep",
+            ));
+        }
+        let own_or = |own: &Option<PathBuf>, usual: &Option<PathBuf>| own.clone().or_else(|| usual.clone());
+        let source = build_client(globals)?;
+        let standby = build_client(&GlobalCliOptions {
+            endpoints: vec![flags.to.to_string_lossy().into_owned()],
+            token_file: own_or(&flags.standby_token_file, &globals.token_file),
+            ca: own_or(&flags.standby_ca, &globals.ca),
+            cert: own_or(&flags.standby_cert, &globals.cert),
+            ..globals.clone()
+        })?;
+        let source_id = source.cluster_id().await?.unwrap_or_default();
+        let standby_id = standby.cluster_id().await.map_err(|error| name_standby(&error.into()))?;
+        if standby_id.as_ref() == Some(&source_id) {
+            return Err(CliError::usage(
+                "--to names the cluster itself",
+                "name the standby with --to, and the cluster with --endpoint",
+            ));
+        }
+        Ok(Self { source, source_id, standby, standby_id: standby_id.unwrap_or_default() })
+    }
+}
+
 pub(crate) async fn stream_to_standby(
     flags: &StreamFlags,
     globals: &GlobalCliOptions,
 ) -> Result<CliCommandResult, CliError> {
-    if globals.db.is_some() || flags.key.is_some() || flags.keep.is_some() {
-        return Err(CliError::usage("a standby has all databases, and no files", "leave out --db, --key and --keep"));
-    }
-    let endpoints = vec![flags.to.to_string_lossy().into_owned()];
-    let token_file = flags.standby_token_file.clone().or_else(|| globals.token_file.clone());
-    let source = build_client(globals)?;
-    let standby = build_client(&GlobalCliOptions { endpoints, token_file, ..globals.clone() })?;
-    let cluster = source.cluster_id().await?.unwrap_or_default();
-    if standby.cluster_id().await.map_err(|error| name_standby(&error.into()))?.as_ref() == Some(&cluster) {
-        return Err(CliError::usage(
-            "--to names the cluster itself",
-            "name the standby with --to, and the cluster with --endpoint",
-        ));
-    }
-    let standby = TargetCluster::new(standby);
+    let stop = StopRequest::default();
+    stop.run(attach_and_replay(flags, globals, &stop), globals.quiet).await?
+}
+
+async fn attach_and_replay(
+    flags: &StreamFlags,
+    globals: &GlobalCliOptions,
+    stop: &StopRequest,
+) -> Result<CliCommandResult, CliError> {
+    let pair = ClusterPair::connect(flags, globals).await?;
+    let standby = TargetCluster::new(pair.standby.clone());
     let seen = standby.checkpoint().await.map_err(|error| name_standby(&error))?;
-    let position = match seen.as_ref().map(|it| (&it.position, &it.source)) {
-        None => StandbyPosition { cluster: cluster.clone(), ..StandbyPosition::default() },
-        Some((Position::Standby(position), _)) if position.cluster == cluster => position.clone(),
-        Some((_, other)) => {
-            let advice = "check --to and --endpoint; another cluster needs a new standby";
-            return Err(CliError::Refused { what: format!("the standby follows {other}"), advice: advice.to_owned() });
-        }
-    };
+    let first = seen.clone().unwrap_or_else(|| Checkpoint::of_standby(&pair.source_id, None));
+    if !first.is_standby_of(&pair.source_id) {
+        let advice = "check --to and --endpoint; another cluster needs a new standby".to_owned();
+        return Err(CliError::Refused { what: format!("the standby follows {}", first.source), advice });
+    }
+    if seen.is_none() {
+        check_direction(&pair).await?;
+    }
     if flags.from_start && seen.is_none() {
         standby.forget_promotion().await?;
     }
-    let replayer = Replayer::attach(
-        standby,
-        seen.as_ref(),
-        &format!("cluster {cluster}"),
-        Position::Standby(position),
-        flags.from_start,
-    )
-    .await?;
-    match Box::pin(replay_marks(&source, replayer, flags, globals.quiet)).await {
-        Ok(never) => match never {},
+    let replayer = Replayer::attach(standby, seen.as_ref(), &first.source, first.position, flags.from_start).await?;
+    match Box::pin(replay_marks(&pair, replayer, flags.every, stop, globals.quiet)).await {
+        Ok(()) => Ok(CliCommandResult::Streamed),
         Err(StandbyError::Replay(LoadError::Ended)) => Ok(CliCommandResult::Backup(BackupOutput::Relieved)),
         Err(error) => Err(error.into()),
     }
 }
 
+/// Two clusters that followed each other would both refuse writes.
+async fn check_direction(pair: &ClusterPair) -> Result<(), CliError> {
+    // The stream's own requests report a source that cannot be asked.
+    let of_source = TargetCluster::new(pair.source.clone()).checkpoint().await.unwrap_or(None);
+    if of_source.is_some_and(|it| it.is_standby_of(&pair.standby_id)) {
+        return Err(CliError::Refused {
+            what: "the cluster of --endpoint is the standby of the one of --to".to_owned(),
+            advice: "exchange the two; after a cut-over, disable this command's service".to_owned(),
+        });
+    }
+    Ok(())
+}
+
 /// The usual advice names the flags of the first cluster.
-fn name_standby(error: &LoadError) -> CliError {
+pub(super) fn name_standby(error: &LoadError) -> CliError {
     let exit = error.exit();
     let (what, advice) = if exit == Exit::NotAuthorised {
         ("refuses the login", "give its cluster token with --standby-token-file")
+    } else if matches!(error, LoadError::Cluster(error) if error.is_of_certificates()) {
+        (
+            "cannot be asked",
+            "give its CA with --standby-ca, and if it wants a client certificate, that with --standby-cert",
+        )
     } else {
         ("cannot be asked", "check that --to names its nodes, and that they run; then repeat the command")
     };
@@ -129,52 +180,72 @@ fn name_standby(error: &LoadError) -> CliError {
 }
 
 async fn replay_marks(
-    source: &Client,
+    pair: &ClusterPair,
     mut replayer: Replayer,
-    flags: &StreamFlags,
+    every: Duration,
+    stop: &StopRequest,
     quiet: bool,
-) -> Result<Infallible, StandbyError> {
+) -> Result<(), StandbyError> {
     apply_staged(&mut replayer).await?;
+    let mark_interval_ms = Some(duration_to_ms(every));
+    replayer.leave_note(ReplicatorNote { mark_interval_ms, ..ReplicatorNote::default() }).await?;
+    let mut job = JobReporter::of_standby(&pair.source, &pair.standby_id);
     let (mut outage, mut is_first) = (Outage::default(), true);
     loop {
-        let (started, mut file) = (Instant::now(), tempfile::tempfile()?);
-        let request = NextMarkRequest { previous: position_of(&replayer.checkpoint).mark, is_whole: false };
-        let checked = match replayer.beat_during(download(source, request, BackupReader::new(false), &mut file)).await?
-        {
-            Ok(checked) => checked,
-            Err(DownloadError::Cluster(error)) if error.is_transient() => {
-                outage.pause(&format!("the source has failed: {error}")).await;
+        let (started, is_last) = (Instant::now(), stop.is_made());
+        let summary = match apply_next_mark(&pair.source, &mut replayer).await {
+            Err(StandbyError::Source(error)) if error.is_transient() => {
+                if is_hopeless(&error, outage.pause(&format!("the source has failed: {error}")).await) {
+                    return Err(StandbyError::Source(error));
+                }
                 replayer.commit(Vec::new(), |_| {}).await?;
                 continue;
             }
-            Err(DownloadError::Cluster(error)) => return Err(CliError::from(error).into()),
-            Err(DownloadError::File(error)) => return Err(error.into()),
+            applied => applied?,
         };
         outage.end();
-        let header = checked.summary.header;
-        // An empty cluster at the same address must not empty the standby.
-        if header.cluster.to_string() != position_of(&replayer.checkpoint).cluster {
-            return Err(CliError::Failed {
-                what: format!("another cluster, {}, now answers at the source's address", header.cluster),
-                state: "the standby keeps its last mark, and takes no writes; the new cluster has none of its data"
-                    .to_owned(),
-                advice: "`steadfast cluster promote` opens the standby; the new cluster needs another".to_owned(),
-                exit: Exit::Refused,
-            }
-            .into());
+        let taken_at_ms = summary.header.taken_at.0;
+        replayer.beat_during(job.after_mark(taken_at_ms, is_last)).await?;
+        if (std::mem::take(&mut is_first) || is_last) && !quiet {
+            let (time, size) = (format_utc(taken_at_ms), format_size(summary.file_bytes));
+            let next = if is_last { "" } else { ", and follows from there" };
+            say(&format!("the standby has the mark of {time} UTC ({size}){next}"));
         }
-        apply_file(&mut replayer, file, &checked).await?;
-        replayer.report().await?;
-        if std::mem::take(&mut is_first) && !quiet {
-            let time = format_utc(header.taken_at.0);
-            let size = format_size(checked.summary.file_bytes);
-            say(&format!("the standby has the mark of {time} UTC ({size}), and follows from there"));
+        if is_last {
+            return Ok(());
         }
-        replayer.beat_during(sleep_until(started + flags.every)).await?;
+        replayer.beat_during(stop.wait_until(started + every)).await?;
     }
 }
 
-fn position_of(checkpoint: &Checkpoint) -> StandbyPosition {
+/// Sets a mark at the source, and brings the standby there.
+pub(super) async fn apply_next_mark(source: &Client, replayer: &mut Replayer) -> Result<BackupSummary, StandbyError> {
+    let mut file = tempfile::tempfile()?;
+    let request = NextMarkRequest { previous: position_of(&replayer.checkpoint).mark, is_whole: false };
+    let checked = match replayer.beat_during(download(source, request, BackupReader::new(false), &mut file)).await? {
+        Ok(checked) => checked,
+        Err(DownloadError::Cluster(error)) => return Err(StandbyError::Source(error)),
+        Err(DownloadError::File(error)) => return Err(error.into()),
+    };
+    let cluster = checked.summary.header.cluster;
+    // An empty cluster at the same address must not empty the standby, nor a recovered one that has lost shards.
+    if !replayer.checkpoint.is_standby_of(&cluster.to_string()) {
+        return Err(CliError::Failed {
+            what: format!("another cluster, {cluster}, now answers at the source's address"),
+            state: "the standby keeps its last mark, which the new cluster may lack, and takes no writes".to_owned(),
+            advice:
+                "`steadfast cluster promote` opens the standby; the new cluster, even a recovered one, needs another"
+                    .to_owned(),
+            exit: Exit::Refused,
+        }
+        .into());
+    }
+    apply_file(replayer, file, &checked).await?;
+    replayer.report().await?;
+    Ok(checked.summary)
+}
+
+pub(super) fn position_of(checkpoint: &Checkpoint) -> StandbyPosition {
     if let Position::Standby(position) = &checkpoint.position { position.clone() } else { StandbyPosition::default() }
 }
 
@@ -221,7 +292,7 @@ async fn batches_of<'a>(
 
 async fn replay_file(replayer: &mut Replayer, mut file: File, checked: &CheckedBackup) -> Result<(), StandbyError> {
     if checked.has_settings {
-        replayer.replace_settings(ClusterSettings::of(checked.meta.cluster_map())).await?;
+        replayer.replace_settings(replayer.cluster.settings_from(checked).await?).await?;
     }
     let mut batches = batches_of(replayer, file.try_clone()?, checked).await?;
     let staged = position_of(&replayer.checkpoint).staged;

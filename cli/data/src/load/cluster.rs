@@ -5,19 +5,24 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_backup::reader::CheckedBackup;
 use steadfast_cli::exit::Exit;
 use steadfast_client::api::problem::code;
 use steadfast_client::{Client, ClientError};
-use steadfast_codec::Decode;
 use steadfast_codec::limits::TIMEOUT_MAX;
+use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::{Decode, Feature};
 use steadfast_service::admin::follow::FollowRequest;
+use steadfast_service::admin::restore::ClusterSettings;
+use steadfast_service::events::pubsub::notifications::NotifyFlags;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::{BATCH_BYTES, BATCH_CALLS};
-use crate::outage::Outage;
+use crate::environment::say;
+use crate::outage::{Outage, is_hopeless};
 
 /// How long a request with ordinary changes may take before it is sent again, perhaps to another node.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -124,7 +129,7 @@ impl TargetCluster {
                 }
                 Err(error) => {
                     let failed_for = outage.pause(&error).await;
-                    if self.patience.is_some_and(|patience| patience < failed_for) {
+                    if self.patience.is_some_and(|patience| patience < failed_for) || is_hopeless(&error, failed_for) {
                         return Err(error.into());
                     }
                     timeout = TIMEOUT_MAX.min(2 * timeout);
@@ -133,13 +138,45 @@ impl TargetCluster {
         }
     }
 
-    /// Whether all nodes have [`Feature::PatchLoads`](steadfast_codec::Feature::PatchLoads).
-    pub(crate) async fn has_patch_loads(&self) -> Result<bool, LoadError> {
-        let codes_of_older_nodes = [code::OLD_RELEASE, code::NO_SUCH_ROUTE, code::BAD_PARAMETER];
-        match self.ask(&BatchSender::Unfenced.request(Vec::new())).await {
-            Err(LoadError::Cluster(error)) if codes_of_older_nodes.iter().any(|code| error.has_code(code)) => Ok(false),
-            answered => answered.map(|_| true),
+    /// Sends a request that older nodes do not know. `None`: the cluster has such nodes.
+    async fn ask_if_known(&self, request: &FollowRequest) -> Result<Option<RedisReply>, LoadError> {
+        match self.ask(request).await {
+            Err(LoadError::Cluster(error)) if is_of_older_node(&error) || error.has_code(code::BAD_PARAMETER) => {
+                Ok(None)
+            }
+            answered => answered.map(Some),
         }
+    }
+
+    /// Whether all nodes have [`Feature::PatchLoads`].
+    pub(crate) async fn has_patch_loads(&self) -> Result<bool, LoadError> {
+        Ok(self.ask_if_known(&BatchSender::Unfenced.request(Vec::new())).await?.is_some())
+    }
+
+    /// Whether all nodes have [`Feature::Handovers`].
+    pub(crate) async fn has_handovers(&self) -> Result<bool, LoadError> {
+        let Some(RedisReply::Bytes(release)) = self.ask_if_known(&FollowRequest::Release).await? else {
+            return Ok(false);
+        };
+        let release = ReleaseVersion::from_bytes(release).map_err(|error| LoadError::Unreadable(error.to_string()))?;
+        Ok(Feature::Handovers.release() <= release)
+    }
+
+    /// Returns a backup's settings, as far as this cluster takes them.
+    pub(crate) async fn settings_from(&self, backup: &CheckedBackup) -> Result<ClusterSettings, LoadError> {
+        let mut settings = ClusterSettings::of(backup.meta.cluster_map());
+        match backup.annex.notify_letters.as_deref() {
+            Some(letters) if self.has_handovers().await? => {
+                let flags = NotifyFlags::parse(letters.as_bytes());
+                settings.notify_flags = Some(flags.map_err(|error| LoadError::Unreadable(error.to_string()))?);
+            }
+            Some("") | None => {}
+            Some(letters) => say(&format!(
+                "warning: the cluster's release is not given notify-keyspace-events, which was {}",
+                letters.escape_debug()
+            )),
+        }
+        Ok(settings)
     }
 
     pub(crate) async fn read(&self, calls: &[RedisCall]) -> Result<Vec<RedisReply>, LoadError> {
@@ -171,6 +208,16 @@ impl TargetCluster {
         match &self.read(&[RedisCall::get_checkpoint(number)]).await?[..] {
             [RedisReply::Bytes(stored)] => Ok(HeldCheckpoint { number, stored: stored.clone() }),
             _ => Err(LoadError::Unreadable("it is no checkpoint".to_owned())),
+        }
+    }
+
+    /// Replaces a checkpoint, whatever it was. A late copy of the request changes nothing.
+    pub(crate) async fn overwrite(&self, sender: BatchSender, number: u16, value: Bytes) -> Result<(), LoadError> {
+        loop {
+            match self.commit(sender, &mut self.read_checkpoint(number).await?, value.clone(), Vec::new()).await {
+                Err(LoadError::Superseded) => {}
+                committed => return committed,
+            }
         }
     }
 
@@ -208,6 +255,11 @@ impl TargetCluster {
         held.stored = next;
         Ok(())
     }
+}
+
+/// Whether a request has failed because some node's release lacks it.
+pub(crate) fn is_of_older_node(error: &ClientError) -> bool {
+    error.has_code(code::OLD_RELEASE) || error.has_code(code::NO_SUCH_ROUTE)
 }
 
 fn numbers_of(replies: &[RedisReply]) -> Result<Vec<u64>, LoadError> {

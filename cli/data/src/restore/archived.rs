@@ -10,24 +10,35 @@ use steadfast_cli::command::{CliError, decompress_if_gzip};
 use steadfast_client::api::units::parse_ms;
 use steadfast_sys::mutant::Mutant;
 
-use super::compose::compose;
+use super::catalogue::Catalogue;
 use crate::archive::name::{ArchivedName, format_instant, parse_instant};
 use crate::archive::{Archive, chain, check_place, is_in_s3};
 use crate::environment::{say, wall_ms};
 
 /// How many stretches of restorable times an error lists: those nearest to what was asked for.
 const STRETCHES_SHOWN: usize = 6;
+const UNIX_MS_DIGITS: usize = 13;
 
-/// Reads the argument of `--at`, as Unix milliseconds. A time without a fraction includes its whole second, since that
-/// is how instants are shown.
-pub(super) fn parse_time(text: &str) -> Result<u64, &'static str> {
+/// The argument of `--at`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TimeArgument {
+    pub(super) at_ms: u64,
+    /// `None`: it is a date.
+    pub(super) ago_ms: Option<u64>,
+}
+
+/// A time without a fraction includes its whole second, since that is how instants are shown.
+pub(super) fn parse_time(text: &str) -> Result<TimeArgument, &'static str> {
     let ago_ms = text
         .strip_suffix("ago")
         .or_else(|| text.strip_prefix('-'))
         .and_then(|it| parse_ms(it.trim_matches([' ', '-'])).ok());
+    let unix_ms = || text.parse().ok().filter(|_| text.len() == UNIX_MS_DIGITS);
     let instant = || parse_instant(text).map(|at_ms| if text.contains(['.', ',']) { at_ms } else { at_ms + 999 });
-    let at_ms = ago_ms.map(|ms| wall_ms().saturating_sub(ms)).or_else(instant);
-    at_ms.ok_or("write a time with its zone, such as 2026-12-31T14:05:00Z or 2026-12-31T15:05:00+01:00, or '10m ago'")
+    let at_ms = ago_ms.map(|ms| wall_ms().saturating_sub(ms)).or_else(unix_ms).or_else(instant);
+    at_ms.map(|at_ms| TimeArgument { at_ms, ago_ms }).ok_or(
+        "write a time with its zone, such as 2026-12-31T14:05:00Z or 2026-12-31T15:05:00+01:00, or '10m ago', or Unix milliseconds",
+    )
 }
 
 /// Reads the argument of `--cluster`: an id, or the beginning of it that the names of files have.
@@ -43,10 +54,12 @@ pub(super) struct ArchiveChoice {
     pub(super) cluster: Option<u32>,
     /// Nothing will be written, so a doubtful choice only gets a warning.
     pub(super) is_check: bool,
+    /// The cluster and the instant of the restore that this one repeats.
+    pub(super) repeated: Option<(u32, u64)>,
 }
 
 /// Returns the backup that `place` has of an instant, or its latest. `None`: `place` is an ordinary file.
-pub(super) fn open(place: &Path, choice: ArchiveChoice, key: Option<&Path>) -> Result<Option<File>, CliError> {
+pub(super) fn open(place: &Path, mut choice: ArchiveChoice, key: Option<&Path>) -> Result<Option<File>, CliError> {
     check_place(place)?;
     let name = place.file_name().unwrap_or_default().to_string_lossy();
     let is_file = if is_in_s3(place) { name.ends_with(".backup") || name.ends_with(".age") } else { !place.is_dir() };
@@ -64,16 +77,23 @@ pub(super) fn open(place: &Path, choice: ArchiveChoice, key: Option<&Path>) -> R
         CliError::usage(format!("{} cannot be restored: {error}", place.display()), advice)
     };
     let archive = Archive::new(if is_file { place.parent().unwrap_or(place) } else { place }, key);
-    let files = if is_file { Vec::new() } else { archive.names().map_err(unusable)? };
-    let own = files_of_one_cluster(place, &files, choice)?;
-    let names = if is_file {
-        vec![name.into_owned()]
-    } else {
-        choose(place, &files, &own, choice.at_ms)?.iter().map(ToString::to_string).collect()
+    if is_file {
+        let fetched = archive.fetch(&[name.to_string()]).map_err(unusable)?;
+        return File::open(fetched.path_of(&name)).map(Some).map_err(unusable);
+    }
+    let catalogue = Catalogue::read(archive).map_err(unusable)?;
+    let is_here = |cluster| {
+        choice.cluster.is_none_or(|it| it == cluster) && catalogue.files.iter().any(|it| it.cluster == Some(cluster))
     };
-    let fetched = archive.fetch(&names).map_err(unusable)?;
-    let paths: Vec<_> = names.iter().map(|name| fetched.path_of(name)).collect();
-    let mut backup = if let [only] = &paths[..] { File::open(only) } else { compose(&paths) }.map_err(unusable)?;
+    if let Some((cluster, at_ms)) = choice.repeated.filter(|(cluster, _)| is_here(*cluster)) {
+        say(&format!(
+            "repeating the earlier restore as of {}; for another instant, give --at its date",
+            format_instant(at_ms)
+        ));
+        (choice.cluster, choice.at_ms) = (Some(cluster), Some(at_ms));
+    }
+    let own = files_of_one_cluster(place, &catalogue, choice)?;
+    let mut backup = catalogue.open(&choose(place, &catalogue.files, &own, choice.at_ms)?).map_err(unusable)?;
     if let ([first, .., last], None) = (&own[..], choice.at_ms)
         && !has_keys(&mut backup).map_err(unusable)?
     {
@@ -106,12 +126,13 @@ fn has_keys(backup: &mut File) -> io::Result<bool> {
 }
 
 /// Returns the files of the cluster that was named, or else of the only one that had stored any by that time. Of
-/// several, a check takes the one that stored last.
+/// several that descend from each other, it is the youngest. Of others, a check takes the one that stored last.
 fn files_of_one_cluster(
     place: &Path,
-    files: &[ArchivedName],
+    catalogue: &Catalogue,
     choice: ArchiveChoice,
 ) -> Result<Vec<ArchivedName>, CliError> {
+    let files = &catalogue.files;
     let mut times = BTreeMap::new();
     for (cluster, at_ms) in files.iter().filter_map(|it| Some((it.cluster?, it.at_ms))) {
         times.entry(cluster).or_insert((at_ms, at_ms)).1 = at_ms;
@@ -128,6 +149,13 @@ fn files_of_one_cluster(
         _ if Mutant::ArchiveMixesClusters.is_enabled() => return Ok(files.to_vec()),
         ([], None) => return Ok(files.to_vec()),
         ([(only, _)], _) => return Ok(files_of(Some(*only))),
+        (several @ [.., (youngest, _)], None) if several.windows(2).all(|it| catalogue.is_heir(it[1].0, it[0].0)) => {
+            say(&format!(
+                "warning: {} has the files of several clusters; taking {youngest:08x}, which was made from the others. --cluster chooses another",
+                place.display()
+            ));
+            return Ok(files_of(Some(*youngest)));
+        }
         (_, None) if choice.is_check => {
             say(&format!(
                 "warning: {} has the files of several clusters, so a restore needs --cluster",
@@ -148,7 +176,7 @@ fn files_of_one_cluster(
     ))
 }
 
-/// The error for a place without an archive's files. It may have single backups, such as those of the hourly job.
+/// The error for a place without an archive's files. It may have single backups.
 fn not_an_archive(place: &Path) -> CliError {
     let files = place.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     let backups = files.filter(|path| path.extension().is_some_and(|it| it == "backup"));
@@ -205,14 +233,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusal_of_the_hourly_jobs_directory_names_its_latest_backup() {
+    fn refusal_of_a_directory_of_unreadable_backups_names_the_latest() {
         let place = tempfile::tempdir().unwrap();
         for name in ["2027-01-01T100000Z.backup", "2027-01-01T110000Z.backup", "empty-0a.backup"] {
             File::create(place.path().join(name)).unwrap();
         }
-        let text = open(place.path(), ArchiveChoice { at_ms: None, cluster: None, is_check: false }, None)
-            .unwrap_err()
-            .to_text();
+        let text =
+            open(place.path(), ArchiveChoice { at_ms: None, cluster: None, is_check: false, repeated: None }, None)
+                .unwrap_err()
+                .to_text();
         assert!(text.contains("2027-01-01T110000Z.backup"), "{text}");
     }
 }

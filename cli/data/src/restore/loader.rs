@@ -1,5 +1,6 @@
 //! Sends the keys of a backup as [batches of patches](crate::load).
 
+use steadfast_backup::checkpoint::RestorePosition;
 use steadfast_codec::types::{Key, LogTime, ValueMetadata};
 use steadfast_codec::{Decode, Encode};
 use steadfast_state::commands::following::patch::calls_that_store;
@@ -13,9 +14,6 @@ use crate::environment::random_number;
 use crate::load::CallBatch;
 use crate::load::cluster::{BatchSender, HeldCheckpoint, LoadError, TargetCluster};
 use crate::load::staging::Stager;
-
-/// What a restore has in its checkpoint: a number that it has drawn, the count of its batches, and its staging key.
-type RestorePosition = (u64, u64, Option<Key>);
 
 #[derive(Debug)]
 pub(crate) struct KeyLoader<'a> {

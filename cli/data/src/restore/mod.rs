@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use steadfast_backup::checkpoint::RestoreIntent;
 use steadfast_backup::format::BackupFileError;
 use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use steadfast_cli::command::stderr::progress_bar;
@@ -18,19 +19,23 @@ use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::LogTime;
 use steadfast_service::admin::restore::ClusterSettings;
 
-use self::archived::ArchiveChoice;
+use self::archived::{ArchiveChoice, TimeArgument};
 use self::input::BackupInput;
+use self::intent::RestoreWish;
 use self::partial::{KeySelection, PartialRestore, PartialRestoreError};
 use self::room::Footprint;
 use self::transfer::Transfer;
 use super::description::describe;
 use super::namespaces::namespace_warnings;
+use crate::archive::is_in_s3;
 use crate::environment::{build_client, say, wall_ms};
-use crate::load::cluster::{LoadError, TargetCluster};
+use crate::load::cluster::{TargetCluster, is_of_older_node};
 
 mod archived;
+mod catalogue;
 pub(crate) mod compose;
 mod input;
+mod intent;
 pub(super) mod lines;
 pub(super) mod loader;
 mod needs;
@@ -72,7 +77,7 @@ pub struct RestoreFlags {
 
     /// Restore the last mark or backup at or before this time, such as 2026-12-31T14:05:00Z or '10m ago'
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = archived::parse_time)]
-    at: Option<u64>,
+    at: Option<TimeArgument>,
 
     /// Restore this cluster, if the place has the files of several
     #[arg(long, value_name = "ID", value_parser = archived::parse_cluster)]
@@ -139,8 +144,15 @@ impl RestoreFlags {
         Ok(CliCommandResult::Backup(output))
     }
 
-    fn open(&self, place: &Path) -> Result<BackupInput, CliError> {
-        let choice = ArchiveChoice { at_ms: self.at, cluster: self.cluster, is_check: self.check };
+    fn wish(&self, place: &Path, part: Option<(Option<u8>, Vec<u8>)>) -> RestoreWish {
+        let is_archive = place.is_dir() || is_in_s3(place);
+        RestoreWish { part, ago_ms: self.at.map_or(Some(0), |it| it.ago_ms).filter(|_| is_archive) }
+    }
+
+    fn open(&self, place: &Path, earlier: Option<RestoreIntent>) -> Result<BackupInput, CliError> {
+        let repeated = earlier.map(|it| (it.cluster, it.taken_at_ms));
+        let choice =
+            ArchiveChoice { at_ms: self.at.map(|it| it.at_ms), cluster: self.cluster, is_check: self.check, repeated };
         let archived = archived::open(place, choice, self.key.as_deref())?.map(BackupInput);
         archived.map_or_else(|| BackupInput::open(place), Ok).map_err(|error| unreadable(place, &error))
     }
@@ -151,14 +163,13 @@ impl RestoreFlags {
         if !self.check {
             partial::check_takes_writes(&client).await?;
         }
+        let wish = self.wish(file, Some((self.database, prefix.clone())));
+        let earlier = wish.find_earlier(&TargetCluster::new(client.clone())).await?;
         let selection = KeySelection { db: self.database, prefix, if_absent: self.if_absent };
-        let input = self.open(file)?.make_repeatable().map_err(|error| unreadable(file, &error))?;
+        let input = self.open(file, earlier)?.make_repeatable().map_err(|error| unreadable(file, &error))?;
         let partial = PartialRestore::plan(&client, &selection, &input).await.map_err(|error| match error {
             PartialRestoreError::File(error) => unreadable(file, &error),
-            PartialRestoreError::Load(LoadError::Cluster(error)) => error.into(),
-            PartialRestoreError::Load(error) => {
-                CliError::Refused { what: error.to_string(), advice: "repeat the command".to_owned() }
-            }
+            PartialRestoreError::Load(error) => intent::unasked(error),
         })?;
         if partial.is_empty() {
             let advice = "check --database and --at; --prefix takes the beginning of names, without *";
@@ -175,13 +186,13 @@ impl RestoreFlags {
         if !self.yes {
             partial::ask_to_go_on()?;
         }
-        partial.run().await
+        partial.run(&wish).await
     }
 
     /// Checks a backup file without restoring it. The cluster at hand may be the one that was backed up, or none, so
     /// neither is an error.
     async fn check(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
-        let analysed = self.open(file)?.read_once().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
+        let analysed = self.open(file, None)?.read_once().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
         let analysed = analysed.map_err(|error| unreadable(file, &error))?;
         let ask = async || {
             let client = build_client(globals)?;
@@ -204,7 +215,12 @@ impl RestoreFlags {
 
     async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
         let client = build_client(globals)?;
-        let input = self.open(file)?.make_repeatable().map_err(|it| unreadable(file, &it))?;
+        let wish = self.wish(file, None);
+        // A cluster that cannot be asked is reported below, after a file that cannot be read.
+        let is_repeat = wish.ago_ms.is_some()
+            && client.warnings().await.is_ok_and(|all| all.iter().any(|it| it.code == "restore-unfinished"));
+        let earlier = if is_repeat { wish.find_earlier(&TargetCluster::new(client.clone())).await? } else { None };
+        let input = self.open(file, earlier)?.make_repeatable().map_err(|it| unreadable(file, &it))?;
         let analysed = input.read_from_start().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
         let analysed = analysed.map_err(|error| unreadable(file, &error))?;
         let mut target = client.check_restore(&analysed.request).await.map_err(not_started)?;
@@ -216,6 +232,7 @@ impl RestoreFlags {
         let notes = self.check_room(&client, &analysed, &target).await?;
         let client = client.bypassing_balancers(&target.routing).await;
         let mut transfer = Transfer::start(&client, &analysed.checked).await?;
+        transfer.record(&wish).await?;
         notes.iter().for_each(|note| say(&format!("warning: {note}")));
         let backup = describe(&analysed.checked, Some(file));
         let bar = progress_bar(PROGRESS_TEMPLATE, globals.quiet);
@@ -289,7 +306,7 @@ fn unreadable(file: &Path, error: &io::Error) -> CliError {
 }
 
 fn not_started(error: ClientError) -> CliError {
-    if !error.has_code(code::NO_SUCH_ROUTE) && !error.has_code(code::OLD_RELEASE) {
+    if !is_of_older_node(&error) {
         return error.into();
     }
     CliError::Failed {
@@ -326,7 +343,7 @@ mod tests {
         ] {
             let command = RestoreFlags::augment_args(clap::Command::new("restore"));
             let matches = command.try_get_matches_from(words.split(' ')).unwrap();
-            let input = RestoreFlags::from_arg_matches(&matches).unwrap().open(place.path());
+            let input = RestoreFlags::from_arg_matches(&matches).unwrap().open(place.path(), None);
             assert_eq!(input.ok().map(|it| io::read_to_string(it.0).unwrap()).as_deref(), expected, "{words}");
         }
     }

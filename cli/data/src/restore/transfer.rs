@@ -25,6 +25,7 @@ use steadfast_state::keyspace::checkpoints::checkpoint_of_slot;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::intent::RestoreWish;
 use super::lines::import_bodies;
 use super::loader::KeyLoader;
 use crate::environment::{random_number, wall_ms};
@@ -86,6 +87,21 @@ impl<'a> Transfer<'a> {
         }
     }
 
+    /// Has the cluster keep what this restore is about, if its release can.
+    pub(super) async fn record(&mut self, wish: &RestoreWish) -> Result<(), CliError> {
+        let Some(cluster) = self.sender.cluster.clone() else { return Ok(()) };
+        let mut retries = Retries::default();
+        loop {
+            let sender = BatchSender::WholeRestore { attempt: self.attempt };
+            match wish.record(&cluster, sender, &self.backup.summary.header, false).await {
+                Err(error) if may_succeed_in_new_attempt(&error) && retries.allows_another().await => {
+                    self.renew().await?
+                }
+                recorded => return recorded.map_err(|error| load_interrupted(&error)),
+            }
+        }
+    }
+
     /// Sends the backup's keys to the cluster, and returns how many were stored.
     pub(super) async fn send_keys(
         &mut self,
@@ -138,7 +154,8 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) async fn finish(self) -> Result<(), CliError> {
-        let finish = finish_request(self.backup, self.attempt);
+        let settings = TargetCluster::new(self.client.clone()).settings_from(self.backup).await;
+        let finish = finish_request(self.backup, &settings.map_err(|error| load_interrupted(&error))?, self.attempt);
         repeat_through_failovers(|| self.client.finish_restore(&finish)).await.map_err(|error| interrupted(&error))
     }
 }
@@ -148,8 +165,8 @@ pub(crate) fn start_request(backup: &CheckedBackup, holder: NonZeroU64) -> Start
     StartRestoreRequest { backup: backup.summary.checksum, revision, holder, is_renewal: false }
 }
 
-pub(crate) fn finish_request(backup: &CheckedBackup, attempt: u64) -> FinishRestoreRequest {
-    let settings64 = to_key64(&ClusterSettings::of(backup.meta.cluster_map()).to_bytes());
+pub(crate) fn finish_request(backup: &CheckedBackup, settings: &ClusterSettings, attempt: u64) -> FinishRestoreRequest {
+    let settings64 = to_key64(&settings.to_bytes());
     FinishRestoreRequest { backup: backup.summary.checksum, settings64, attempt: Some(attempt) }
 }
 

@@ -20,6 +20,7 @@ use steadfast_raft::node::api::{BootstrapRequest, KeyContent};
 use steadfast_server::simulated::HttpTestConnection;
 use steadfast_service::Node;
 use steadfast_service::admin::follow::FollowRequest;
+use steadfast_service::admin::restore::ClusterSettings;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::machine::{SimMachine, peer_address};
@@ -90,6 +91,11 @@ impl Transport for ToNode {
     }
 }
 
+fn target_cluster(node: &Node) -> TargetCluster {
+    let client = Client::new(&["http://node".to_owned()], None).unwrap();
+    TargetCluster::new(client.with_transport(Arc::new(ToNode(node.clone()))))
+}
+
 /// Sends the keys as patches to `node`, or else as the lines that release 0.4 sent.
 async fn restore(connection: &HttpTestConnection, node: Option<&Node>, file: &[u8]) {
     let analysed = analyse(&mut &file[..], LogTime(0)).unwrap();
@@ -100,8 +106,7 @@ async fn restore(connection: &HttpTestConnection, node: Option<&Node>, file: &[u
     let (mut reader, mut input) = (BackupReader::new(true), file);
     while let Some(keys) = reader.read_keys(&mut input).unwrap() {
         if let Some(node) = node {
-            let client = Client::new(&["http://node".to_owned()], None).unwrap();
-            let cluster = TargetCluster::new(client.with_transport(Arc::new(ToNode(node.clone()))));
+            let cluster = target_cluster(node);
             let mut loader = KeyLoader::of_whole_keys(&cluster, BatchSender::WholeRestore { attempt });
             for stored in &keys.keys {
                 loader.store(stored, LogTime(node.wall_ms())).await.unwrap();
@@ -114,7 +119,11 @@ async fn restore(connection: &HttpTestConnection, node: Option<&Node>, file: &[u
             request(connection, &line, str::from_utf8(&body).unwrap()).await;
         }
     }
-    post(connection, "/v1/restore/finish", finish_request(&analysed.checked, attempt)).await;
+    let settings = match node {
+        Some(node) => target_cluster(node).settings_from(&analysed.checked).await.unwrap(),
+        None => ClusterSettings::of(analysed.checked.meta.cluster_map()),
+    };
+    post(connection, "/v1/restore/finish", finish_request(&analysed.checked, &settings, attempt)).await;
 }
 
 /// Returns the content and deadline of each key that lives at `now`.
@@ -190,7 +199,6 @@ fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_im
 }
 
 #[test]
-#[should_panic = "a known fault"]
 fn a_restore_brings_back_the_notification_setting() {
     let (mut backup, flags) = (Bytes::new(), NotifyFlags::parse(b"Ex").unwrap());
     run_test_without_token(1, async |connection, node| {
@@ -200,7 +208,7 @@ fn a_restore_brings_back_the_notification_setting() {
     });
     run_test_without_token(1, async |connection, node| {
         restore(connection, Some(&node), &backup).await;
-        assert_eq!(node.events().notify_flags(), flags, "a known fault");
+        assert_eq!(node.events().notify_flags(), flags);
     });
 }
 

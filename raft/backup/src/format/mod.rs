@@ -29,6 +29,8 @@ use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::ShardStateMachine;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::annex::BackupAnnex;
+
 #[cfg(test)]
 mod tests;
 
@@ -121,10 +123,10 @@ pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
     })
 }
 
-/// Passes on the same bytes as [`compress`], and lets go of the keys as it passes them.
+/// Passes on what [`compress`] makes of the state with its annex, and lets go of the keys as it passes them.
 pub fn drain_and_compress<E>(state: ShardStateMachine, mut emit: impl FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
     let mut content = Vec::new();
-    state.drain_into_chunks(FORMAT_RELEASE, &mut |chunk| {
+    BackupAnnex::attach_to(state).drain_into_chunks(FORMAT_RELEASE, &mut |chunk| {
         content.extend_from_slice(&chunk);
         if CHUNKS_PER_BLOCK * limits::CHUNK_BYTES <= content.len() {
             emit(compress_block(&content))?;

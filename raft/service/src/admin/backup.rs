@@ -142,12 +142,18 @@ impl<'a> AdminHandle<'a> {
             .has_room_or_asks(bytes)
     }
 
+    /// Returns the instant of the data in a copy that was taken at `taken_at`. A standby's is that of its last mark.
+    pub(super) fn time_of_data(self, taken_at: LogTime) -> LogTime {
+        let followed = self.inner.ctx.with_cluster_map(|map| map.followed().map(|it| it.as_of.unwrap_or_default()));
+        // A time in the future would hide all later backups.
+        followed.unwrap_or(taken_at).min(taken_at).min(LogTime(self.node.wall_ms()))
+    }
+
     /// Records that a backup is safely stored, which only the client that took it knows.
     pub fn record_backup(self, taken_at: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
             self.node.require(Feature::Backups, deadline).await?;
-            // A time in the future would hide all later backups.
-            let command = MetaCommand::BackupStored(taken_at.min(LogTime(self.node.wall_ms())));
+            let command = MetaCommand::BackupStored(self.time_of_data(taken_at));
             self.inner.router.change_map(command, deadline).await.map(drop)
         })
     }

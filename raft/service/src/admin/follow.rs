@@ -4,6 +4,8 @@
 //!   Begin    raise the replicator's fence on an empty cluster
 //!   Replay   apply the source's changes with their checkpoint, all or none       again and again
 //!   End      raise the revisions, and lower the fence
+//!
+//!   HandOver raise the fence on a cluster that serves, which so becomes the standby of its standby
 //! ```
 //!
 //! Each request may be repeated. The checkpoint alone keeps a second replicator out. A restore sends its
@@ -58,6 +60,15 @@ pub enum FollowRequest {
         checkpoint: Bytes,
         settings: ClusterSettings,
     },
+    /// The reply has the release that all nodes run. Since 0.6, as are the next two.
+    Release,
+    /// Closes the cluster to clients' writes, unless the request is late: the checkpoint of promotions is no longer this.
+    HandOver(Bytes),
+    /// `End`, unless the request is late: the main checkpoint is no longer this one.
+    EndAt {
+        checkpoint: Bytes,
+        revision: Revision,
+    },
 }
 
 layout!(enum FollowRequest, "request of a replicator" {
@@ -71,6 +82,9 @@ layout!(enum FollowRequest, "request of a replicator" {
     8 => End(revision),
     9 => Load { attempt, calls: LIST32 },
     10 => SettingsAt { checkpoint, settings },
+    11 => Release,
+    12 => HandOver(marker),
+    13 => EndAt { checkpoint, revision },
 });
 
 impl FollowRequest {
@@ -129,7 +143,15 @@ impl<'a> AdminHandle<'a> {
                         counts.map(|count| RedisReply::Integer(count.cast_signed())).collect(),
                     ));
                 }
-                FollowRequest::End(revision) => self.end_following(revision, deadline).await?,
+                FollowRequest::End(revision) => self.end_following(revision, None, deadline).await?,
+                FollowRequest::EndAt { checkpoint, revision } => {
+                    self.end_following(revision, Some(checkpoint), deadline).await?;
+                }
+                FollowRequest::Release => {
+                    let table = settings.routing_table_linearizable(deadline).await?;
+                    return Ok(RedisReply::Bytes(table.cluster_map().release().to_bytes()));
+                }
+                FollowRequest::HandOver(marker) => Box::pin(self.hand_over(marker, deadline)).await?,
             }
             Ok(RedisReply::Done)
         })
@@ -146,9 +168,10 @@ impl<'a> AdminHandle<'a> {
             // A mistake must not close a cluster that serves, even for a moment.
             if !before.is_following() {
                 self.check_no_keys_of_clients(deadline).await?;
-                if !self.checkpoint(PROMOTION_CHECKPOINT, deadline).await?.is_empty() {
-                    return Err(RestoreError::Promoted);
-                }
+            }
+            // The fence may be a handover's, which must not be lowered below.
+            if !self.checkpoint(PROMOTION_CHECKPOINT, deadline).await?.is_empty() {
+                return Err(RestoreError::Promoted);
             }
             self.replace_fence(fence, deadline).await?;
             if self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence() == fence {
@@ -165,6 +188,26 @@ impl<'a> AdminHandle<'a> {
         self.raise_revisions(Revision(0), deadline).await?;
         self.node.settings().wait_for_map_propagation(deadline).await;
         Ok(())
+    }
+
+    async fn hand_over(self, marker: Bytes, deadline: Instant) -> Result<(), RequestError> {
+        self.node.require(Feature::Handovers, deadline).await?;
+        loop {
+            // In this order: whoever opens the cluster again changes the checkpoint first, and then the fence.
+            let before = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence();
+            if marker.is_empty() || marker != self.checkpoint(PROMOTION_CHECKPOINT, deadline).await? {
+                return Err(ENDED);
+            }
+            if before.is_restoring() {
+                return Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::InProgress)));
+            }
+            let fence = if before.is_following() { before } else { before.next(Some(FenceHolder::Replicator)) };
+            self.replace_fence(fence, deadline).await?;
+            if self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence() == fence {
+                // The other cluster is about to grant the same locks.
+                return self.forget_clients(fence.number, deadline).await;
+            }
+        }
     }
 
     async fn check_no_keys_of_clients(self, deadline: Instant) -> Result<(), RestoreError> {
@@ -204,11 +247,20 @@ impl<'a> AdminHandle<'a> {
         self.send_to_all_data_shards(&MetaCommand::RaiseRevision(floor), deadline).await
     }
 
-    async fn end_following(self, reached: Revision, deadline: Instant) -> Result<(), RequestError> {
+    async fn end_following(
+        self,
+        reached: Revision,
+        expected: Option<Bytes>,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
         let mut fence = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence();
         if fence.is_following() {
             // This request may be late, and the replicator have gone on since.
-            let checkpoint = Checkpoint::decode(&self.checkpoint(MAIN_CHECKPOINT, deadline).await?);
+            let stored = self.checkpoint(MAIN_CHECKPOINT, deadline).await?;
+            if expected.is_some_and(|it| it.is_empty() || it != stored) {
+                return Err(ENDED);
+            }
+            let checkpoint = Checkpoint::decode(&stored);
             if matches!(checkpoint, Ok(Some(Checkpoint { is_ending: false, .. }))) {
                 return Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Following)));
             }

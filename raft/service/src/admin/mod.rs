@@ -22,6 +22,7 @@ use super::{Node, NodeInner};
 pub mod backup;
 pub mod follow;
 mod formation;
+pub mod jobs;
 mod joins;
 mod load;
 pub mod restore;

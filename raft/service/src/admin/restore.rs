@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use steadfast_codec::types::{Database, GroupId, LogTime, NodeId, Revision, ShardId, Slot};
-use steadfast_codec::{Encode, Feature, layout, limits};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, Feature, limits};
 use steadfast_io::transport::bootstrap::MEMORY_LIMIT;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::entry::access::UserDirectory;
@@ -28,6 +28,7 @@ use steadfast_state::machine::recovery::revision_floor;
 use tokio::time::Instant;
 
 use super::AdminHandle;
+use crate::events::pubsub::notifications::NotifyFlags;
 use crate::misplaced::retry_misplaced;
 use crate::settings::send_to_data_shards;
 
@@ -57,9 +58,27 @@ pub struct ClusterSettings {
     pub libraries: Arc<FunctionLibraries>,
     pub namespaces: Arc<NamespaceTable>,
     pub eviction: EvictionPolicy,
+    /// `None`: they stay as they are. Only for a cluster with [`Feature::Handovers`].
+    pub notify_flags: Option<NotifyFlags>,
 }
 
-layout!(struct ClusterSettings { users, libraries, namespaces, eviction });
+/// Settings are the end of their message, and release 0.5's end before the flags.
+impl Encode for ClusterSettings {
+    fn put(&self, out: &mut impl ByteSink) {
+        (&self.users, &self.libraries, &self.namespaces, self.eviction).put(out);
+        self.notify_flags.iter().for_each(|flags| flags.to_string().put(out));
+    }
+}
+
+impl Decode for ClusterSettings {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let (users, libraries, namespaces, eviction) = input.read()?;
+        let letters: Option<String> = (!input.remaining_bytes().is_empty()).then(|| input.read()).transpose()?;
+        let notify_flags = letters.map(|it| NotifyFlags::parse(it.as_bytes())).transpose();
+        let notify_flags = notify_flags.map_err(|error| DecodeError::invalid(error.to_string()))?;
+        Ok(Self { users, libraries, namespaces, eviction, notify_flags })
+    }
+}
 
 impl ClusterSettings {
     pub fn of(map: &ClusterMap) -> Self {
@@ -68,6 +87,7 @@ impl ClusterSettings {
             libraries: Arc::clone(map.libraries()),
             namespaces: Arc::clone(map.namespaces()),
             eviction: map.eviction_policy(),
+            notify_flags: None,
         }
     }
 
@@ -139,6 +159,17 @@ impl<'a> AdminHandle<'a> {
         let lowest = reports.values().filter_map(|it| it.memory_bytes_max).min();
         let limit = |node: &NodeId| Some((*node, reports.get(node).map_or(lowest, |it| it.memory_bytes_max)?));
         table.cluster_map().nodes().keys().filter_map(limit).collect()
+    }
+
+    /// Returns how many bytes of keys the cluster holds if they spread evenly over the slots. `None`: it has no limit.
+    pub fn capacity_bytes(self) -> Option<u64> {
+        let table = self.inner.ctx.routing_table();
+        let capacity_by = |(node, bytes_max): (NodeId, u64)| {
+            let shards = table.cluster_map().shards().values();
+            let hosted = shards.filter(|it| it.replicas.iter().any(|replica| replica.node() == node));
+            bytes_max.saturating_mul(Slot::COUNT.into()).checked_div(hosted.map(|it| it.slot_count()).sum())
+        };
+        self.memory_limits_of_nodes().into_iter().filter_map(capacity_by).min()
     }
 
     /// Closes a cluster that is empty, or has only a part of this backup, to all but a new attempt to restore it.
@@ -304,6 +335,9 @@ impl<'a> AdminHandle<'a> {
         self.node.settings().commit_meta_command_and_wait(MetaCommand::Libraries(libraries.into()), deadline).await?;
         self.replace_namespaces(&settings.namespaces, deadline).await?;
         self.node.settings().set_eviction_policy(settings.eviction, deadline).await?;
+        if let Some(flags) = settings.notify_flags {
+            self.node.events().set_notify_flags(flags, deadline).await?;
+        }
         loop {
             let version = self.node.settings().users_linearizable(deadline).await?.version;
             if self

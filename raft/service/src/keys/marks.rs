@@ -43,7 +43,9 @@ pub(super) async fn find_pages(
 fn have_same_settings(one: &ShardStateMachine, other: &ShardStateMachine) -> bool {
     let [one, other] = [one, other].map(|state| {
         let map = state.cluster_map();
-        (map.users().version, map.libraries().version, map.namespaces().version, map.eviction_policy())
+        let versions =
+            [map.users().version, map.libraries().version, map.namespaces().version, map.notify_flags().version];
+        (versions, map.eviction_policy())
     });
     one == other
 }

@@ -329,6 +329,7 @@ impl<'a> StatusHandle<'a> {
         self.inner.router.coordinator.stats.register(&mut registry);
         self.inner.probe.register_metrics(&mut registry);
         self.register_namespace_metrics(&mut registry);
+        self.node.admin().register_job_metrics(&mut registry);
         let mut text = String::new();
         encode(&mut text, &registry).expect("a string takes what is written to it");
         text.trim_end().trim_end_matches("# EOF").to_owned()

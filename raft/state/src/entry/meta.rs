@@ -11,6 +11,7 @@ use steadfast_codec::types::{
 
 use super::access::UserDirectory;
 use super::eviction::EvictionPolicy;
+use super::jobs::JobReport;
 use super::library::FunctionLibraries;
 use super::membership::{MembershipOperationStep, NodeAddresses};
 use super::namespace::NamespaceTable;
@@ -112,6 +113,10 @@ pub enum MetaCommand {
     SetNodeGroups(Arc<NodeGroups>),
     /// Records `notify-keyspace-events`. Ignored unless it has a higher version. Since 0.6.
     SetNotifyFlags(RecordedNotifyFlags),
+    /// Records what a job has stored. Ignored unless that is its latest. Since 0.6, as is `RetireJob`.
+    JobReported(JobReport),
+    /// Forgets the job with this id.
+    RetireJob(u64),
 }
 
 /// A value of `notify-keyspace-events`.

@@ -13,6 +13,7 @@ pub mod codec;
 pub mod direct;
 pub mod eviction;
 pub mod increment;
+pub mod jobs;
 pub mod library;
 pub mod membership;
 pub mod meta;

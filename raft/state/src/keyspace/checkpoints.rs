@@ -5,7 +5,8 @@
 //! |---|---|---|---|
 //! | from 0 | a replicator | the sessions | the following ends |
 //! | from `0x4000` | a whole restore, one for each slot | that slot | the fence changes |
-//! | from `0x8000` | a promotion, and partial restores | the sessions | they are replaced |
+//! | from `0x8000` | a promotion or a handover, and what restores are about | the sessions | they are replaced |
+//! | from `0xc000` | partial restores | the sessions | they are replaced |
 
 use std::ops::RangeInclusive;
 
@@ -18,12 +19,15 @@ use crate::values::sequence::{SequenceItemRef, SequenceIter};
 
 /// The checkpoint that every replicator writes before its first key.
 pub const MAIN_CHECKPOINT: u16 = 0;
-/// Names the source from which the cluster was promoted. While it is set, the cluster does not follow again.
+/// What a replicator tells a promotion. The checkpoints before it hold a standby's staged file.
+pub const NOTE_CHECKPOINT: u16 = 0x100;
+/// Names the source from which the cluster was promoted, or its last handover. While it is set, the cluster does not
+/// begin to follow.
 pub const PROMOTION_CHECKPOINT: u16 = FIRST_LASTING;
 
 const FIRST_OF_SLOTS: u16 = 0x4000;
 const FIRST_LASTING: u16 = 0x8000;
-const FIRST_OF_PARTIAL_RESTORES: u16 = 0xc000;
+pub const FIRST_OF_PARTIAL_RESTORES: u16 = 0xc000;
 const NUMBER_BYTES: usize = size_of::<u16>();
 
 pub fn checkpoint_of_slot(slot: Slot) -> u16 {
@@ -34,6 +38,11 @@ pub fn checkpoint_of_slot(slot: Slot) -> u16 {
 pub fn checkpoint_of_selection(selection: &[u8]) -> u16 {
     let [low, high, ..] = xxhash_rust::xxh3::xxh3_64(selection).to_le_bytes();
     FIRST_OF_PARTIAL_RESTORES | u16::from_le_bytes([low, high])
+}
+
+/// Returns the checkpoint that names the instant of the last restore that selected keys in this way.
+pub fn checkpoint_of_intent(selection: &[u8]) -> u16 {
+    (checkpoint_of_selection(selection) - FIRST_OF_PARTIAL_RESTORES + FIRST_LASTING).max(PROMOTION_CHECKPOINT + 1)
 }
 
 /// Returns the slot that a checkpoint is of. `None`: it is kept with the sessions.
@@ -49,6 +58,16 @@ impl Keyspace {
 
     pub(crate) fn checkpoint_records(&self) -> SequenceIter<'_> {
         self.checkpoints.iter()
+    }
+
+    /// Stores a checkpoint, or removes it if `value` is empty.
+    pub(crate) fn replace_checkpoint(&mut self, number: u16, value: &[u8]) {
+        let (checkpoints, number) = (&mut self.checkpoints, number.to_be_bytes());
+        match checkpoints.search(&number) {
+            _ if !value.is_empty() => drop(checkpoints.upsert_sorted(&[&number, value].concat(), NUMBER_BYTES)),
+            (at, Some(_)) => checkpoints.remove(at..at + 1),
+            (_, None) => {}
+        }
     }
 
     /// Adds a record of a snapshot.
@@ -85,12 +104,7 @@ impl KeyspaceWriteView<'_> {
     /// Stores a checkpoint, or removes it if `value` is empty. That counts as a mutation, so that a commit across shards
     /// logs it.
     pub(crate) fn set_checkpoint(&mut self, number: u16, value: &[u8]) {
-        let (checkpoints, number) = (&mut self.keyspace.checkpoints, number.to_be_bytes());
-        match checkpoints.search(&number) {
-            _ if !value.is_empty() => drop(checkpoints.upsert_sorted(&[&number, value].concat(), NUMBER_BYTES)),
-            (at, Some(_)) => checkpoints.remove(at..at + 1),
-            (_, None) => {}
-        }
+        self.keyspace.replace_checkpoint(number, value);
         (self.keyspace.applied, self.changed) = (self.revision_for_this_write(), true);
     }
 }

@@ -191,7 +191,7 @@ impl ShardStateMachine {
         let has_tables = !keyspace.sessions.is_unused()
             || 0 < keyspace.idempotency.encoded_records().len()
             || 0 < keyspace.probe_counter;
-        if (meta.node_groups().is_some() || 0 < meta.notify_flags().version) && ReleaseVersion::V0_6 <= reader {
+        if meta.needs_version_11() && ReleaseVersion::V0_6 <= reader {
             CONTENT_VERSION
         } else if 0 < meta.restore_fence().number || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release()) {
             CONTENT_VERSION_RESHARDS

@@ -58,6 +58,11 @@ impl ShardStateMachine {
         self.apply_meta_command(&MetaCommand::Seal(seal));
     }
 
+    /// Replaces a checkpoint in a copy of a shard's state.
+    pub fn replace_checkpoint(&mut self, number: u16, value: &[u8]) {
+        self.keyspace.replace_checkpoint(number, value);
+    }
+
     pub fn skip_lost_revisions(&mut self, now: LogTime) {
         self.keyspace.raise_revision(revision_floor(self.revision(), now));
     }

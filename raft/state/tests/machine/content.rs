@@ -11,6 +11,7 @@ use steadfast_codec::{DecodeError, Encode};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
+use steadfast_state::entry::jobs::{Job, JobKind, JobReport};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::{
     GroupCreationPhase, InitialClusterMap, MetaCommand, RecordedNotifyFlags, SentinelMaster, ShardRecord,
@@ -423,4 +424,26 @@ fn the_latest_notification_setting_is_in_snapshots() {
     state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
     state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
     assert_eq!(loader.finish().unwrap().cluster_map().notify_flags(), &flags(2, "xE"));
+}
+
+/// These bytes are on users' disks.
+#[test]
+fn jobs_are_in_snapshots_until_they_are_retired() {
+    let report = |kind, at_ms| {
+        let job = Job { kind, place: "/b".to_owned(), keep_ms: Some(7) };
+        MetaCommand::JobReported(JobReport { job, taken_at: LogTime(at_ms), protects_until: LogTime(at_ms - 1) })
+    };
+    let expected = "1e 02 0002 2f62 01 0000000000000007 0000000000000009 0000000000000008";
+    assert_eq!(report(JobKind::Stream, 9).to_bytes(), unhex(expected));
+    assert_eq!(MetaCommand::RetireJob(3).to_bytes(), unhex("1f 0000000000000003"));
+    let release = MetaCommand::Release(ReleaseVersion::V0_6);
+    let commands = [release, report(JobKind::Stream, 9), report(JobKind::Standby, 99), MetaCommand::RetireJob(3)];
+    let (mut state, mut loader) = (ShardStateMachine::default(), SnapshotStateLoader::default());
+    let commands = commands.map(LogCommand::Meta).into();
+    state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
+    let loaded = loader.finish().unwrap();
+    let expected = "0001 0000000000000002 02 0002 2f62 01 0000000000000007 0000000000000008 0001 0000000000000009";
+    assert_eq!(loaded.cluster_map().jobs().to_bytes(), unhex(expected));
+    assert_eq!(loaded.cluster_map().last_backup_at(), Some(LogTime(8)), "a standby is no backup");
 }

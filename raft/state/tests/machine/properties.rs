@@ -276,6 +276,8 @@ impl ReferenceStateModel {
             | MetaCommand::Libraries(_)
             | MetaCommand::Namespaces(_)
             | MetaCommand::BackupStored(_)
+            | MetaCommand::JobReported(_)
+            | MetaCommand::RetireJob(_)
             | MetaCommand::Restore(_)
             | MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::limits;
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::RequestError;
 use steadfast_service::Node;
-use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord, UserToken};
+use steadfast_state::entry::access::{RolePermissions, SecretHash, UserDirectory, UserRecord, UserToken};
 use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
 use tokio::time::Instant;
 
@@ -43,9 +43,14 @@ pub(crate) enum AclUserEdit {
     Roles(BTreeSet<String>),
     AddPassword(Bytes),
     RemovePassword(Bytes),
+    /// Adds the password with this SHA-256.
+    AddDigest(SecretHash),
+    RemoveDigest(SecretHash),
     ClearPasswords,
     /// Takes everything away: secrets, roles and rights.
     Reset,
+    /// `Reset`, unless the user has roles or tokens: it is then somebody else than Redis's user of that name.
+    ResetForImport,
     /// Changes what the user is granted besides its roles.
     EditGrant(Box<dyn Fn(&mut RolePermissions) + Send + Sync>),
 }
@@ -63,6 +68,13 @@ pub(crate) enum AclChangeError {
     Request(#[from] RequestError),
 }
 
+impl AclChange<'_> {
+    fn is_of_redis_logins(&self) -> bool {
+        let Self::SetUser { name, edits, .. } = self else { return false };
+        *name == DEFAULT_USER || edits.iter().any(|it| matches!(it, AclUserEdit::AddDigest(_)))
+    }
+}
+
 impl Authenticator {
     /// Applies a change cluster-wide and returns the result.
     pub(crate) async fn change_acl(
@@ -76,6 +88,9 @@ impl Authenticator {
             // Check against the latest users: the node that authenticated the caller may be behind.
             let permission = CommandPermission::new("ACL", AclCategory::Admin, RequiredAccess::Admin);
             node.authorize(|rights| rights.check_access(&permission, [])).map_err(RequestError::from)?;
+            if edit.is_of_redis_logins() {
+                node.require(Feature::RedisLogins, deadline).await?;
+            }
             let mut users = UserDirectory::clone(&before);
             self.apply_change(edit, &mut users, node.wall_ms()).await?;
             validate_users(&users)?;
@@ -103,8 +118,8 @@ impl Authenticator {
                 }
                 users.roles.remove(name).ok_or_else(|| missing("role", name))?;
             }
-            AclChange::SetUser { name: DEFAULT_USER, .. } | AclChange::DeleteUser(DEFAULT_USER) => {
-                let why = "the user `default` cannot be changed: its password is the nodes' --token-file";
+            AclChange::DeleteUser(DEFAULT_USER) if !users.users.contains_key(DEFAULT_USER) => {
+                let why = "the user `default` cannot be deleted: its password is the nodes' --token-file";
                 return Err(AclChangeError::Invalid(why.to_owned()));
             }
             AclChange::SetUser { name, starts_enabled, ref edits } => {
@@ -152,12 +167,29 @@ impl Authenticator {
                 user.passwords.insert(self.passwords.hash(user.salt, password).await);
             }
             AclUserEdit::RemovePassword(password) => {
-                if !user.passwords.remove(&self.passwords.hash(user.salt, password).await) {
+                let of_digest = self.passwords.hash_digest(user.salt, secret::hash_token(password)).await;
+                let forms = [self.passwords.hash(user.salt, password).await, of_digest];
+                if user.passwords.extract_if(.., |it| forms.contains(it)).count() == 0 {
                     return Err(AclChangeError::Invalid("the user has no such password".to_owned()));
                 }
             }
+            AclUserEdit::AddDigest(digest) => {
+                user.passwords.insert(self.passwords.hash_digest(user.salt, *digest).await);
+            }
+            AclUserEdit::RemoveDigest(digest) => {
+                if !user.passwords.remove(&self.passwords.hash_digest(user.salt, *digest).await) {
+                    let why = "the user has no password that was given by this hash; remove it as <password";
+                    return Err(AclChangeError::Invalid(why.to_owned()));
+                }
+            }
+            AclUserEdit::ResetForImport if !user.roles.is_empty() || !user.tokens.is_empty() => {
+                let why = "the cluster has a user of this name with roles or tokens; delete it first";
+                return Err(AclChangeError::InUse(why.to_owned()));
+            }
             AclUserEdit::ClearPasswords => user.passwords.clear(),
-            AclUserEdit::Reset => *user = UserRecord { id: user.id, salt: user.salt, ..UserRecord::default() },
+            AclUserEdit::Reset | AclUserEdit::ResetForImport => {
+                *user = UserRecord { id: user.id, salt: user.salt, ..UserRecord::default() }
+            }
             AclUserEdit::EditGrant(change) => change(Arc::make_mut(&mut user.direct_grant)),
         }
         Ok(())

@@ -20,6 +20,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use steadfast_client::api::moves::{LoginVerdict, RedisLogin};
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_service::Node;
 use steadfast_service::access::AuthenticatedCaller;
@@ -37,7 +38,8 @@ pub(crate) mod secret;
 pub(crate) mod tests;
 pub(crate) mod token_file;
 
-/// The user whose password is the cluster token. Without a token, every client is this user.
+/// The user of a login without a name. With the cluster token it is an administrator, as is every client of a node without
+/// a token. With a password, it has only the rights in its record.
 pub(crate) const DEFAULT_USER: &str = "default";
 
 /// How long a password may wait for its turn to be checked.
@@ -77,6 +79,11 @@ impl ClientLogin {
     pub(crate) fn as_default_user(node: &Node, source: IpAddr) -> Self {
         let actor = AuditActor { user: Some(DEFAULT_USER.to_owned()), ..AuditActor::unknown(source) };
         Self { node: node.clone(), actor }
+    }
+
+    /// Whether the login is by the cluster token, or needed none, and so depends on no user's record.
+    pub(crate) fn is_of_cluster(&self) -> bool {
+        !self.node.has_caller()
     }
 
     /// Whether the login's user still exists and is enabled, and its secret is still valid.
@@ -128,6 +135,8 @@ impl Authenticator {
             self.audit.record_denial(&actor, "auth", "AUTH");
             return Err(LoginError::WrongCredentials);
         }
+        let may_be_password = users.users.get(DEFAULT_USER).is_some_and(|it| !it.passwords.is_empty()) && !is_of_user;
+        let name = name.or(may_be_password.then_some(DEFAULT_USER.as_bytes()));
         let known = name.and_then(|name| users.users.get_key_value(str::from_utf8(name).ok()?));
         // Keep unknown names out of the log: one may be a misplaced password.
         let actor = AuditActor { user: known.map(|(name, _)| name.clone()), ..AuditActor::unknown(source) };
@@ -163,6 +172,44 @@ impl Authenticator {
         hashing.refund();
         guess.refund();
         Ok(hash)
+    }
+
+    /// Says whether the passwords of a Redis user would log in, without counting that as an attempt.
+    pub(crate) async fn judge_redis_login(
+        &self,
+        node: &Node,
+        users: &UserDirectory,
+        login: &RedisLogin,
+    ) -> LoginVerdict {
+        let user = users.users.get(&login.user).filter(|it| it.is_enabled);
+        let is_default = login.user == DEFAULT_USER;
+        let is_token = |hash: &SecretHash| {
+            find_token(users, hash).is_some_and(|(owner, it, _)| {
+                (is_default || *owner == login.user) && it.accepts_secret(hash, node.wall_ms())
+            })
+        };
+        let mut digests = Vec::from_iter(login.hashes.iter().filter_map(|it| secret::parse_digest(it.as_bytes())));
+        if let Some(password) = login.password.as_deref().map(str::as_bytes) {
+            let digest = secret::hash_token(password);
+            let mut is_accepted =
+                is_token(&digest) || is_default && node.token().is_set() && node.token().matches(password);
+            if let Some(user) = user.filter(|_| !is_accepted) {
+                is_accepted =
+                    self.passwords.verify(user.salt, password, |it| user.passwords.contains(it)).await.is_some();
+            }
+            if !is_accepted {
+                return LoginVerdict::Refused;
+            }
+            digests.retain(|it| *it != digest);
+        }
+        digests.retain(|it| !is_token(it));
+        for digest in digests {
+            let Some(user) = user.filter(|it| !it.passwords.is_empty()) else { return LoginVerdict::Refused };
+            if !user.passwords.contains(&self.passwords.hash_digest(user.salt, digest).await) {
+                return LoginVerdict::Unknown;
+            }
+        }
+        LoginVerdict::Accepted
     }
 
     fn create_login(&self, node: &Node, actor: AuditActor, secret: SecretHash) -> ClientLogin {

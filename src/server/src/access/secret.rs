@@ -23,6 +23,9 @@ const CACHED_MAX: usize = 10_000;
 /// How every token of a user begins.
 pub(super) const TOKEN_PREFIX: &str = "sft_";
 
+/// Sets the salt of a hash that came from Redis apart, or that hash would itself be a password.
+const REDIS_SALT_SUFFIX: &[u8] = b"sha256";
+
 /// Hashes passwords and caches the correct ones, for clients that connect per request.
 #[derive(Debug)]
 pub(super) struct PasswordHasher {
@@ -37,23 +40,36 @@ impl PasswordHasher {
 
     /// Hashes a password on a blocking thread.
     pub(super) async fn hash(&self, salt: [u8; 16], password: &[u8]) -> SecretHash {
-        self.hash_in_turn(self.wait_for_turn().await, salt, password).await.0
+        self.hash_in_turn(self.wait_for_turn().await, salt.into(), password).await.0
     }
 
-    /// Returns the hash of a password if that `is_right`. Of the logins that wait with one password, only the first
-    /// hashes it.
+    /// Returns what is stored of a password of which only Redis's hash is known. That is too weak to be stored as it is.
+    pub(super) async fn hash_digest(&self, salt: [u8; 16], digest: SecretHash) -> SecretHash {
+        self.hash_in_turn(self.wait_for_turn().await, [&salt, REDIS_SALT_SUFFIX].concat(), &digest.0).await.0
+    }
+
+    /// Returns the hash of a password, in either form, if that `is_right`. Of the logins that wait with one password, only
+    /// the first hashes it.
     pub(super) async fn verify(
         &self,
         salt: [u8; 16],
         password: &[u8],
         is_right: impl Fn(&SecretHash) -> bool,
     ) -> Option<SecretHash> {
-        let turn = self.wait_for_turn().await;
+        let mut turn = self.wait_for_turn().await;
         if let Some(hash) = self.cached(salt, password).filter(&is_right) {
             return Some(hash);
         }
-        let (hash, _turn) = self.hash_in_turn(turn, salt, password).await;
-        Some(hash).filter(is_right).inspect(|hash| self.cache(salt, password, *hash))
+        let digest = hash_token(password);
+        for (own_salt, secret) in [(salt.into(), password), ([&salt, REDIS_SALT_SUFFIX].concat(), &digest.0[..])] {
+            let hash;
+            (hash, turn) = self.hash_in_turn(turn, own_salt, secret).await;
+            if is_right(&hash) {
+                self.cache(salt, password, hash);
+                return Some(hash);
+            }
+        }
+        None
     }
 
     async fn wait_for_turn(&self) -> OwnedSemaphorePermit {
@@ -64,7 +80,7 @@ impl PasswordHasher {
     async fn hash_in_turn(
         &self,
         turn: OwnedSemaphorePermit,
-        salt: [u8; 16],
+        salt: Vec<u8>,
         password: &[u8],
     ) -> (SecretHash, OwnedSemaphorePermit) {
         let password = password.to_vec();
@@ -101,6 +117,14 @@ pub(crate) fn new_token() -> String {
 /// Hashes a token. It is random, so a quick hash will do.
 pub(crate) fn hash_token(token: &[u8]) -> SecretHash {
     SecretHash(Sha256::digest(token).into())
+}
+
+/// Reads the SHA-256 of a password as Redis prints it.
+pub(crate) fn parse_digest(digits: &[u8]) -> Option<SecretHash> {
+    let (pairs, []) = digits.as_chunks::<2>() else { return None };
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    let bytes = pairs.iter().map(|[high, low]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok());
+    bytes.collect::<Option<Vec<_>>>()?.try_into().ok().map(SecretHash)
 }
 
 pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {

@@ -22,7 +22,7 @@ use super::problem::ErrorCode;
 use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
 use super::route::{BodyKind, HttpRoute};
 use crate::access::audit::AuditActor;
-use crate::access::{self, ClientLogin, DEFAULT_USER, LoginError};
+use crate::access::{self, ClientLogin, LoginError};
 
 /// What an administrative change has set, on its way from a handler to the audit log.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ pub(super) async fn authenticate(
     if let Some((last, login)) = &*caller.last_login.lock()
         && bool::from(last.ct_eq(header))
         && login.is_valid()
-        && (login.actor.user.as_deref() != Some(DEFAULT_USER) || has_cluster_token(&app.node, header))
+        && (!login.is_of_cluster() || has_cluster_token(&app.node, header))
     {
         return Ok(Some(Arc::clone(login)));
     }
@@ -116,7 +116,7 @@ pub(super) async fn authorize_and_audit_admin_call(
     if !is_mutating(request.method()) {
         return route.call_handler(app, caller, request).await;
     }
-    if login.actor.user.as_deref() != Some(DEFAULT_USER) {
+    if !login.is_of_cluster() {
         // A client could delay its body until after it has lost admin rights.
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         let sent = std::mem::take(request.body_mut());

@@ -462,6 +462,10 @@ fn membership_parameters() -> Value {
         },
         "name": name_path_param("name", "The name of a user, role or namespace."),
         "token_name": name_path_param("token", "The name of a token."),
+        "job": {
+            "name": "id", "in": "path", "required": true, "description": "A job ID.",
+            "schema": { "type": "integer", "minimum": 0 },
+        },
         "operation": {
             "name": "id", "in": "path", "required": true, "description": "An operation ID.",
             "schema": { "type": "integer", "minimum": 0 },

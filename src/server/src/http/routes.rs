@@ -19,6 +19,7 @@ use steadfast_client::api::dev::DevNodesView;
 use steadfast_client::api::diagnostics::Diagnostics;
 use steadfast_client::api::health::{ClusterStatus, Examination};
 use steadfast_client::api::incr::{IncrAnswer, IncrRequest};
+use steadfast_client::api::jobs::{JobReportRequest, JobsView};
 use steadfast_client::api::library::{LibraryAnswer, LibraryRequest};
 use steadfast_client::api::limits::Limits;
 use steadfast_client::api::list::ListAnswer;
@@ -26,6 +27,7 @@ use steadfast_client::api::many::{BatchRequest, ManyAnswer, MgetRequest};
 use steadfast_client::api::membership::{
     FinishedUpgrade, JoinRequest, MergeRequest, Operation, Operations, Plan, ReplicasRequest, ShardingRequest,
 };
+use steadfast_client::api::moves::{CheckMoveRequest, MoveTarget};
 use steadfast_client::api::namespace::{NamespaceRequest, NamespacesView};
 use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
 use steadfast_client::api::routing::Routing;
@@ -33,7 +35,9 @@ use steadfast_client::api::session::{
     LockGrant, LockView, LocksView, ObserveEvent, SequentialKey, SessionView, SessionsView,
 };
 use steadfast_client::api::txn::{TxnAnswer, TxnRequest};
-use steadfast_client::api::users::{Identity, NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
+use steadfast_client::api::users::{
+    AclRulesRequest, Identity, NewToken, RoleRequest, TokenRequest, UserRequest, UsersView,
+};
 use steadfast_client::api::watch::{CHANGES_PATH, ChangesAnswer, WATCH_PATH, WatchEvent};
 use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::permissions::RequiredAccess;
@@ -76,6 +80,7 @@ const MULTI_KEY_RESPONSES: &[ResponseSpec] =
 const PREFIX_DELETED: ResponseSpec =
     ok_json_response::<DeletePrefixAnswer>("How many keys were deleted. Repeat the request until it is `complete`.");
 const USERS: &[ResponseSpec] = &[ok_json_response::<UsersView>("Users and roles.")];
+const JOBS: &[ResponseSpec] = &[ok_json_response::<JobsView>("The jobs.")];
 const NAMESPACES: &[ResponseSpec] = &[ok_json_response::<NamespacesView>("The namespaces.")];
 const SESSION: &[ResponseSpec] = &[ok_json_response::<SessionView>("The session.")];
 const LOCK_RESPONSES: &[ResponseSpec] = &[
@@ -390,6 +395,25 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Records that a backup was stored, for metrics.")
         .body(json_body::<StoredBackup>())
         .with_backup_step_docs(),
+    declare_route("GET", "/v1/jobs", "jobs", View(control::jobs::list_jobs))
+        .summary("The cluster's backups, streams and standbys.")
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
+        .responses(JOBS),
+    declare_route("POST", "/v1/jobs", "reportJob", call!(control::jobs::report_job))
+        .summary("Records that a job has stored a backup or a mark. Idempotent.")
+        .body(json_body::<JobReportRequest>())
+        .with_backup_step_docs()
+        .responses(JOBS),
+    declare_route("DELETE", "/v1/jobs/{id}", "retireJob", call!(control::jobs::retire_job))
+        .summary("Forgets a job, until it reports again.")
+        .parameters(&["job", "timeout"])
+        .responses(JOBS)
+        .error_statuses(&[400, 404, 408, 409, 413, 503, 504]),
+    declare_route("POST", "/v1/move/check", "checkMove", call!(control::moves::check_move))
+        .summary("Compares the logins and commands of a Redis with the cluster's, and changes nothing.")
+        .body(json_body::<CheckMoveRequest>())
+        .with_backup_step_docs()
+        .responses(&[ok_json_response::<MoveTarget>("What its clients would find.")]),
     declare_route("POST", "/v1/backup/changes", "backupChanges", call!(backup::stream_changes))
         .summary("Streams what has changed in the whole cluster since a mark, and sets the next mark.")
         .body(json_body::<NextMarkRequest>())
@@ -625,6 +649,10 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Creates or changes a user.")
         .with_user_change_docs()
         .body(json_body::<UserRequest>()),
+    declare_route("PUT", "/v1/users/{name}/acl", "importUser", call!(users::handle_import_user))
+        .summary("Creates a user from the rules of Redis's ACL, or replaces one that has neither roles nor tokens.")
+        .with_user_change_docs()
+        .body(json_body::<AclRulesRequest>()),
     declare_route("DELETE", "/v1/users/{name}", "deleteUser", call!(users::delete_user_role_or_token))
         .summary("Deletes a user.")
         .with_user_change_docs(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use steadfast_codec::types::Database;
 use steadfast_service::events::pubsub::SubscriptionKind;
 use steadfast_state::commands::args::{
     ECHOED_BYTES_MAX, SYNTAX_ERROR, subcommand_arity_error, truncate_for_error, unknown_subcommand, wrong_arity_error,
@@ -22,6 +23,7 @@ use super::attended::AttendedHandler;
 use super::reply::{is_definitely_not_applied, too_many_args_error};
 use super::session::RedisSession;
 use super::subscriptions::SubscriptionCommand;
+use crate::access::secret;
 
 /// The end of a range of argument counts that has no bound.
 pub(super) const UNLIMITED_ARGS: usize = usize::MAX;
@@ -303,7 +305,8 @@ impl ConnectionCommandTable {
             change.outcome = "not_applied";
         } else {
             change.outcome = if reply.failure().is_some() { "unknown" } else { "applied" };
-            change.detail = Some(args_with_passwords_redacted(&args[action.split(' ').count()..]));
+            let detail = args_with_passwords_redacted(&args[action.split(' ').count()..]);
+            change.detail = Some(with_database(action, detail, session.db));
         }
         reply
     }
@@ -361,6 +364,11 @@ impl ConnectionCommandTable {
     }
 }
 
+/// Adds to the arguments of `FLUSHDB` which database it empties, for the audit log.
+pub(super) fn with_database(action: &str, args: String, db: Database) -> String {
+    if action == "FLUSHDB" { format!("{args} in database {db}").trim_start().to_owned() } else { args }
+}
+
 /// Returns the module of Redis that a command belongs to.
 fn missing_module(command: &[u8]) -> Option<&'static str> {
     let (prefix, _) = command.split_at(command.iter().position(|byte| *byte == b'.')?);
@@ -374,10 +382,14 @@ fn missing_module(command: &[u8]) -> Option<&'static str> {
 }
 
 /// Returns a command's arguments for the audit log, without passwords.
-fn args_with_passwords_redacted(args: &[Bytes]) -> String {
-    let shown = args.iter().map(|arg| match arg.first() {
-        Some(b'>') => ">(password)".into(),
-        Some(b'<') => "<(password)".into(),
+pub(crate) fn args_with_passwords_redacted(args: &[Bytes]) -> String {
+    let is_setting = |at: usize| args[..at].last().is_some_and(|name| is_keyword(name, "REQUIREPASS"));
+    let shown = args.iter().enumerate().map(|(at, arg)| match arg.first() {
+        Some(sign @ (b'>' | b'<')) => format!("{}(password)", char::from(*sign)).into(),
+        Some(sign @ (b'#' | b'!')) if secret::parse_digest(&arg[1..]).is_some() => {
+            format!("{}(hash)", char::from(*sign)).into()
+        }
+        _ if is_setting(at) => "(password)".into(),
         // For a library, log only the line with its name.
         _ => String::from_utf8_lossy(arg.split(|byte| *byte == b'\n').next().unwrap_or(arg)),
     });

@@ -21,6 +21,7 @@ use steadfast_state::entry::request::{Condition, Predicate};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::CommandPermission;
 
+use super::command::with_database;
 use super::parser::args_memory_bytes;
 use super::port::RedisPortState;
 use super::reply::{read_error_reply, request_error_reply};
@@ -320,6 +321,7 @@ impl MultiState {
             }
             Some(command @ (KeyspaceCommand::FlushAll | KeyspaceCommand::FlushDb | KeyspaceCommand::SwapDb)) => {
                 let detail = args[1..].join(&b' ').escape_ascii().to_string();
+                let detail = with_database(command.name(), detail, call.as_ref().map_or(Database::ZERO, |it| it.db));
                 queue.audited.push((queue.calls.len(), command.name(), detail));
                 queue.memory_bytes += args_memory_bytes(args);
             }

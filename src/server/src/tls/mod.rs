@@ -59,8 +59,10 @@ pub(crate) struct TlsContext(Arc<TlsContextInner>);
 struct TlsContextInner {
     settings: TlsSettings,
     current: RwLock<Arc<TlsConfigs>>,
-    /// What the TLS files held when they were last read, if they could be read.
-    last_read: Mutex<Option<TlsFileContents>>,
+    /// What the TLS files held when they were last loaded.
+    loaded: Mutex<TlsFileContents>,
+    /// Why the TLS files cannot be used as they are now.
+    refusal: Mutex<Option<String>>,
 }
 
 impl TlsContext {
@@ -69,7 +71,7 @@ impl TlsContext {
         files::warn_if_key_readable(&settings);
         let files = TlsFileContents::read(&settings)?;
         let current = RwLock::new(Arc::new(files.build_configs(&settings)?));
-        Ok(Self(Arc::new(TlsContextInner { settings, current, last_read: Mutex::new(Some(files)) })))
+        Ok(Self(Arc::new(TlsContextInner { settings, current, loaded: files.into(), refusal: None.into() })))
     }
 
     /// Reads the TLS files again when they change, and warns weeks before the certificate expires.
@@ -120,19 +122,27 @@ impl TlsContext {
         Arc::clone(&self.0.current.read())
     }
 
-    /// Reloads the TLS files if they changed and are valid. Returns nothing if unchanged.
+    /// Reloads the TLS files if they changed and are valid. Returns nothing if there is nothing new to say.
     fn reload_if_files_changed(&self) -> Option<Result<(), ConfigError>> {
         let settings = &self.0.settings;
-        let mut seen = self.0.last_read.lock();
-        let read = TlsFileContents::read(settings);
-        if seen.as_ref() == read.as_ref().ok() {
-            return None;
-        }
-        *seen = None;
-        let checked = read.and_then(|files| seen.insert(files).build_configs(settings));
-        Some(checked.map(|new| {
-            *self.0.current.write() = Arc::new(new);
-        }))
+        let mut loaded = self.0.loaded.lock();
+        // Files that were refused are tried each time, since a certificate may not have been valid yet.
+        let reloaded = TlsFileContents::read(settings).and_then(|files| {
+            let is_new = files != *loaded;
+            if is_new {
+                *self.0.current.write() = Arc::new(files.build_configs(settings)?);
+                *loaded = files;
+            }
+            Ok(is_new)
+        });
+        let refusal = reloaded.as_ref().err().map(ToString::to_string);
+        let is_news = std::mem::replace(&mut *self.0.refusal.lock(), refusal.clone()) != refusal;
+        (is_news || matches!(reloaded, Ok(true))).then(|| reloaded.map(drop))
+    }
+
+    /// Whether a restart would fail, because the TLS files have been replaced by some that cannot be used.
+    pub(crate) fn has_refused_files(&self) -> bool {
+        self.0.refusal.lock().is_some()
     }
 
     pub(crate) fn seconds_left(&self) -> u64 {

@@ -144,10 +144,12 @@ fn tls_reload_takes_valid_files_and_ignores_broken_ones() {
     fs::write(own.path().join("a.pem"), "half").expect("there is room");
     assert!(matches!(tls.reload_if_files_changed(), Some(Err(_))), "it is said");
     assert!(tls.reload_if_files_changed().is_none(), "once");
+    assert!(tls.has_refused_files());
     assert!(Arc::ptr_eq(&before, &tls.current()), "what is broken is not taken");
     // CA rotation: both are trusted in the meantime.
     run_certs(own.path(), &["a", "--new-ca"]);
     assert!(matches!(tls.reload_if_files_changed(), Some(Ok(()))));
+    assert!(!tls.has_refused_files());
     assert!(!Arc::ptr_eq(&before, &tls.current()));
     let ca = fs::read_to_string(own.path().join("ca.pem")).expect("it is there");
     assert_eq!(ca.matches("BEGIN CERTIFICATE").count(), 2);

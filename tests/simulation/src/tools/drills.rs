@@ -156,6 +156,61 @@ impl Drill {
         self.promote(&host, &second).await;
     }
 
+    /// Two clusters change roles and change back, while clients try to write to both.
+    pub(super) async fn switch(&mut self) {
+        let (first, second) = (self.filled_site().await, self.site().await);
+        let sites = [("first", &first), ("second", &second)];
+        let (service, operator) = (self.host(&sites), self.host(&sites));
+        let mut counters = [0, 1].map(|number| Counter { number, last: 0 });
+        for [(from, source), (to, standby)] in [sites, [sites[1], sites[0]]] {
+            let (url, expected) = (format!("http://{to}"), source.contents().await);
+            let stream = ["stream", "--to", &url, "--every", "1s"];
+            let cut_over = ["stream", "--to", &url, "--cut-over"];
+            let first_copy = async {
+                // The former source has the same keys before its copy has begun.
+                sleep(Duration::from_secs(3)).await;
+                wait_for_contents(standby, &expected, &service).await;
+            };
+            beside(service.supervise(from, &stream), first_copy).await;
+            let keeps_streaming = self.random.random_bool(0.5);
+            let stream = async {
+                if keeps_streaming {
+                    service.supervise(from, &stream).await;
+                }
+                std::future::pending::<()>().await;
+            };
+            let disturbed = if self.random.random_bool(0.5) { source } else { standby };
+            let switch = async {
+                self.pause(1_500).await;
+                let killed_at = self.killed_at.map(|at| if self.has_faults { 3 * at } else { at });
+                let disturb = async {
+                    if self.has_faults {
+                        self.pause(3_000).await;
+                        disturbed.disturb(self.random.random_range(0..600)).await;
+                    }
+                };
+                let (ended, ()) = join(operator.run(from, &cut_over, killed_at), Box::pin(disturb)).await;
+                self.was_killed |= ended.is_none();
+                self.pause(2_000).await;
+                while let Err(error) = operator.run_as_advised(from, &cut_over).await {
+                    assert!(
+                        error.contains("no new mark") || error.contains("another replicator"),
+                        "a cut-over fails: {error}"
+                    );
+                }
+                self.pause(500).await;
+            };
+            let [one, other] = &mut counters;
+            beside(join(stream, join(one.count([source, standby]), other.count([standby, source]))), switch).await;
+            service.deliver_all_again().await;
+            operator.deliver_all_again().await;
+            for counter in &mut counters {
+                counter.check(standby.commands(&counter.transaction()).await);
+            }
+            assert_eq!(source.try_commands(&["SET late 1"]).await, None, "the former source takes writes");
+        }
+    }
+
     /// The first cluster is the model of a Redis: its dumps make the RDB file, and its commands the stream.
     pub(super) async fn redis(&mut self) {
         let model = self.filled_site().await;
@@ -282,6 +337,34 @@ impl Drill {
 
     async fn pause(&mut self, ms_max: u64) {
         sleep(Duration::from_millis(self.random.random_range(0..ms_max))).await;
+    }
+}
+
+/// A client that increments keys of several shards in one transaction, wherever that succeeds.
+struct Counter {
+    number: usize,
+    last: i64,
+}
+
+impl Counter {
+    fn transaction(&self) -> Vec<String> {
+        transaction_of(["a", "b", "c"].map(|tag| format!("INCR {{{tag}}}counter{}", self.number)).into())
+    }
+
+    /// A lost write, or a write on each side, would make a number come twice.
+    fn check(&mut self, mut replies: Vec<Value>) {
+        let counts = Vec::from_iter(replies.pop().iter().flat_map(Value::items).filter_map(Value::as_int));
+        assert!(counts == [counts[0]; 3] && self.last < counts[0], "{counts:?} follows the acknowledged {}", self.last);
+        self.last = counts[0];
+    }
+
+    async fn count(&mut self, sites: [&Site; 2]) {
+        for site in sites.iter().cycle() {
+            if let Some(replies) = site.try_commands(&self.transaction()).await {
+                self.check(replies);
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
     }
 }
 

@@ -16,15 +16,16 @@ pub(crate) mod process;
 pub(crate) mod site;
 mod workload;
 
-const KINDS: [DrillKind; 6] = [
+const KINDS: [DrillKind; 7] = [
     DrillKind::Standby,
     DrillKind::WholeRestore,
     DrillKind::PartialRestore,
     DrillKind::RestoreIfAbsent,
     DrillKind::Archive,
     DrillKind::Redis,
+    DrillKind::Switch,
 ];
-const FIXED_SEEDS: u64 = 12;
+const FIXED_SEEDS: u64 = 14;
 
 #[derive(Clone, Copy, Debug)]
 enum DrillKind {
@@ -35,6 +36,7 @@ enum DrillKind {
     Standby,
     Promotion,
     Redis,
+    Switch,
 }
 
 /// With `killed_at`, that kill is the only fault. Returns whether the command was killed, or else the first violation.
@@ -50,6 +52,7 @@ fn run_drill(kind: DrillKind, seed: u64, killed_at: Option<usize>) -> Result<boo
             DrillKind::Standby => Box::pin(drill.standby()).await,
             DrillKind::Promotion => Box::pin(drill.promotion()).await,
             DrillKind::Redis => Box::pin(drill.redis()).await,
+            DrillKind::Switch => Box::pin(drill.switch()).await,
         }
         drill.was_killed
     };
@@ -68,7 +71,13 @@ fn seeds_lose_no_data() {
 #[test]
 #[ignore = "slow"]
 fn a_kill_at_any_request_and_a_repeat_end_with_equal_data() {
-    for kind in [DrillKind::WholeRestore, DrillKind::PartialRestore, DrillKind::RestoreIfAbsent, DrillKind::Promotion] {
+    for kind in [
+        DrillKind::WholeRestore,
+        DrillKind::PartialRestore,
+        DrillKind::RestoreIfAbsent,
+        DrillKind::Promotion,
+        DrillKind::Switch,
+    ] {
         let is_killed_at = |request: &usize| {
             run_drill(kind, 1, Some(*request))
                 .unwrap_or_else(|why| panic!("{kind:?}, killed at request {request}: {why}"))
@@ -87,9 +96,9 @@ fn a_stream_removes_no_file_while_the_cluster_is_empty() {
         let site = Site::start("shards=2 segment_bytes=16777216").await;
         let host = ToolHost::new(1, 0.0, &[("first", &site)]);
         site.commands(&["SET a 1"]).await;
-        host.run_as_advised("first", &["backup", "--to", &place]).await.expect("a backup is taken");
-        let backup = fs::read_dir(&place).unwrap().next().unwrap().unwrap().path();
         let stream = ["stream", "--to", &place, "--every", "1s", "--keep", "1s"];
+        timeout(Duration::from_millis(500), host.run("first", &stream, None)).await.expect_err("a stream runs on");
+        let backup = fs::read_dir(&place).unwrap().next().unwrap().unwrap().path();
         for (command, is_kept) in [("DEL a", true), ("SET a 2", false)] {
             site.commands(&[command]).await;
             timeout(Duration::from_secs(6), host.run("first", &stream, None)).await.expect_err("a stream runs on");

@@ -19,6 +19,8 @@ use super::source::{Info, ask, connect, field_of, text_of};
 pub(super) const FENCE_SETTING: &str = "min-replicas-to-write";
 /// The lowest fence. Release 0.4 always set this one, which so says nothing of its cluster.
 pub(super) const UNNAMED_FENCE: u32 = 1_000_000;
+/// How to end a move if the source cannot be fenced or paused.
+pub(super) const WITHOUT_CUT_OVER: &str = "stop the writers yourself, and run `steadfast cluster promote --force`";
 const LAG_SETTING: &str = "min-replicas-max-lag";
 /// How long a server may take to answer, for instance with a large value.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -188,11 +190,10 @@ impl Pause {
     pub(super) fn begin<'a>(masters: impl Iterator<Item = &'a SourceServer>, end: Instant) -> io::Result<Self> {
         let mut masters: Vec<_> = masters.map(SourceServer::unconnected).collect();
         let mut end = Some(end);
-        masters.iter_mut().try_for_each(|master| master.pause_until(end)).map_err(|error| {
-            io::Error::other(format!(
-                "{error}; before Redis 6.2, stop the writers yourself and run `steadfast cluster promote --force`"
-            ))
-        })?;
+        masters
+            .iter_mut()
+            .try_for_each(|master| master.pause_until(end))
+            .map_err(|error| io::Error::other(format!("{error}; before Redis 6.2, {WITHOUT_CUT_OVER}")))?;
         let (ends, later_ends) = mpsc::channel();
         // A pause that ends early or late loses nothing, and the cut-over's own questions show why.
         let keeper = std::thread::spawn(move || {

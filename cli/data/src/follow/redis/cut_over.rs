@@ -32,7 +32,7 @@ use steadfast_codec::types::{Database, Key};
 use tokio::runtime::Handle;
 
 use super::compare::{Comparison, scan};
-use super::control::{FENCE_SETTING, Pause, SourceServer};
+use super::control::{FENCE_SETTING, Pause, SourceServer, WITHOUT_CUT_OVER};
 use super::session::replace_libraries;
 use super::source::{Info, Master, RedisSource};
 use crate::environment::say;
@@ -172,12 +172,18 @@ impl CutOver {
             }
             if info.version() < [6, 2, 7] && info.number("number_of_cached_scripts") != Some(0) {
                 return Err(io::Error::other(format!(
-                    "{} runs scripts, whose writes nothing stops before Redis 6.2.7: stop the writers yourself, and run \
-                     `steadfast cluster promote --force`",
+                    "{} runs scripts, whose writes nothing stops before Redis 6.2.7: {WITHOUT_CUT_OVER}",
                     master.url.name
                 )));
             }
-            let replicas_wanted = server.check_can_be_fenced()?;
+            let replicas_wanted = server.check_can_be_fenced().map_err(|error| {
+                let is_refusal = error.kind() == io::ErrorKind::PermissionDenied;
+                if is_refusal {
+                    io::Error::other(format!("{error}; if that cannot be allowed, {WITHOUT_CUT_OVER}"))
+                } else {
+                    error
+                }
+            })?;
             let mut replicas = server.replicas()?;
             replicas.retain_mut(|replica| replica.check_replicates(&info).inspect_err(warn_of_open_replica).is_ok());
             Ok(ConnectedMaster { master, server, replicas, differing: Vec::new(), replicas_wanted })

@@ -36,6 +36,8 @@ const LOCATE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MAX: usize = 1 << 14;
 /// The master forks for each copy.
 const FAILED_COPIES_MAX: u32 = 3;
+/// A server whose port has been closed for so long is not merely restarting.
+const GONE_AFTER: Duration = Duration::from_secs(10);
 const END_MARK_BYTES: usize = 40;
 /// How a server's refusal begins if it will soon take replicas.
 const BUSY_CODES: [&str; 4] = ["-LOADING", "-NOMASTERLINK", "-BUSY", "-MASTERDOWN"];
@@ -49,6 +51,8 @@ pub(super) struct SharedLink {
     pub(super) committed_offset: AtomicU64,
     /// Offsets of the master, each with a time at which it had not gone further.
     samples: Mutex<VecDeque<(u64, u64)>>,
+    /// The offset of the last byte from a master that is gone, and has no successor.
+    final_offset: Mutex<Option<u64>>,
     pub(super) is_stopped: AtomicBool,
     pub(super) failure: Mutex<Option<FollowError>>,
 }
@@ -61,6 +65,8 @@ pub(super) struct Link {
     /// The offset of the last byte that has come. `None`: the link has yet to get the master's keys.
     received: Option<u64>,
     is_down: bool,
+    /// Since when nothing listens at the master's address.
+    refused_since: Option<Instant>,
     /// How often the master has been asked for its keys in vain.
     failed_copies: u32,
     is_shutting_down: bool,
@@ -96,6 +102,11 @@ impl SharedLink {
         samples.front().filter(|(its, _)| *its <= offset).map(|(_, at_ms)| *at_ms)
     }
 
+    /// Whether the master is gone, and the cluster has all that came from there.
+    pub(super) fn is_at_end(&self) -> bool {
+        self.final_offset.lock().is_some_and(|offset| offset <= self.committed_offset.load(Relaxed))
+    }
+
     pub(super) fn add_sample(&self, offset: u64, at_ms: u64) {
         let mut samples = self.samples.lock();
         let is_full = SAMPLES_MAX <= samples.len();
@@ -121,6 +132,7 @@ impl Link {
                 master,
                 received,
                 is_down: false,
+                refused_since: None,
                 failed_copies: 0,
                 is_shutting_down: false,
             },
@@ -153,9 +165,19 @@ impl Link {
         found.map(|it| it.url).ok_or(LinkError::Fatal(FollowError::SlotsMoved))
     }
 
+    fn note_refusal(&mut self, error: Option<&io::Error>) {
+        let is_refused =
+            error.is_some_and(|it| it.kind() == io::ErrorKind::ConnectionRefused) && !self.source.can_fail_over();
+        self.refused_since = is_refused.then(|| self.refused_since.unwrap_or_else(Instant::now));
+        let is_gone = self.refused_since.is_some_and(|since| GONE_AFTER <= since.elapsed());
+        *self.shared.final_offset.lock() = self.received.filter(|_| is_gone);
+    }
+
     fn connect_and_read(&mut self, on_full_sync: &mut impl FnMut(FullSync)) -> Result<(), LinkError> {
         let url = self.locate()?;
-        let mut connection = connect(&url)?;
+        let connected = connect(&url);
+        self.note_refusal(connected.as_ref().err());
+        let mut connection = connected?;
         connection.set_timeout(SILENCE_MAX)?;
         let asked_ms = wall_ms();
         let info = Info::ask(&mut connection, "default")?;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   source --> link --> spool --> batches, command --> session --> the replayer
-//!      `-----> preflight; cut_over, compare, control
+//!      `-----> preflight, move_check; cut_over, compare, control
 //! ```
 
 use std::convert::Infallible;
@@ -12,11 +12,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use steadfast_backup::checkpoint::{Checkpoint, MasterPosition, Position};
-use steadfast_cli::command::redis_source::RedisUrl;
+use steadfast_cli::command::redis_source::{RedisUrl, certificate_advice};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
+use steadfast_cli::output::move_check::MoveFinding;
+use steadfast_client::Client;
 use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::oneshot;
@@ -25,6 +27,7 @@ use tokio::time::sleep;
 use self::control::{FENCE_SETTING, SourceServer, UNNAMED_FENCE, fence_for};
 use self::cut_over::CutOver;
 use self::error::{FollowError, RIGHTS};
+use self::move_check::SourceFacts;
 use self::session::FollowSession;
 use self::source::{Master, RedisSource};
 use super::replayer::Replayer;
@@ -40,6 +43,7 @@ mod control;
 mod cut_over;
 mod error;
 mod link;
+mod move_check;
 mod preflight;
 pub(crate) mod recorded;
 mod session;
@@ -52,6 +56,7 @@ Copies a live Redis or Valkey into an empty cluster, and then each of its change
 Examples:
   steadfast follow redis://10.0.0.5:6379                  a server, a Sentinel, or any node of a Cluster
   steadfast follow 'rediss://user:password@redis1?ca=ca.pem'
+  steadfast follow redis://10.0.0.5:6379 --dry-run        says what the clients would miss, and changes nothing
   steadfast follow redis://10.0.0.5:6379 --cut-over       ends the move, beside a running replicator or alone
 
 You must be an administrator. The cluster serves reads meanwhile, and refuses writes. Each change counts
@@ -70,6 +75,7 @@ const LASTING_COPY_TIME: Duration = Duration::from_secs(600);
 const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct FollowFlags {
     /// redis://HOST:PORT, optionally with USER:PASSWORD@; rediss:// with ?ca=FILE&cert=FILE; or unix:///PATH
     url: String,
@@ -93,6 +99,9 @@ pub struct FollowFlags {
     /// A shell command that points clients at the cluster, run once it takes writes and before they are disconnected
     #[arg(long, value_name = "COMMAND", requires = "cut_over")]
     switch: Option<String>,
+    /// Only check the move: logins, TLS, eviction, notifications, room, commands, and what a cut-over needs
+    #[arg(long)]
+    dry_run: bool,
 }
 
 impl FollowFlags {
@@ -110,6 +119,8 @@ impl FollowFlags {
         let unreachable = |error: std::io::Error| {
             let advice = if error.kind() == std::io::ErrorKind::PermissionDenied {
                 format!("check the login, whose user needs {RIGHTS}")
+            } else if let Some(advice) = certificate_advice(&error) {
+                advice.to_owned()
             } else {
                 "check that redis-cli can reach it from here. If it is gone for good, a cluster that follows it takes no \
                  writes until `steadfast cluster promote --force`".to_owned()
@@ -137,7 +148,11 @@ impl FollowFlags {
             is_cancelled: Arc::default(),
         };
         let is_fenced_for_us = fences.iter().all(|it| *it == Some(cut_over.fence));
-        if self.cut_over && is_fenced_for_us && has_last_changes(&cluster, seen.as_ref(), &masters).await? {
+        if self.cut_over
+            && !self.dry_run
+            && is_fenced_for_us
+            && has_last_changes(&cluster, seen.as_ref(), &masters).await?
+        {
             return on_thread(move || cut_over.finish_interrupted()).await;
         }
         // Else a restarted service would fill a cluster that serves, and happens to be empty, with old keys.
@@ -158,14 +173,10 @@ impl FollowFlags {
                 ),
             });
         }
-        for master in &masters {
-            preflight::check_master(&master.url, !globals.quiet && !self.cut_over)?
-                .iter()
-                .for_each(|warning| say(warning));
+        if self.dry_run {
+            return self.dry_run(&client, &url, &masters, seen.is_some()).await;
         }
-        if self.cut_over {
-            namespace_warnings(&client, b"", false).await?.iter().for_each(|warning| say(warning));
-        }
+        self.check_before_start(&client, &masters, seen.as_ref(), &cut_over).await?;
         let (on_attached, attached) = oneshot::channel();
         let follow = self.follow((&url, source, masters), (cluster.clone(), seen.as_ref()), on_attached, globals.quiet);
         if !self.cut_over {
@@ -199,6 +210,67 @@ impl FollowFlags {
         }
     }
 
+    async fn check_before_start(
+        &self,
+        client: &Client,
+        masters: &[Master],
+        seen: Option<&Checkpoint>,
+        cut_over: &CutOver,
+    ) -> Result<(), CliError> {
+        let is_new_cut_over = self.cut_over && !cut_over.was_fenced;
+        for master in masters {
+            preflight::check_master(&master.url, !cut_over.quiet && !self.cut_over)?
+                .iter()
+                .for_each(|warning| say(warning));
+        }
+        if let Some(MoveFinding { what, next: Some(advice), .. }) = self.check_switch()?.filter(|_| is_new_cut_over) {
+            return Err(CliError::Refused { what, advice });
+        }
+        // A replicator that resumes must hurry, before the source forgets its changes.
+        if seen.is_none() || is_new_cut_over {
+            match compare(client, masters).await {
+                Ok(findings) => findings.iter().filter_map(MoveFinding::as_warning).for_each(|warning| say(&warning)),
+                Err(error) => say(&format!("warning: the move cannot be checked: {error}")),
+            }
+        }
+        if self.cut_over {
+            namespace_warnings(client, b"", false).await?.iter().for_each(|warning| say(warning));
+        }
+        Ok(())
+    }
+
+    fn check_switch(&self) -> Result<Option<MoveFinding>, CliError> {
+        let judged = self.switch.as_deref().map(move_check::judge_switch).transpose();
+        judged.map_err(|error| {
+            CliError::usage(format!("--switch needs sh: {error}"), "run the command where there is one")
+        })
+    }
+
+    async fn dry_run(
+        &self,
+        client: &Client,
+        url: &RedisUrl,
+        masters: &[Master],
+        has_begun: bool,
+    ) -> Result<CliCommandResult, CliError> {
+        let mut findings = Vec::new();
+        let keys: u64 = TargetCluster::new(client.clone()).count_keys().await?.iter().sum();
+        if !has_begun && 0 < keys {
+            let next = "`steadfast list` shows them, and `steadfast del KEY` deletes one; or follow into a new cluster";
+            findings.push(MoveFinding::gap("cluster", format!("it must be empty, and has keys: {keys}"), next));
+        }
+        for master in masters {
+            match preflight::check_master(&master.url, true).map_err(CliError::from) {
+                Ok(warnings) => warnings.iter().for_each(|warning| say(warning)),
+                Err(CliError::Failed { what, advice, .. }) => findings.push(MoveFinding::gap("copy", what, advice)),
+                Err(error) => return Err(error),
+            }
+        }
+        findings.extend(compare(client, masters).await?.into_iter().chain(self.check_switch()?));
+        namespace_warnings(client, b"", false).await?.iter().for_each(|warning| say(warning));
+        Ok(CliCommandResult::Backup(BackupOutput::MoveChecked { source: url.name.clone(), findings }))
+    }
+
     fn check_same_source(&self, url: &RedisUrl, masters: &[Master], seen: Option<&Checkpoint>) -> Result<(), CliError> {
         if let Some(Checkpoint { position: Position::Standby(_), source, .. }) = seen {
             return Err(CliError::Refused {
@@ -214,7 +286,10 @@ impl FollowFlags {
         {
             return Err(CliError::Refused {
                 what: format!("the cluster has a copy of {source}, not of {}, and takes no writes", url.name),
-                advice: format!("name {source}; or replace the copy with `steadfast follow {} --from-start`", url.name),
+                advice: format!(
+                    "name {source}; or replace the copy with `steadfast follow {} --from-start`",
+                    url.as_argument()
+                ),
             });
         }
         Ok(())
@@ -286,6 +361,14 @@ impl FollowFlags {
             session = FollowSession::start(&source, &positions, has_patch_loads);
         }
     }
+}
+
+async fn compare(client: &Client, masters: &[Master]) -> Result<Vec<MoveFinding>, CliError> {
+    let masters = masters.to_vec();
+    let facts = spawn_blocking(move || SourceFacts::ask(&masters)).await.expect("the questions have not panicked");
+    let facts =
+        facts.map_err(|error| CliError::usage(format!("Redis cannot be asked: {error}"), "repeat the command"))?;
+    Ok(facts.compare_with(client).await?)
 }
 
 async fn on_thread(

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_backup::checkpoint::{Checkpoint, MasterPosition, Position, StreamPosition};
+use steadfast_backup::checkpoint::{Checkpoint, MasterPosition, Position, ReplicatorNote, StreamPosition};
 use steadfast_cli::command::redis_source::SourceReply;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::format_size;
@@ -82,7 +82,12 @@ impl FollowSession {
     pub(super) async fn replay(&mut self, replayer: &mut Replayer, quiet: bool) -> Result<Infallible, FollowError> {
         let (mut shown_at, mut was_current) = (Instant::now(), false);
         loop {
-            match timeout(BEAT_INTERVAL, self.batches.recv()).await.ok().flatten() {
+            let next = timeout(BEAT_INTERVAL, self.batches.recv()).await.ok().flatten();
+            let is_source_gone = next.is_none() && self.links.iter().all(|link| link.is_at_end());
+            if is_source_gone != replayer.note.is_source_gone {
+                replayer.leave_note(ReplicatorNote { is_source_gone, ..ReplicatorNote::default() }).await?;
+            }
+            match next {
                 Some(batch) => self.replay_batch(replayer, batch?).await?,
                 None => replayer.commit(Vec::new(), |checkpoint| self.update_time(checkpoint)).await?,
             }

@@ -46,7 +46,7 @@ impl Info {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
     }
 
-    fn mode(&self) -> Option<&str> {
+    pub(super) fn mode(&self) -> Option<&str> {
         self.get("redis_mode").or_else(|| self.get("server_mode"))
     }
 
@@ -81,6 +81,12 @@ impl Info {
     pub(super) fn version(&self) -> [u32; 3] {
         let mut numbers = self.get("redis_version").unwrap_or_default().split('.');
         [(); 3].map(|()| numbers.next().and_then(|it| it.parse().ok()).unwrap_or(0))
+    }
+
+    /// Returns the names of the commands that the server has run since its statistics were reset.
+    pub(super) fn called_commands(&self) -> impl Iterator<Item = &str> {
+        let counted = self.0.lines().filter_map(|line| line.strip_prefix("cmdstat_")?.split_once(":calls="));
+        counted.filter(|(_, counts)| !counts.starts_with("0,")).map(|(name, _)| name)
     }
 
     /// Returns the number of keys in each database that has some.

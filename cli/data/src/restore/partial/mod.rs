@@ -26,9 +26,11 @@ use self::budgets::Budgets;
 pub(super) use self::plan::KeySelection;
 use self::plan::PartialRestorePlan;
 use super::input::RepeatableInput;
+use super::intent::RestoreWish;
 use super::lines::{import_bodies, may_be_divided};
 use super::loader::{KeyLoader, staging_key_in};
-use crate::environment::wall_ms;
+use crate::archive::name::format_instant;
+use crate::environment::{say, wall_ms};
 use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
 
 mod budgets;
@@ -179,17 +181,19 @@ impl<'a> PartialRestore<'a> {
         std::iter::from_fn(move || read_next().transpose())
     }
 
-    pub(super) async fn run(&self) -> Result<BackupOutput, CliError> {
+    pub(super) async fn run(&self, wish: &RestoreWish) -> Result<BackupOutput, CliError> {
         let stored = match &self.cluster {
-            Some(cluster) => self.send_patches(cluster).await,
+            Some(cluster) => self.send_patches(cluster, wish).await,
             None => self.send_lines().await,
         };
         let stored = stored.map_err(|error| self.interrupted(&error))?;
         let deleted = self.keys_to_delete().count() as u64;
-        Ok(BackupOutput::PartiallyRestored { taken_at_ms: self.plan.taken_at_ms, stored, deleted })
+        Ok(BackupOutput::PartiallyRestored { taken_at_ms: self.plan.header.taken_at.0, stored, deleted })
     }
 
-    async fn send_patches(&self, cluster: &TargetCluster) -> Result<u64, PartialRestoreError> {
+    async fn send_patches(&self, cluster: &TargetCluster, wish: &RestoreWish) -> Result<u64, PartialRestoreError> {
+        let record = |has_ended| wish.record(cluster, BatchSender::Unfenced, &self.plan.header, has_ended);
+        record(false).await?;
         let number = self.selection.checkpoint();
         let mut loader =
             KeyLoader::under_checkpoint(cluster, BatchSender::Unfenced, number, self.selection.if_absent).await?;
@@ -205,6 +209,11 @@ impl<'a> PartialRestore<'a> {
             }
         }
         loader.flush().await?;
+        if let Err(error) = record(true).await {
+            say(&format!(
+                "warning: the part is restored, but the cluster may count the restore as interrupted: {error}"
+            ));
+        }
         Ok(count)
     }
 
@@ -240,7 +249,10 @@ impl<'a> PartialRestore<'a> {
         CliError::Failed {
             what: format!("the restore was interrupted: {error}"),
             state: format!("some of the selected keys may be deleted or restored, {whole}; all others are unchanged"),
-            advice: "fix the cause, then repeat the command".to_owned(),
+            advice: format!(
+                "fix the cause, then repeat the command; its instant is {}",
+                format_instant(self.plan.header.taken_at.0)
+            ),
             exit: if let PartialRestoreError::Load(error) = error { error.exit() } else { Exit::Unexpected },
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
+use steadfast_backup::format::BackupHeader;
 use steadfast_backup::reader::BackupReader;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
@@ -30,7 +31,7 @@ pub(in crate::restore) struct KeySelection {
 
 #[derive(Debug, Default)]
 pub(super) struct PartialRestorePlan {
-    pub(super) taken_at_ms: u64,
+    pub(super) header: BackupHeader,
     /// The backup's keys that have expired by then count as missing from it.
     pub(super) made_at: LogTime,
     added: NamedCount,
@@ -82,7 +83,7 @@ impl PartialRestorePlan {
         if !selection.if_absent {
             plan.others.iter().for_each(|(key, bytes)| plan.budgets.count_deleted(key, *bytes));
         }
-        Ok(Self { taken_at_ms: reader.finish()?.summary.header.taken_at.0, ..plan })
+        Ok(Self { header: reader.finish()?.summary.header, ..plan })
     }
 
     fn add(&mut self, stored: &StoredKeyValue, new_bytes: u64, if_absent: bool) -> io::Result<()> {
@@ -109,7 +110,7 @@ impl PartialRestorePlan {
 
     pub(super) fn to_output(&self, selection: &KeySelection) -> BackupOutput {
         let (replaced, deleted) = if selection.if_absent { (0, 0) } else { (self.shared.len(), self.others.len()) };
-        BackupOutput::PartChecked { taken_at_ms: self.taken_at_ms, added: self.added.count, replaced, deleted }
+        BackupOutput::PartChecked { taken_at_ms: self.header.taken_at.0, added: self.added.count, replaced, deleted }
     }
 
     pub(super) fn describe(&self, selection: &KeySelection) -> String {
@@ -129,7 +130,7 @@ impl PartialRestorePlan {
         let (shared, others) = if selection.if_absent { ("keep", "leave") } else { ("replace", "delete") };
         format!(
             "restoring this part as of {} UTC would{}{}{}",
-            format_utc(self.taken_at_ms),
+            format_utc(self.header.taken_at.0),
             line("add", self.added.count, &mut self.added.first.iter()),
             line(shared, self.shared.len(), &mut self.shared.iter()),
             line(others, self.others.len(), &mut self.others.keys()),

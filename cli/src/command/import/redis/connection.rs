@@ -6,12 +6,13 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use reqwest::Url;
 use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 use steadfast_rdb::StringHead;
 
+use super::verifier::config_for;
 use crate::client::tls::{Tls, TlsError};
 use crate::command::error::CliError;
 use crate::command::import::limits::VALUE_BYTES_MAX;
@@ -19,6 +20,8 @@ use crate::command::import::socket::{SourceSocket, SourceSocketAddress};
 
 /// How much of a string is read: all of it, if a cluster takes it.
 pub(super) const STRING_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
+/// What a URL in a shell's single quotes must not have as it is.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 const DEFAULT_PORT: u16 = 6379;
 
 /// The variable that redis-cli reads a password from.
@@ -44,6 +47,8 @@ pub struct RedisUrl {
 struct TlsFiles {
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
+    /// The host that was typed, which also vouches for the servers that it names. `None`: any name will do.
+    typed_host: Option<String>,
 }
 
 impl RedisUrl {
@@ -81,20 +86,64 @@ impl RedisUrl {
         Some(at.rsplit_once(':')?.0.trim_matches(['[', ']']))
     }
 
+    /// Returns the name of the user, and the password, if there is one.
+    pub fn login(&self) -> Option<(String, String)> {
+        let user = if self.user.is_empty() { "default" } else { &self.user };
+        Some((user.to_owned(), self.password.clone().or_else(|| std::env::var(PASSWORD_ENV).ok())?))
+    }
+
+    /// Whether the server is reached with TLS.
+    pub fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// Whether the server is shown a certificate.
+    pub fn has_client_certificate(&self) -> bool {
+        self.tls.as_ref().is_some_and(|it| it.cert.is_some())
+    }
+
+    /// Returns the URL for a command that is suggested, without its password.
+    pub fn as_argument(&self) -> String {
+        let user =
+            if self.user.is_empty() { String::new() } else { format!("{}@", utf8_percent_encode(&self.user, ESCAPED)) };
+        let options = self.tls.iter().flat_map(|TlsFiles { ca, cert, typed_host }| {
+            let files = [("ca", ca), ("cert", cert)].map(|(name, path)| {
+                path.as_ref().map(|it| format!("{name}={}", utf8_percent_encode(&it.to_string_lossy(), ESCAPED)))
+            });
+            files.into_iter().flatten().chain(typed_host.is_none().then(|| "verify=ca".to_owned()))
+        });
+        let url = self.name.replacen("://", &format!("://{user}"), 1);
+        match Vec::from_iter(options).join("&") {
+            options if options.is_empty() => url,
+            options => format!("'{url}?{options}'"),
+        }
+    }
+
     fn name_of(&self, at: &str) -> String {
         format!("redis{}://{at}", if self.tls.is_some() { "s" } else { "" })
     }
 
     fn from_url(url: &Url) -> Option<Self> {
         let decoded = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
-        let (mut database, mut tls) = (None, matches!(url.scheme(), "rediss" | "valkeys").then(TlsFiles::default));
+        let (mut database, mut tls) = (
+            None,
+            matches!(url.scheme(), "rediss" | "valkeys").then(|| TlsFiles {
+                typed_host: url.host_str().map(|host| host.trim_matches(['[', ']']).to_owned()),
+                ..TlsFiles::default()
+            }),
+        );
         for (name, value) in url.query_pairs() {
             match &*name {
                 "db" => database = Some(value.parse().ok()?),
                 "ca" => tls.as_mut()?.ca = Some(value.into_owned().into()),
                 "cert" => tls.as_mut()?.cert = Some(value.into_owned().into()),
+                "verify" if value == "ca" => tls.as_mut()?.typed_host = None,
                 _ => return None,
             }
+        }
+        // Anybody can get a certificate from one of the system's CAs.
+        if tls.as_ref().is_some_and(|it| it.typed_host.is_none() && it.ca.is_none()) {
+            return None;
         }
         let at_database =
             |database: Option<u64>, sign: &str| database.map(|number| format!("{sign}{number}")).unwrap_or_default();
@@ -129,6 +178,20 @@ impl TlsFiles {
     fn read(&self) -> Result<Tls, TlsError> {
         Tls::read(self.ca.as_deref(), self.cert.as_deref())
     }
+}
+
+/// Returns a URL for a command that is suggested, where only the server's display name is known.
+pub fn as_argument(name: &str) -> String {
+    if name.starts_with("rediss:") { format!("'{name}?ca=FILE'") } else { name.to_owned() }
+}
+
+/// Returns what to do about an error of TLS.
+pub fn certificate_advice(error: &io::Error) -> Option<&'static str> {
+    let said = error.to_string().to_ascii_lowercase();
+    said.contains("certificate").then_some(
+        "add ?ca=FILE with the server's CA to the URL, and &cert=FILE if it wants a client certificate; if its \
+         certificate does not name its host, &verify=ca checks only the CA, as redis-cli does",
+    )
 }
 
 fn invalid_url_error() -> CliError {
@@ -172,8 +235,8 @@ impl RedisSourceConnection {
     pub fn open(address: &RedisUrl) -> io::Result<Self> {
         let begin_tls = |files: &TlsFiles| {
             let name = ServerName::try_from(address.host().unwrap_or_default().to_owned()).map_err(io::Error::other)?;
-            ClientConnection::new(files.read().map_err(io::Error::other)?.into_config().into(), name)
-                .map_err(io::Error::other)
+            let config = config_for(files.read().map_err(io::Error::other)?, files.typed_host.as_deref())?;
+            ClientConnection::new(config.into(), name).map_err(io::Error::other)
         };
         Ok(Self { socket: SourceSocket::open_with(&address.socket, address.tls.as_ref().map(begin_tls).transpose()?)? })
     }

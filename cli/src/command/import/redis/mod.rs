@@ -15,3 +15,4 @@ pub(super) mod rdb;
 pub(super) mod server;
 #[cfg(test)]
 mod tests;
+mod verifier;

@@ -376,6 +376,12 @@ impl RedisCall {
         self.operation == number_of(&SET_CHECKPOINT)
     }
 
+    /// Returns the number and the new value of the checkpoint that this call replaces.
+    pub fn new_checkpoint(&self) -> Option<(u16, &Bytes)> {
+        let [_, number, value, ..] = &self.args[..] else { return None };
+        decode(number).ok().filter(|_| self.sets_checkpoint()).map(|number| (number, value))
+    }
+
     /// Returns the call that makes the shard with this slot forget its own clients.
     pub fn forget_clients(slot: Slot) -> Self {
         Self::of_following(&FORGET_CLIENTS, Database::ZERO, vec![name_in_slot(slot).into()])

@@ -194,6 +194,8 @@ layout!(enum MetaCommand, "meta command" {
     27 => QuotaShares(namespaces),
     28 => SetNodeGroups(groups),
     29 => SetNotifyFlags(flags),
+    30 => JobReported(report),
+    31 => RetireJob(id),
 });
 layout!(struct Mark { id, previous });
 layout!(struct FollowProgress { source, as_of });

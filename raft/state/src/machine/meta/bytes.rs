@@ -24,6 +24,8 @@
 //!   | reshards u16                   operation u64 | phase u8 | since u64 | parents u16 | record ... | children, likewise
 //!   in version 11:
 //!   option node groups | notify-keyspace-events: version u64 | letters text
+//!   | jobs u16                       id u64 | kind u8 | place text | option keep u64 | protects until u64 | runs u16 | u64 ...
+//!   | option recovered from u128
 //!
 //!   addresses, records, change, request, users, libraries, namespaces, node groups: as in entries
 //! ```
@@ -75,11 +77,19 @@ impl ClusterMap {
         }
         if 11 <= content {
             (&self.node_groups, &self.notify_flags).put(out);
+            (&self.jobs, self.recovered_from).put(out);
         }
     }
 
     pub(crate) fn needs_version_9(&self) -> bool {
         (self.replica_count, self.last_backup_at, self.restore) != (None, None, None)
+    }
+
+    pub(crate) fn needs_version_11(&self) -> bool {
+        self.node_groups.is_some()
+            || 0 < self.notify_flags.version
+            || !self.jobs.by_id().is_empty()
+            || self.recovered_from.is_some()
     }
 
     /// Decodes what [`ClusterMap::put`] appended in a snapshot of the version `content`, which is at least 2.
@@ -121,6 +131,7 @@ impl ClusterMap {
         }
         if 11 <= content {
             (meta.node_groups, meta.notify_flags) = input.read()?;
+            (meta.jobs, meta.recovered_from) = input.read()?;
         }
         Ok(meta)
     }

@@ -35,6 +35,7 @@ use steadfast_codec::{CollectMap, limits};
 use self::reshards::Reshard;
 use crate::entry::access::UserDirectory;
 use crate::entry::eviction::EvictionPolicy;
+use crate::entry::jobs::{JobKind, JobTable};
 use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingShardReplicaChange};
 use crate::entry::meta::{
@@ -73,6 +74,9 @@ pub struct ClusterMap {
     notify_flags: RecordedNotifyFlags,
     scheduled_flush: Option<LogTime>,
     last_backup_at: Option<LogTime>,
+    jobs: Arc<JobTable>,
+    /// The cluster from whose survivors this one was made.
+    recovered_from: Option<ClusterId>,
     restore: Option<RestoreRecord>,
     pub(super) restore_fence: RestoreFence,
     followed: Option<FollowProgress>,
@@ -186,6 +190,14 @@ impl ClusterMap {
         self.last_backup_at
     }
 
+    pub fn jobs(&self) -> &JobTable {
+        &self.jobs
+    }
+
+    pub fn recovered_from(&self) -> Option<ClusterId> {
+        self.recovered_from
+    }
+
     pub fn restore(&self) -> Option<RestoreRecord> {
         self.restore
     }
@@ -230,6 +242,7 @@ impl ClusterMap {
             changes: BTreeMap::new(),
             paused: false,
             node_groups: None,
+            recovered_from: Some(self.cluster).filter(|_| ReleaseVersion::V0_6 <= self.release),
             operations: BTreeMap::new(),
             replica_count: u16::try_from(self.replica_count()).ok(),
             reshards: self.finished_reshards().into(),
@@ -321,6 +334,8 @@ impl ClusterMap {
             MetaCommand::QuotaShares(shares) => self.namespaces.version == shares.version,
             MetaCommand::Decide { at, decision } => *at == self.version && self.is_valid_decision(decision),
             MetaCommand::BackupStored(taken_at) => self.last_backup_at < Some(*taken_at),
+            MetaCommand::JobReported(report) => self.jobs.is_changed_by(report),
+            MetaCommand::RetireJob(id) => self.jobs.by_id().contains_key(id),
             MetaCommand::Restore(record) => self.restore != Some(*record),
             MetaCommand::RestoreFence(fence) => self.restore_fence.number < fence.number,
             MetaCommand::Followed(it) => self.restore_fence.is_following() && self.followed.as_ref() != Some(it),
@@ -376,6 +391,12 @@ impl ClusterMap {
             }
             MetaCommand::Decide { decision, .. } => self.apply_decision(decision, now),
             MetaCommand::BackupStored(taken_at) => self.last_backup_at = Some(*taken_at),
+            MetaCommand::JobReported(report) => {
+                Arc::make_mut(&mut self.jobs).record(report, self.version.0);
+                let stored_at = Some(report.protects_until).filter(|_| report.job.kind != JobKind::Standby);
+                self.last_backup_at = self.last_backup_at.max(stored_at);
+            }
+            MetaCommand::RetireJob(id) => Arc::make_mut(&mut self.jobs).retire(*id),
             MetaCommand::Restore(record) if record.is_complete => self.restore = Some(*record),
             // The cluster was empty, and a flush was not meant for the backup's keys.
             MetaCommand::Restore(record) => (self.restore, self.scheduled_flush) = (Some(*record), None),

@@ -6,13 +6,16 @@ use axum::extract::Request;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use futures_util::stream;
+use steadfast_backup::checkpoint::{RestoreIntent, RestorePosition};
 use steadfast_client::api::backup::{
     AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, NextMarkRequest, RestoreNeeds,
     RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::key::from_key64;
 use steadfast_client::api::problem::Problem;
+use steadfast_client::api::units::format_utc;
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_raft::node::NodeTuning;
@@ -20,11 +23,12 @@ use steadfast_service::admin::backup::{BackupError, BackupKind, BackupStream};
 use steadfast_service::admin::follow::FollowRequest;
 use steadfast_service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
 use steadfast_state::entry::meta::FenceHolder;
+use steadfast_state::keyspace::checkpoints::FIRST_OF_PARTIAL_RESTORES;
 use tokio::time::Instant;
 
 use super::{setting, view};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
-use crate::http::auth::RoutineStep;
+use crate::http::auth::{RoutineStep, with_audit_detail};
 use crate::http::body;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
@@ -70,13 +74,46 @@ pub(in crate::http) async fn serve_replicator(
         let hint = "use `steadfast follow` or `steadfast stream`, of the cluster's release";
         ErrorCode::BadParameter.with_hint(format!("the body is no step of a replicator: {error}"), hint)
     })?;
-    let routine = matches!(
-        step,
-        FollowRequest::Read(_) | FollowRequest::Replay(_) | FollowRequest::Report(_) | FollowRequest::Load { .. }
-    );
-    let routine = routine.then_some(Extension(RoutineStep));
+    let change = describe_change(&step);
     let reply = app.node.admin().follow(step, deadline).await.map_err(|error| to_problem(app, &error))?;
-    Ok((routine, [(CONTENT_TYPE, "application/octet-stream")], reply.to_bytes()).into_response())
+    let response = ([(CONTENT_TYPE, "application/octet-stream")], reply.to_bytes()).into_response();
+    Ok(match change.filter(|_| reply.failure().is_none()) {
+        Some(detail) => with_audit_detail(response, detail),
+        None => (Extension(RoutineStep), response).into_response(),
+    })
+}
+
+/// Says what a step does, for the audit log. `None`: it only reads, or carries keys.
+fn describe_change(step: &FollowRequest) -> Option<String> {
+    let what = match step {
+        FollowRequest::Begin => "begins to follow another store",
+        FollowRequest::Settings(_) | FollowRequest::SettingsAt { .. } => "takes the settings of its source",
+        FollowRequest::Libraries(_) => "takes the functions of its source",
+        FollowRequest::End(_) | FollowRequest::EndAt { .. } => "is promoted or cut over to, and takes writes",
+        FollowRequest::HandOver(_) => "hands over to its standby, and takes no writes",
+        FollowRequest::Load { calls, .. } => return describe_restore(calls.first()?.new_checkpoint()?),
+        FollowRequest::Read(_)
+        | FollowRequest::Replay(_)
+        | FollowRequest::Report(_)
+        | FollowRequest::CountKeys
+        | FollowRequest::Release => return None,
+    };
+    Some(format!("the cluster {what}"))
+}
+
+/// Describes the restore that begins or ends with this checkpoint. A prefix may be a secret.
+fn describe_restore((number, value): (u16, &Bytes)) -> Option<String> {
+    if FIRST_OF_PARTIAL_RESTORES <= number {
+        // The command of release 0.5 says no more.
+        let (_, batches, _) = RestorePosition::from_bytes(value.clone()).ok()?;
+        return (batches == 1).then(|| "a partial restore begins to change keys".to_owned());
+    }
+    let RestoreIntent { part, cluster, taken_at_ms, has_ended, .. } = serde_json::from_slice(value).ok()?;
+    let (database, prefix) = part.unwrap_or_default();
+    let keys = if prefix.is_empty() { "all keys" } else { "the keys with a prefix" };
+    let place = database.map(|number| format!(" in database {number}")).unwrap_or_default();
+    let verb = if has_ended { "has restored" } else { "restores" };
+    Some(format!("{verb} {keys}{place} from cluster {cluster:08x}, as of {} UTC", format_utc(taken_at_ms)))
 }
 
 async fn respond_with_backup(app: &HttpSharedState, kind: BackupKind, deadline: Instant) -> HttpHandlerResult {

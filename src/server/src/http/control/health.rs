@@ -21,19 +21,24 @@ use steadfast_service::Node;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::sleep;
 
+use super::jobs::jobs_to_wire;
 use super::local_view;
 use crate::http::app::HttpSharedState;
+use crate::tls::TlsContext;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Health checks in a row that must miss a logged problem until it counts as resolved: memory may be full on and off.
 const RESOLVED_CHECKS_MIN: u32 = 30;
 
-pub(super) fn local_facts(node: &Node, conditions: &ClusterConditions) -> HealthFacts {
+pub(super) fn local_facts(node: &Node, tls: Option<&TlsContext>, conditions: &ClusterConditions) -> HealthFacts {
     let tables = |bytes: fn(&TableSizes) -> u64, bytes_max| {
         conditions.tables.iter().map(|it| TableUsage { shard: it.shard.0, bytes: bytes(it), bytes_max }).collect()
     };
     let policy = Some(node.settings().eviction_policy()).filter(|policy| *policy != EvictionPolicy::NoEviction);
-    let warnings = conditions.impaired.iter().map(|(node, part)| impairment_warning(*node, *part)).collect();
+    let impairments = conditions.impaired.iter().map(|(node, part)| impairment_warning(*node, *part));
+    let refusal =
+        tls.filter(|it| it.has_refused_files()).map(|_| bare_warning(Warning::CERTIFICATE_REFUSED, node.id()));
+    let warnings = impairments.chain(refusal).chain(jobs_to_wire(node).warning()).collect();
     HealthFacts {
         status: ClusterReport { warnings, ..ClusterReport::default() },
         reports: conditions
@@ -56,13 +61,17 @@ pub(super) fn local_facts(node: &Node, conditions: &ClusterConditions) -> Health
     }
 }
 
-/// Returns a warning without its texts, which the health rules add.
 fn impairment_warning(node: NodeId, part: Impairment) -> Warning {
     let code = match part {
         Impairment::Disk => Warning::DISK_STALLED,
         Impairment::Link => Warning::LINK_SLOW,
         Impairment::Replica => Warning::REPLICA_STUCK,
     };
+    bare_warning(code, node)
+}
+
+/// Returns a warning without its texts, which the health rules add.
+fn bare_warning(code: &str, node: NodeId) -> Warning {
     Warning { code: code.to_owned(), nodes: vec![node.0], what: String::new(), next: String::new() }
 }
 
@@ -113,7 +122,7 @@ fn findings_for_log(app: &HttpSharedState) -> Option<Vec<Finding>> {
     let diagnostics = Ok(app.diagnostics.measured_by(&app.node));
     let nodes = vec![NodeFacts { endpoint: "this node".to_owned(), view, diagnostics, asked_ms: 0..=0 }];
     Some(
-        HealthFacts { nodes, ..local_facts(&app.node, &app.node.status().conditions()) }
+        HealthFacts { nodes, ..local_facts(&app.node, app.tls.as_ref(), &app.node.status().conditions()) }
             .findings(&[Scope::Warning, Scope::Log]),
     )
 }
@@ -202,7 +211,7 @@ mod tests {
             connection.request_text("admin", "PUT /v1/kv/a order-7", "1").await;
             connection.request_text("admin", "POST /v1/sessions", r#"{"ttl": "1m"}"#).await;
             let node = &connection.app.node;
-            let facts = local_facts(node, &node.status().conditions());
+            let facts = local_facts(node, None, &node.status().conditions());
             for tables in [facts.session_tables, facts.idempotency_tables] {
                 assert!(tables.iter().any(|it| it.shard == 1 && (1..it.bytes_max).contains(&it.bytes)), "{tables:?}");
             }

@@ -30,8 +30,10 @@ pub(super) mod dev;
 pub(super) mod diagnostics;
 pub(super) mod health;
 pub(super) mod init;
+pub(super) mod jobs;
 pub(super) mod libraries;
 pub(super) mod membership;
+pub(super) mod moves;
 pub(super) mod namespaces;
 mod setting;
 pub(super) mod shards;
@@ -99,7 +101,8 @@ fn local_view(app: &HttpSharedState) -> ClusterView {
     let node = &app.node;
     let certificate_days = app.tls.as_ref().map(TlsContext::days_left);
     let (status, conditions) = (node.status(), node.status().conditions());
-    let (cluster, mut warnings) = (status.cluster(), health::local_facts(node, &conditions).warnings());
+    let (cluster, mut warnings) =
+        (status.cluster(), health::local_facts(node, app.tls.as_ref(), &conditions).warnings());
     warnings.extend(cluster.formation_wait.clone().map(Warning::of_waiting_node));
     view::status_to_wire(&cluster, &conditions, status.why_not_ready(), certificate_days, warnings)
 }

@@ -8,7 +8,7 @@ use steadfast_codec::limits;
 use tokio::time::Instant;
 
 use crate::http::app::HttpSharedState;
-use crate::http::problem::no_cluster;
+use crate::http::problem::{ErrorCode, no_cluster};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::{auth, body};
 
@@ -52,4 +52,12 @@ pub(super) async fn read_json_request_up_to<T: DeserializeOwned>(
     body::check_length_and_encoding(&head.headers, bytes_max)?;
     let bytes = body::read_body(body, bytes_max, deadline).await?;
     Ok((body::parse_json_object(&bytes, example)?, deadline))
+}
+
+/// Replaces the parser's message about a body that has passwords, since it may quote one.
+pub(super) fn without_quotes(mut problem: Box<Problem>, expected: &str) -> Box<Problem> {
+    if problem.code == ErrorCode::BadJson.spec().name {
+        expected.clone_into(&mut problem.detail);
+    }
+    problem
 }

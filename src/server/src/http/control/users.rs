@@ -2,10 +2,12 @@
 
 use axum::extract::Request;
 use axum::http::StatusCode;
+use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use steadfast_client::api::problem::Problem;
 use steadfast_client::api::users::{
-    GrantView, Identity, NewToken, RoleRequest, TokenRequest, TokenView, UserRequest, UserView, UsersView,
+    AclRulesRequest, GrantView, Identity, NewToken, RoleRequest, TokenRequest, TokenView, UserRequest, UserView,
+    UsersView,
 };
 use steadfast_codec::CollectMap;
 use steadfast_raft::node::api::RequestError;
@@ -20,10 +22,11 @@ use crate::http::auth::with_audit_detail;
 use crate::http::kv;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
-use crate::resp::normalize_acl_command_rule;
+use crate::resp::{args_with_passwords_redacted, normalize_acl_command_rule, parse_acl_rules};
 
 const ROLE_EXAMPLE: &str = "send {\"write\": [\"shop/\"], \"read\": [\"prices/\"]} as application/json";
 const USER_EXAMPLE: &str = "send {\"roles\": [\"shop\"], \"password\": \"...\"} as application/json";
+const RULES_EXAMPLE: &str = "send {\"rules\": [\"on\", \">...\", \"~shop/*\", \"+@all\"]} as application/json";
 const TOKEN_EXAMPLE: &str = "send {} or {\"ttl\": \"90d\", \"overlap\": \"1h\"} as application/json";
 
 /// Shows the caller's user, whether the caller is an administrator, and whether the node runs under `steadfast dev`.
@@ -57,15 +60,10 @@ pub(in crate::http) async fn handle_set_user(
     request: Request,
 ) -> HttpHandlerResult {
     let [name, _] = names_from_path(&request);
-    let read = setting::read_json_request(app, request, USER_EXAMPLE).await.map_err(|mut problem| {
-        if problem.code == ErrorCode::BadJson.spec().name {
-            // The parser's message may quote the password.
-            "it takes up to three fields: roles (a list), password (a string) and enabled"
-                .clone_into(&mut problem.detail);
-        }
-        problem
-    });
-    let (UserRequest { roles, password, enabled }, deadline) = read?;
+    let read = setting::read_json_request(app, request, USER_EXAMPLE).await;
+    let expected = "it takes up to three fields: roles (a list), password (a string) and enabled";
+    let (UserRequest { roles, password, enabled }, deadline) =
+        read.map_err(|it| setting::without_quotes(it, expected))?;
     let detail = [
         roles.as_ref().map(|roles| format!("roles {}", roles.join(" "))),
         password.as_ref().map(|_| "password".to_owned()),
@@ -79,6 +77,24 @@ pub(in crate::http) async fn handle_set_user(
     }
     let edit = AclChange::SetUser { name: &name, starts_enabled: true, edits };
     apply_acl_change(app, &edit, deadline).await.map(|it| with_audit_detail(it, detail))
+}
+
+/// Makes a user what a line of Redis's `ACL LIST` says.
+pub(in crate::http) async fn handle_import_user(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let [name, _] = names_from_path(&request);
+    let read = setting::read_json_request(app, request, RULES_EXAMPLE).await;
+    let (AclRulesRequest { rules }, deadline) =
+        read.map_err(|it| setting::without_quotes(it, "it takes one field: rules, a list of strings"))?;
+    let rules = Vec::from_iter(rules.into_iter().map(Bytes::from));
+    let mut edits = parse_acl_rules(&rules).map_err(|error| acl_error_to_problem(app, &error))?;
+    edits.insert(0, AclUserEdit::ResetForImport);
+    let changed =
+        apply_acl_change(app, &AclChange::SetUser { name: &name, starts_enabled: false, edits }, deadline).await;
+    changed.map(|it| with_audit_detail(it, args_with_passwords_redacted(&rules)))
 }
 
 /// Creates a token, shown only this once.

@@ -190,7 +190,8 @@ fn users_including_default(port: &RedisPortState) -> Result<UserDirectory, Failu
     let users = port.node.settings().users().map_err(|why| Failure::new(FailureKind::Loading, why.to_string()))?;
     let mut users = UserDirectory::clone(&users);
     let direct_grant = RolePermissions { is_admin: true, ..RolePermissions::default() }.into();
-    users.users.insert(DEFAULT_USER.to_owned(), UserRecord { is_enabled: true, direct_grant, ..UserRecord::default() });
+    let of_cluster_token = UserRecord { is_enabled: true, direct_grant, ..UserRecord::default() };
+    users.users.entry(DEFAULT_USER.to_owned()).or_insert(of_cluster_token);
     Ok(users)
 }
 
@@ -198,15 +199,42 @@ async fn set_user(
     ConnectionCommandContext { session, table, args, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
     let (port, name, rules) = (&session.port, &args[0], &args[1..]);
-    // Report the rule's position, not its text: it may be a password missing its `>`.
-    let parsed = rules.iter().zip(1..).map(|(rule, place)| {
-        parse_setuser_modifier(table, rule).map_err(|why| format!("Error in ACL SETUSER modifier {place}: {why}"))
-    });
-    let (name, edits) = (&*String::from_utf8_lossy(name), parsed.collect::<Result<_, _>>()?);
+    let edits = parse_rules(table, rules).map_err(|error| edit_error_to_failure(&error))?;
+    let name = &*String::from_utf8_lossy(name);
     let edit = AclChange::SetUser { name, starts_enabled: false, edits };
     let deadline = port.deadline();
     let edited = port.authenticator.change_acl(&session.login.node, &edit, deadline).await;
     edited.map(|_| RedisReply::Done).map_err(|error| edit_error_to_failure(&error))
+}
+
+pub(super) fn parse_rules(table: ConnectionCommandTable, rules: &[Bytes]) -> Result<Vec<AclUserEdit>, AclChangeError> {
+    // Report the rule's position, not its text: it may be a password missing its `>`.
+    let parsed = rules.iter().zip(1..).map(|(rule, place)| {
+        let invalid = |why| AclChangeError::Invalid(format!("Error in ACL SETUSER modifier {place}: {why}"));
+        parse_setuser_modifier(table, rule).map_err(invalid)
+    });
+    parsed.collect()
+}
+
+/// Does what `requirepass` does in Redis. A new user `default` gets all keys, channels and commands, but is no administrator.
+pub(super) async fn require_password(
+    session: &RedisSession,
+    table: ConnectionCommandTable,
+    password: &Bytes,
+) -> Result<(), Failure> {
+    let (port, deadline) = (&session.port, session.port.deadline());
+    let users = port.node.settings().users_linearizable(deadline).await.map_err(|it| request_error_reply(&it))?;
+    let rules = match users.users.contains_key(DEFAULT_USER) {
+        true => &["resetpass"][..],
+        false if password.is_empty() => return Ok(()),
+        false => &["on", "allkeys", "allchannels", "allcommands"],
+    };
+    let mut edits =
+        parse_rules(table, &Vec::from_iter(rules.iter().copied().map(Bytes::from))).expect("they are valid");
+    edits.extend((!password.is_empty()).then(|| AclUserEdit::AddPassword(password.clone())));
+    let edit = AclChange::SetUser { name: DEFAULT_USER, starts_enabled: false, edits };
+    let edited = port.authenticator.change_acl(&session.login.node, &edit, deadline).await;
+    edited.map(drop).map_err(|error| edit_error_to_failure(&error))
 }
 
 async fn delete_users(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -248,8 +276,13 @@ fn parse_setuser_modifier(table: ConnectionCommandTable, rule: &Bytes) -> Result
     let rule = match (rule.first(), str::from_utf8(rule)) {
         (Some(b'>'), _) => return Ok(AclUserEdit::AddPassword(rule.slice(1..))),
         (Some(b'<'), _) => return Ok(AclUserEdit::RemovePassword(rule.slice(1..))),
-        (Some(b'#' | b'!'), _) => {
-            return invalid("passwords are hashed by Argon2id: give them as >password");
+        (Some(sign @ (b'#' | b'!')), _) => {
+            let Some(digest) = secret::parse_digest(&rule[1..]) else {
+                return invalid(
+                    "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters",
+                );
+            };
+            return Ok(if *sign == b'#' { AclUserEdit::AddDigest(digest) } else { AclUserEdit::RemoveDigest(digest) });
         }
         (Some(b'('), _) => {
             return invalid("there are no selectors: give the user roles, by `steadfast user set`");
@@ -378,6 +411,15 @@ fn access_of_subcommand(table: ConnectionCommandTable, command: &str, subcommand
         }
     };
     (!permission.subcommand.is_empty()).then_some(permission.access)
+}
+
+/// Whether steadfast has a command, or a subcommand as in `script|load`.
+pub(super) fn has_command(table: ConnectionCommandTable, name: &str) -> bool {
+    let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
+    let is_known = table.permissions().any(|it| it.name.eq_ignore_ascii_case(command));
+    let has_subcommand =
+        ["", "help"].contains(&subcommand) || access_of_subcommand(table, command, subcommand).is_some();
+    is_known && has_subcommand && !is_missing_command(table, name)
 }
 
 /// Whether Redis has this command or subcommand, and steadfast does not. A rule about it changes nothing.

@@ -45,7 +45,7 @@ fn reset_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let (pairs, []) = it.args.as_chunks() else { return Err(SYNTAX_ERROR) };
-    let (mut policy, mut notify, mut own) = (None, None, Vec::new());
+    let (mut policy, mut notify, mut password, mut own) = (None, None, None, Vec::new());
     let mut tried = *port.slow_commands().settings_mut();
     for [name, value] in pairs {
         if name.eq_ignore_ascii_case(b"maxmemory-policy") {
@@ -58,6 +58,10 @@ async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
             notify = Some(parsed.map_err(|error| config_set_error(name, &error.to_string()))?);
             continue;
         }
+        if name.eq_ignore_ascii_case(b"requirepass") {
+            password = Some(value);
+            continue;
+        }
         let as_asked = || RedisReply::Map(vec![(RedisReply::Bytes(name.clone()), RedisReply::Bytes(value.clone()))]);
         let set = parse_integer(value).and_then(|_| tried.set(name, value));
         if set.is_none() && (is_tuning(name) || config_get(port, std::slice::from_ref(name)) == as_asked()) {
@@ -65,6 +69,9 @@ async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
         }
         set.ok_or_else(|| unsettable_config_error(port, name, value))?;
         own.push((name, value));
+    }
+    if let Some(password) = password {
+        super::acl::require_password(it.session, it.table, password).await?;
     }
     if let Some(policy) = policy {
         let deadline = port.deadline();

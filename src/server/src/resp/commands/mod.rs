@@ -24,7 +24,7 @@ use super::command::ConnectionCommandHandler::{self, Async, Attended, Immediate,
 use super::command::{ConnectionCommandTable, RespHandlerResult, UNLIMITED_ARGS, declare_command};
 use super::reply::count_reply;
 use super::subscriptions::SubscriptionCommand;
-use crate::access::edit::AclChangeError;
+use crate::access::edit::{AclChangeError, AclUserEdit};
 
 mod acl;
 mod client;
@@ -224,6 +224,15 @@ pub(crate) fn connection_command_synopses() -> Vec<(&'static str, &'static str)>
 /// Answers a script's `COMMAND`.
 pub(crate) fn describe_commands(args: &[Bytes]) -> RespHandlerResult {
     introspection::describe_for_script(COMMANDS, args)
+}
+
+pub(crate) fn has_command(name: &str) -> bool {
+    acl::has_command(COMMANDS, name)
+}
+
+/// Returns what the rules of `ACL SETUSER` do.
+pub(crate) fn parse_acl_rules(rules: &[Bytes]) -> Result<Vec<AclUserEdit>, AclChangeError> {
+    acl::parse_rules(COMMANDS, rules)
 }
 
 /// Returns the stored form of an ACL rule about commands, if it is valid.

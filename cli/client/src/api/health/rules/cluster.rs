@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::api::cluster::Warning;
 use crate::api::diagnostics::Diagnostics;
 use crate::api::health::facts::{HealthFacts, MissingDiagnostics, NodeFacts};
 use crate::api::health::report::{ShardSummary, UNREACHABLE_MS_MIN, format_shards};
@@ -376,6 +377,20 @@ pub(super) const BACKUP: Check = Check {
             examine: |facts| {
                 let old = last_backup(facts).filter(|(age_ms, _)| BACKUP_AGE_MS_MAX < *age_ms);
                 Vec::from_iter(old.map(|(_, text)| Evidence::new(text)))
+            },
+        },
+        Rule {
+            code: Warning::JOB_OVERDUE,
+            scope: Scope::Warning,
+            severity: Severity::Warning,
+            when: "a [backup, stream or standby](operate/backup.md#watch-the-jobs) has missed two scheduled runs, or a \
+                   minute of marks",
+            what: "{jobs}",
+            fix: "{advice}",
+            examine: |facts| {
+                let warnings = facts.status.warnings.iter().filter(|it| it.code == Warning::JOB_OVERDUE);
+                // A place may have braces, so it is filled in last.
+                warnings.map(|it| Evidence::default().with("advice", &it.next).with("jobs", &it.what)).collect()
             },
         },
     ],

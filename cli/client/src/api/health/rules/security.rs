@@ -1,5 +1,6 @@
 //! Rules about certificates, tokens, and ports that need neither.
 
+use crate::api::cluster::Warning;
 use crate::api::health::facts::HealthFacts;
 use crate::api::health::report::CERTIFICATE_DAYS_MIN;
 use crate::api::health::rule::{Check, Evidence, Rule, Scope, Severity, per_node};
@@ -30,6 +31,20 @@ pub(super) const SECURITY: Check = Check {
                     Some(evidence.serious_if(days < CERTIFICATE_SERIOUS_DAYS).at(node))
                 });
                 expiring.collect()
+            },
+        },
+        Rule {
+            code: Warning::CERTIFICATE_REFUSED,
+            scope: Scope::Warning,
+            severity: Severity::Serious,
+            when: "a node cannot use its changed TLS files",
+            what: "the changed TLS files of {nodes} cannot be used: the previous certificate serves for now, and a restart \
+                   would fail",
+            fix: "the log of {nodes} says what is wrong with them; correct them, or put the previous ones back",
+            examine: |facts| {
+                let own = facts.nodes.iter().flat_map(|node| &node.view.warnings);
+                let refusals = own.chain(&facts.status.warnings).filter(|it| it.code == Warning::CERTIFICATE_REFUSED);
+                Vec::from_iter(Evidence::against(refusals.flat_map(|it| it.nodes.clone())))
             },
         },
         Rule {

@@ -1,0 +1,87 @@
+//! Tells a cluster what a job has stored, so that it notices when the job stops (decision 50).
+
+use std::path::Path;
+use std::time::Duration;
+
+use steadfast_client::api::backup::StoredBackup;
+use steadfast_client::api::jobs::{JobKind, JobReportRequest, JobView};
+use steadfast_client::{Client, ClientError};
+use steadfast_state::entry::jobs::PLACE_BYTES_MAX;
+use tokio::time::Instant;
+
+use crate::archive::is_in_s3;
+use crate::environment::say;
+use crate::load::cluster::is_of_older_node;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+pub(crate) struct JobReporter {
+    client: Client,
+    kind: JobKind,
+    place: String,
+    keep_ms: Option<u64>,
+    reported_at: Option<Instant>,
+}
+
+/// Returns the name of a directory or a folder in S3, however it was typed.
+pub(crate) fn name_of_place(place: &Path) -> String {
+    let resolved = place.canonicalize().ok().filter(|_| !is_in_s3(place));
+    let name = resolved.as_deref().unwrap_or(place).to_string_lossy().replace(char::is_control, "?");
+    let name = if is_in_s3(place) { name.trim_end_matches('/') } else { &name };
+    // The end tells more places apart than the beginning.
+    name[name.ceil_char_boundary(name.len().saturating_sub(PLACE_BYTES_MAX))..].to_owned()
+}
+
+impl JobReporter {
+    pub(crate) fn new(client: &Client, kind: JobKind, place: String, keep_ms: Option<u64>) -> Self {
+        Self { client: client.clone(), kind, place, keep_ms, reported_at: None }
+    }
+
+    pub(crate) fn of_standby(source: &Client, standby_id: &str) -> Self {
+        Self::new(source, JobKind::Standby, format!("cluster {standby_id}"), None)
+    }
+
+    /// Returns the cluster's jobs, of which an older release knows none.
+    pub(crate) async fn report(&self, taken_at_ms: u64) -> Result<Vec<JobView>, ClientError> {
+        let report =
+            JobReportRequest { kind: self.kind, place: self.place.clone(), keep_ms: self.keep_ms, taken_at_ms };
+        match self.client.report_job(&report).await {
+            Err(error) if is_of_older_node(&error) && self.kind == JobKind::Standby => Ok(Vec::new()),
+            Err(error) if is_of_older_node(&error) => {
+                self.client.record_backup(StoredBackup { taken_at_ms }).await.map(|()| Vec::new())
+            }
+            reported => reported.map(|view| view.jobs),
+        }
+    }
+
+    /// Reports a stream's mark, if it is time for that or the mark `is_last`.
+    pub(crate) async fn after_mark(&mut self, taken_at_ms: u64, is_last: bool) {
+        if !is_last && self.reported_at.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
+            return;
+        }
+        self.reported_at = Some(Instant::now());
+        if let Err(error) = self.report(taken_at_ms).await {
+            say(&format!("warning: the cluster may not know of the last mark: {error}"));
+        }
+    }
+
+    pub(crate) async fn retire(&self) -> Result<(), ClientError> {
+        let jobs = self.client.jobs().await?.jobs;
+        let Some(own) = jobs.iter().find(|it| (it.kind, &it.place) == (self.kind, &self.place)) else { return Ok(()) };
+        self.client.retire_job(own.id).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_has_one_name_that_the_cluster_takes() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(name_of_place(&directory.path().join("./")), name_of_place(directory.path()));
+        assert_eq!(name_of_place(Path::new("s3://bucket/a\nb/")), "s3://bucket/a?b");
+        assert_eq!(name_of_place(Path::new(&("\u{e9}".repeat(300) + "x"))).len(), PLACE_BYTES_MAX - 1);
+    }
+}

@@ -1,0 +1,70 @@
+//! The backups that a place has: the files of an archive, or else those of the packages' hourly job.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+
+use steadfast_backup::reader::{BackupReader, CheckedBackup};
+
+use super::compose::compose;
+use crate::archive::name::{ArchivedName, short_id};
+use crate::archive::{ALL_TIMES, Archive, chain, is_in_s3};
+
+/// A backup's header is within so many bytes.
+const HEAD_BYTES: u64 = 256;
+
+pub(super) struct Catalogue {
+    archive: Archive,
+    /// They ascend by time.
+    pub(super) files: Vec<ArchivedName>,
+    /// The real names of the hourly job's files, by the names that they would have in an archive.
+    real_names: BTreeMap<String, String>,
+}
+
+impl Catalogue {
+    pub(super) fn read(archive: Archive) -> io::Result<Self> {
+        let (mut files, mut real_names) = (archive.names(ALL_TIMES)?, BTreeMap::new());
+        if files.is_empty() && !is_in_s3(archive.place()) {
+            for entry in archive.place().read_dir()? {
+                let Some(name) = entry?.file_name().into_string().ok().filter(|it| it.ends_with("Z.backup")) else {
+                    continue;
+                };
+                let (mut head, mut reader) = (Vec::new(), BackupReader::for_storing());
+                File::open(archive.place().join(&name))?.take(HEAD_BYTES).read_to_end(&mut head)?;
+                if reader.feed(&head).is_ok() && 0 < reader.seen().header.taken_at.0 {
+                    let file = ArchivedName::of(reader.seen(), false);
+                    files.push(file);
+                    real_names.insert(file.to_string(), name);
+                }
+            }
+            files.sort_by_key(|it| it.at_ms);
+        }
+        Ok(Self { archive, files, real_names })
+    }
+
+    /// Returns the backup that a whole one and its increments make.
+    pub(super) fn open(&self, chain: &[ArchivedName]) -> io::Result<File> {
+        let real_name = |name: String| self.real_names.get(&name).cloned().unwrap_or(name);
+        let names = Vec::from_iter(chain.iter().map(ToString::to_string).map(real_name));
+        let fetched = self.archive.fetch(&names)?;
+        let paths = Vec::from_iter(names.iter().map(|name| fetched.path_of(name)));
+        if let [only] = &paths[..] { File::open(only) } else { compose(&paths) }
+    }
+
+    /// Whether a cluster has begun with all that an older one has stored here, or was recovered from that one. If a file
+    /// cannot be read, that stays in doubt.
+    pub(super) fn is_heir(&self, younger: u32, older: u32) -> bool {
+        let of = |cluster| self.files.iter().filter(move |it| it.cluster == Some(cluster));
+        let Some((first, last)) = of(younger).next().zip(of(older).next_back()) else { return false };
+        let Some(heir) = (last.at_ms < first.at_ms).then(|| self.check(*first)).flatten() else { return false };
+        let restored = heir.meta.cluster_map().restore().filter(|it| it.is_complete);
+        heir.annex.recovered_from.map(short_id) == Some(older)
+            || restored.is_some_and(|record| self.check(*last).is_some_and(|it| it.summary.checksum == record.backup))
+    }
+
+    fn check(&self, last: ArchivedName) -> Option<CheckedBackup> {
+        let (mut file, mut reader) = (self.open(&chain::chain_to(&self.files, last)?).ok()?, BackupReader::new(false));
+        while reader.read_content(&mut file).ok()?.is_some() {}
+        reader.finish().ok()
+    }
+}

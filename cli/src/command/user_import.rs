@@ -1,0 +1,77 @@
+//! `steadfast user import`: takes over the users of a Redis, with the hashes of their passwords.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+
+use super::acl_lines::AclUser;
+use super::error::CliError;
+use super::redis_source::{RedisSourceConnection, RedisUrl, certificate_advice};
+use super::text;
+use crate::api::users::AclRulesRequest;
+use crate::client::{Client, ClientError};
+use crate::exit::Exit;
+use crate::output::escape::escape_line;
+use crate::output::users::AclCliOutput;
+
+/// Far more than the users that a cluster can have.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+pub(super) async fn import_users(client: &Client, source: &str) -> Result<AclCliOutput, CliError> {
+    let users = if source.contains("://") { ask_server(&RedisUrl::parse(source)?)? } else { read_file(source)? };
+    let (mut imported, mut left_out) = (BTreeSet::new(), Vec::new());
+    for AclUser { name, rules } in users {
+        match client.import_user(&name, &AclRulesRequest { rules }).await {
+            Ok(_) => drop(imported.insert(name)),
+            Err(ClientError::Problem { problem, .. }) if [400, 409].contains(&problem.status) => {
+                left_out.push(escape_line(format!("{name}: {}", problem.detail).as_bytes()));
+            }
+            Err(error) if imported.is_empty() => return Err(error.into()),
+            Err(error) => {
+                return Err(CliError::Failed {
+                    what: format!("the import of users has stopped: {error}"),
+                    state: format!("{} users are imported", imported.len()),
+                    advice: "repeat the command".to_owned(),
+                    exit: Exit::OutcomeUnknown,
+                });
+            }
+        }
+    }
+    let mut view = client.users().await?;
+    view.users.retain(|name, _| imported.contains(name));
+    Ok(AclCliOutput::Imported { view, left_out })
+}
+
+fn ask_server(url: &RedisUrl) -> Result<Vec<AclUser>, CliError> {
+    let ask = || {
+        let mut connection = RedisSourceConnection::open(url)?;
+        connection.log_in(url)?.map_or_else(|| AclUser::list(&mut connection), |refusal| Ok(Err(refusal)))
+    };
+    let unreachable = |error: io::Error| {
+        let advice = certificate_advice(&error).unwrap_or("check that redis-cli can reach it from here");
+        CliError::usage(format!("{}: {error}", url.name), advice)
+    };
+    ask().map_err(unreachable)?.map_err(|said| {
+        let advice = "give the password in REDISCLI_AUTH, of a user with +acl|list; before Redis 6, run `CONFIG SET requirepass PASSWORD` at the cluster";
+        CliError::usage(format!("{} does not list its users: {}", url.name, escape_line(said.as_bytes())), advice)
+    })
+}
+
+/// No message has the file's name or one of its lines, since either may hold a password.
+fn read_file(path: &str) -> Result<Vec<AclUser>, CliError> {
+    let advice = "name redis://HOST:PORT, or a file with what `redis-cli ACL LIST` prints";
+    let read = || {
+        let source: Box<dyn Read> =
+            if path == "-" { Box::new(io::stdin()) } else { Box::new(std::fs::File::open(path)?) };
+        let text = io::read_to_string(text::utf8_reader(source)?.take(FILE_BYTES_MAX + 1))?;
+        if FILE_BYTES_MAX < text.len() as u64 { Err(io::Error::other("it is too large")) } else { Ok(text) }
+    };
+    let text = read().map_err(|error| CliError::usage(format!("the file cannot be read: {error}"), advice))?;
+    let text = text.replace("\r\n", "\n");
+    let lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches('\u{feff}').trim()).zip(1..);
+    let users = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(|(line, number)| {
+        AclUser::parse(line)
+            .ok_or_else(|| CliError::usage(format!("line {number} does not begin with `user NAME`"), advice))
+    });
+    let users = users.collect::<Result<Vec<_>, _>>()?;
+    if users.is_empty() { Err(CliError::usage("the file has no users", advice)) } else { Ok(users) }
+}

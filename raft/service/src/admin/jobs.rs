@@ -1,0 +1,135 @@
+//! The cluster's backups, streams and standbys, and whether they keep up (decision 50).
+
+use futures_util::future::BoxFuture;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use steadfast_codec::Feature;
+use steadfast_codec::types::LogTime;
+use steadfast_raft::node::api::RequestError;
+use steadfast_state::entry::jobs::{Job, JobKind, JobRecord, JobReport};
+use steadfast_state::entry::meta::MetaCommand;
+use tokio::time::Instant;
+
+use super::AdminHandle;
+
+/// No job is overdue sooner: a stream sets a mark at least every 30 s, and reports every 15 s.
+const LAG_MS_MIN: u64 = 60_000;
+/// Backups that follow each other more quickly come from a loop, not from a schedule.
+const INTERVAL_MS_MIN: u64 = 10_000;
+/// Two intervals are alike if they differ by less than this part.
+const LIKENESS_DIVISOR: u64 = 8;
+/// No clock of a cluster is that far ahead. A later instant would hide all of the job's next ones.
+const AHEAD_MS_MAX: u64 = 3_600_000;
+
+#[derive(Clone, Debug)]
+pub struct JobStatus {
+    pub id: u64,
+    pub record: JobRecord,
+    /// The time between two scheduled backups. `None`: the job is of another kind, or has shown no schedule.
+    pub interval_ms: Option<u64>,
+    pub lag_ms: u64,
+    pub is_overdue: bool,
+}
+
+impl JobStatus {
+    fn of(id: u64, record: &JobRecord, now_ms: u64) -> Self {
+        let interval_ms = scheduled_interval_ms(&record.runs);
+        let lag_ms_max = match record.job.kind {
+            JobKind::Backup => interval_ms.map(|ms| ms.saturating_mul(2).max(LAG_MS_MIN)),
+            JobKind::Stream | JobKind::Standby => Some(LAG_MS_MIN),
+        };
+        let lag_ms = now_ms.saturating_sub(record.protects_until.0);
+        Self { id, record: record.clone(), interval_ms, lag_ms, is_overdue: lag_ms_max.is_some_and(|max| max < lag_ms) }
+    }
+}
+
+/// Returns the longest time between two runs that has recurred, provided that at least half of those times have. So a
+/// schedule may pause at weekends, while neither an outage nor a backup by hand changes it.
+fn scheduled_interval_ms(runs: &[LogTime]) -> Option<u64> {
+    let gaps = runs.windows(2).map(|pair| pair[1].0.saturating_sub(pair[0].0));
+    let gaps: Vec<_> = gaps.filter(|ms| INTERVAL_MS_MIN <= *ms).collect();
+    let has_recurred = |gap: &u64| 1 < gaps.iter().filter(|it| it.abs_diff(*gap) < gap / LIKENESS_DIVISOR).count();
+    let recurring: Vec<_> = gaps.iter().copied().filter(has_recurred).collect();
+    recurring.iter().copied().max().filter(|_| gaps.len() <= 2 * recurring.len())
+}
+
+impl<'a> AdminHandle<'a> {
+    /// Returns the jobs by ascending id, as far as this node knows.
+    pub fn jobs(self) -> Vec<JobStatus> {
+        let (table, now_ms) = (self.inner.ctx.routing_table(), self.node.wall_ms());
+        table.cluster_map().jobs().by_id().iter().map(|(id, record)| JobStatus::of(*id, record, now_ms)).collect()
+    }
+
+    /// Records that a job has stored a backup or a mark. Returns the job's id, unless the table is full.
+    pub fn report_job(
+        self,
+        job: Job,
+        taken_at: LogTime,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Option<u64>, RequestError>> {
+        Box::pin(async move {
+            self.node.require(Feature::Jobs, deadline).await?;
+            let taken_at = taken_at.min(LogTime(self.node.wall_ms() + AHEAD_MS_MAX));
+            let report = JobReport { job: job.clone(), taken_at, protects_until: self.time_of_data(taken_at) };
+            self.inner.router.change_map(MetaCommand::JobReported(report), deadline).await?;
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            Ok(table.cluster_map().jobs().find(&job).map(|(id, _)| id))
+        })
+    }
+
+    /// Forgets a job, until it reports again. Returns whether there was one.
+    pub fn retire_job(self, id: u64, deadline: Instant) -> BoxFuture<'a, Result<bool, RequestError>> {
+        Box::pin(async move {
+            self.node.require(Feature::Jobs, deadline).await?;
+            self.node.settings().commit_meta_command_and_wait(MetaCommand::RetireJob(id), deadline).await
+        })
+    }
+
+    /// A job's place is no label, since the library does not escape their values.
+    pub(crate) fn register_job_metrics(self, registry: &mut Registry) {
+        let [lags, overdue]: [Family<[(&str, String); 2], Gauge>; 2] = Default::default();
+        for job in self.jobs() {
+            let labels = [("id", job.id.to_string()), ("kind", job.record.job.kind.name().to_owned())];
+            lags.get_or_create(&labels).set((job.lag_ms / 1_000).cast_signed());
+            overdue.get_or_create(&labels).set(job.is_overdue.into());
+        }
+        registry.register("job_lag_seconds", "The age of the data that a backup, stream or standby has", lags);
+        registry.register("job_overdue", "Whether a backup, stream or standby is overdue", overdue);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn interval_in_hours(hours: &[u64]) -> Option<u64> {
+        scheduled_interval_ms(&Vec::from_iter(hours.iter().map(|it| LogTime(it * HOUR_MS)))).map(|ms| ms / HOUR_MS)
+    }
+
+    #[test]
+    fn a_schedule_is_learnt_from_intervals_that_recur() {
+        assert_eq!(interval_in_hours(&[0, 24]), None);
+        assert_eq!(interval_in_hours(&[0, 24, 48]), Some(24));
+        assert_eq!(interval_in_hours(&[0, 24, 30, 48, 72, 96]), Some(24), "one was taken by hand");
+        assert_eq!(interval_in_hours(&[0, 1, 2, 50, 51]), Some(1), "the job has had an outage");
+        assert_eq!(interval_in_hours(&[0, 72, 96, 120, 144, 168, 240]), Some(72), "it pauses at weekends");
+        assert_eq!(interval_in_hours(&[0, 1, 8, 9, 40, 300]), None, "all were taken by hand");
+        assert_eq!(scheduled_interval_ms(&[0, 500, 1_000, 1_500].map(LogTime)), None);
+    }
+
+    #[test]
+    fn a_job_is_overdue_once_it_has_missed_two_backups_or_a_minute_of_marks() {
+        let is_overdue = |kind, hours: &[u64], lag_ms| {
+            let runs = Vec::from_iter(hours.iter().map(|it| LogTime(it * HOUR_MS)));
+            let job = Job { kind, place: String::new(), keep_ms: None };
+            let record = JobRecord { job, protects_until: runs[runs.len() - 1], runs };
+            JobStatus::of(1, &record, record.protects_until.0 + lag_ms).is_overdue
+        };
+        assert_eq!([0, 1].map(|ms| is_overdue(JobKind::Stream, &[1], LAG_MS_MIN + ms)), [false, true]);
+        assert_eq!([0, 1].map(|ms| is_overdue(JobKind::Backup, &[1, 2, 3], 2 * HOUR_MS + ms)), [false, true]);
+        assert!(!is_overdue(JobKind::Backup, &[1], 1_000 * HOUR_MS));
+    }
+}
